@@ -186,7 +186,7 @@ impl BackupWriter<'_> {
             pause_micros: moment.pause.as_micros() as u64,
             log: moment.log,
             salvage: self.options.salvage.take(),
-            manifest: self.uploader.upload(move || seal_json(manifest.catalog.format, &manifest)).await?,
+            manifest: self.uploader.upload(move || seal_json(manifest.catalog.format(), &manifest)).await?,
             finished_at: clock::now(),
         };
         let name = format!("{SUMMARIES}{}", summary.id);
@@ -208,7 +208,7 @@ impl BackupWriter<'_> {
         let mut tables: BTreeMap<RelationId, Vec<Chunk>> = BTreeMap::new();
         self.progress.set_total(self.snapshot.estimated_rows());
         let mut pacer = Pacer::default();
-        for table in catalog.tables.values() {
+        for table in catalog.tables().values() {
             if has_backed_up_rows(catalog, table) {
                 self.progress.set_phase(format!("copying {}", table.name));
                 tables.insert(table.id, vec![]);

@@ -57,7 +57,7 @@ impl Unit {
     }
 
     fn table_ids(&self, feed: RelationId) -> &[RelationId] {
-        self.catalog.changefeeds.get(&feed).map_or(&[], |feed| &feed.tables)
+        self.catalog.changefeeds().get(&feed).map_or(&[], |feed| &feed.tables)
     }
 }
 
@@ -149,7 +149,7 @@ impl FeedReader {
         let mut manifest = self.store.manifest(&self.store.find(Some(backup)).await.map_err(suggest_restart)?).await?;
         let (catalog, chunks) = (Arc::new(manifest.catalog), self.chunks.insert(VecDeque::new()));
         self.unit = Unit::new(catalog.clone(), self.position.after.stamp);
-        let tables: Vec<_> = self.unit.table_ids(self.feed).iter().filter_map(|id| catalog.tables.get(id)).collect();
+        let tables: Vec<_> = self.unit.table_ids(self.feed).iter().filter_map(|id| catalog.tables().get(id)).collect();
         for table in tables {
             if truncates {
                 self.unit.push(table, (None, None), true);
@@ -190,7 +190,7 @@ impl FeedReader {
     fn add(&mut self, LoggedChange { table, action }: LoggedChange) -> Step {
         let unit = &mut self.unit;
         let Some(table) =
-            unit.catalog.tables.get(&table).filter(|_| unit.table_ids(self.feed).contains(&table)).cloned()
+            unit.catalog.tables().get(&table).filter(|_| unit.table_ids(self.feed).contains(&table)).cloned()
         else {
             return Step::WithinTransaction;
         };

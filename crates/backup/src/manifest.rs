@@ -77,7 +77,7 @@ pub struct Manifest {
 impl Manifest {
     /// Returns the definition of a table that has chunks.
     pub(crate) fn table(&self, id: RelationId) -> Result<&Arc<Table>> {
-        self.catalog.tables.get(&id).ok_or_else(|| corrupted(format!("the catalog of the backup has no table {id}")))
+        self.catalog.tables().get(&id).ok_or_else(|| corrupted(format!("the catalog of the backup has no table {id}")))
     }
 
     pub(crate) fn into_chunk_names(self) -> impl Iterator<Item = String> {

@@ -64,7 +64,8 @@ pub(crate) async fn back_up(
     (cluster, second): (u64, i64),
     keys: impl IntoIterator<Item = i32>,
 ) -> Result<BackupSummary> {
-    let catalog = Arc::new(Catalog { tables: [(TABLE, Arc::new(table()))].into(), ..Catalog::initial() });
+    let tables = atoll_model::PersistentMap::from([(TABLE, Arc::new(table()))]);
+    let catalog = Arc::new(Catalog::initial().with_tables(tables.into()));
     let (sequences, log, pause) = Default::default();
     let moment =
         BackupMoment { cluster: ClusterId(cluster), taken_at: second * SECOND, catalog, sequences, log, pause };

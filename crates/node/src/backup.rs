@@ -45,7 +45,7 @@ impl BackupService {
     /// Chooses the replica to read for each fragment.
     async fn choose_replicas(&self, catalog: &Catalog) -> Result<Vec<Replica>> {
         let mut replicas = vec![];
-        for table in catalog.tables.values() {
+        for table in catalog.tables().values() {
             if has_backed_up_rows(catalog, table) {
                 for index in 0..table.fragments.len() {
                     replicas.push(route::replica(table, index, self.choose_site(table, index).await?)?);
@@ -58,7 +58,7 @@ impl BackupService {
     /// Returns the peak of each sequence, in the order of the catalog.
     async fn peaks(&self, catalog: &Catalog) -> Result<Vec<Option<Peak>>> {
         let home = self.node.home.branch().await?;
-        catalog.sequences.keys().map(|id| Peak::read(&*home, *id)).collect()
+        catalog.sequences().keys().map(|id| Peak::read(&*home, *id)).collect()
     }
 
     /// Returns the nearest reachable replica. That of a leaderless fragment first catches up with the other ones.
@@ -122,12 +122,12 @@ impl BackupSource for BackupService {
             (open.await?, None, Duration::ZERO)
         };
         let mut sequences = BTreeMap::new();
-        for id in catalog.sequences.keys() {
+        for id in catalog.sequences().keys() {
             sequences.insert(*id, self.sequences.sequence_position(*id).await?);
         }
         // A `setval` since the snapshot may have moved a sequence behind the rows of the snapshot.
         for ((sequence, peak), earlier) in
-            catalog.sequences.values().zip(self.peaks(&catalog).await?).zip(earlier_peaks)
+            catalog.sequences().values().zip(self.peaks(&catalog).await?).zip(earlier_peaks)
         {
             if let Some(peak) = peak.filter(|_| peak != earlier) {
                 sequences.entry(sequence.id).and_modify(|position| *position = peak.advance(sequence, *position));
@@ -153,7 +153,7 @@ impl BackupSource for BackupService {
 /// Returns false if a timestamp defines the moment of a backup. It does not define a position in the change log.
 fn needs_pause(node: &NodeContext, catalog: &Catalog, replicas: &[Replica]) -> bool {
     !node.role.uses_timestamps()
-        || catalog.change_log_id().is_some()
+        || catalog.logging().id().is_some()
         || replicas.iter().any(|replica| replica.table.leaderless().is_some() || is_external(catalog, replica.site))
 }
 
@@ -187,8 +187,8 @@ async fn open_branches(txn: &Txn, replicas: &[Replica]) -> Result<(Vec<Arc<dyn B
 
 /// Returns true if a site is an external database, or a replica group with such a member.
 fn is_external(catalog: &Catalog, site: SiteId) -> bool {
-    let is_embedded = |id: &SiteId| catalog.sites.get(id).is_some_and(|site| site.engine == SiteEngine::Embedded);
-    !catalog.storage_sites(site).iter().all(is_embedded)
+    let is_embedded = |id: &SiteId| catalog.sites().get(id).is_some_and(|site| site.engine == SiteEngine::Embedded);
+    !catalog.sites().storage_sites(site).iter().all(is_embedded)
 }
 
 struct Snapshot {
@@ -241,13 +241,13 @@ impl BackupSnapshot for Snapshot {
             return branch.scan(&replica, request);
         }
         // The final check cannot tell whether a table that has been dropped was altered before.
-        if self.txn.node().catalog.latest().tables.get(&table.id).is_none_or(|new| !keeps_columns(table, new)) {
+        if self.txn.node().catalog.latest().tables().get(&table.id).is_none_or(|new| !keeps_columns(table, new)) {
             return Err(altered_error(table));
         }
         state.last_scan = Some((branch.clone(), branch.savepoint()));
         let (txn, table) = (self.txn.clone(), table.clone());
         let explain = move |error: Error| {
-            let is_unchanged = txn.node().catalog.latest().tables.get(&table.id) == Some(&table);
+            let is_unchanged = txn.node().catalog.latest().tables().get(&table.id) == Some(&table);
             // The site can see a change before this node's catalog has it.
             let is_unrelated = is_unchanged && error.kind() != ErrorKind::UndefinedColumn;
             if is_unrelated { error } else { altered_error(&table).detail(error.message()) }
@@ -264,7 +264,7 @@ impl BackupSnapshot for Snapshot {
             let _catalog_lock = node.catalog.lock().await?;
             let latest = node.catalog.latest();
             for (id, old) in &tables {
-                if latest.tables.get(id).is_some_and(|new| !keeps_columns(old, new)) {
+                if latest.tables().get(id).is_some_and(|new| !keeps_columns(old, new)) {
                     return Err(altered_error(old));
                 }
             }

@@ -56,11 +56,11 @@ pub(crate) struct CatalogManager {
 
 impl CatalogManager {
     pub(crate) fn new(role: Arc<ClusterRole>, catalog: Catalog, purges: Vec<Purge>) -> Self {
-        let version = catalog.version;
+        let version = catalog.version();
         let pending = |purge| PendingPurge { purge, boundary: 0, version };
         CatalogManager {
             role,
-            next_object_id: AtomicU32::new(catalog.next_id),
+            next_object_id: AtomicU32::new(catalog.next_id()),
             current: ArcSwap::new(IndexedCatalog::new(Arc::new(catalog))),
             private_ids: Mutex::default(),
             receiving: Mutex::default(),
@@ -96,7 +96,7 @@ impl CatalogManager {
 
     /// Returns the ID that the next object gets, unless another node has allocated it.
     pub(crate) fn next_id(&self) -> u32 {
-        self.next_object_id.load(Ordering::Relaxed).max(self.current.load().next_id)
+        self.next_object_id.load(Ordering::Relaxed).max(self.current.load().next_id())
     }
 
     /// Allocates consecutive IDs, and returns the first. The caller must hold the catalog lock.
@@ -129,7 +129,7 @@ impl CatalogManager {
         let end = range.start.checked_add(count).filter(|end| *end <= range.end)?;
         // A restored cluster keeps the IDs of its backup.
         let catalog = self.current.load();
-        let are_free = (range.start..end).all(|id| catalog.securable(RelationId(id)).is_none());
+        let are_free = (range.start..end).all(|id| catalog.objects().securable(RelationId(id)).is_none());
         are_free.then(|| std::mem::replace(&mut range.start, end))
     }
 
@@ -157,8 +157,8 @@ impl CatalogManager {
         let catalog = self.current.load();
         // Compare the sites that store the data, because the replicas of a replica group are stored on the group's
         // member sites.
-        pending_sites
-            .into_iter()
-            .any(|other| catalog.storage_sites(other).iter().any(|store| catalog.storage_sites(site).contains(store)))
+        pending_sites.into_iter().any(|other| {
+            catalog.sites().storage_sites(other).iter().any(|store| catalog.sites().storage_sites(site).contains(store))
+        })
     }
 }

@@ -57,12 +57,12 @@ fn is_dropped(table: &Table, index: IndexId) -> bool {
 impl Sweep {
     fn after(swept: &Catalog, catalog: Arc<Catalog>) -> Sweep {
         let mut indexes = vec![];
-        for (id, table) in catalog.tables.updated_since(&swept.tables) {
-            let was_dropped = |index: IndexId| swept.tables.get(id).is_some_and(|old| is_dropped(old, index));
+        for (id, table) in catalog.tables().updated_since(swept.tables()) {
+            let was_dropped = |index: IndexId| swept.tables().get(id).is_some_and(|old| is_dropped(old, index));
             for index in (1..table.next_index).map(IndexId).filter(|own| is_dropped(table, *own) && !was_dropped(*own))
             {
                 for fragment in &table.fragments {
-                    let sites = fragment.all_replicas().flat_map(|site| catalog.storage_sites(site));
+                    let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
                     indexes.extend(sites.map(|site| (site, fragment.id, index)));
                 }
             }
@@ -89,7 +89,7 @@ impl Sweep {
 
     /// A transaction that has switched to a newer catalog counts too, because it may still run an older plan.
     async fn has_readers(&mut self, node: &NodeContext) -> Result<bool> {
-        let (me, version) = (node.coordinator.me().node, self.catalog.version);
+        let (me, version) = (node.coordinator.me().node, self.catalog.version());
         if node.active.oldest_catalog(version) < version {
             return Ok(true);
         }

@@ -31,7 +31,7 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
         ticks::pause(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         let (mut sites, catalog) = (node.sites.open_databases(), node.catalog.latest());
-        sites.retain(|site| !catalog.sites.contains_key(&site.id));
+        sites.retain(|site| !catalog.sites().contains_key(&site.id));
         dropped.retain(|id, _| sites.iter().any(|site| site.id == *id));
         for site in sites {
             let state = dropped
@@ -66,7 +66,7 @@ async fn needs_cleanup(node: &NodeContext, id: SiteId) -> Result<bool> {
 fn close(node: &NodeContext, site: &Definition) {
     // A new site is opened before its catalog is published.
     let _receiving = node.catalog.receiving.lock();
-    if !node.catalog.latest().sites.contains_key(&site.id)
+    if !node.catalog.latest().sites().contains_key(&site.id)
         && let Some(participant) = node.sites.close(site.id)
     {
         node.coordinator.remove_participant(participant);

@@ -13,27 +13,29 @@ pub(crate) struct IndexedCatalog {
 
 impl IndexedCatalog {
     pub(crate) fn new(catalog: Arc<Catalog>) -> Arc<Self> {
-        Arc::new(IndexedCatalog { index: catalog.lookups(), catalog })
+        Arc::new(IndexedCatalog { index: catalog.tags().lookups(), catalog })
     }
 
     /// Indexes a newer catalog received from another node. Unchanged tables keep their `Arc` from `previous`, because
     /// callers detect changes by pointer comparison.
-    pub(crate) fn updated_from(previous: &IndexedCatalog, mut catalog: Catalog) -> Arc<Self> {
-        let received = catalog.tables.clone();
-        for (id, old, new) in received.changes_since(&previous.tables) {
+    pub(crate) fn updated_from(previous: &IndexedCatalog, catalog: Catalog) -> Arc<Self> {
+        let mut tables = catalog.tables().clone();
+        for (id, old, new) in catalog.tables().changes_since(previous.tables()) {
             if let Some(existing) = old.filter(|_| old == new) {
-                catalog.tables.insert(*id, existing.clone());
+                tables.insert(*id, existing.clone());
             }
         }
-        IndexedCatalog::new(Arc::new(catalog))
+        IndexedCatalog::new(Arc::new(catalog.with_tables(tables)))
     }
 
     /// Returns true if the foreign key at the given position references only rows in the corresponding fragment of the
     /// parent.
     pub(crate) fn is_co_located_key(&self, child: &Table, foreign_key: usize) -> bool {
-        let Some(child) = self.tables.get(&child.id) else { return false };
+        let Some(child) = self.tables().get(&child.id) else { return false };
         let Some(key) = child.foreign_keys.get(foreign_key) else { return false };
-        self.tables.get(&key.parent).is_some_and(|parent| self.is_foreign_key_co_located(child, parent, key))
+        self.tables()
+            .get(&key.parent)
+            .is_some_and(|parent| self.placement().is_foreign_key_co_located(child, parent, key))
     }
 
     pub(crate) fn children(&self, parent: &Table) -> Option<&Dependents> {

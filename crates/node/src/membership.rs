@@ -66,13 +66,15 @@ pub fn catalog(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Result<Option<Catalo
 /// Returns true if every node that needs a default group has one, and all its members count toward its quorum.
 /// `value` looks up the replicated values by key.
 pub fn default_groups_are_built(catalog: &Catalog, value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
-    let nodes: BTreeSet<NodeId> = catalog.sites.values().filter_map(|site| site.node()).collect();
+    let nodes: BTreeSet<NodeId> = catalog.sites().values().filter_map(|site| site.node()).collect();
     let is_built = |group: &Definition| {
         let roster = value(&persist::roster_key(group.id)).and_then(|stored| Roster::decode(&stored).ok());
-        roster
-            .is_some_and(|roster| roster.quorum_config.members == BTreeSet::from_iter(catalog.storage_sites(group.id)))
+        roster.is_some_and(|roster| {
+            roster.quorum_config.members == BTreeSet::from_iter(catalog.sites().storage_sites(group.id))
+        })
     };
-    catalog.default_groups_are_complete(&Vec::from_iter(nodes)) && catalog.default_groups().all(is_built)
+    catalog.placement().default_groups_are_complete(&Vec::from_iter(nodes))
+        && catalog.sites().default_groups().all(is_built)
 }
 
 /// Checks that a data directory has no database that joining a cluster would hide.
@@ -125,9 +127,10 @@ pub(crate) fn reject_cluster_member(branch: &dyn Branch) -> Result<()> {
 }
 
 /// Assigns the catalog's embedded sites to `node`, unless they already have a node.
-fn assign_sites_to_node(mut catalog: Catalog, node: NodeId) -> Catalog {
-    for site in catalog.sites.values_mut().filter(|site| site.engine == SiteEngine::Embedded && site.node().is_none()) {
+fn assign_sites_to_node(catalog: Catalog, node: NodeId) -> Catalog {
+    let mut sites = catalog.sites().clone();
+    for site in sites.values_mut().filter(|site| site.engine == SiteEngine::Embedded && site.node().is_none()) {
         Arc::make_mut(site).options.insert(Definition::NODE.to_owned(), node.to_string());
     }
-    catalog
+    catalog.with_sites(sites)
 }

@@ -62,7 +62,7 @@ impl MinorityState {
     }
 
     fn serves(&self, table: &Table, fragment: &Fragment) -> bool {
-        let is_own = |site: &SiteId| self.catalog.sites.get(site).is_some_and(|s| s.node() == Some(self.me.node));
+        let is_own = |site: &SiteId| self.catalog.sites().get(site).is_some_and(|s| s.node() == Some(self.me.node));
         let is_local = match table.leaderless() {
             Some(_) => fragment.replicas.iter().any(is_own),
             None => fragment.replicas.iter().all(is_own) && fragment.joining.is_empty(),
@@ -74,13 +74,13 @@ impl MinorityState {
 
     /// Returns the number of fragments served.
     pub fn served_fragments(&self) -> usize {
-        self.catalog.tables.values().map(|t| t.fragments.iter().filter(|f| self.serves(t, f)).count()).sum()
+        self.catalog.tables().values().map(|t| t.fragments.iter().filter(|f| self.serves(t, f)).count()).sum()
     }
 
     /// Returns the catalog with all unserved fragments assigned to unreachable sites.
     pub(crate) fn minority_catalog(&self) -> Catalog {
-        let mut catalog = (*self.catalog).clone();
-        for table in catalog.tables.values_mut() {
+        let (mut tables, mut sites) = (self.catalog.tables().clone(), self.catalog.sites().clone());
+        for table in tables.values_mut() {
             let original = table.clone();
             if table.fragments.iter().all(|fragment| self.serves(&original, fragment)) {
                 continue;
@@ -89,7 +89,7 @@ impl MinorityState {
                 Arc::make_mut(table).fragments.iter_mut().filter(|fragment| !self.serves(&original, fragment))
             {
                 let is_remote =
-                    |site: &&SiteId| self.catalog.sites.get(site).is_some_and(|s| s.node() != Some(self.me.node));
+                    |site: &&SiteId| self.catalog.sites().get(site).is_some_and(|s| s.node() != Some(self.me.node));
                 fragment.replicas = vec![fragment.replicas.iter().find(is_remote).copied().unwrap_or(WITHHELD_SITE)];
                 fragment.joining.clear();
             }
@@ -100,8 +100,8 @@ impl MinorityState {
             engine: SiteEngine::Embedded,
             options: BTreeMap::new(),
         };
-        catalog.sites.insert(WITHHELD_SITE, Arc::new(withheld));
-        catalog
+        sites.insert(WITHHELD_SITE, Arc::new(withheld));
+        (*self.catalog).clone().with_tables(tables).with_sites(sites)
     }
 }
 

@@ -100,14 +100,14 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub(crate) fn at(catalog: &Catalog, site: SiteId) -> Option<Outbox> {
-        let fragment = *catalog.change_log.as_ref()?.outboxes.get(&site)?;
-        let is_external = matches!(catalog.sites.get(&site)?.engine, SiteEngine::Postgres | SiteEngine::Mysql);
+        let fragment = *catalog.change_log().as_ref()?.outboxes.get(&site)?;
+        let is_external = matches!(catalog.sites().get(&site)?.engine, SiteEngine::Postgres | SiteEngine::Mysql);
         let table = Arc::clone(if is_external { &*HIDDEN_KEY_TABLE } else { &*DECLARED_KEY_TABLE });
         Some(Outbox { replica: Replica { site, fragment, table } })
     }
 
     pub(crate) fn all(catalog: &Catalog) -> Vec<Outbox> {
-        catalog.outboxes().filter_map(|(site, _)| Outbox::at(catalog, site)).collect()
+        catalog.logging().outboxes().filter_map(|(site, _)| Outbox::at(catalog, site)).collect()
     }
 
     pub(crate) fn site(&self) -> SiteId {
@@ -115,7 +115,7 @@ impl Outbox {
     }
 
     pub(crate) fn is_in(&self, catalog: &Catalog) -> bool {
-        catalog.change_log.as_ref().is_some_and(|log| log.outboxes.get(&self.site()) == Some(&self.replica.fragment))
+        catalog.change_log().as_ref().is_some_and(|log| log.outboxes.get(&self.site()) == Some(&self.replica.fragment))
     }
 
     fn key(&self, run: i64, number: i64, part: u32) -> Vec<Value> {

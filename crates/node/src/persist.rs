@@ -125,7 +125,7 @@ pub(crate) fn assemble_catalog(get: Lookup<'_>) -> Result<Option<Catalog>> {
     let mismatch = || Error::new(ErrorKind::DataCorrupted, "a stored catalog change does not match the catalog");
     while let Some(whole) = get(CATALOG)? {
         let mut catalog: Catalog = decode("catalog", CATALOG_FORMAT, &whole)?;
-        while let Some(delta) = get(&catalog_delta_key(catalog.version))? {
+        while let Some(delta) = get(&catalog_delta_key(catalog.version()))? {
             catalog = decode_catalog_delta(&delta)?.apply(catalog).ok_or_else(mismatch)?;
         }
         // If the catalog was stored whole in the meantime, the remaining deltas were deleted before they were read.
@@ -146,15 +146,15 @@ pub(crate) fn write_catalog_change(stored: &dyn Meta, target: &dyn Meta, base: &
         .map(|bytes| decode("catalog change allowance", DELTA_ALLOWANCE_FORMAT, &bytes))
         .transpose()?;
     let remaining = match allowance {
-        Some((version, bytes)) if version == base.version && delta.len() <= bytes => {
+        Some((version, bytes)) if version == base.version() && delta.len() <= bytes => {
             let remaining = bytes - delta.len();
-            target.put(&catalog_delta_key(base.version), Some(delta));
+            target.put(&catalog_delta_key(base.version()), Some(delta));
             remaining
         }
         // An older release must reject the whole catalog, because it would ignore the deltas.
         _ => write_whole_catalog(stored, target, next, CATALOG_DELTA_FORMAT)?.max(MIN_DELTA_ALLOWANCE_BYTES),
     };
-    target.put(DELTA_ALLOWANCE, Some(encode(DELTA_ALLOWANCE_FORMAT, &(next.version, remaining))?));
+    target.put(DELTA_ALLOWANCE, Some(encode(DELTA_ALLOWANCE_FORMAT, &(next.version(), remaining))?));
     Ok(())
 }
 
@@ -283,7 +283,7 @@ mod tests {
     }
 
     fn with_new_table(catalog: &Catalog) -> Result<Catalog> {
-        let name = RelationName::public(&format!("t{}", catalog.version));
+        let name = RelationName::public(&format!("t{}", catalog.version()));
         let table = NewTable::new(name, vec![NewColumn::new("a", SqlType::Int4)]);
         catalog.apply(&CatalogCommand::CreateTable(Box::new(table)))
     }
@@ -347,10 +347,10 @@ mod tests {
 
     #[test]
     fn catalog_is_current_although_its_deltas_are_deleted_during_the_read() -> Result<()> {
-        let version = |number| Catalog { version: CatalogVersion(number), ..Catalog::initial() };
+        let version = |number| Catalog::initial().with_version(CatalogVersion(number));
         let mut before = vec![(CATALOG.to_vec(), encode(CATALOG_FORMAT, &version(0))?)];
         for (base, next) in [(version(0), version(2)), (version(2), version(3))] {
-            before.push((catalog_delta_key(base.version), encode_catalog_delta(&base, &next)?));
+            before.push((catalog_delta_key(base.version()), encode_catalog_delta(&base, &next)?));
         }
         let after = vec![(CATALOG.to_vec(), encode(CATALOG_FORMAT, &version(4))?)];
         for (lookups_before, expected) in [(1, 4), (2, 4), (100, 3)] {

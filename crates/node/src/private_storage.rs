@@ -31,14 +31,14 @@ fn key(id: u32) -> Vec<u8> {
 pub(crate) fn site(node: &NodeContext, catalog: &Catalog) -> Option<SiteId> {
     let me = node.role.term.as_ref().map(|term| term.links().me());
     let is_local = |site: &Site| site.engine == SiteEngine::Embedded && site.node() == me;
-    catalog.sites.values().find(|site| is_local(site)).map(|site| site.id)
+    catalog.sites().values().find(|site| is_local(site)).map(|site| site.id)
 }
 
 /// Records the fragments and sequences that a session's command creates and drops.
 pub(crate) fn record_change(branch: &dyn Branch, session: u64, previous: &Catalog, next: &Catalog) -> Result<()> {
     let stored = |own: &Catalog, other: &Catalog| -> BTreeSet<(u32, Option<SiteId>)> {
-        let fragments = own.tables.updated_since(&other.tables).flat_map(|(_, table)| &table.fragments);
-        let sequences = own.sequences.added_since(&other.sequences).map(|(id, _)| (id.0, None));
+        let fragments = own.tables().updated_since(other.tables()).flat_map(|(_, table)| &table.fragments);
+        let sequences = own.sequences().added_since(other.sequences()).map(|(id, _)| (id.0, None));
         fragments.map(|fragment| (fragment.id.0, fragment.replicas.first().copied())).chain(sequences).collect()
     };
     let (old, new) = (stored(previous, next), stored(next, previous));
@@ -62,10 +62,10 @@ pub(crate) async fn purge(node: &NodeContext, is_open: &(dyn Fn(u64) -> bool + S
     let catalog = node.catalog.latest();
     for Record { id, site, .. } in records {
         match site {
-            Some(site) if catalog.fragment_by_id(FragmentId(id)).is_none() => {
+            Some(site) if catalog.placement().fragment_by_id(FragmentId(id)).is_none() => {
                 node.sites.get_or_open_dropped(site)?.purge(FragmentId(id)).await?;
             }
-            None if !catalog.sequences.contains_key(&RelationId(id)) => node.sequences.remove_counter(RelationId(id)),
+            None if !catalog.sequences().contains_key(&RelationId(id)) => node.sequences.remove_counter(RelationId(id)),
             // The session has moved the object to the catalog, from which it is dropped like any other.
             _ => {}
         }

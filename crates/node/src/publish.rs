@@ -28,7 +28,7 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
     node.sites.record_timestamped(&definitions);
     let previous = node.catalog.current.swap(definitions.clone());
     node.sequence_ranges.discard_altered(&previous, &definitions);
-    for site in definitions.sites.values() {
+    for site in definitions.sites().values() {
         if let Err(error) = node.sites.reopen_if_altered(site) {
             tracing::error!(site = site.name, %error, "could not open an altered site; keeping its previous connection options");
         }
@@ -37,10 +37,10 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
     update_group_drivers(node, &definitions.catalog);
     resize_admission(node, &definitions);
     node.coordinator.apply_catalog(&definitions);
-    node.table_locks.remove_unused(previous.tables.added_since(&definitions.tables).map(|(id, _)| *id));
-    node.table_locks.remove_unused(previous.sequences.added_since(&definitions.sequences).map(|(id, _)| *id));
+    node.table_locks.remove_unused(previous.tables().added_since(definitions.tables()).map(|(id, _)| *id));
+    node.table_locks.remove_unused(previous.sequences().added_since(definitions.sequences()).map(|(id, _)| *id));
     if !dropped.is_empty() {
-        let (boundary, version) = (node.active.boundary(), definitions.version);
+        let (boundary, version) = (node.active.boundary(), definitions.version());
         node.catalog.purges.lock().extend(dropped.into_iter().map(|purge| PendingPurge { purge, boundary, version }));
     }
     node.serving.wake.notify_one();
@@ -51,13 +51,13 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
 pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>) {
     let _receiving = node.catalog.receiving.lock();
     let previous = node.catalog.current.load_full();
-    if catalog.version <= previous.version {
+    if catalog.version() <= previous.version() {
         return;
     }
-    for (dropped_id, _) in previous.sequences.added_since(&catalog.sequences) {
+    for (dropped_id, _) in previous.sequences().added_since(catalog.sequences()) {
         node.sequences.remove_counter(*dropped_id);
     }
-    for site in catalog.sites.values() {
+    for site in catalog.sites().values() {
         if let Err(error) = node.sites.ensure_open(site) {
             tracing::error!(site = site.name, %error, "could not open a site created by another node");
         }
@@ -75,7 +75,7 @@ pub(crate) async fn apply_received_delta(node: &NodeContext, delta: &[u8], dropp
         let _receiving = node.catalog.receiving.lock();
         node.catalog.latest()
     };
-    if delta.version() <= latest.version {
+    if delta.version() <= latest.version() {
         return Ok(());
     }
     let mut next = delta.apply(Catalog::clone(&latest));
@@ -103,7 +103,7 @@ fn update_replicator(node: &NodeContext, catalog: &Arc<Catalog>) {
 }
 
 fn resize_admission(node: &NodeContext, definitions: &IndexedCatalog) {
-    let used = definitions.sites.keys().copied().filter(|site| definitions.has_tagged(Tag::ServedBy(*site)));
+    let used = definitions.sites().keys().copied().filter(|site| definitions.tags().any(Tag::ServedBy(*site)));
     node.admission.resize(used.filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
 }
 

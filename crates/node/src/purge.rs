@@ -70,7 +70,7 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
                 // A pause within a fragment would keep the followers of a group from applying its log.
                 pacer.pause_after(started_at.elapsed()).await;
             }
-            Err(_) if !node.catalog.latest().sites.contains_key(&site) && node.sites.is_on_removed_node(site) => {
+            Err(_) if !node.catalog.latest().sites().contains_key(&site) && node.sites.is_on_removed_node(site) => {
                 purged_replicas.push((site, fragment));
             }
             Err(error) => outcome = Err(error),

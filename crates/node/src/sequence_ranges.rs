@@ -61,7 +61,9 @@ impl SequenceRanges {
 
     /// Discards the ranges of the sequences that were altered or dropped.
     pub(crate) fn discard_altered(&self, before: &Catalog, after: &Catalog) {
-        self.0.lock().retain(|id, _| after.sequences.get(id).is_some_and(|new| before.sequences.get(id) == Some(new)));
+        self.0
+            .lock()
+            .retain(|id, _| after.sequences().get(id).is_some_and(|new| before.sequences().get(id) == Some(new)));
     }
 }
 

@@ -124,8 +124,8 @@ impl Sequences {
     pub(crate) fn inherit_private(&self, previous: &Sequences, catalog: &Catalog) {
         let mut counters = previous.counters.read().clone();
         counters.retain(|id, (sequence, _)| {
-            let schema = catalog.schemas.get(&sequence.name.schema());
-            !catalog.sequences.contains_key(id) && schema.is_none_or(|schema| schema.temporary.is_some())
+            let schema = catalog.schemas().get(&sequence.name.schema());
+            !catalog.sequences().contains_key(id) && schema.is_none_or(|schema| schema.temporary.is_some())
         });
         self.counters.write().extend(counters);
     }

@@ -246,7 +246,7 @@ impl Sites {
                 false => error.hint("Use SELECT node FROM atoll.nodes to list the nodes."),
             });
         }
-        let site_count = |node: NodeId| catalog.sites.values().filter(|site| site.node() == Some(node)).count();
+        let site_count = |node: NodeId| catalog.sites().values().filter(|site| site.node() == Some(node)).count();
         let is_up = |node: &NodeInfo| node.state == NodeInfo::ALIVE;
         let chosen = nodes.iter().min_by_key(|node| (!is_up(node), site_count(node.node), node.node));
         if let Some(chosen) = chosen {
@@ -267,7 +267,7 @@ impl Sites {
             | NewFragmentation::Replicated
             | NewFragmentation::Derived { .. } => false,
         };
-        if !has_fragments || !table.sites.is_empty() || catalog.places_on_default_groups(table) {
+        if !has_fragments || !table.sites.is_empty() || catalog.placement().places_on_default_groups(table) {
             return;
         }
         let nodes = self.nodes();
@@ -276,14 +276,14 @@ impl Sites {
             node.is_some_and(|node| matches!(node.state, NodeInfo::DOWN | NodeInfo::LEFT))
                 || self.get(site.id).is_ok_and(|open| open.site.is_down())
         };
-        let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
+        let embedded = catalog.sites().values().filter(|site| site.engine == SiteEngine::Embedded);
         let (unavailable, available): (Vec<_>, Vec<_>) = embedded.partition(|site| is_unavailable(site));
         let mut available: Vec<SiteId> = available.into_iter().map(|site| site.id).collect();
         if table.replicas > 1 || table.replication == Replication::Quorum {
-            available = catalog.one_site_per_node(available);
+            available = catalog.sites().one_site_per_node(available);
         }
         if !unavailable.is_empty() && !available.is_empty() && available.len() >= table.replicas as usize {
-            table.sites = available.into_iter().map(|site| catalog.site_name(site)).collect();
+            table.sites = available.into_iter().map(|site| catalog.sites().name_of(site)).collect();
         }
     }
 
@@ -387,7 +387,7 @@ impl Sites {
 
     /// Records the timestamped participants of a catalog whose sites are open.
     pub(crate) fn record_timestamped(&self, catalog: &Catalog) {
-        for site in catalog.sites.values().filter(|site| catalog.is_stored_embedded(site.id)) {
+        for site in catalog.sites().values().filter(|site| catalog.sites().is_stored_embedded(site.id)) {
             if let Ok(participant) = self.participant(site.id) {
                 self.timestamped.write().insert(participant, site.engine);
             }

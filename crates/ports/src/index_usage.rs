@@ -40,9 +40,9 @@ pub fn synchronize(cluster: &dyn Cluster, now: i64) {
     let mut counters = COUNTERS.write();
     // Read the catalog under the lock, so that it has every committed index that has been scanned.
     let (catalog, mut previous) = (cluster.catalog(), std::mem::take(&mut *counters));
-    for table in catalog.tables.values().filter(|table| !table.indexes.is_empty()) {
+    for table in catalog.tables().values().filter(|table| !table.indexes.is_empty()) {
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
-        if !sites.all(|site| catalog.is_stored_embedded(*site)) {
+        if !sites.all(|site| catalog.sites().is_stored_embedded(*site)) {
             continue;
         }
         for key in table.valid_indexes().map(|index| (table.id, index.id)) {

@@ -38,7 +38,7 @@ impl<'a> ReplicaHealth<'a> {
             None if is_up(site) => ReplicaCount { available: 1, desired: 1, unavailable_sites: vec![] },
             None => ReplicaCount { available: 0, desired: 1, unavailable_sites: vec![site.name.clone()] },
         };
-        ReplicaHealth { catalog, sites: catalog.sites.values().map(|site| (site.id, count(site))).collect() }
+        ReplicaHealth { catalog, sites: catalog.sites().values().map(|site| (site.id, count(site))).collect() }
     }
 
     /// Returns the numbers of a fragment's replicas if it is under-replicated.
@@ -53,7 +53,7 @@ impl<'a> ReplicaHealth<'a> {
                 total.available += count.available;
                 total.unavailable_sites.extend_from_slice(&count.unavailable_sites);
             } else {
-                total.unavailable_sites.push(self.catalog.site_name(*site));
+                total.unavailable_sites.push(self.catalog.sites().name_of(*site));
             }
         }
         (total.available < total.desired).then_some(total)
@@ -65,8 +65,8 @@ fn count_members(catalog: &Catalog, group: SiteId, mut members: Vec<String>, gro
     // A member that is leaving counts until its replacement is built.
     let voters: Vec<&String> =
         reported.filter(|member| member.role.votes() && !member.is_stuck()).map(|member| &member.name).collect();
-    let desired = if catalog.is_default_group(group) {
-        catalog.cluster_settings.default_replicas as usize
+    let desired = if catalog.sites().is_default_group(group) {
+        catalog.cluster_settings().default_replicas as usize
     } else {
         members.len()
     };

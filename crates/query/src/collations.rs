@@ -30,6 +30,6 @@ pub(crate) fn defined(collation: &atoll_model::Collation) -> Collation {
 pub fn of_column(catalog: &Catalog, column: &Column) -> Option<Collation> {
     match column.collation.as_ref()? {
         CollationRef::BuiltIn(name) => Collation::named(name),
-        CollationRef::Defined(id) => Some(defined(catalog.collations.get(id)?)),
+        CollationRef::Defined(id) => Some(defined(catalog.collations().get(id)?)),
     }
 }

@@ -22,7 +22,7 @@ pub fn is_system_schema(name: &str) -> bool {
 
 /// Returns the schema and the name by which statements refer to an object of the catalog.
 pub fn qualified<'a>(catalog: &'a Catalog, name: &'a RelationName) -> (&'a str, &'a str) {
-    name.system_name().map_or_else(|| (catalog.schema_name(name.schema()), name.as_str()), |name| (ATOLL, name))
+    name.system_name().map_or_else(|| (catalog.schemas().name_of(name.schema()), name.as_str()), |name| (ATOLL, name))
 }
 
 /// Splits a comma-separated list of identifiers. Returns `None` if it is malformed.
@@ -67,7 +67,8 @@ impl SearchPath {
     /// Resolves the search path of a session.
     pub fn new(catalog: &Catalog, identity: &Identity) -> Self {
         let mut path = SearchPath { role: Some(identity.current_user.clone()), ..SearchPath::empty(identity.database) };
-        let temporary = identity.temporary_schema.as_ref().and_then(|name| catalog.schema(identity.database, name));
+        let temporary =
+            identity.temporary_schema.as_ref().and_then(|name| catalog.schemas().named(identity.database, name));
         path.temporary_schema = temporary.map(|schema| schema.id);
         let listed = split_identifiers(&identity.search_path).unwrap_or_default();
         for name in &listed {
@@ -82,7 +83,8 @@ impl SearchPath {
         if path.names.is_empty()
             && listed.iter().any(|name| !matches!(name.as_str(), "" | PG_TEMP))
             && catalog
-                .schemas_of(path.database)
+                .schemas()
+                .in_database(path.database)
                 .all(|schema| schema.id == SchemaId::PUBLIC || schema.temporary.is_some())
         {
             path.push(catalog, PUBLIC);
@@ -114,7 +116,7 @@ impl SearchPath {
 
     fn push(&mut self, catalog: &Catalog, name: &str) {
         let schema = self.schema(catalog, name).ok().flatten();
-        let name = Name::from(schema.map_or(name, |schema| catalog.schema_name(schema)));
+        let name = Name::from(schema.map_or(name, |schema| catalog.schemas().name_of(schema)));
         if (schema.is_none() && !is_system_schema(&name)) || self.names.contains(&name) {
             return;
         }
@@ -156,9 +158,9 @@ impl SearchPath {
         if name == PG_TEMP {
             return Ok(self.temporary_schema);
         }
-        let Some(schema) = catalog.schema(self.database, name) else { return Ok(None) };
+        let Some(schema) = catalog.schemas().named(self.database, name) else { return Ok(None) };
         if let Some(role) = self.role.as_ref().filter(|_| self.temporary_schema != Some(schema.id)) {
-            catalog.check_privileges(role, Securable::Schema(schema.id), Privileges::USAGE)?;
+            catalog.security().check_privileges(role, Securable::Schema(schema.id), Privileges::USAGE)?;
             if schema.temporary.is_some() {
                 return Err(Error::unsupported("cannot access temporary tables of other sessions"));
             }
@@ -171,7 +173,7 @@ impl SearchPath {
     /// # Errors
     /// Those of [`SearchPath::schema`].
     pub fn relation(&self, catalog: &Catalog, schema: Option<&str>, name: &str) -> Result<Option<RelationName>> {
-        let exists = |name: &RelationName| catalog.names.contains_key(name);
+        let exists = |name: &RelationName| catalog.names().contains_key(name);
         Ok(match schema {
             Some(ATOLL) => Some(RelationName::public(&format!("{SYSTEM_SCHEMA}{name}"))).filter(exists),
             Some(schema) => self.schema(catalog, schema)?.map(|schema| RelationName::new(schema, name)).filter(exists),
@@ -182,7 +184,7 @@ impl SearchPath {
     /// Resolves a relation in the path, or else by its [display name](Catalog::display_name). If there is no such
     /// relation, the result is not in the catalog.
     pub fn displayed(&self, catalog: &Catalog, name: &str) -> RelationName {
-        let displayed = || catalog.names.keys().find(|other| catalog.display_name(other) == name).cloned();
+        let displayed = || catalog.names().keys().find(|other| catalog.display_name(other) == name).cloned();
         let qualified =
             || name.split_once('.').and_then(|(schema, name)| self.relation(catalog, Some(schema), name).ok()?);
         self.relation(catalog, None, name)

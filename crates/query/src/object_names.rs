@@ -54,7 +54,7 @@ pub(crate) fn from_column(names: Option<&ObjectNames>, value: Value, column: &Co
 /// Converts a stored value of a column with object IDs to `text` or `text[]`. Names outside `public` are qualified.
 pub fn to_names(definitions: &Arc<Definitions>, table: &Table, column: &Column, value: Value) -> Result<Value> {
     let catalog = definitions.catalog();
-    let path = SearchPath::stored(catalog, catalog.database_of(table.name.schema()));
+    let path = SearchPath::stored(catalog, catalog.schemas().database_of(table.name.schema()));
     let names = ObjectNames { definitions: definitions.clone(), path };
     match from_column(Some(&names), value, column, &user_types::column_type(catalog, column)?)? {
         array @ Datum::Array(_) => {
@@ -81,7 +81,7 @@ pub fn replaced_oids(before: &Catalog, after: &Catalog) -> BTreeMap<u32, u32> {
 /// Returns the OIDs of the tables that differ in `other`, and those of their partitions and indexes.
 fn changed_relations(catalog: &Catalog, other: &Catalog) -> BTreeMap<RelationName, u32> {
     let mut oids = BTreeMap::new();
-    for (_, table) in catalog.tables.updated_since(&other.tables) {
+    for (_, table) in catalog.tables().updated_since(other.tables()) {
         for entry in TableEntry::of(catalog, table).with_partitions() {
             oids.insert(entry.name(), entry.oid());
             oids.extend(entry.indexes().iter().map(|index| (table.name.sibling(&index.name), index.oid)));

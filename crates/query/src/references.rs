@@ -65,7 +65,7 @@ impl Relations for Definitions {
 
     fn text_dependencies(&self) -> &[(ObjectId, Vec<ObjectId>)] {
         self.text_dependencies.get_or_init(|| {
-            let all = self.catalog().stored_texts();
+            let all = self.catalog().texts().all();
             all.iter().map(|(object, texts)| (object.clone(), texts::dependencies(self, object, texts))).collect()
         })
     }
@@ -84,7 +84,7 @@ fn stored_reader<'a>(definitions: &'a Definitions, path: &SearchPath) -> Reader<
 /// Returns the objects that the texts of `object` refer to.
 pub fn dependencies(definitions: &Definitions, object: &ObjectId) -> Vec<ObjectId> {
     let stored =
-        object.root().into_iter().flat_map(|id| definitions.catalog().texts_of(id)).find(|(own, _)| own == object);
+        object.root().into_iter().flat_map(|id| definitions.catalog().texts().of(id)).find(|(own, _)| own == object);
     stored.map(|(_, texts)| texts::dependencies(definitions, object, &texts)).unwrap_or_default()
 }
 
@@ -135,7 +135,7 @@ pub fn rewrite(before: &Definitions, after: &Catalog, renamed: &ObjectId) -> Res
     }
     let result = Definitions::new(Arc::new(after.apply(&CatalogCommand::ReplaceTexts(replacements.clone()))?));
     // A renamed index or constraint has another ID, and its own text is unchanged.
-    for (object, old) in affected.iter().filter(|(object, _)| after.has_object(object)) {
+    for (object, old) in affected.iter().filter(|(object, _)| after.objects().contains(object)) {
         let new = replacements.iter().find(|(own, _)| own == object).map(|(_, texts)| texts);
         for (index, text) in old.iter().enumerate() {
             let Some(expected) = used(before, object, index, text) else { continue };
@@ -155,7 +155,7 @@ pub fn rewrite(before: &Definitions, after: &Catalog, renamed: &ObjectId) -> Res
 pub fn check_new_column(before: &Definitions, after: &Definitions, table: RelationId) -> Result<()> {
     for (object, texts) in candidates(before.catalog(), &ObjectId::Relation(table)) {
         if let (ObjectId::Relation(id), [text]) = (&object, texts.as_slice())
-            && !before.catalog().endpoints.contains_key(id)
+            && !before.catalog().endpoints().contains_key(id)
             && let Some(old) = used(before, &object, 0, text)
             && !used(after, &object, 0, text).is_some_and(|new| old.iter().all(|object| new.contains(object)))
         {
@@ -222,8 +222,8 @@ fn changed_meaning(cause: &str, text: &str) -> Error {
 
 fn check_replaceable(catalog: &Catalog, object: &ObjectId) -> Result<()> {
     let name = match object {
-        ObjectId::Relation(id) => catalog.endpoints.get(id).map(|own| format!("endpoint {}", own.definition.name())),
-        ObjectId::Consumer(id) => catalog.consumers.get(id).map(|own| format!("consumer {}", own.definition.name)),
+        ObjectId::Relation(id) => catalog.endpoints().get(id).map(|own| format!("endpoint {}", own.definition.name())),
+        ObjectId::Consumer(id) => catalog.consumers().get(id).map(|own| format!("consumer {}", own.definition.name)),
         _ => None,
     };
     let Some(name) = name else { return Ok(()) };
@@ -243,8 +243,11 @@ fn candidates<'c>(catalog: &'c Catalog, object: &ObjectId) -> Vec<StoredTexts<'c
         let text = text.to_ascii_lowercase();
         words.iter().any(|word| text.contains(word)) || (matches!(object, ObjectId::Type(_)) && text.contains('\''))
     };
-    let mut all =
-        if matches!(object, ObjectId::Type(_)) { catalog.stored_texts() } else { catalog.texts_mentioning(&words) };
+    let mut all = if matches!(object, ObjectId::Type(_)) {
+        catalog.texts().all()
+    } else {
+        catalog.tags().texts_mentioning(&words)
+    };
     all.retain(|(_, texts)| texts.iter().any(mentions));
     all
 }
@@ -252,20 +255,20 @@ fn candidates<'c>(catalog: &'c Catalog, object: &ObjectId) -> Vec<StoredTexts<'c
 /// Returns strings of which a text has at least one if it refers to `object`.
 fn telltale_words<'c>(catalog: &'c Catalog, object: &'c ObjectId) -> Vec<&'c str> {
     let relation = |id| {
-        let fragments = catalog.tables.get(id).into_iter().flat_map(|table| &table.fragments);
+        let fragments = catalog.tables().get(id).into_iter().flat_map(|table| &table.fragments);
         let name = catalog.relation_name(*id).map(|name| name.system_name().unwrap_or(name.as_str()));
         name.into_iter().chain(fragments.map(|fragment| fragment.name.as_str()))
     };
     match object {
         ObjectId::Relation(id) | ObjectId::Constraint(id, _) => relation(id).collect(),
-        ObjectId::Column(id, column) => relation(id).chain(catalog.column_name(*id, *column)).collect(),
+        ObjectId::Column(id, column) => relation(id).chain(catalog.objects().column_name(*id, *column)).collect(),
         ObjectId::Fragment(_, name) | ObjectId::Index(_, name) => vec![name],
         ObjectId::Type(id) => {
-            let names = catalog.types.get(id).into_iter().flat_map(|ty| ty.names()).map(|(name, _)| name);
-            names.chain(catalog.columns_of(*id).into_iter().map(|(_, name)| name)).collect()
+            let names = catalog.types().get(id).into_iter().flat_map(|ty| ty.names()).map(|(name, _)| name);
+            names.chain(catalog.objects().columns_of(*id).into_iter().map(|(_, name)| name)).collect()
         }
         ObjectId::Routine(id) => catalog
-            .routines
+            .routines()
             .get(id)
             .map_or(vec![], |routine| vec![if routine.kind.is_callable() { routine.name.as_str() } else { "" }]),
         ObjectId::Collation(_) => vec!["collate"],

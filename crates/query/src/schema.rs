@@ -111,7 +111,7 @@ impl Definitions {
     /// # Errors
     /// Those of binding a view's query.
     pub fn relation(&self, name: &RelationName) -> Result<Option<Arc<algebra::Table>>> {
-        CatalogSchema::stored(self, self.catalog.database_of(name.schema())).relation(name)
+        CatalogSchema::stored(self, self.catalog.schemas().database_of(name.schema())).relation(name)
     }
 
     /// Returns the catalog's name of a table, fragment or view that was resolved with these definitions.
@@ -126,7 +126,7 @@ impl Definitions {
     /// # Errors
     /// Those of binding a view's query.
     pub fn type_of(&self, reference: atoll_model::TypeRef) -> Result<Type> {
-        let relation = match self.catalog.views.get(&RelationId(reference.oid)) {
+        let relation = match self.catalog.views().get(&RelationId(reference.oid)) {
             Some(view) => self.relation(&view.name)?,
             None => catalogs::by_oid(reference.oid).map(|system| system.definition().clone()),
         };
@@ -141,17 +141,17 @@ impl Definitions {
     /// # Errors
     /// XX000 for a view.
     pub fn source(&self, table: &algebra::Table) -> Result<Source> {
-        let Some(stored) = self.catalog.tables.get(&RelationId(table.oid)) else {
+        let Some(stored) = self.catalog.tables().get(&RelationId(table.oid)) else {
             return match catalogs::by_oid(table.oid) {
                 Some(system) => Ok(Source::System(system)),
-                None if self.catalog.sequences.contains_key(&RelationId(table.oid)) => {
+                None if self.catalog.sequences().contains_key(&RelationId(table.oid)) => {
                     Ok(Source::System(&catalogs::SEQUENCE))
                 }
                 None if table.oid == INPUT_OID => Ok(Source::Input),
                 None => Err(Error::internal(format!("relation \"{}\" has no rows of its own", table.name))),
             };
         };
-        if self.catalog.broker_topic(stored.id).is_some() {
+        if self.catalog.topics().broker_topic(stored.id).is_some() {
             return Ok(Source::Broker(stored.clone()));
         }
         let is_fragment = table.name != stored.name.as_str() && table.schema != catalogs::ATOLL;
@@ -177,7 +177,7 @@ impl Definitions {
     /// # Errors
     /// 55000 for a materialized view that has not been populated.
     pub fn check_populated(&self, table: &algebra::Table) -> Result<()> {
-        if self.catalog.materialized.get(&RelationId(table.oid)).is_none_or(|view| view.as_of.is_some()) {
+        if self.catalog.materialized().get(&RelationId(table.oid)).is_none_or(|view| view.as_of.is_some()) {
             return Ok(());
         }
         let message = format!("materialized view \"{}\" has not been populated", table.name);
@@ -283,8 +283,10 @@ impl<'a> CatalogSchema<'a> {
         let catalog = self.catalog();
         if let Some(sequence) = catalog.sequence(name) {
             let columns = catalogs::SEQUENCE.definition().columns.clone();
-            let table =
-                algebra::Table { columns, ..empty_table(sequence.id.0, catalog.schema_name(name.schema()), name) };
+            let table = algebra::Table {
+                columns,
+                ..empty_table(sequence.id.0, catalog.schemas().name_of(name.schema()), name)
+            };
             return Ok(Some(Translation { table: Arc::new(table), view_depth: 0 }));
         }
         let Some(table) = catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)) else {
@@ -300,7 +302,7 @@ impl<'a> CatalogSchema<'a> {
         let catalog = self.catalog();
         if self.definitions.binds_computed && table.has_computed_columns() {
             let plain = Definitions { binds_computed: false, ..Definitions::new(catalog.clone()) };
-            let schema = CatalogSchema::stored(&plain, catalog.database_of(table.name.schema()));
+            let schema = CatalogSchema::stored(&plain, catalog.schemas().database_of(table.name.schema()));
             let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
             translated.computed = ComputedBinder { context, catalog, table, row: Arc::new(translated.clone()) }.bind();
         }
@@ -321,7 +323,7 @@ impl<'a> CatalogSchema<'a> {
             collation: column.collation,
             ..plain_column(view.columns.get(index).map_or(column.name, Name::from), column.ty)
         });
-        let table = empty_table(view.id.0, self.catalog().schema_name(view.name.schema()), &view.name);
+        let table = empty_table(view.id.0, self.catalog().schemas().name_of(view.name.schema()), &view.name);
         let table = algebra::Table { columns: columns.collect(), view: Some(query), ..table };
         Ok(Translation { table: Arc::new(table), view_depth: schema.view_depth.get() + 1 })
     }
@@ -329,7 +331,7 @@ impl<'a> CatalogSchema<'a> {
 
 impl Schema for CatalogSchema<'_> {
     fn database(&self) -> &str {
-        self.catalog().database_name(self.path.database())
+        self.catalog().databases().name_of(self.path.database())
     }
 
     fn search_path(&self) -> &[Name] {
@@ -369,8 +371,8 @@ impl Schema for CatalogSchema<'_> {
         let Some(schema) = self.path().schema(catalog, schema)? else { return Ok(Vec::new()) };
         // An overload can have the row type of the view that is being translated. The limit on the depth of views ends
         // that recursion, and the view then does not see the overload.
-        let overloads = catalog.routines_named(&RelationName::new(schema, name)).filter(|routine| {
-            let mut views = routine.types().filter_map(|ty| catalog.views.get(&RelationId(ty.oid)));
+        let overloads = catalog.routines().named(&RelationName::new(schema, name)).filter(|routine| {
+            let mut views = routine.types().filter_map(|ty| catalog.views().get(&RelationId(ty.oid)));
             views.all(|view| self.relation(&view.name).is_ok())
         });
         overloads
@@ -397,26 +399,30 @@ impl Schema for CatalogSchema<'_> {
     }
 
     fn default_collation(&self) -> Option<Collation> {
-        Collation::of_database(self.catalog().databases.get(&self.path.database())?.locale.as_ref()?)
+        Collation::of_database(self.catalog().databases().get(&self.path.database())?.locale.as_ref()?)
     }
 
     fn has_collated_columns(&self) -> bool {
-        self.catalog().has_tagged(Tag::Collated)
+        self.catalog().tags().any(Tag::Collated)
     }
 
     fn field_collation(&self, table: u32, index: usize) -> Option<Collation> {
-        let mut visible = self.catalog().tables.get(&RelationId(table))?.columns.iter().filter(|own| !own.hidden);
+        let mut visible = self.catalog().tables().get(&RelationId(table))?.columns.iter().filter(|own| !own.hidden);
         crate::collations::of_column(self.catalog(), visible.nth(index)?)
     }
 
     fn extension_schema(&self, extension: &str) -> Option<&str> {
         let installed = self.catalog().extension(self.path.database(), extension)?;
-        Some(self.catalog().schema_name(installed.name.schema()))
+        Some(self.catalog().schemas().name_of(installed.name.schema()))
     }
 
     fn collation(&self, schema: &str, name: &str) -> Result<Option<Collation>> {
         let Some(schema) = self.path().schema(self.catalog(), schema)? else { return Ok(None) };
-        Ok(self.catalog().collation(&RelationName::new(schema, name)).map(|found| crate::collations::defined(found)))
+        Ok(self
+            .catalog()
+            .collations()
+            .named(&RelationName::new(schema, name))
+            .map(|found| crate::collations::defined(found)))
     }
 
     fn extensions(&self) -> Option<&dyn Extensions> {

@@ -112,7 +112,7 @@ pub fn name_of(table: &Table) -> Option<&str> {
 
 /// Returns the IDs and names of the subscriptions of all databases.
 pub fn list(catalog: &Catalog) -> Vec<(RelationId, String)> {
-    catalog.tables.values().filter_map(|table| Some((table.id, name_of(table)?.to_owned()))).collect()
+    catalog.tables().values().filter_map(|table| Some((table.id, name_of(table)?.to_owned()))).collect()
 }
 
 /// Reads a committed record.
@@ -159,7 +159,7 @@ async fn lock_row(txn: &dyn Transaction, fragment: &FragmentRef, key: i32) -> Re
 }
 
 fn fragment(txn: &dyn Transaction, id: RelationId) -> Result<FragmentRef> {
-    Ok(FragmentRef { table: txn.catalog().tables.get(&id).cloned().ok_or_else(changed_concurrently)?, position: 0 })
+    Ok(FragmentRef { table: txn.catalog().tables().get(&id).cloned().ok_or_else(changed_concurrently)?, position: 0 })
 }
 
 fn decode<R: Record>(row: Option<Row>) -> Result<R> {

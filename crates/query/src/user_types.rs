@@ -58,7 +58,7 @@ pub fn column_text(catalog: &Catalog, column: &Column, value: &Value) -> String 
 
 /// Returns the user-defined type with this name.
 pub fn named(catalog: &Catalog, schema: SchemaId, name: &str) -> Result<Option<Type>> {
-    let mut names = catalog.types.values().filter(|ty| ty.name.schema() == schema).flat_map(|ty| ty.names());
+    let mut names = catalog.types().values().filter(|ty| ty.name.schema() == schema).flat_map(|ty| ty.names());
     names.find(|(own, _)| *own == name).map(|(_, oid)| resolve(catalog, TypeRef::new(oid))).transpose()
 }
 
@@ -77,7 +77,7 @@ pub fn resolve(catalog: &Catalog, reference: TypeRef) -> Result<Type> {
 }
 
 fn defined(catalog: &Catalog, id: RelationId) -> Result<Option<Type>> {
-    let (name, kind) = match (catalog.types.get(&id), catalog.tables.get(&id)) {
+    let (name, kind) = match (catalog.types().get(&id), catalog.tables().get(&id)) {
         (Some(ty), _) => (&ty.name, kind(catalog, &ty.kind)?),
         (None, Some(table)) => {
             let visible = table.columns.iter().filter(|column| !column.hidden);
@@ -85,7 +85,7 @@ fn defined(catalog: &Catalog, id: RelationId) -> Result<Option<Type>> {
         }
         (None, None) => return Ok(None),
     };
-    let schema = catalog.schema_name(name.schema()).into();
+    let schema = catalog.schemas().name_of(name.schema()).into();
     Ok(Some(Type::defined(UserType { oid: id.0, schema, name: name.as_str().into(), kind })))
 }
 

@@ -36,16 +36,16 @@ pub enum StartError {
 pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
     let to_json = |site: &Arc<SiteDefinition>| {
         let has_replicas = |table: &&Arc<Table>| table.fragments.iter().any(|f| f.replicas.contains(&site.id));
-        let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        let fragments = catalog.tables().values().flat_map(|table| &table.fragments);
         serde_json::json!({
             "name": site.name,
             "engine": site.engine.name(),
             "node": site.node(),
-            "tables": catalog.tables.values().filter(has_replicas).count(),
+            "tables": catalog.tables().values().filter(has_replicas).count(),
             "fragments": fragments.filter(|f| f.replicas.contains(&site.id)).count(),
         })
     };
-    catalog.sites.values().chain(catalog.services.values()).map(to_json).collect()
+    catalog.sites().values().chain(catalog.services().values()).map(to_json).collect()
 }
 
 /// Returns true if tests want small tables to be treated like large ones.

@@ -99,7 +99,7 @@ pub fn tables(cluster: &dyn Cluster, groups: &[GroupInfo]) -> Vec<TableMetrics> 
     let health = ReplicaHealth::new(cluster, &catalog, groups);
     let under_replicated_count = |table: &Table| table.fragments.iter().filter_map(|f| health.shortfall(f)).count();
     let lost_count = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
-    let mut tables: Vec<_> = catalog.tables.values().collect();
+    let mut tables: Vec<_> = catalog.tables().values().collect();
     // List tables with missing replicas first, so that `MAX_TABLES` cannot hide them from the alerts.
     tables.sort_by_cached_key(|table| (lost_count(table) == 0, under_replicated_count(table) == 0));
     let tables = tables.into_iter().take(MAX_TABLES).map(|table| {

@@ -55,7 +55,8 @@ pub async fn salvage(
     // Only the node that began as a standalone server can have blobs in files.
     let files = directories.iter().map(|directory| directory.join("blobs")).find(|blobs| blobs.is_dir());
     let (clients, catalog) = (Clients::new(files.unwrap_or_else(|| scratch.into())), snapshot.0.moment.catalog.clone());
-    let blobs = move |blob: &Blob| clients.objects(blob.site.as_deref().and_then(|name| catalog.service(name)));
+    let blobs =
+        move |blob: &Blob| clients.objects(blob.site.as_deref().and_then(|name| catalog.services().named(name)));
     let options = BackupOptions { full: true, salvage: Some(snapshot.0.problems.clone()), ..BackupOptions::default() };
     Claims::read(repository, snapshot.0.moment.cluster)
         .await?

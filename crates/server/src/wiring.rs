@@ -145,9 +145,9 @@ impl Process for StandaloneProcess {
         let catalog = self.node.catalog();
         serde_json::json!({
             "version": env!("CARGO_PKG_VERSION"),
-            "catalog_version": catalog.version,
+            "catalog_version": catalog.version(),
             "sites": sites(&catalog),
-            "tables": catalog.tables.len(),
+            "tables": catalog.tables().len(),
             "transactions": self.node.open_transactions(),
         })
     }

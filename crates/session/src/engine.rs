@@ -70,9 +70,9 @@ impl SqlEngine {
         if limit.is_some_and(|limit| sessions.count_clients(|user, _| user == role.name) > limit as usize) {
             return Err(too_many("role", &role.name));
         }
-        let limit = catalog.databases.get(&database).and_then(|database| database.connection_limit);
+        let limit = catalog.databases().get(&database).and_then(|database| database.connection_limit);
         if limit.is_some_and(|limit| sessions.count_clients(|_, own| own == database) > limit as usize) {
-            return Err(too_many("database", catalog.database_name(database)));
+            return Err(too_many("database", catalog.databases().name_of(database)));
         }
         Ok(())
     }
@@ -82,7 +82,7 @@ impl SqlEngine {
 impl Database for SqlEngine {
     async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
         let catalog = self.shared.cluster.catalog();
-        let Some(role) = catalog.roles.get(&startup.user).filter(|r| r.login) else {
+        let Some(role) = catalog.roles().get(&startup.user).filter(|r| r.login) else {
             return Err(Error::new(
                 ErrorKind::InvalidAuthorization,
                 format!("role \"{}\" is not permitted to log in", startup.user),
@@ -94,13 +94,13 @@ impl Database for SqlEngine {
             self.check_connection_limits(&catalog, role, database)?;
             Ok(Box::new(session.with_client(startup.client)))
         };
-        let key = (catalog.version, database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
+        let key = (catalog.version(), database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {
             return open(settings, vec![]);
         }
         let mut settings = self.shared.default_settings(&startup.user, role.superuser);
         settings.set_database(database);
-        if let Some(own) = catalog.databases.get(&database) {
+        if let Some(own) = catalog.databases().get(&database) {
             settings.set_locale(own.locale_names());
         }
         // An endpoint runs as its owner, so its caller must not choose how its names are resolved.
@@ -123,7 +123,7 @@ impl Database for SqlEngine {
             }
         }
         if let Some(role) = &startup.role {
-            settings.act_as(role, catalog.is_superuser(role));
+            settings.act_as(role, catalog.roles().is_superuser(role));
         }
         settings.save_as_defaults();
         let settings = Arc::new(settings);
@@ -139,7 +139,7 @@ impl Database for SqlEngine {
 
     fn credentials(&self, user: &str) -> Option<Credentials> {
         let catalog = self.shared.cluster.catalog();
-        let role = catalog.roles.get(user).filter(|r| r.login)?;
+        let role = catalog.roles().get(user).filter(|r| r.login)?;
         // Treat the user as unknown, so that the client cannot learn whether the expired password was correct.
         if role.password.is_some() && role.valid_until.is_some_and(|until| until <= clock::now()) {
             return None;
@@ -182,7 +182,7 @@ impl Database for SqlEngine {
     }
 
     fn has_password(&self) -> bool {
-        self.shared.cluster.catalog().has_password()
+        self.shared.cluster.catalog().roles().has_password()
     }
 
     fn objects(&self, location: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {

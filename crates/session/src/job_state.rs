@@ -37,13 +37,13 @@ impl Jobs {
             metrics.is_failing |= JobId::of(JobId::CHANGEFEED, *id).error_in(&jobs).is_some();
             Some(metrics)
         };
-        catalog.changefeeds.keys().filter_map(metrics).collect()
+        catalog.changefeeds().keys().filter_map(metrics).collect()
     }
 
     /// Removes the state of the jobs that are no longer in the catalog.
     pub(crate) fn retain(&self, catalog: &Catalog) {
-        self.consumers.0.lock().retain(|id, _| catalog.consumers.contains_key(id));
-        self.changefeeds.lock().retain(|id, _| catalog.changefeeds.contains_key(id));
+        self.consumers.0.lock().retain(|id, _| catalog.consumers().contains_key(id));
+        self.changefeeds.lock().retain(|id, _| catalog.changefeeds().contains_key(id));
     }
 }
 
@@ -64,6 +64,6 @@ impl ConsumerStats {
             let failing = JobId::of(JobId::CONSUMER, *id).error_in(&jobs).is_some();
             Some(ConsumerMetrics { failing, ..all.get(id)?.clone() })
         };
-        catalog.consumers.keys().filter_map(metrics).collect()
+        catalog.consumers().keys().filter_map(metrics).collect()
     }
 }

@@ -41,7 +41,7 @@ impl CatalogWriter {
         let mut bases = std::mem::take(&mut self.bases);
         let last = bases.last().filter(|(_, last, base)| {
             *last < stamp
-                && base.version < catalog.version
+                && base.version() < catalog.version()
                 && archive.directory("catalogs", *last) == archive.directory("catalogs", stamp)
         });
         let number = last.map_or(0, |(number, ..)| number + 1);

@@ -223,9 +223,9 @@ async fn catalogs_are_deltas_that_outlive_earlier_periods() -> Result<()> {
     let (mut writer, mut catalog, mut written) = (catalogs::CatalogWriter::default(), Catalog::initial(), vec![]);
     for time in 0..20 {
         for _ in 0..if time == 0 { 1000 } else { 1 } {
-            catalog.access.owners.insert(RelationId(rng.random()), rng.random::<u64>().to_string());
+            let (name, attributes) = (rng.random::<u128>().to_string(), Default::default());
+            catalog = catalog.apply(&atoll_model::CatalogCommand::CreateRole { name, attributes })?;
         }
-        catalog.version.0 += 1;
         writer.write(&archive, stamp(time), catalog.clone()).await?;
         let bytes = archive.find(&archive.catalog_name(stamp(time))).await?.map_or(0, |entry| entry.bytes);
         assert_eq!(bytes > 5000, time % 8 == 0, "{bytes} bytes at {time}");

@@ -144,7 +144,8 @@ impl TableLoader {
                 Err(error) if error.kind() == ErrorKind::SerializationFailure => continue,
                 locked => locked?,
             }
-            let has_group = table.fragments.iter().any(|own| own.replicas.iter().any(|site| catalog.is_group(*site)));
+            let has_group =
+                table.fragments.iter().any(|own| own.replicas.iter().any(|site| catalog.sites().is_group(*site)));
             let remaining = match has_group {
                 _ if table.leaderless().is_some() => LEADERLESS_TRANSACTION_BYTES,
                 true => GROUP_TRANSACTION_BYTES,

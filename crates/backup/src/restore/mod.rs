@@ -80,7 +80,7 @@ impl Restore<'_> {
     /// Returns the conversion for a single table whose object IDs would name other objects in the target.
     fn name_conversion(&self) -> Option<NameConversion> {
         let RestoreScope::Table(id, _) = &self.scope else { return None };
-        let table = self.source.catalog.tables.get(id)?;
+        let table = self.source.catalog.tables().get(id)?;
         let is_foreign = self.source.backup.cluster != self.target.cluster.backups().cluster();
         (is_foreign && table.columns.iter().any(Column::holds_object_ids))
             .then(|| NameConversion { table: table.clone(), namer: self.name_objects.clone() })
@@ -96,7 +96,9 @@ impl Restore<'_> {
     fn plan(&self) -> Result<Arc<RestorePlan>> {
         let (mut source, target) = (self.source.catalog.clone(), self.target.cluster.catalog());
         if let Some(conversion) = self.name_conversion() {
-            source.tables.insert(conversion.table.id, Arc::new(conversion.definition()?));
+            let mut tables = source.tables().clone();
+            tables.insert(conversion.table.id, Arc::new(conversion.definition()?));
+            source = source.with_tables(tables);
         }
         RestorePlan::new(source, self.scope.clone(), &target, &self.sites).map(Arc::new)
     }
@@ -122,7 +124,7 @@ impl Restore<'_> {
     }
 
     fn staging_schema(&self, catalog: &Catalog) -> Option<SchemaId> {
-        catalog.schema(DatabaseId::DEFAULT, &self.staging.0).map(|schema| schema.id)
+        catalog.schemas().named(DatabaseId::DEFAULT, &self.staging.0).map(|schema| schema.id)
     }
 
     /// Creates the staging tables, and checks that they could be published.
@@ -161,7 +163,8 @@ impl Restore<'_> {
         txn.apply(CatalogCommand::Restore(plan.clone(), RestoreStep::Publish(schema))).await?;
         let after = txn.catalog();
         txn.apply((self.adapt_texts)(plan, &before, &after)?).await?;
-        let created: Vec<_> = after.sequences.values().filter(|new| !before.sequences.contains_key(&new.id)).collect();
+        let created: Vec<_> =
+            after.sequences().values().filter(|new| !before.sequences().contains_key(&new.id)).collect();
         for (old, new) in plan.sequences().into_iter().zip(created) {
             let (value, is_called) = self.source.sequence_position(old).ok_or_else(|| {
                 Error::new(ErrorKind::DataCorrupted, format!("backup has no position for sequence \"{}\"", new.name))
@@ -188,5 +191,5 @@ impl Restore<'_> {
 /// Counts the tables from which a table's fragmentation is derived.
 fn ancestors(catalog: &Catalog, table: &Table) -> usize {
     let Fragmentation::Derived { parent, .. } = &table.fragmentation else { return 0 };
-    catalog.tables.get(parent).map_or(0, |parent| 1 + ancestors(catalog, parent))
+    catalog.tables().get(parent).map_or(0, |parent| 1 + ancestors(catalog, parent))
 }

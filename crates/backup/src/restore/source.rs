@@ -75,8 +75,10 @@ impl RestoreSource {
         let (catalog, time) = (manifest.catalog.clone(), backup.taken_at);
         let mut source = RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None };
         if source.backup.salvage.is_some() {
-            let keys = source.catalog.tables.values_mut().flat_map(|table| &mut Arc::make_mut(table).foreign_keys);
+            let mut tables = source.catalog.tables().clone();
+            let keys = tables.values_mut().flat_map(|table| &mut Arc::make_mut(table).foreign_keys);
             keys.for_each(|key| key.options.not_valid = true);
+            source.catalog = source.catalog.with_tables(tables);
         }
         if let Some(end) = options.as_of {
             progress.set_phase("reading the change log");
@@ -141,7 +143,7 @@ impl RestoreSource {
             };
             old.key == table.key && table.columns.iter().all(is_same)
         };
-        if !self.manifest.catalog.tables.get(&table.id).is_none_or(fits) {
+        if !self.manifest.catalog.tables().get(&table.id).is_none_or(fits) {
             return Err(unknown("a column of this leaderless table was altered"));
         }
         Ok(Some(format!("leaderless table \"{name}\" has the rows that it had in backup {}", self.backup.id)))
@@ -163,7 +165,7 @@ impl RestoreSource {
             store: self.store.clone(),
             cluster: self.backup.cluster,
             chunks: self.manifest.tables.remove(&table.id).filter(|_| !is_emptied).unwrap_or_default(),
-            stored: self.manifest.catalog.tables.get(&table.id).unwrap_or(&table).clone(),
+            stored: self.manifest.catalog.tables().get(&table.id).unwrap_or(&table).clone(),
             keeps_placement: self.changes.is_none(),
             is_salvaged: self.backup.salvage.is_some(),
             table,

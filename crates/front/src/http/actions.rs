@@ -81,7 +81,7 @@ pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) 
     let result = caller.execute(sql.clone(), vec![], ExecutionOptions::default()).await?;
     let catalog = caller.database.catalog();
     let fragments = target_table
-        .and_then(|target_table| catalog.tables.get(&target_table.id))
+        .and_then(|target_table| catalog.tables().get(&target_table.id))
         .map(|target_table| number_fragments(&catalog, target_table));
     Ok(Json(Done { success: true, statement: sql, data: result.data, fragments }).into_response())
 }
@@ -228,7 +228,7 @@ fn sql_tuple(values: Vec<String>) -> Result<Option<String>> {
 
 fn number_fragments(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
     let describe = |(pid, fragment): (usize, &Fragment)| {
-        let sites = fragment.replicas.iter().map(|site| catalog.site_name(*site)).collect();
+        let sites = fragment.replicas.iter().map(|site| catalog.sites().name_of(*site)).collect();
         Numbered { pid, name: fragment.name.clone(), sites }
     };
     sorted_fragments(table).into_iter().enumerate().map(describe).collect()

@@ -75,7 +75,7 @@ pub(super) async fn add(
         return Err(HttpError::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
     }
     let _permit = UPLOAD_PERMITS.acquire().await.map_err(|_| Error::internal("blob upload semaphore is closed"))?;
-    let site = database.catalog().object_store().cloned();
+    let site = database.catalog().services().object_store().cloned();
     let store = database.objects(ObjectStoreRef::Site(site.as_ref()))?;
     let object = random_object_name()?;
     let (chunks, digest) = hash_body(request.into_body().into_data_stream());
@@ -163,8 +163,8 @@ pub(super) async fn find(
 
 pub(super) fn check_privileges(catalog: &Catalog, user: &str, required: Privileges) -> Result<()> {
     let is_allowed = match catalog.table(BLOBS_TABLE) {
-        Some(table) => catalog.privileges_of(user, Securable::Relation(table.id)).contains(required),
-        None => catalog.is_superuser(user),
+        Some(table) => catalog.security().privileges_of(user, Securable::Relation(table.id)).contains(required),
+        None => catalog.roles().is_superuser(user),
     };
     if is_allowed {
         return Ok(());

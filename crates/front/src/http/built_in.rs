@@ -46,7 +46,11 @@ pub(super) async fn call(
         let user = queries.authenticator.user(database, client, request.headers(), request.uri()).await?;
         let caller = Caller { queries, database, catalog: database.catalog(), user };
         // The handlers' errors describe tables before a session has checked this.
-        caller.catalog.check_privileges(&caller.user, Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT)?;
+        caller.catalog.security().check_privileges(
+            &caller.user,
+            Securable::Database(DatabaseId::DEFAULT),
+            Privileges::CONNECT,
+        )?;
         match built_in_route {
             BuiltInRoute::Data(target) => data::call(&caller, target, request).await,
             BuiltInRoute::Action(action) => actions::call(&caller, action, request).await,

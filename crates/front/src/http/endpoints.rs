@@ -52,7 +52,7 @@ pub(super) async fn call(
     let uri = request.uri().clone();
     let path = path_segments(&uri)?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    let candidates = catalog.endpoints_at(&path);
+    let candidates = catalog.routes().endpoints_at(&path);
     if candidates.is_empty() {
         return Ok(Box::pin(built_in::call(&endpoints.queries, &*database, client, &path, request)).await);
     }
@@ -109,7 +109,7 @@ async fn run_endpoint(
             .collect(),
         params: statement.parameters.iter().map(|name| arguments.value(name)).collect(),
     });
-    let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
+    let startup = endpoints.queries.startup(user.clone(), Some(catalog.security().owner_of(endpoint.id).to_owned()));
     let options = ExecutionOptions {
         returns: Some(endpoint.definition.returns),
         idempotency,
@@ -119,7 +119,7 @@ async fn run_endpoint(
     let result = endpoints.queries.clone().execute(database, startup, steps.collect(), options).await?;
     if endpoint.definition.returns == Returns::Blob {
         // The statement can return any blob ID, so check that the endpoint's owner may read blobs.
-        blobs::check_privileges(catalog, catalog.owner_of(endpoint.id), Privileges::SELECT)?;
+        blobs::check_privileges(catalog, catalog.security().owner_of(endpoint.id), Privileges::SELECT)?;
         let Some(id) = blob_id(&result)? else { return Err(not_found(uri).await) };
         let blob = blobs::find(&endpoints.queries, database, user, &id).await?;
         let Some(blob) = blob else { return Err(not_found(uri).await) };
@@ -144,7 +144,7 @@ fn blob_id(result: &QueryAnswer) -> Result<Option<String>, Error> {
 }
 
 fn may_execute(catalog: &Catalog, user: &str, endpoint: &Endpoint) -> bool {
-    catalog.privileges_of(user, Securable::Relation(endpoint.id)).contains(Privileges::EXECUTE)
+    catalog.security().privileges_of(user, Securable::Relation(endpoint.id)).contains(Privileges::EXECUTE)
 }
 
 /// Splits the request path into percent-decoded segments.
@@ -251,11 +251,12 @@ pub(super) async fn describe(
         return Ok(Json(document));
     };
     let catalog = database.catalog();
-    for endpoint in catalog.endpoints.values() {
-        if catalog.disabled_reason(endpoint).is_some() || !may_execute(&catalog, &user, endpoint) {
+    for endpoint in catalog.endpoints().values() {
+        if catalog.routes().disabled_reason(endpoint).is_some() || !may_execute(&catalog, &user, endpoint) {
             continue;
         }
-        let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
+        let startup =
+            endpoints.queries.startup(user.clone(), Some(catalog.security().owner_of(endpoint.id).to_owned()));
         // If the statements no longer prepare after a schema change, describe the parameters without types.
         let types = infer_types(&*database, startup, &endpoint.definition).await.unwrap_or_default();
         let definition = &endpoint.definition;

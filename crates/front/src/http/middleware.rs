@@ -34,17 +34,20 @@ impl MonitoringRole {
     /// Returns true if the role has CONNECT on the database of a schema.
     pub(super) fn sees_schema(&self, schema: SchemaId) -> bool {
         self.0.as_ref().is_none_or(|(user, catalog)| {
-            catalog.privileges_of(user, Securable::Database(catalog.database_of(schema))).contains(Privileges::CONNECT)
+            catalog
+                .security()
+                .privileges_of(user, Securable::Database(catalog.schemas().database_of(schema)))
+                .contains(Privileges::CONNECT)
         })
     }
 
     /// Returns true if the role sees all tables of a changefeed.
     pub(super) fn sees_changefeed(&self, name: &str) -> bool {
         let Some((_, catalog)) = &self.0 else { return true };
-        catalog.changefeeds.values().find(|feed| feed.name == name).is_some_and(|feed| {
+        catalog.changefeeds().values().find(|feed| feed.name == name).is_some_and(|feed| {
             feed.tables
                 .iter()
-                .filter_map(|id| catalog.tables.get(id))
+                .filter_map(|id| catalog.tables().get(id))
                 .all(|table| self.sees_schema(table.name.schema()))
         })
     }

@@ -69,13 +69,13 @@ impl Tracer {
     /// the read.
     pub(super) async fn sites(&self, trace: &Trace, catalog: &Catalog) -> Vec<String> {
         let has_leaders =
-            trace.sites.iter().any(|(site, may_use_follower)| !may_use_follower && catalog.is_group(*site));
+            trace.sites.iter().any(|(site, may_use_follower)| !may_use_follower && catalog.sites().is_group(*site));
         let groups = if has_leaders { self.process.groups().await } else { vec![] };
         let mut names: Vec<String> = vec![];
         for (site, may_use_follower) in &trace.sites {
             let leader =
                 groups.iter().find(|group| group.site == *site && !may_use_follower).and_then(|g| g.leader.clone());
-            let name = leader.or_else(|| Some(catalog.sites.get(site)?.name.clone()));
+            let name = leader.or_else(|| Some(catalog.sites().get(site)?.name.clone()));
             if let Some(name) = name.filter(|name| !names.contains(name)) {
                 names.push(name);
             }

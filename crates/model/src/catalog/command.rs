@@ -1,39 +1,35 @@
 //! Catalog commands. DDL statements are bound to these commands, which a standalone server logs and a cluster
 //! replicates.
 //!
-//! Invariant: a command carries no IDs for new objects. [`super::Catalog::apply`] assigns them deterministically.
+//! Invariant: a command carries no IDs for new objects. [`Catalog::apply`] assigns them deterministically.
 
-mod definitions;
-
-pub use definitions::{
-    NewColumn, NewForeignKey, NewFragment, NewFragmentation, NewIndex, NewSequence, NewTable, TableChange,
+use crate::{
+    BrokerTopic, Catalog, ChangefeedChange, ClusterSettings, Collation, ConsumerDefinition, DatabaseId, DefaultKind,
+    EndpointDefinition, LayoutStep, MembershipOptions, NamespaceCommand, NewFragment, NewIndex, NewSequence, NewTable,
+    ObjectCommand, ObjectId, OptionChange, Privileges, RefreshSettings, RelationId, RelationName, RepartitionStep,
+    RepositoryChange, RoleChange, Routine, RuleChange, SchemaId, Securable, SiteEngine, TableChange, TypeCommand,
 };
-
-use super::{ConsumerDefinition, EndpointDefinition, Privileges, RepartitionStep, RoleChange, SiteEngine};
-use crate::RelationName;
-use crate::{DatabaseId, DefaultKind, NamespaceCommand, SchemaId, Securable};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A change to the catalog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CatalogCommand {
-    /// Replaces the [stored texts](super::Catalog::stored_texts) of objects, after a rename.
-    ReplaceTexts(Vec<(super::ObjectId, Vec<String>)>),
+    /// Replaces the [stored texts](crate::Texts::all) of objects, after a rename.
+    ReplaceTexts(Vec<(ObjectId, Vec<String>)>),
     /// CREATE FUNCTION, PROCEDURE or AGGREGATE, and ALTER FUNCTION.
     DefineRoutine {
         /// The definition. Its ID is ignored.
-        routine: Box<super::Routine>,
+        routine: Box<Routine>,
         /// True to replace the routine that has the same signature.
         replace: bool,
     },
     /// Changes the triggers, policies or options of a table or view.
-    Rule(RelationName, super::RuleChange),
+    Rule(RelationName, RuleChange),
     /// Creates, alters or drops a repository.
-    Repository(super::RepositoryChange),
+    Repository(RepositoryChange),
     /// ALTER CLUSTER. The caller must have read the previous settings under the catalog lock.
-    SetClusterSettings(super::ClusterSettings),
+    SetClusterSettings(ClusterSettings),
     /// CREATE SITE
     CreateSite {
         /// The site's name.
@@ -181,7 +177,7 @@ pub enum CatalogCommand {
         /// The table.
         table: RelationName,
         /// The step.
-        step: super::LayoutStep,
+        step: LayoutStep,
     },
     /// DROP INDEX
     DropIndex {
@@ -209,13 +205,13 @@ pub enum CatalogCommand {
         cascade: bool,
     },
     /// Renames, moves, comments on, rebuilds or removes an object.
-    Object(super::ObjectCommand),
+    Object(ObjectCommand),
     /// CREATE SEQUENCE
     CreateSequence(NewSequence),
     /// CREATE EXTENSION
     CreateExtension(RelationName),
     /// CREATE COLLATION. The ID is ignored.
-    CreateCollation(super::Collation),
+    CreateCollation(Collation),
     /// DROP SEQUENCE
     DropSequence {
         /// The sequence's name.
@@ -224,7 +220,7 @@ pub enum CatalogCommand {
     /// Creates the blob metadata table, unless it exists.
     CreateBlobs,
     /// Creates, changes or drops a type.
-    Type(super::TypeCommand),
+    Type(TypeCommand),
     /// Creates the table of stored responses to requests with an `Idempotency-Key`, unless it exists.
     #[serde(rename = "CreateAnswers")]
     CreateResponseTable,
@@ -249,7 +245,7 @@ pub enum CatalogCommand {
         /// The minimum time for which events are retained, in seconds.
         retention: Option<u64>,
         /// The broker that stores the events, or `None` if the table stores them.
-        broker: Option<Box<super::BrokerTopic>>,
+        broker: Option<Box<BrokerTopic>>,
     },
     /// CREATE MATERIALIZED VIEW. If `as_of` is set, the caller must insert the rows.
     CreateMaterialized {
@@ -264,7 +260,7 @@ pub enum CatalogCommand {
         /// The time at which the query was run.
         as_of: Option<i64>,
         /// The settings of the creating session.
-        settings: Option<super::RefreshSettings>,
+        settings: Option<RefreshSettings>,
     },
     /// REFRESH MATERIALIZED VIEW. Truncates the view. If `as_of` is set, the caller must insert the new rows.
     Refresh {
@@ -304,7 +300,7 @@ pub enum CatalogCommand {
         replace: bool,
     },
     /// Creates, changes or drops the changefeed with this name.
-    Changefeed(String, super::ChangefeedChange),
+    Changefeed(String, ChangefeedChange),
     /// DROP CONSUMER
     DropConsumer {
         /// The consumer's name.
@@ -347,7 +343,7 @@ pub enum CatalogCommand {
         admin: bool,
         /// WITH INHERIT and WITH SET
         #[serde(default)]
-        options: super::MembershipOptions,
+        options: MembershipOptions,
         /// The role that grants the membership.
         grantor: String,
     },
@@ -361,7 +357,7 @@ pub enum CatalogCommand {
         admin_only: bool,
         /// The options that INHERIT OPTION FOR and SET OPTION FOR turn off. The membership then remains.
         #[serde(default)]
-        options: super::MembershipOptions,
+        options: MembershipOptions,
     },
     /// GRANT privileges. The caller must have checked that the grantor is authorized.
     Grant(Grant),
@@ -381,7 +377,7 @@ pub enum CatalogCommand {
     },
 
     /// A step of RESTORE.
-    Restore(std::sync::Arc<super::RestorePlan>, super::RestoreStep),
+    Restore(std::sync::Arc<RestorePlan>, RestoreStep),
     /// A change to databases or schemas.
     Namespace(NamespaceCommand),
     /// ALTER … OWNER TO, for any kind of object.
@@ -448,24 +444,36 @@ pub struct Grant {
     pub grantable: bool,
 }
 
-/// A change to one site option. `Debug` omits the values because they may be passwords.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OptionChange {
-    /// Adds an option.
-    Add(String, String),
-    /// Changes the value of an existing option.
-    Set(String, String),
-    /// Removes an option.
-    Drop(String),
+/// The objects that a restore brings back.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RestoreScope {
+    /// All objects, with their IDs. The target must be empty.
+    Cluster,
+    /// The table with this ID in the backup. It gets a new ID and this name.
+    Table(RelationId, RelationName),
 }
 
-impl fmt::Debug for OptionChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (change, option) = match self {
-            OptionChange::Add(option, _) => ("Add", option),
-            OptionChange::Set(option, _) => ("Set", option),
-            OptionChange::Drop(option) => ("Drop", option),
-        };
-        f.debug_tuple(change).field(option).finish()
-    }
+/// A step of a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoreStep {
+    /// Skips the IDs that the backup uses, so that the temporary schema gets none of them.
+    ReserveIds,
+    /// Creates the staging tables in this schema.
+    Stage(SchemaId),
+    /// Replaces this schema and its staging tables with the restored objects.
+    Publish(SchemaId),
+    /// Drops this schema and its staging tables.
+    Discard(SchemaId),
+}
+
+/// The definitions of a backup, adapted to the sites of the target.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RestorePlan {
+    /// The backup's catalog. The tables in scope refer to the target's sites.
+    pub(crate) source: Catalog,
+    pub(crate) scope: RestoreScope,
+    /// The commands that create missing replica groups. After they are committed, the plan must be made again.
+    pub new_groups: Vec<CatalogCommand>,
+    /// The ways in which the restored objects differ from the original ones.
+    pub warnings: BTreeSet<String>,
 }

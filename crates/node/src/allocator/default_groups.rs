@@ -26,11 +26,11 @@ impl ClusterSnapshot {
     pub(super) async fn take(allocator: &Allocator, balances: bool) -> Result<ClusterSnapshot> {
         let (catalog, mut groups) = (allocator.node.catalog.latest(), Groups::new());
         let home = allocator.node.home.branch().await?;
-        for group in catalog.groups() {
+        for group in catalog.sites().groups() {
             let Some(owner) = group.default_for() else { continue };
             let to_node = |site: SiteId| node_of(&catalog, site);
             let voters = Roster::read(&*home, group.id)?.into_iter().flat_map(|roster| roster.quorum_config.members);
-            let members = catalog.storage_sites(group.id).into_iter().filter_map(to_node).collect();
+            let members = catalog.sites().storage_sites(group.id).into_iter().filter_map(to_node).collect();
             groups.insert(owner, GroupState { members, voters: voters.filter_map(to_node).collect() });
         }
         home.rollback();
@@ -38,7 +38,7 @@ impl ClusterSnapshot {
     }
 
     pub(super) fn planner(&self) -> GroupPlanner<'_> {
-        let settings = &self.catalog.cluster_settings;
+        let settings = self.catalog.cluster_settings();
         let policy = GroupPolicy {
             creates_groups: settings.default_replication == DefaultReplication::Quorum,
             replicas: settings.default_replicas as usize,
@@ -85,7 +85,7 @@ impl ClusterSnapshot {
                 self.groups.get(&owner).filter(|group| !group.is_changing() && group.members.contains(&owner))?;
             group.members.iter().all(|node| self.topology.is_eligible(*node)).then_some((owner, site.id))
         };
-        self.catalog.groups().filter_map(target).collect()
+        self.catalog.sites().groups().filter_map(target).collect()
     }
 
     /// Drops a retiring group that no table or transaction uses any more, if there is one.
@@ -106,18 +106,19 @@ impl ClusterSnapshot {
     fn retired_group(&self) -> Option<(SiteId, String)> {
         let catalog = &self.catalog;
         let is_used = |group: SiteId| {
-            let mut fragments = catalog.tables.values().flat_map(|t| t.fragments.iter().chain(t.target_fragments()));
+            let mut fragments = catalog.tables().values().flat_map(|t| t.fragments.iter().chain(t.target_fragments()));
             fragments.any(|fragment| fragment.all_replicas().any(|site| site == group))
-                || catalog.allocations.values().any(|allocation| allocation.sites.contains(&group))
+                || catalog.allocations().values().any(|allocation| allocation.sites.contains(&group))
         };
         let owners = self.groups.keys().filter(|owner| self.is_retiring(**owner));
-        let retired = owners.filter_map(|owner| catalog.default_group_of(*owner)).find(|group| !is_used(group.id));
+        let retired =
+            owners.filter_map(|owner| catalog.sites().default_group_of(*owner)).find(|group| !is_used(group.id));
         retired.map(|group| (group.id, group.name.clone()))
     }
 
     fn command(&self, step: &GroupStep) -> CatalogCommand {
-        let (catalog, group) = (&*self.catalog, self.catalog.default_group_of(step.owner));
-        let current = group.map_or_else(Vec::new, |group| catalog.storage_sites(group.id));
+        let (catalog, group) = (&*self.catalog, self.catalog.sites().default_group_of(step.owner));
+        let current = group.map_or_else(Vec::new, |group| catalog.sites().storage_sites(group.id));
         let site_on = |node: &NodeId| {
             let member = current.iter().copied().find(|site| node_of(catalog, *site) == Some(*node));
             member.or_else(|| self.topology.nodes.get(node).map(|state| state.site))
@@ -125,7 +126,7 @@ impl ClusterSnapshot {
         let members: Vec<SiteId> = step.members.iter().filter_map(site_on).collect();
         match group {
             Some(group) => set_members(catalog, group.id, &members),
-            None => catalog.create_default_group(step.owner, &members),
+            None => catalog.placement().create_default_group(step.owner, &members),
         }
     }
 
@@ -133,7 +134,8 @@ impl ClusterSnapshot {
     async fn commit(&self, node: &Arc<NodeContext>, command: CatalogCommand) -> Result<bool> {
         let mut is_current = false;
         change_catalog(node, |latest| {
-            is_current = latest.sites == self.catalog.sites && latest.cluster_settings == self.catalog.cluster_settings;
+            is_current =
+                latest.sites() == self.catalog.sites() && latest.cluster_settings() == self.catalog.cluster_settings();
             Ok(Vec::from_iter(is_current.then_some(command)))
         })
         .await?;

@@ -61,7 +61,7 @@ pub(super) async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> 
         |fragment: &Fragment| fragment.replicas.iter().all(|site| lost.iter().any(|lost| lost.id == *site));
     let has_lost_fragment = |table: &&Arc<Table>| table.fragments.iter().any(has_only_lost_replicas);
     let tables: Vec<&str> =
-        catalog.tables.values().filter(has_lost_fragment).map(|table| table.name.as_str()).collect();
+        catalog.tables().values().filter(has_lost_fragment).map(|table| table.name.as_str()).collect();
     if !tables.is_empty() {
         return Err(Error::new(
             ErrorKind::NotInPrerequisiteState,
@@ -71,7 +71,7 @@ pub(super) async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> 
     }
     let started = Instant::now();
     for site in lost {
-        let is_pending = || node.catalog.latest().can_mark_site_stale(site.id, true);
+        let is_pending = || node.catalog.latest().placement().can_mark_site_stale(site.id, true);
         while is_pending() {
             let command = CatalogCommand::MarkSiteStale { site: site.name.clone(), lost: true };
             match apply_replica_change(node, command).await {
@@ -96,7 +96,7 @@ pub(super) async fn mark_lost_if_down(node: &Arc<NodeContext>, leaving: NodeId) 
     let Some(down) = down_error(node, leaving) else { return Ok(false) };
     let catalog = node.catalog.latest();
     let is_on_node = |table: &Arc<Table>| table.fragments.iter().any(|f| has_replica_on(&catalog, f, leaving));
-    if catalog.tables.values().any(|table| table.leaderless().is_some() && is_on_node(table)) {
+    if catalog.tables().values().any(|table| table.leaderless().is_some() && is_on_node(table)) {
         return Err(down);
     }
     mark_node_lost(node, leaving).await?;
@@ -134,7 +134,7 @@ pub(super) fn is_drained(
     leaving: NodeId,
     last_progress: &mut Instant,
 ) -> Result<bool> {
-    let mut fragments = catalog.tables.values().flat_map(|table| table.fragments.iter().map(move |f| (table, f)));
+    let mut fragments = catalog.tables().values().flat_map(|table| table.fragments.iter().map(move |f| (table, f)));
     let Some((table, fragment)) = fragments.find(|(_, fragment)| has_replica_on(catalog, fragment, leaving)) else {
         return Ok(true);
     };

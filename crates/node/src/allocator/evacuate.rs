@@ -22,11 +22,11 @@ pub(super) async fn check_spare_nodes(allocator: &Allocator, leaving: NodeId) ->
     let mut snapshot = ClusterSnapshot::take(allocator, false).await?;
     snapshot.topology.nodes.entry(leaving).and_modify(|state| state.is_drained = true);
     let ClusterSnapshot { catalog, topology, .. } = &snapshot;
-    for group in catalog.groups().filter(|group| group.default_for().is_none()) {
+    for group in catalog.sites().groups().filter(|group| group.default_for().is_none()) {
         replacement(catalog, topology, group.id, leaving)?;
     }
     let Some(owner) = snapshot.planner().group_that_needs(leaving) else { return Ok(()) };
-    let name = catalog.default_group_of(owner).map_or("", |group| group.name.as_str());
+    let name = catalog.sites().default_group_of(owner).map_or("", |group| group.name.as_str());
     Err(no_replacement_error(name, leaving)
         .detail("Too few of the other nodes are running and not drained.")
         .hint("Start or remove the nodes that are down, or add a node."))
@@ -39,8 +39,8 @@ pub(super) async fn check_spare_nodes(allocator: &Allocator, leaving: NodeId) ->
 /// `NotInPrerequisiteState` if there is no spare node or a group has no quorum, or any error from changing the catalog.
 pub(super) async fn replace_members(allocator: &Allocator, epoch: u64, leaving: NodeId) -> Result<()> {
     let catalog = settle_default_groups(allocator, epoch, false).await?.catalog;
-    let mut groups: Vec<SiteId> = catalog.groups().map(|group| group.id).collect();
-    groups.sort_by_key(|group| !catalog.is_default_group(*group));
+    let mut groups: Vec<SiteId> = catalog.sites().groups().map(|group| group.id).collect();
+    groups.sort_by_key(|group| !catalog.sites().is_default_group(*group));
     for group in groups {
         change_catalog(&allocator.node, |latest| {
             replacement(latest, &allocator.topology(latest), group, leaving).map(Vec::from_iter)
@@ -62,7 +62,7 @@ pub(super) async fn settle_default_groups(
         node.role.confirm_coordinator(epoch).await?;
         let snapshot = ClusterSnapshot::take(allocator, balances).await?;
         let running = snapshot.planner().changing_owners().next();
-        let running = running.and_then(|owner| snapshot.catalog.default_group_of(owner)).map(|group| group.id);
+        let running = running.and_then(|owner| snapshot.catalog.sites().default_group_of(owner)).map(|group| group.id);
         let changed = snapshot.change_members(node).await;
         let progress = match (changed, running) {
             (Ok(false), None) => return Ok(snapshot),
@@ -81,16 +81,16 @@ fn replacement(
     leaving: NodeId,
 ) -> Result<Option<CatalogCommand>> {
     let memberships = |node: NodeId| {
-        let members = catalog.groups().flat_map(|other| catalog.storage_sites(other.id));
+        let members = catalog.sites().groups().flat_map(|other| catalog.sites().storage_sites(other.id));
         members.filter(|member| node_of(catalog, *member) == Some(node)).count()
     };
-    let (mut members, mut is_changed) = (catalog.storage_sites(group), false);
+    let (mut members, mut is_changed) = (catalog.sites().storage_sites(group), false);
     while let Some(position) = members.iter().position(|member| node_of(catalog, *member) == Some(leaving)) {
         let nodes = members.iter().filter_map(|member| node_of(catalog, *member));
         let others: Vec<NodeId> = nodes.filter(|node| *node != leaving).collect();
         let spares = topology.eligible_nodes().filter(|node| *node != leaving && !others.contains(node));
         let spare = spares.min_by_key(|node| (topology.count_in_zone(*node, &others), memberships(*node)));
-        let spare = spare.ok_or_else(|| no_spare_node_error(&catalog.site_name(group), leaving))?;
+        let spare = spare.ok_or_else(|| no_spare_node_error(&catalog.sites().name_of(group), leaving))?;
         members[position] = topology.nodes[&spare].site;
         is_changed = true;
     }
@@ -119,7 +119,7 @@ async fn wait_until_left(allocator: &Allocator, epoch: u64, group: SiteId, leavi
         node.role.confirm_coordinator(epoch).await?;
         let catalog = node.catalog.latest();
         let roster = Roster::read(&*node.home.branch().await?, group)?;
-        let Some(roster) = roster.filter(|_| catalog.is_group(group)) else { return Ok(()) };
+        let Some(roster) = roster.filter(|_| catalog.sites().is_group(group)) else { return Ok(()) };
         let is_leaving = |site: &SiteId| node_of(&catalog, *site) == Some(leaving);
         let is_being_emptied =
             allocator.topology(&catalog).is_up(leaving) && roster.former_members.iter().any(is_leaving);
@@ -148,7 +148,7 @@ async fn check_progress(node: &NodeContext, group: SiteId) -> Result<()> {
     let (catalog, voters) =
         (node.catalog.latest(), roster.map(|roster| roster.quorum_config.members).unwrap_or_default());
     let is_failing = |member: &&MemberInfo| {
-        let is_new = catalog.site(&member.name).is_some_and(|site| !voters.contains(&site.id));
+        let is_new = catalog.sites().named(&member.name).is_some_and(|site| !voters.contains(&site.id));
         is_new && (member.role == Role::Down || member.is_stuck())
     };
     let cause = match (&info.problem, info.members.iter().find(is_failing)) {

@@ -49,7 +49,7 @@ async fn watch_outages(allocator: Weak<Allocator>) {
 
 /// Returns true if the task may have work in a cluster with this catalog.
 pub(super) fn is_enabled(catalog: &Catalog) -> bool {
-    catalog.cluster_settings.affect_placement() || catalog.default_groups().next().is_some()
+    catalog.cluster_settings().affect_placement() || catalog.sites().default_groups().next().is_some()
 }
 
 #[derive(Default)]
@@ -68,12 +68,12 @@ impl Healer {
         let topology = allocator.topology(&catalog);
         // A coordinator that is stopping or was removed would leave in the middle of a change, with its locks held.
         let is_leaving = !topology.is_up(node.coordinator.me().node);
-        let state = Some((catalog.version, topology));
+        let state = Some((catalog.version(), topology));
         if is_leaving || !is_enabled(&catalog) || self.settled == state {
             return Ok(POLL_INTERVAL);
         }
         self.settled = None;
-        let snapshot = ClusterSnapshot::take(allocator, catalog.cluster_settings.auto_rebalance).await?;
+        let snapshot = ClusterSnapshot::take(allocator, catalog.cluster_settings().auto_rebalance).await?;
         let has_changed = snapshot.change_members(node).await;
         if matches!(has_changed, Ok(true)) {
             return Ok(Duration::ZERO);
@@ -105,7 +105,7 @@ impl Healer {
     /// Returns the most urgent move that may start while `running` other changes copy data.
     fn next_move(&self, node: &NodeContext, snapshot: &ClusterSnapshot, running: usize) -> Option<MoveStep> {
         let ClusterSnapshot { catalog, topology, .. } = snapshot;
-        if running >= catalog.cluster_settings.max_concurrent_repairs as usize {
+        if running >= catalog.cluster_settings().max_concurrent_repairs as usize {
             return None;
         }
         let is_lost = |node: NodeId| topology.nodes.get(&node).is_some_and(|state| state.liveness == Liveness::Lost);
@@ -145,7 +145,7 @@ fn is_stable(snapshot: &ClusterSnapshot) -> bool {
 /// Counts the backfills and repartitions that are copying rows. One that waits for a site must not hold up repairs.
 fn running_moves(allocator: &Allocator, catalog: &Catalog) -> usize {
     let mut count = 0;
-    for table in catalog.tables.values().filter(|table| catalog.root_of(table).id == table.id) {
+    for table in catalog.tables().values().filter(|table| catalog.tables().root_of(table).id == table.id) {
         let joining = table.fragments.iter().flat_map(|f| f.joining.keys().map(move |site| (f.id, *site)));
         count += joining.filter(|replica| !replicas::is_blocked(&allocator.replicas, *replica)).count();
         count += usize::from(moves::is_repartition_running(&allocator.node, table));
@@ -155,8 +155,8 @@ fn running_moves(allocator: &Allocator, catalog: &Catalog) -> usize {
 
 async fn start_move(node: &Arc<NodeContext>, snapshot: &ClusterSnapshot, step: MoveStep) -> Result<()> {
     let (catalog, source) = (&snapshot.catalog, step.unit.replicas[&step.from]);
-    let (table, position) = catalog.fragment_named(Some(&step.unit.table), &step.unit.fragment)?;
-    let (from, to) = (catalog.site_name(source), catalog.site_name(step.to));
+    let (table, position) = catalog.placement().fragment_named(Some(&step.unit.table), &step.unit.fragment)?;
+    let (from, to) = (catalog.sites().name_of(source), catalog.sites().name_of(step.to));
     tracing::info!(table = %table.name, fragment = step.unit.fragment, from, to, "moving a fragment automatically");
     let is_down = node_of(catalog, source).is_some_and(|node| !snapshot.topology.is_up(node));
     if is_down && table.fragments[position].replicas.contains(&source) {
@@ -165,13 +165,16 @@ async fn start_move(node: &Arc<NodeContext>, snapshot: &ClusterSnapshot, step: M
     }
     let (command, id) = (moves::begin_command(catalog, &step), table.id);
     // A move would abort a layout change that has started since the snapshot.
-    change_catalog(node, |latest| Ok(Vec::from_iter(latest.changing_tables(id).is_empty().then_some(command)))).await
+    change_catalog(node, |latest| {
+        Ok(Vec::from_iter(latest.placement().changing_tables(id).is_empty().then_some(command)))
+    })
+    .await
 }
 
 /// Returns the command that cancels a move whose target node is lost, so that another target can be chosen.
 fn move_to_lost_node(snapshot: &ClusterSnapshot) -> Option<CatalogCommand> {
     let ClusterSnapshot { catalog, topology, .. } = snapshot;
-    for table in catalog.tables.values().filter(|table| catalog.root_of(table).change_id().is_none()) {
+    for table in catalog.tables().values().filter(|table| catalog.tables().root_of(table).change_id().is_none()) {
         for fragment in table.fragments.iter().filter(|fragment| !fragment.lost) {
             let targets = fragment.joining.iter().chain(&fragment.stale_replicas);
             let mut nodes = targets.filter_map(|(site, replica)| replica.replaces.and(node_of(catalog, *site)));

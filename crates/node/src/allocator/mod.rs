@@ -56,7 +56,7 @@ pub(crate) struct Allocator {
 impl Allocator {
     /// Observes the nodes. A node is up if its heartbeats arrive, and it is in the term and not shutting down.
     fn topology(&self, catalog: &Catalog) -> Topology {
-        let (mut topology, settings) = (Topology::default(), &catalog.cluster_settings);
+        let (mut topology, settings) = (Topology::default(), catalog.cluster_settings());
         let Some(term) = &self.node.role.term else { return topology };
         let view = term.watch_view().borrow().clone();
         for NodeInfo { node, state, zone, .. } in self.node.sites.nodes() {
@@ -88,17 +88,17 @@ async fn change_catalog(
 
 /// Returns the command that sets the members of a replica group.
 fn set_members(catalog: &Catalog, group: SiteId, members: &[SiteId]) -> CatalogCommand {
-    let names: Vec<String> = members.iter().map(|member| catalog.site_name(*member)).collect();
+    let names: Vec<String> = members.iter().map(|member| catalog.sites().name_of(*member)).collect();
     let members = GroupOptions::format_members(names.iter().map(String::as_str));
     let changes = vec![OptionChange::Set(GroupOptions::MEMBERS.to_owned(), members)];
-    CatalogCommand::AlterSite { name: catalog.site_name(group), changes }
+    CatalogCommand::AlterSite { name: catalog.sites().name_of(group), changes }
 }
 
 /// Returns a node's embedded sites, oldest first.
 fn embedded_sites_of(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
-    catalog.sites.values().filter(move |site| site.node() == Some(node))
+    catalog.sites().values().filter(move |site| site.node() == Some(node))
 }
 
 fn node_of(catalog: &Catalog, site: SiteId) -> Option<NodeId> {
-    catalog.sites.get(&site)?.node()
+    catalog.sites().get(&site)?.node()
 }

@@ -27,9 +27,9 @@ pub(crate) async fn move_fragment(allocator: &Allocator, request: MoveRequest) -
     match choose_method(&catalog, &request)? {
         MoveMethod::Leader { group, member } => move_leader(&allocator.node, group, member, request.wait).await,
         MoveMethod::Repartition(site) => {
-            let (table, position) = catalog.fragment_named(Some(&request.table), &request.fragment)?;
-            let root = catalog.root_of(table);
-            let (fragment, to) = (root.fragments[position].name.clone(), catalog.site_name(site));
+            let (table, position) = catalog.placement().fragment_named(Some(&request.table), &request.fragment)?;
+            let root = catalog.tables().root_of(table);
+            let (fragment, to) = (root.fragments[position].name.clone(), catalog.sites().name_of(site));
             Box::pin(allocator.splits.run(&root.name, RepartitionOp::Move { fragment, to }, request.wait)).await
         }
         MoveMethod::Backfill => Box::pin(replicas::move_fragment(&allocator.replicas, request)).await,
@@ -39,20 +39,25 @@ pub(crate) async fn move_fragment(allocator: &Allocator, request: MoveRequest) -
 /// Runs a planned move to its end.
 pub(super) async fn run_step(allocator: &Allocator, catalog: &Catalog, step: &MoveStep) -> Result<()> {
     let (table, fragment) = (step.unit.table.clone(), step.unit.fragment.clone());
-    let (from, to) = (catalog.site_name(step.unit.replicas[&step.from]), catalog.site_name(step.to));
+    let (from, to) = (catalog.sites().name_of(step.unit.replicas[&step.from]), catalog.sites().name_of(step.to));
     tracing::info!(fragment, from, to, "moving a fragment to another node");
     Box::pin(move_fragment(allocator, MoveRequest { table, fragment, from: Some(from), to, wait: true })).await
 }
 
 /// Returns the command that starts a planned move.
 pub(super) fn begin_command(catalog: &Catalog, step: &MoveStep) -> CatalogCommand {
-    let (table, fragment, to) = (step.unit.table.clone(), step.unit.fragment.clone(), catalog.site_name(step.to));
-    if catalog.is_default_group(step.to) {
+    let (table, fragment, to) = (step.unit.table.clone(), step.unit.fragment.clone(), catalog.sites().name_of(step.to));
+    if catalog.sites().is_default_group(step.to) {
         let operation = RepartitionOp::Move { fragment, to };
         let step = RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] };
         return CatalogCommand::Repartition { table, step };
     }
-    CatalogCommand::BeginMove { table, fragment, from: Some(catalog.site_name(step.unit.replicas[&step.from])), to }
+    CatalogCommand::BeginMove {
+        table,
+        fragment,
+        from: Some(catalog.sites().name_of(step.unit.replicas[&step.from])),
+        to,
+    }
 }
 
 /// Returns true if a repartition is moving one of the table's fragments, and its source is available.
@@ -64,37 +69,40 @@ pub(super) fn is_repartition_running(node: &NodeContext, table: &Table) -> bool 
 
 /// Chooses the method. An invalid request becomes a backfill, whose catalog command reports the error.
 fn choose_method(catalog: &Catalog, request: &MoveRequest) -> Result<MoveMethod> {
-    let (table, position) = catalog.fragment_named(Some(&request.table), &request.fragment)?;
+    let (table, position) = catalog.placement().fragment_named(Some(&request.table), &request.fragment)?;
     let fragment = &table.fragments[position];
-    let (&[source], Some(target)) = (fragment.replicas.as_slice(), catalog.site(&request.to)) else {
+    let (&[source], Some(target)) = (fragment.replicas.as_slice(), catalog.sites().named(&request.to)) else {
         return Ok(MoveMethod::Backfill);
     };
-    let stores = catalog.storage_sites(source);
+    let stores = catalog.sites().storage_sites(source);
     let is_source =
-        |name: &String| catalog.site(name).is_some_and(|from| from.id == source || stores.contains(&from.id));
+        |name: &String| catalog.sites().named(name).is_some_and(|from| from.id == source || stores.contains(&from.id));
     if source == target.id || table.leaderless().is_some() || !request.from.as_ref().is_none_or(is_source) {
         return Ok(MoveMethod::Backfill);
     }
     if stores.contains(&target.id) {
         return Ok(MoveMethod::Leader { group: source, member: target.id });
     }
-    let is_default = catalog.is_default_group(source);
+    let is_default = catalog.sites().is_default_group(source);
     if let Some(node) = target.node().filter(|_| is_default) {
         if let Some(member) = stores.iter().find(|member| node_of(catalog, **member) == Some(node)) {
             return Ok(MoveMethod::Leader { group: source, member: *member });
         }
         let is_on_node = |member: &SiteId| node_of(catalog, *member) == Some(node);
-        let group = catalog.default_group_of(node).filter(|own| catalog.storage_sites(own.id).iter().any(is_on_node));
+        let group = catalog
+            .sites()
+            .default_group_of(node)
+            .filter(|own| catalog.sites().storage_sites(own.id).iter().any(is_on_node));
         return group.map(|group| MoveMethod::Repartition(group.id)).ok_or_else(|| {
             Error::new(ErrorKind::NotInPrerequisiteState, format!("node {node} does not lead a default replica group"))
                 .detail("The node is new, or was drained or replaced.")
                 .hint("Run REBALANCE, or move the fragment to one of the groups in atoll.groups.")
         });
     }
-    let overlaps = catalog.storage_sites(target.id).iter().any(|site| stores.contains(site));
-    let may_overlap = (is_default || catalog.is_default_group(target.id))
-        && catalog.is_stored_embedded(source)
-        && catalog.is_stored_embedded(target.id);
+    let overlaps = catalog.sites().storage_sites(target.id).iter().any(|site| stores.contains(site));
+    let may_overlap = (is_default || catalog.sites().is_default_group(target.id))
+        && catalog.sites().is_stored_embedded(source)
+        && catalog.sites().is_stored_embedded(target.id);
     let needs_new_id = (overlaps || may_overlap) && fragment.adopted.is_empty();
     Ok(if needs_new_id { MoveMethod::Repartition(target.id) } else { MoveMethod::Backfill })
 }
@@ -102,9 +110,9 @@ fn choose_method(catalog: &Catalog, request: &MoveRequest) -> Result<MoveMethod>
 /// Makes `member` the first member of its group, and lets it take over.
 async fn move_leader(node: &Arc<NodeContext>, group: SiteId, member: SiteId, wait: bool) -> Result<()> {
     change_catalog(node, |catalog| {
-        let mut members = catalog.storage_sites(group);
+        let mut members = catalog.sites().storage_sites(group);
         let Some(position) = members.iter().position(|site| *site == member) else {
-            let message = format!("the members of replica group \"{}\" have changed", catalog.site_name(group));
+            let message = format!("the members of replica group \"{}\" have changed", catalog.sites().name_of(group));
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
         };
         members[..=position].rotate_right(1);
@@ -114,7 +122,7 @@ async fn move_leader(node: &Arc<NodeContext>, group: SiteId, member: SiteId, wai
     let catalog = node.catalog.latest();
     // Only a group of nodes' embedded sites returns to its preferred leader by itself.
     if wait || node_of(&catalog, member).is_none() {
-        let policy = format!("member:{}", catalog.site_name(member));
+        let policy = format!("member:{}", catalog.sites().name_of(member));
         node.sites.hosts.elect(group, Some(&policy)).await?;
     }
     Ok(())

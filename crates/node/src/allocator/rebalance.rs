@@ -62,7 +62,7 @@ async fn forward(node: &NodeContext, request: RebalanceRequest) -> Result<()> {
 
 /// Returns false if repeating a statement could discard the leaderless replicas of a node that has failed meanwhile.
 fn is_repeatable(node: &NodeContext, request: RebalanceRequest) -> bool {
-    !request.remove || node.catalog.latest().tables.values().all(|table| table.leaderless().is_none())
+    !request.remove || node.catalog.latest().tables().values().all(|table| table.leaderless().is_none())
 }
 
 /// Returns the error for a cluster operation on a standalone server.
@@ -134,7 +134,7 @@ impl Rebalance {
         update_drained_nodes(node, BTreeSet::clear).await?;
         loop {
             let snapshot = evacuate::settle_default_groups(allocator, self.epoch, true).await?;
-            if snapshot.catalog.tables.values().any(|table| moves::is_repartition_running(node, table)) {
+            if snapshot.catalog.tables().values().any(|table| moves::is_repartition_running(node, table)) {
                 self.pause().await?;
                 continue;
             }
@@ -162,7 +162,8 @@ impl Rebalance {
             };
             // Only the move of a leaderless table needs the replica that it replaces to be available.
             let unit = &step.unit;
-            let is_leaderless = catalog.fragment_named(Some(&unit.table), &unit.fragment)?.0.leaderless().is_some();
+            let is_leaderless =
+                catalog.placement().fragment_named(Some(&unit.table), &unit.fragment)?.0.leaderless().is_some();
             let watches_source = (is_leaderless || remove) && self.lost.is_none();
             tokio::select! {
                 biased;
@@ -229,9 +230,9 @@ async fn update_drained_nodes(
 /// Returns the command that changes the drained nodes, if any. A cluster in which nothing moves by itself does not
 /// record them, so that older releases can still read its catalog.
 fn drained_nodes_command(catalog: &Catalog, change: impl Fn(&mut BTreeSet<NodeId>)) -> Option<CatalogCommand> {
-    let mut settings = catalog.cluster_settings.clone();
+    let mut settings = catalog.cluster_settings().clone();
     change(&mut settings.drained_nodes);
-    let is_needed = healer::is_enabled(catalog) && settings != catalog.cluster_settings;
+    let is_needed = healer::is_enabled(catalog) && settings != *catalog.cluster_settings();
     is_needed.then_some(CatalogCommand::SetClusterSettings(settings))
 }
 

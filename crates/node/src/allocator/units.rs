@@ -16,15 +16,15 @@ const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 
 /// Returns the fragments of default tables that are stored in default groups.
 pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog) -> Vec<MoveUnit> {
-    let (mut units, homes) = (vec![], catalog.home_groups().unwrap_or_default());
-    for family in families(catalog).iter().filter(|family| catalog.is_default_table(family.root)) {
-        let database = catalog.database_of(family.root.name.schema());
-        let home = homes.get(&database).copied().filter(|_| catalog.is_unspread(family.root));
+    let (mut units, homes) = (vec![], catalog.placement().home_groups().unwrap_or_default());
+    for family in families(catalog).iter().filter(|family| catalog.placement().is_default_table(family.root)) {
+        let database = catalog.schemas().database_of(family.root.name.schema());
+        let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(family.root));
         let is_serving = |fragment: &Fragment| fragment.joining.is_empty() && fragment.stale_replicas.is_empty();
         let is_idle = family.is_idle() && family.root.fragments.iter().all(is_serving);
         for (position, fragment) in family.root.fragments.iter().enumerate() {
             let [group] = fragment.replicas[..] else { continue };
-            let Some(owner) = catalog.sites.get(&group).and_then(|group| group.default_for()) else { continue };
+            let Some(owner) = catalog.sites().get(&group).and_then(|group| group.default_for()) else { continue };
             let unit = family.unit(node, position, [(owner, group)].into(), is_idle && !node.sites.is_down(group));
             units.push(MoveUnit { home, ..unit });
         }
@@ -46,8 +46,8 @@ pub(super) fn on_embedded_sites(
         let root = family.root;
         let is_automatic = family.is_idle()
             && root.leaderless().is_none()
-            && !catalog.is_temporary(root.name.schema())
-            && catalog.allocations.get(&root.id).is_some_and(|own| own.sites.is_empty() && !own.on_default_groups);
+            && !catalog.schemas().is_temporary(root.name.schema())
+            && catalog.allocations().get(&root.id).is_some_and(|own| own.sites.is_empty() && !own.on_default_groups);
         for (position, fragment) in root.fragments.iter().enumerate() {
             let replicas: BTreeMap<NodeId, SiteId> =
                 fragment.all_replicas().filter_map(|site| Some((node_of(catalog, site)?, site))).collect();
@@ -78,8 +78,8 @@ struct TableFamily<'a> {
 
 fn families(catalog: &Catalog) -> Vec<TableFamily<'_>> {
     let mut families: BTreeMap<RelationId, TableFamily<'_>> = BTreeMap::new();
-    for table in catalog.tables.values() {
-        let root: &Table = catalog.root_of(table);
+    for table in catalog.tables().values() {
+        let root: &Table = catalog.tables().root_of(table);
         families.entry(root.id).or_insert_with(|| TableFamily { root, tables: vec![] }).tables.push(table);
     }
     families.into_values().collect()

@@ -71,13 +71,13 @@ pub(super) async fn drain(node: &NodeContext) -> Result<Vec<SiteId>> {
 /// Returns true if a transaction on this node may commit changes that are not captured in `log`.
 pub(crate) fn has_uncaptured_writers(node: &NodeContext, log: Option<RelationId>) -> bool {
     log.is_some_and(|log| {
-        node.catalog.latest().change_log_id() != Some(log) || node.active.all().iter().any(|txn| txn.bypasses_log(log))
+        node.catalog.latest().logging().id() != Some(log) || node.active.all().iter().any(|txn| txn.bypasses_log(log))
     })
 }
 
 /// Checks that all nodes take the commit lock, and that all their writers capture their changes.
 pub(super) async fn check_writers(node: &NodeContext) -> Result<()> {
-    let log = node.catalog.latest().change_log_id();
+    let log = node.catalog.latest().logging().id();
     let others = call_others::<bool>(node, &NodeRequest::UncapturedWriters(log)).await?;
     if others.contains(&true) || has_uncaptured_writers(node, log) {
         let message = "a transaction that began to write before the change log was turned on is still open";

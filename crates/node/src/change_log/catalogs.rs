@@ -31,7 +31,7 @@ fn delta_key(log: RelationId, chain: Stamp, base: CatalogVersion) -> Vec<u8> {
 /// Returns the position of the catalog that was stored last, if that is `latest`. Release 0.3.0 does not update it.
 pub(super) fn head(branch: &dyn Branch, log: RelationId, latest: &Catalog) -> Result<Option<ChainPosition>> {
     let head: Option<ChainPosition> = persist::read(branch, "last logged catalog", &key(log, "head"), FORMAT)?;
-    Ok(head.filter(|head| head.version == latest.version))
+    Ok(head.filter(|head| head.version == latest.version()))
 }
 
 /// Stores a catalog, if possible as a delta after `base`. Returns its position and the number of bytes.
@@ -42,7 +42,7 @@ pub(super) fn write(
     base: Option<(ChainPosition, &Catalog)>,
     next: &Catalog,
 ) -> Result<(ChainPosition, u64)> {
-    let (next, version) = (next.without_secrets(), next.version);
+    let (next, version) = (next.without_secrets(), next.version());
     let delta = base.map(|(_, base)| persist::encode_catalog_delta(&base.without_secrets(), &next)).transpose()?;
     let (position, name, bytes) = match base.zip(delta) {
         Some(((head, _), delta)) if delta.len() <= head.allowance && head.version < version => {
@@ -71,11 +71,11 @@ pub(super) fn read(
     let missing = || Error::internal(format!("the change log has no catalog with stamp {stamp}"));
     let (chain, version) = position.map_or((stamp, CatalogVersion(0)), |own| (own.chain, own.version));
     let mut catalog: Catalog = match last.take() {
-        Some((own, catalog)) if own == chain && catalog.version <= version => catalog,
+        Some((own, catalog)) if own == chain && catalog.version() <= version => catalog,
         _ => persist::read(branch, "logged catalog", &whole_key(log, chain), CATALOG_FORMAT)?.ok_or_else(missing)?,
     };
-    while catalog.version < version {
-        let delta = persist::meta(branch)?.get(&delta_key(log, chain, catalog.version))?.ok_or_else(missing)?;
+    while catalog.version() < version {
+        let delta = persist::meta(branch)?.get(&delta_key(log, chain, catalog.version()))?.ok_or_else(missing)?;
         catalog = persist::decode_catalog_delta(&delta)?.apply(catalog).ok_or_else(missing)?;
     }
     // Copies then share the catalog's lookup tables, instead of building them again.

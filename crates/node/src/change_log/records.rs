@@ -63,7 +63,7 @@ fn record_key(log: RelationId, stamp: Stamp) -> Vec<u8> {
 }
 
 pub(super) async fn status(node: &NodeContext) -> Result<Option<LogStatus>> {
-    let Some(log) = node.catalog.latest().change_log_id() else { return Ok(None) };
+    let Some(log) = node.catalog.latest().logging().id() else { return Ok(None) };
     persist::read(&*node.home.branch().await?, "change log status", &key(log, "status"), FORMAT)
 }
 
@@ -137,18 +137,18 @@ pub(crate) async fn write_change(
     effects: SchemaEffects,
 ) -> Result<()> {
     let previous = node.catalog.latest();
-    let is_switch = previous.change_log_id() != next.change_log_id();
+    let is_switch = previous.logging().id() != next.logging().id();
     if is_switch {
         let keys = persist::keys(&*node.home.branch().await?, PREFIX.as_bytes())?;
         keys.iter().try_for_each(|key| persist::remove(branch, key))?;
     }
-    let Some((log, stamp)) = next.change_log_id().zip(stamp) else { return Ok(()) };
+    let Some((log, stamp)) = next.logging().id().zip(stamp) else { return Ok(()) };
     if is_switch {
         let archived = LogPosition { log: stamp, stamp };
         write_status(branch, &LogStatus { id: log, archived, pending: None, last_gap: stamp, error: None })?;
     }
     let mut sequences = SequencePositions::new();
-    for (id, sequence) in previous.sequences.added_since(&next.sequences) {
+    for (id, sequence) in previous.sequences().added_since(next.sequences()) {
         sequences.insert(*id, sequence_position(node, sequence).await?);
     }
     let head = catalogs::head(&*node.home.branch().await?, log, &previous)?;
@@ -162,9 +162,9 @@ pub(crate) async fn write_change(
 
 fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
     let mut placements = BTreeSet::<Vec<SiteId>>::new();
-    for table in catalog.tables.values() {
+    for table in catalog.tables().values() {
         for fragment in &table.fragments {
-            if !placements.contains(&fragment.replicas) && !fragment.lost && catalog.is_logged(table) {
+            if !placements.contains(&fragment.replicas) && !fragment.lost && catalog.logging().is_logged(table) {
                 placements.insert(fragment.replicas.clone());
             }
         }

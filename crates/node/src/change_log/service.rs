@@ -83,7 +83,7 @@ impl CaptureService {
     /// withdrawn if the repair is rejected.
     pub(crate) async fn accept_loss<T>(&self, repair: impl Future<Output = Result<T>>) -> Result<T> {
         let node = &*self.node;
-        let Some(log) = node.catalog.latest().change_log_id().filter(|_| node.role.is_coordinator()) else {
+        let Some(log) = node.catalog.latest().logging().id().filter(|_| node.role.is_coordinator()) else {
             return repair.await;
         };
         let _planning = self.planning.lock().await;
@@ -253,7 +253,7 @@ impl ChangeCapture for CaptureService {
         check_not_purged(node, outboxes.iter())?;
         // A sequence that is dropped from now on has its position in a record.
         let mut sequences = SequencePositions::new();
-        for (id, sequence) in &catalog.sequences {
+        for (id, sequence) in catalog.sequences().iter() {
             sequences.insert(*id, node.sequences.furthest_since(sequence, after.time, &node.home).await?);
         }
         let home = node.home.branch().await?;
@@ -269,7 +269,7 @@ impl ChangeCapture for CaptureService {
             Coverage::Needs(site) => {
                 let cause = opened.get(&site).and_then(|opened| opened.as_ref().err());
                 let cause = cause.map_or("the outcome of a commit is unknown", Error::message);
-                let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.site_name(site));
+                let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.sites().name_of(site));
                 Err(Error::new(ErrorKind::SiteUnavailable, message))
             }
             Coverage::Complete => {

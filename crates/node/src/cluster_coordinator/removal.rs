@@ -154,7 +154,7 @@ async fn fence_remaining(coordinator: &ClusterCoordinator) -> Result<()> {
     let branch = node.home.site.begin(BranchOptions::default()).await?;
     let (mut fenced, mut failed) = (BTreeSet::new(), BTreeSet::new());
     for (number, id) in TermRecord::read(&*branch)?.unfenced {
-        if !failed.contains(&id) && node.catalog.latest().sites.contains_key(&id) {
+        if !failed.contains(&id) && node.catalog.latest().sites().contains_key(&id) {
             let site = node.sites.get(id)?.site;
             let result = timeout(FENCE_RETRY_TIMEOUT, site.fence_incarnations(FenceTarget::Incarnation(number))).await;
             if !matches!(result, Ok(Ok(()))) {

@@ -81,7 +81,7 @@ impl Agents {
         candidates.rotate_left(first);
         candidates.sort_by_cached_key(|p| self.sites.hosts.local(SiteId(p.0)).is_none());
         // The loss of one node must not leave the other participants in doubt.
-        candidates.into_iter().find(|p| catalog.storage_sites(SiteId(p.0)).len() >= 3)
+        candidates.into_iter().find(|p| catalog.sites().storage_sites(SiteId(p.0)).len() >= 3)
     }
 
     fn contains(&self, agent: ParticipantId) -> bool {
@@ -242,16 +242,19 @@ impl Agents {
     pub(crate) async fn preserve(&self, before: &Catalog, after: &Catalog, home: &dyn Branch) -> Result<()> {
         let (old, new) = (default_groups(before), default_groups(after));
         let mut changed = (&old ^ &new).into_iter().map(|agent| SiteId(agent.0));
-        if let Some(group) = changed.find(|id| before.is_group(*id) && after.is_group(*id)) {
-            let name = after.site_name(group);
+        if let Some(group) = changed.find(|id| before.sites().is_group(*id) && after.sites().is_group(*id)) {
+            let name = after.sites().name_of(group);
             return Err(Error::unsupported(format!("cannot add or drop option \"default_for\" of site \"{name}\""))
                 .detail("A default replica group stores commit decisions.")
                 .hint("Create another group, and move the fragments there."));
         }
         let mut dropped = &old - &new;
         if self.term.uses_timestamps() {
-            let groups =
-                before.groups().filter(|group| !after.is_group(group.id)).map(|group| ParticipantId(group.id.0));
+            let groups = before
+                .sites()
+                .groups()
+                .filter(|group| !after.sites().is_group(group.id))
+                .map(|group| ParticipantId(group.id.0));
             dropped.extend(groups.filter(|group| self.sites.is_timestamped(*group)));
         }
         let requests: Vec<_> = dropped.iter().map(|agent| self.needed_decisions(*agent)).collect();
@@ -306,7 +309,7 @@ impl Agents {
 }
 
 fn default_groups(catalog: &Catalog) -> BTreeSet<ParticipantId> {
-    catalog.default_groups().map(|group| ParticipantId(group.id.0)).collect()
+    catalog.sites().default_groups().map(|group| ParticipantId(group.id.0)).collect()
 }
 
 async fn run_cleanup(agents: Weak<Agents>) {

@@ -218,11 +218,11 @@ impl Coordinator {
 
     /// Registers the participants of the current catalog.
     pub(crate) fn apply_catalog(self: &Arc<Self>, catalog: &Catalog) {
-        self.next_catalog_id.store(catalog.next_id, Ordering::Release);
+        self.next_catalog_id.store(catalog.next_id(), Ordering::Release);
         if let Some(agents) = &self.agents {
             agents.apply_catalog(catalog);
         }
-        let participants = catalog.sites.keys().filter_map(|site| self.sites.participant(*site).ok());
+        let participants = catalog.sites().keys().filter_map(|site| self.sites.participant(*site).ok());
         let others: BTreeSet<ParticipantId> = participants.filter(|p| !self.is_home(*p)).collect();
         if others.is_empty() {
             return;

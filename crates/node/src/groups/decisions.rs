@@ -72,7 +72,7 @@ pub(crate) async fn find_preserved(
 ) -> Result<Option<Lookup>> {
     term.links().wait_until_caught_up().await?;
     let home = home.begin(BranchOptions::default()).await?;
-    if persist::catalog(&*home)?.is_none_or(|catalog| catalog.is_group(SiteId(group.0))) {
+    if persist::catalog(&*home)?.is_none_or(|catalog| catalog.sites().is_group(SiteId(group.0))) {
         return Ok(None);
     }
     let is_lost = persist::read::<bool>(&*home, "loss record", &loss_key(group), FORMAT)?.is_some();

@@ -79,7 +79,7 @@ fn newer_table(stored: &BTreeMap<FragmentId, String>, catalog: &Catalog, group: 
     let allocated = allocated_replicas(catalog, group);
     for (fragment, table) in stored {
         let table = parse_table(table)?;
-        if fragment.0 >= catalog.next_id
+        if fragment.0 >= catalog.next_id()
             || allocated.get(fragment).is_some_and(|replica| is_newer(&table, &replica.table))
         {
             return Ok(Some(table));
@@ -149,7 +149,7 @@ fn parse_table(table: &str) -> Result<Table> {
 fn allocated_replicas(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
     let mut replicas = BTreeMap::new();
     replicas.extend(Outbox::at(catalog, group).map(|Outbox { replica }| (replica.fragment, replica)));
-    for table in catalog.tables.values() {
+    for table in catalog.tables().values() {
         for fragment in table.fragments.iter().chain(table.target_fragments()) {
             if fragment.all_replicas().any(|site| site == group) {
                 replicas.insert(fragment.id, Replica { site: group, fragment: fragment.id, table: table.clone() });

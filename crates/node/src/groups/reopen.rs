@@ -27,7 +27,7 @@ pub(crate) async fn reopen(site: &GroupSite, survivor: SiteId, accepts_loss: boo
     let supervised = site.supervised();
     let setup = supervised.current_setup().ok_or_else(|| Error::internal("a committed group has no setup"))?;
     let (catalog, group) = (supervised.catalog(), &setup.group.name);
-    let name = catalog.site_name(survivor);
+    let name = catalog.sites().name_of(survivor);
     let roster = Roster::read(&*setup.begin_home_branch().await?, setup.group.id)?;
     let roster = roster.ok_or_else(|| unavailable(group, "it has never started"))?;
     let config = &roster.quorum_config;
@@ -60,7 +60,7 @@ pub(crate) async fn reopen(site: &GroupSite, survivor: SiteId, accepts_loss: boo
     let is_exact = committed > 0 && detector.is_intact(survivor, kept);
     let mut lines = describe_loss(&name, kept.last_index(), committed.max(recorded.unwrap_or(0)), is_exact);
     for (id, _) in reachable.iter().filter(|(_, other)| other.advancement() > kept.advancement()) {
-        lines.push(format!("Member \"{}\" responds and has a newer log.", catalog.site_name(*id)));
+        lines.push(format!("Member \"{}\" responds and has a newer log.", catalog.sites().name_of(*id)));
     }
     lines.push(format!("The other members are overwritten with the rows of \"{name}\" as soon as they respond."));
     lines.extend(describe_tables(&catalog, setup.group.id));
@@ -89,7 +89,7 @@ fn describe_loss(name: &str, stored: Index, committed: Index, is_exact: bool) ->
 }
 
 fn describe_tables(catalog: &Catalog, group: SiteId) -> Option<String> {
-    let stored = catalog.tables.values().filter(|table| table.fragments.iter().any(|f| f.replicas.contains(&group)));
+    let stored = catalog.tables().values().filter(|table| table.fragments.iter().any(|f| f.replicas.contains(&group)));
     let mut names: Vec<String> = stored.map(|table| catalog.display_name(&table.name).to_string()).collect();
     if names.len() > MAX_LISTED_TABLES {
         let unlisted = names.drain(MAX_LISTED_TABLES..).count();

@@ -112,8 +112,8 @@ async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
 /// - `SiteUnavailable` if the rebuild was interrupted.
 pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId) -> Result<()> {
     let (catalog, group) = (site.supervised().catalog(), site.id());
-    let (group_name, name) = (catalog.site_name(group), catalog.site_name(member));
-    if !catalog.storage_sites(group).contains(&member) {
+    let (group_name, name) = (catalog.sites().name_of(group), catalog.sites().name_of(member));
+    if !catalog.sites().storage_sites(group).contains(&member) {
         let message = format!("site \"{name}\" is not a member of replica group \"{group_name}\"");
         return Err(Error::new(ErrorKind::UndefinedObject, message));
     }

@@ -87,7 +87,7 @@ async fn settle_with(
     let names = match site {
         Some(site) => site.in_doubt().await?,
         // The site was dropped, unless it belongs to a catalog that this node has yet to receive.
-        None if peer.0 < group.catalog().next_id => vec![],
+        None if peer.0 < group.catalog().next_id() => vec![],
         None => return Ok(()),
     };
     let prepared: BTreeSet<CommitId> =

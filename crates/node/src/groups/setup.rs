@@ -55,7 +55,7 @@ impl DriverSetup {
         group: SiteId,
         leader: Arc<dyn LeaderActivity>,
     ) -> Option<DriverSetup> {
-        let (members, group) = (catalog.storage_sites(group), catalog.sites.get(&group)?.clone());
+        let (members, group) = (catalog.sites().storage_sites(group), catalog.sites().get(&group)?.clone());
         let options = group.group()?;
         Some(DriverSetup { policy: options.election.parse().ok()?, group, options, members, leader, catalog, node })
     }
@@ -63,7 +63,7 @@ impl DriverSetup {
     /// Returns true if a driver would behave the same with either configuration.
     pub(super) fn is_equivalent(&self, other: &DriverSetup) -> bool {
         self.group == other.group
-            && self.members.iter().all(|id| self.catalog.sites.get(id) == other.catalog.sites.get(id))
+            && self.members.iter().all(|id| self.catalog.sites().get(id) == other.catalog.sites().get(id))
     }
 
     /// Returns true if a running driver can change to `next`, because at most the members and the quorum differ.
@@ -77,14 +77,14 @@ impl DriverSetup {
         let mut kept = self.members.iter().filter(|id| next.members.contains(id));
         self.group.name == next.group.name
             && fixed(self) == fixed(next)
-            && kept.all(|id| self.catalog.sites.get(id) == next.catalog.sites.get(id))
+            && kept.all(|id| self.catalog.sites().get(id) == next.catalog.sites().get(id))
     }
 
     /// Opens dedicated connections to a member.
     pub(super) fn open_member(&self, member: SiteId, uses_node_log: bool) -> Result<Arc<Member>> {
         let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
         let (definition, sites) = (
-            self.catalog.sites.get(&member).ok_or_else(missing_site)?,
+            self.catalog.sites().get(&member).ok_or_else(missing_site)?,
             self.node.sites.upgrade().ok_or_else(missing_site)?,
         );
         Member::open(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
@@ -101,7 +101,10 @@ impl DriverSetup {
     /// Returns true if a member is in this process and therefore stops together with the driver.
     pub(super) fn is_local(&self, member: SiteId) -> bool {
         let is_on_this_node = |site: &Arc<Definition>| site.node().is_none_or(|node| node == self.node.me.node);
-        self.catalog.sites.get(&member).is_some_and(|site| site.engine == SiteEngine::Embedded && is_on_this_node(site))
+        self.catalog
+            .sites()
+            .get(&member)
+            .is_some_and(|site| site.engine == SiteEngine::Embedded && is_on_this_node(site))
     }
 
     pub(super) fn is_in_cluster(&self) -> bool {

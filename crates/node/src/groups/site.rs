@@ -105,7 +105,7 @@ impl GroupSite {
         let capacities = setup.members.iter().filter_map(|member| node.sites.upgrade()?.capacity(*member));
         *self.capacity.lock() = capacities.min_by_key(|capacity| capacity.branches);
         let is_embedded =
-            |member: &SiteId| catalog.sites.get(member).is_some_and(|site| site.engine == SiteEngine::Embedded);
+            |member: &SiteId| catalog.sites().get(member).is_some_and(|site| site.engine == SiteEngine::Embedded);
         let runtime = node.sites.upgrade().and_then(|sites| sites.group_runtime(setup.members.iter().all(is_embedded)));
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
         if !has_started {

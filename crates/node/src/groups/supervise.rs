@@ -138,7 +138,7 @@ async fn start_after_loss(
         }
     };
     roster_store::store(group, setup, accept).await?;
-    let from = survivor.map(|member| setup.catalog.site_name(member));
+    let from = survivor.map(|member| setup.catalog.sites().name_of(member));
     tracing::warn!(
         group = setup.group.name,
         from = from.as_deref(),

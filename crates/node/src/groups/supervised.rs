@@ -69,7 +69,7 @@ impl SupervisedGroup {
     /// to run.
     pub(super) fn loss_error(&self, group: &Definition, cause: &str, remedy: &str) -> Error {
         let catalog = self.catalog();
-        let mut fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        let mut fragments = catalog.tables().values().flat_map(|table| &table.fragments);
         let fragment = fragments.find(|fragment| fragment.replicas.contains(&group.id));
         unavailable(&group.name, cause).hint(match fragment {
             Some(fragment) => format!("{remedy} with ACCEPT DATA LOSS FOR FRAGMENT {}.", fragment.name),
@@ -79,7 +79,7 @@ impl SupervisedGroup {
 
     /// Returns the error for a group whose log is missing commits that `member` has.
     pub(super) fn conflict_error(&self, group: &Definition, member: SiteId) -> Error {
-        let name = self.catalog().site_name(member);
+        let name = self.catalog().sites().name_of(member);
         let cause = format!(
             "member \"{name}\" has committed transactions that the other members lost, and the group continued \
              without them"

@@ -71,7 +71,7 @@ impl GroupDraft<'_> {
     fn open_members(&self, members: &BTreeSet<SiteId>) -> Result<Vec<Arc<Member>>> {
         let open = |id: &SiteId| {
             let site =
-                self.catalog.sites.get(id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?;
+                self.catalog.sites().get(id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?;
             Member::open(self.cluster, self.group, site, self.supports_node_log, |site| self.sites.open_member(site))
         };
         members.iter().map(open).collect()
@@ -81,7 +81,7 @@ impl GroupDraft<'_> {
     /// Returns true if it has a log for the group.
     async fn check_replicas(&self, member: &Member) -> Result<bool> {
         let (catalog, group) = (self.catalog, self.group.id);
-        let is_other = |site: &SiteId| *site != group && catalog.storage_sites(*site).contains(&member.id());
+        let is_other = |site: &SiteId| *site != group && catalog.sites().storage_sites(*site).contains(&member.id());
         let mut group_fragments: BTreeSet<FragmentId> =
             self.stored_replicas.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();
         let has_log = member.log().exists().await?;
@@ -100,7 +100,7 @@ impl GroupDraft<'_> {
             return Err(error.hint("If that replica was moved or dropped, retry after older transactions have ended."));
         }
         let adopted_fragments =
-            catalog.tables.values().flat_map(|table| table.fragments.iter().map(move |f| (table, f)));
+            catalog.tables().values().flat_map(|table| table.fragments.iter().map(move |f| (table, f)));
         let adopted_fragments: Vec<_> =
             adopted_fragments.filter(|(_, fragment)| !fragment.adopted.is_empty()).collect();
         for (table, fragment) in &adopted_fragments {

@@ -91,7 +91,7 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
         branch.commit().await?;
     }
     for (group, assignment) in next.groups.iter().filter(|(_, assignment)| assignment.generation > stored.version) {
-        tracing::info!(group = catalog.site_name(*group), node = %assignment.host.node, "assigned a replica group");
+        tracing::info!(group = catalog.sites().name_of(*group), node = %assignment.host.node, "assigned a replica group");
     }
     hosts.apply_assignments(next.clone());
     Ok(next)
@@ -100,9 +100,9 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
 fn plan(current: &Assignments, catalog: &Catalog, view: &View, release: Option<Release>) -> Assignments {
     let (mut next, nodes) = (current.clone(), placement::nodes(view));
     // A higher ID belongs to a group of a catalog that has not arrived here yet.
-    next.remove(|group| group.0 < catalog.next_id && !catalog.is_group(group));
+    next.remove(|group| group.0 < catalog.next_id() && !catalog.sites().is_group(group));
     let available = nodes.available();
-    for group in catalog.groups() {
+    for group in catalog.sites().groups() {
         next.assign(group.id, &placement::preferred_hosts(catalog, group, &available), nodes, release);
     }
     next

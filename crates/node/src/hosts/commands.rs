@@ -113,7 +113,7 @@ impl HostedGroup {
         let (nominee, mut election) = self.site.nominate(policy).await?;
         let catalog = hosts.catalog()?;
         *self.overruled.lock() =
-            catalog.storage_sites(self.site.id()).first().copied().filter(|first| *first != nominee);
+            catalog.sites().storage_sites(self.site.id()).first().copied().filter(|first| *first != nominee);
         if election.previous_leader.as_ref() == Some(&election.leader) {
             return Ok(election);
         }
@@ -175,9 +175,9 @@ async fn leave(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, limit: Duration)
 /// Returns true if a group has a commit quorum without the nodes that are down or leaving.
 fn can_serve_elsewhere(hosts: &Arc<GroupHosts>, group: SiteId) -> bool {
     let (Ok(catalog), available) = (hosts.catalog(), available_nodes(hosts)) else { return false };
-    let Some(options) = catalog.sites.get(&group).and_then(|site| site.group()) else { return false };
+    let Some(options) = catalog.sites().get(&group).and_then(|site| site.group()) else { return false };
     let remains = |member: &SiteId| placement::node_of(&catalog, *member).is_none_or(|node| available.contains(&node));
-    let remaining = catalog.storage_sites(group).into_iter().filter(remains).count();
+    let remaining = catalog.sites().storage_sites(group).into_iter().filter(remains).count();
     !available.is_empty() && remaining >= options.quorum.size(options.members.len())
 }
 
@@ -185,7 +185,7 @@ impl GroupHosts {
     /// Returns the status of all groups.
     pub(crate) async fn infos(self: &Arc<Self>) -> Vec<GroupInfo> {
         let Ok(catalog) = self.catalog() else { return vec![] };
-        let groups: Vec<SiteId> = catalog.groups().map(|group| group.id).collect();
+        let groups: Vec<SiteId> = catalog.sites().groups().map(|group| group.id).collect();
         join_all(groups.into_iter().map(|group| self.info(group))).await.into_iter().flatten().collect()
     }
 
@@ -193,7 +193,7 @@ impl GroupHosts {
     pub(crate) async fn info(self: &Arc<Self>, group: SiteId) -> Option<GroupInfo> {
         match run(self, group, GroupCommand::Status).await {
             Ok(info) => info,
-            Err(error) => groups::unavailable_group(self.catalog().ok()?.sites.get(&group)?, &error),
+            Err(error) => groups::unavailable_group(self.catalog().ok()?.sites().get(&group)?, &error),
         }
     }
 

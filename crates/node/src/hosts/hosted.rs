@@ -193,7 +193,7 @@ pub(super) async fn run(hosts: Arc<impl HostView>, group: Arc<HostedGroup>) {
             && group.perform(&hosts, step, Urgency::Optional(limit)).await == Err(Postponed::Busy)
             && !is_in_backoff
         {
-            let name = hosts.catalog().map(|catalog| catalog.site_name(group.site.id())).unwrap_or_default();
+            let name = hosts.catalog().map(|catalog| catalog.sites().name_of(group.site.id())).unwrap_or_default();
             tracing::info!(group = name, "postponed the handover of a busy replica group");
             failures = failures.saturating_add(1);
             backoff_end = Instant::now() + HANDOVER_BACKOFF.after(failures);

@@ -74,7 +74,7 @@ impl GroupHosts {
             group.apply_catalog(&context.driver, &catalog);
         }
         let Some(term) = self.assigning_term() else { return };
-        for definition in catalog.groups() {
+        for definition in catalog.sites().groups() {
             let (router, assignment) = (self.ensure_router(definition), self.assignment(definition.id));
             router.set_members(&catalog);
             let generation = assignment.map(|assignment| assignment.generation);
@@ -84,8 +84,8 @@ impl GroupHosts {
                 router.set_route(route, assignment.is_some_and(|assignment| assignment.is_failover));
             }
         }
-        for router in self.routers.read().values().filter(|router| !catalog.is_group(router.id)) {
-            if router.id.0 < catalog.next_id {
+        for router in self.routers.read().values().filter(|router| !catalog.sites().is_group(router.id)) {
+            if router.id.0 < catalog.next_id() {
                 router.set_route(Route::Dropped, false);
             }
         }

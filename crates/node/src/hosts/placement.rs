@@ -17,12 +17,12 @@ pub(super) fn nodes(view: &View) -> Nodes<'_> {
 
 /// Returns the node of an embedded member.
 pub(super) fn node_of(catalog: &Catalog, member: SiteId) -> Option<NodeId> {
-    catalog.sites.get(&member)?.node()
+    catalog.sites().get(&member)?.node()
 }
 
 /// Returns the nodes that should host a group, best first.
 pub(super) fn preferred_hosts(catalog: &Catalog, group: &Definition, available: &[NodeId]) -> Vec<NodeId> {
-    let members = catalog.storage_sites(group.id);
+    let members = catalog.sites().storage_sites(group.id);
     let mut hosts: Vec<NodeId> = members.into_iter().filter_map(|member| node_of(catalog, member)).collect();
     match hosts.split_first_mut() {
         None => return external_host(catalog, group.id, available).into_iter().collect(),
@@ -34,7 +34,11 @@ pub(super) fn preferred_hosts(catalog: &Catalog, group: &Definition, available: 
 
 /// Returns the host for a group of external databases. Such groups are dealt out to the nodes in turn.
 pub(super) fn external_host(catalog: &Catalog, group: SiteId, available: &[NodeId]) -> Option<NodeId> {
-    let earlier = catalog.groups().filter(|other| other.id < group && !catalog.is_stored_embedded(other.id)).count();
+    let earlier = catalog
+        .sites()
+        .groups()
+        .filter(|other| other.id < group && !catalog.sites().is_stored_embedded(other.id))
+        .count();
     available.get(earlier.checked_rem(available.len())?).copied()
 }
 

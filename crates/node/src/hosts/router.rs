@@ -151,8 +151,8 @@ impl Router {
     }
 
     pub(super) fn set_members(&self, catalog: &Catalog) {
-        let mut members = catalog.storage_sites(self.id);
-        members.retain(|member| catalog.sites.get(member).is_some_and(|site| site.engine != SiteEngine::Embedded));
+        let mut members = catalog.sites().storage_sites(self.id);
+        members.retain(|member| catalog.sites().get(member).is_some_and(|site| site.engine != SiteEngine::Embedded));
         *self.external_members.write() = members;
     }
 
@@ -216,7 +216,7 @@ impl Router {
                 Route::Host(destination) => return Ok(destination),
                 Route::TermEnded => return Err(term_ended()),
                 Route::Dropped => return Err(unavailable(&self.name, "it was dropped")),
-                Route::Undefined if self.hosts()?.catalog().is_ok_and(|catalog| !catalog.is_group(self.id)) => {
+                Route::Undefined if self.hosts()?.catalog().is_ok_and(|catalog| !catalog.sites().is_group(self.id)) => {
                     return Err(unavailable(&self.name, "it has not started"));
                 }
                 _ if wait.is_over() => return Err(unavailable(&self.name, "no node hosts it")),

@@ -94,11 +94,11 @@ pub(super) struct MaintenanceState {
 impl Layout {
     /// Builds the layout for a newer catalog. `me` is `None` on a standalone server.
     pub(super) fn for_catalog(&self, catalog: &Arc<Catalog>, me: Option<NodeId>) -> Layout {
-        let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
+        let embedded = catalog.sites().values().filter(|site| site.engine == SiteEngine::Embedded);
         let nodes =
             embedded.map(|site| (site.id, site.node().filter(|node| me.is_some_and(|me| me != *node)))).collect();
         let mut next = Layout { catalog: Some(catalog.clone()), nodes, ..Layout::default() };
-        for table in catalog.tables_tagged(Tag::Leaderless) {
+        for table in catalog.tags().tables(Tag::Leaderless) {
             let Some(options) = table.leaderless().cloned().map(Arc::new) else { continue };
             for (position, fragment) in table.fragments.iter().enumerate() {
                 next.fragments.insert(
@@ -143,7 +143,7 @@ impl Layout {
     }
 
     pub(super) fn name_of(&self, site: SiteId) -> String {
-        self.catalog.as_ref().map_or_else(String::new, |catalog| catalog.site_name(site))
+        self.catalog.as_ref().map_or_else(String::new, |catalog| catalog.sites().name_of(site))
     }
 
     pub(super) fn site_names(&self, sites: impl IntoIterator<Item = SiteId>) -> String {

@@ -14,8 +14,8 @@ impl Replicator {
     pub fn apply_catalog(&self, catalog: &Arc<Catalog>) {
         let _guard = self.layout_lock.lock();
         let previous = self.layout.load_full();
-        let is_needed = previous.catalog.is_some() || catalog.has_tagged(Tag::Leaderless);
-        if !is_needed || previous.catalog.as_ref().is_some_and(|current| current.version >= catalog.version) {
+        let is_needed = previous.catalog.is_some() || catalog.tags().any(Tag::Leaderless);
+        if !is_needed || previous.catalog.as_ref().is_some_and(|current| current.version() >= catalog.version()) {
             return;
         }
         let layout = Arc::new(previous.for_catalog(catalog, self.peers.as_ref().map(|peers| peers.me)));

@@ -9,7 +9,7 @@ pub(crate) use sketch::TOP_KEYS;
 
 use crate::rows::{Key, same_values};
 use arc_swap::ArcSwap;
-use atoll_model::{Catalog, ColumnId, FragmentId, PersistentMap, RelationId, Table, Value};
+use atoll_model::{Catalog, ColumnId, FragmentId, PersistentMap, RelationId, Table, Tables, Value};
 use atoll_ports::site::{RowChange, ScanRequest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 pub(crate) struct Meters {
     by_fragment: ArcSwap<PersistentMap<FragmentId, Arc<Meter>>>,
     /// The tables whose fragments have meters.
-    tables: Mutex<PersistentMap<RelationId, Arc<Table>>>,
+    tables: Mutex<Tables>,
 }
 
 /// One node's load statistics for a fragment.
@@ -138,13 +138,13 @@ impl Meters {
     /// Creates and removes meters to match the fragments of `catalog`.
     pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
         let mut tables = self.tables.lock();
-        let previous = std::mem::replace(&mut *tables, catalog.tables.clone());
+        let previous = std::mem::replace(&mut *tables, catalog.tables().clone());
         self.by_fragment.rcu(|existing| {
             let mut meters = existing.as_ref().clone();
-            for fragment in previous.updated_since(&catalog.tables).flat_map(|(_, old)| &old.fragments) {
+            for fragment in previous.updated_since(catalog.tables()).flat_map(|(_, old)| &old.fragments) {
                 meters.remove(&fragment.id);
             }
-            for (id, table) in catalog.tables.updated_since(&previous) {
+            for (id, table) in catalog.tables().updated_since(&previous) {
                 for fragment in &table.fragments {
                     meters.insert(fragment.id, existing.get(&fragment.id).cloned().unwrap_or_else(|| Meter::new(*id)));
                 }

@@ -73,7 +73,7 @@ impl Maintenance for Admin {
         match self.node.role.follower_term() {
             // If the site is a replica group, the failure means only that the group lost its leader. It elects a new
             // one automatically.
-            _ if catalog.is_group(site) && !catalog.can_mark_site_stale(site, false) => Ok(()),
+            _ if catalog.sites().is_group(site) && !catalog.placement().can_mark_site_stale(site, false) => Ok(()),
             Some(term) => term.call_coordinator(&NodeRequest::MarkStale(site)).await,
             None => replicas::mark_replicas_stale(&self.node, site).await,
         }
@@ -95,7 +95,7 @@ impl Maintenance for Admin {
     async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
         self.node.role.check_majority()?;
         let missing = || Error::new(ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist"));
-        let id = self.node.catalog.latest().groups().find(|site| site.name == group).map(|site| site.id);
+        let id = self.node.catalog.latest().sites().groups().find(|site| site.name == group).map(|site| site.id);
         self.node.sites.hosts.elect(id.ok_or_else(missing)?, policy).await
     }
 }

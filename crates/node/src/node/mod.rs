@@ -108,8 +108,11 @@ impl Node {
         let replicator = environment.replicator();
         let sites = Arc::new(Sites::new(environment));
         let initial_catalog = Catalog::initial();
-        let first_site =
-            initial_catalog.sites.values().next().ok_or_else(|| Error::internal("the initial catalog has no site"))?;
+        let first_site = initial_catalog
+            .sites()
+            .values()
+            .next()
+            .ok_or_else(|| Error::internal("the initial catalog has no site"))?;
         let home = sites.home(first_site)?;
         let links = sites.links();
         let joined = match &links {
@@ -140,7 +143,7 @@ impl Node {
         let (begun, own_stream) = links.filter(|_| joined.is_none()).map(|links| member::begin(links, me)).unzip();
         let entry = joined.or(begun);
         let term = entry.as_ref().map(|entry| entry.term.clone());
-        for site in catalog.sites.values() {
+        for site in catalog.sites().values() {
             sites.ensure_open(site)?;
         }
         sites.record_timestamped(&catalog);
@@ -323,7 +326,7 @@ impl Node {
     /// [`CatalogCommand::MarkSiteDataLost`]: atoll_model::CatalogCommand::MarkSiteDataLost
     pub async fn report_lost_node(&self, node_id: NodeId) -> Result<()> {
         let catalog = self.context.catalog.current.load_full();
-        for site in catalog.sites.values().filter(|site| site.node() == Some(node_id)) {
+        for site in catalog.sites().values().filter(|site| site.node() == Some(node_id)) {
             replicas::report_lost_site(&self.context, site.id).await?;
         }
         Ok(())
@@ -367,7 +370,7 @@ impl Node {
 
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("catalog", &self.context.catalog.current.load().version).finish_non_exhaustive()
+        f.debug_struct("Node").field("catalog", &self.context.catalog.current.load().version()).finish_non_exhaustive()
     }
 }
 

@@ -44,7 +44,7 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &node.coordinator.is_consistent_within(&participants, &participants, max_age))
             }
             NodeRequest::OldestCatalog => {
-                wire::encode(epoch, &node.active.oldest_catalog(node.catalog.current.load().version))
+                wire::encode(epoch, &node.active.oldest_catalog(node.catalog.current.load().version()))
             }
             NodeRequest::MarkStale(site) => wire::encode(epoch, &self.admin.wait_until_marked_stale(site).await?),
             NodeRequest::BackfillError(fragment, site) => {

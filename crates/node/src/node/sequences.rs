@@ -44,14 +44,14 @@ impl SequenceService {
     /// Returns the term if the sequence's counter is at the coordinator, which may be this node.
     async fn coordinating_term(&self, id: RelationId) -> Option<&Arc<Term>> {
         let term = self.node.role.term.as_ref().filter(|_| self.node.role.minority.is_none())?;
-        let is_committed = self.node.catalog.current.load().sequences.contains_key(&id);
+        let is_committed = self.node.catalog.current.load().sequences().contains_key(&id);
         (is_committed || !self.node.sequences.is_uncommitted(id).await).then_some(term)
     }
 
     /// Returns the sequence if nodes take ranges of its values.
     fn sequence_with_ranges(&self, id: RelationId) -> Option<Arc<Sequence>> {
         let catalog = self.node.catalog.current.load();
-        catalog.sequences.get(&id).filter(|sequence| range_size(sequence) > 1).cloned()
+        catalog.sequences().get(&id).filter(|sequence| range_size(sequence) > 1).cloned()
     }
 
     async fn next_in_cluster(&self, term: &Term, id: RelationId, count: u32) -> Result<i64> {
@@ -77,7 +77,7 @@ impl SequenceService {
             .catalog
             .current
             .load()
-            .sequences
+            .sequences()
             .get(&id)
             .cloned()
             .or_else(|| self.node.sequences.definition(id))

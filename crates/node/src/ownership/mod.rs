@@ -189,11 +189,12 @@ impl Ownership {
         if guards.is_empty() {
             return;
         }
-        let members: BTreeSet<SiteId> = catalog.groups().flat_map(|group| catalog.storage_sites(group.id)).collect();
+        let members: BTreeSet<SiteId> =
+            catalog.sites().groups().flat_map(|group| catalog.sites().storage_sites(group.id)).collect();
         for guard in guards {
             let id = guard.definition.id;
-            let needs_marker = members.contains(&id) || catalog.has_tagged(Tag::CreatedAt(id));
-            guard.has_replicas.store(catalog.has_tagged(Tag::StoredAt(id)), Ordering::Relaxed);
+            let needs_marker = members.contains(&id) || catalog.tags().any(Tag::CreatedAt(id));
+            guard.has_replicas.store(catalog.tags().any(Tag::StoredAt(id)), Ordering::Relaxed);
             guard.has_tables.store(needs_marker, Ordering::Relaxed);
             if needs_marker {
                 guard.require_marker();
@@ -204,7 +205,7 @@ impl Ownership {
     /// Starts a monitor for each site in `catalog` that has none yet.
     pub(crate) fn start_monitors(&self, handler: &Weak<dyn DataLossHandler>, catalog: &Catalog) {
         for guard in self.all() {
-            if catalog.sites.contains_key(&guard.definition.id) && !guard.is_monitored.swap(true, Ordering::Relaxed) {
+            if catalog.sites().contains_key(&guard.definition.id) && !guard.is_monitored.swap(true, Ordering::Relaxed) {
                 let handler = handler.clone();
                 supervisor::spawn("site ownership", move |_| monitor(handler.clone(), guard.clone()));
             }

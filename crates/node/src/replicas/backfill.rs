@@ -32,7 +32,8 @@ const LEADERLESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Returns the pending backfills. Co-located fragments are represented by the fragment of their root table.
 pub(super) fn pending_backfills(definitions: &IndexedCatalog) -> Vec<(ReplicaKey, PendingReplica)> {
     let roots = definitions
-        .tables_tagged(Tag::PendingReplica)
+        .tags()
+        .tables(Tag::PendingReplica)
         .filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
     let backfills = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
     backfills.collect()
@@ -47,15 +48,15 @@ struct BackfillMember {
 }
 
 fn colocated_members(definitions: &IndexedCatalog, (fragment, site): ReplicaKey) -> Vec<BackfillMember> {
-    let Some((root, position)) = definitions.fragment_by_id(fragment) else { return vec![] };
+    let Some((root, position)) = definitions.placement().fragment_by_id(fragment) else { return vec![] };
     let member = |table: &Arc<Table>| {
         let fragment = table.fragments.get(position)?;
         let pending = *fragment.joining.get(&site)?;
         let target = BackfillTarget { table: table.id, fragment: fragment.id, site };
         Some(BackfillMember { target, pending, table: table.clone(), position })
     };
-    let group = definitions.co_located(root.id);
-    group.iter().filter_map(|id| definitions.tables.get(id)).filter_map(member).collect()
+    let group = definitions.placement().co_located(root.id);
+    group.iter().filter_map(|id| definitions.tables().get(id)).filter_map(member).collect()
 }
 
 /// Runs a backfill until its replicas serve or it is cancelled. After a permanent error, only waits for cancellation.
@@ -204,7 +205,7 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
     let Some(BackfillMember { table, position, target, .. }) = members.first() else { return Ok(()) };
     let txn = Txn::begin(node, BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() });
     let catalog = txn.catalog();
-    let site = catalog.sites.get(&target.site).map_or_else(String::new, |s| s.name.clone());
+    let site = catalog.sites().get(&target.site).map_or_else(String::new, |s| s.name.clone());
     let fragment = table.fragments[*position].name.clone();
     if !is_same_attempt(&catalog, members) {
         return Ok(());
@@ -228,7 +229,7 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
 /// Returns true if the catalog still lists the same backfill attempt for every member.
 fn is_same_attempt(catalog: &Catalog, members: &[BackfillMember]) -> bool {
     members.iter().all(|m| {
-        let table = catalog.tables.get(&m.target.table);
+        let table = catalog.tables().get(&m.target.table);
         let fragment = table.and_then(|t| t.fragments.get(t.fragment_position(m.target.fragment)?));
         fragment.and_then(|f| f.joining.get(&m.target.site)).is_some_and(|b| b.since == m.pending.since)
     })
@@ -237,12 +238,12 @@ fn is_same_attempt(catalog: &Catalog, members: &[BackfillMember]) -> bool {
 /// Unregisters a backfill task and records its outcome.
 fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
     let definitions = manager.node.catalog.current.load_full();
-    let fragment = definitions.fragment_by_id(replica.0);
+    let fragment = definitions.placement().fragment_by_id(replica.0);
     let mut finished = vec![replica];
     if let Some((table, position)) = fragment {
-        let group = definitions.co_located(table.id);
+        let group = definitions.placement().co_located(table.id);
         finished.extend(
-            group.iter().filter_map(|id| Some((definitions.tables.get(id)?.fragments.get(position)?.id, replica.1))),
+            group.iter().filter_map(|id| Some((definitions.tables().get(id)?.fragments.get(position)?.id, replica.1))),
         );
     }
     let is_stale = fragment.is_some_and(|(t, position)| t.fragments[position].stale_replicas.contains_key(&replica.1));
@@ -254,7 +255,7 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
             table: definitions.display_name(&table.name),
             fragment: table.fragments[position].name.clone(),
             source: None,
-            target: definitions.site_name(replica.1),
+            target: definitions.sites().name_of(replica.1),
             state: if is_serving { "done" } else { "cancelled" }.into(),
             rows: status.checkpoint.rows,
             rows_estimated: status.checkpoint.rows,
@@ -288,7 +289,7 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
 /// Removes checkpoints of finished backfills that a crash left behind.
 pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Result<()> {
     let definitions = node.catalog.current.load_full();
-    let fragments = definitions.tables_tagged(Tag::PendingReplica).flat_map(|t| &t.fragments);
+    let fragments = definitions.tags().tables(Tag::PendingReplica).flat_map(|t| &t.fragments);
     let active_keys: BTreeSet<Vec<u8>> =
         fragments.flat_map(|f| f.joining.keys().map(|site| persist::checkpoint_key(*site, f.id))).collect();
     let branch = node.home.branch().await?;

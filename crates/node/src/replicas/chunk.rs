@@ -66,7 +66,7 @@ async fn process_chunk(
     checkpoint: &BackfillCheckpoint,
     sizer: BatchSizer,
 ) -> Result<ChunkOutcome> {
-    let Some(table) = txn.catalog().tables.get(&target.table).cloned() else { return Ok(ChunkOutcome::Cancelled) };
+    let Some(table) = txn.catalog().tables().get(&target.table).cloned() else { return Ok(ChunkOutcome::Cancelled) };
     txn.lock_table(&table, TableLock::Write).await?;
     let Some(fragment_index) = table.fragment_position(target.fragment) else { return Ok(ChunkOutcome::Cancelled) };
     let Some(pending) = table.fragments[fragment_index].joining.get(&target.site).copied() else {

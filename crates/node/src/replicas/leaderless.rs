@@ -31,7 +31,7 @@ pub(super) async fn rebuild_replica(
 ) -> Result<()> {
     let fragment = &table.fragments[fragment_index];
     let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("leaderless table has no replicator"))?;
-    table.check_may_rebuild(fragment, site, &node.catalog.current.load().site_name(site))?;
+    table.check_may_rebuild(fragment, site, &node.catalog.current.load().sites().name_of(site))?;
     // Block writers until the other replicas have every write of this replica.
     let txn = Txn::begin(node, maintenance_options());
     txn.replica_sync().converge_replicas(table, Some(&fragment.name)).await?;
@@ -39,7 +39,7 @@ pub(super) async fn rebuild_replica(
     txn.rollback();
     while wait && replicator.fetch_progress((fragment.id, site)).await.is_err() {
         node.role.confirm_term().await?;
-        if node.catalog.current.load().fragment_by_id(fragment.id).is_none() {
+        if node.catalog.current.load().placement().fragment_by_id(fragment.id).is_none() {
             break;
         }
         sleep(POLL_INTERVAL).await;

@@ -28,10 +28,15 @@ pub(crate) async fn move_fragment(manager: &ReplicaManager, request: MoveRequest
         outcome => outcome?,
     }
     let catalog = manager.node.catalog.latest();
-    let (moved_table, position) = catalog.fragment_named(Some(&table), &fragment)?;
+    let (moved_table, position) = catalog.placement().fragment_named(Some(&table), &fragment)?;
     // The backfill task belongs to the root of the co-located tables.
-    let root = catalog.co_located(moved_table.id).first().and_then(|id| catalog.tables.get(id)).unwrap_or(moved_table);
-    let replica = (root.fragments[position].id, catalog.site(&to).map_or(SiteId(0), |s| s.id));
+    let root = catalog
+        .placement()
+        .co_located(moved_table.id)
+        .first()
+        .and_then(|id| catalog.tables().get(id))
+        .unwrap_or(moved_table);
+    let replica = (root.fragments[position].id, catalog.sites().named(&to).map_or(SiteId(0), |s| s.id));
     manager.node.serving.wake.notify_one();
     if wait { wait_for_backfill(manager, replica, &fragment).await } else { Ok(()) }
 }
@@ -39,11 +44,13 @@ pub(crate) async fn move_fragment(manager: &ReplicaManager, request: MoveRequest
 /// Waits a limited time for an earlier replica on the target site to be purged.
 async fn wait_for_purge(node: &Arc<NodeContext>, table: &RelationName, fragment: &str, to: &str) {
     let catalog = node.catalog.latest();
-    let (Ok((table, position)), Some(site)) = (catalog.fragment_named(Some(table), fragment), catalog.site(to)) else {
+    let (Ok((table, position)), Some(site)) =
+        (catalog.placement().fragment_named(Some(table), fragment), catalog.sites().named(to))
+    else {
         return;
     };
-    let group = catalog.co_located(table.id);
-    let fragments = || group.iter().filter_map(|id| Some(catalog.tables.get(id)?.fragments.get(position)?.id));
+    let group = catalog.placement().co_located(table.id);
+    let fragments = || group.iter().filter_map(|id| Some(catalog.tables().get(id)?.fragments.get(position)?.id));
     let deadline = tokio::time::Instant::now() + LOCK_TIMEOUT;
     while fragments().any(|id| node.catalog.is_being_purged(site.id, id)) && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -56,7 +63,8 @@ pub(super) async fn wait_for_backfill(manager: &ReplicaManager, replica: Replica
         tokio::pin!(state_changed);
         state_changed.as_mut().enable();
         let definitions = manager.node.catalog.current.load_full();
-        let fragment = definitions.fragment_by_id(replica.0).map(|(table, position)| &table.fragments[position]);
+        let fragment =
+            definitions.placement().fragment_by_id(replica.0).map(|(table, position)| &table.fragments[position]);
         match fragment {
             None => {
                 return Err(Error::new(
@@ -117,7 +125,7 @@ async fn apply(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
 /// Returns the rows of `atoll.moves`.
 pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
     let definitions = manager.node.catalog.current.load_full();
-    let site = |id: SiteId| definitions.site_name(id);
+    let site = |id: SiteId| definitions.sites().name_of(id);
     let mut all: Vec<MoveInfo> = manager.finished_moves.lock().iter().cloned().collect();
     let move_info = |table: &Table, position: usize, to: SiteId, replaces: Option<SiteId>, is_stale: bool| {
         let fragment = &table.fragments[position];
@@ -145,7 +153,7 @@ pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
             last_error: status.as_ref().and_then(|s| s.error.as_ref()).map(|e| e.message().to_owned()),
         }
     };
-    for table in definitions.tables.values() {
+    for table in definitions.tables().values() {
         for (position, fragment) in table.fragments.iter().enumerate() {
             all.extend(
                 fragment.joining.iter().map(|(to, pending)| move_info(table, position, *to, pending.replaces, false)),

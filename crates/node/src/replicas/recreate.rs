@@ -41,7 +41,7 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
             probed => drop(probed?),
         }
     }
-    for table in definitions.tables.values() {
+    for table in definitions.tables().values() {
         for fragment in &table.fragments {
             if fragment.adopted.contains_key(&id) || !fragment.all_replicas().any(|replica_site| replica_site == id) {
                 continue;
@@ -82,7 +82,7 @@ pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: BackfillTar
 async fn schema_drift(txn: &Txn, replica: &Replica) -> Result<Vec<atoll_ports::site::Drift>> {
     let branch = txn.branches().branch_at(replica.site).await?;
     // An embedded site has no schema of its own, and would verify its segments instead.
-    if txn.catalog().is_stored_embedded(replica.site) { Ok(vec![]) } else { branch.drift(replica).await }
+    if txn.catalog().sites().is_stored_embedded(replica.site) { Ok(vec![]) } else { branch.drift(replica).await }
 }
 
 /// Replaces the table of a replica that is catching up with an empty one.
@@ -101,11 +101,11 @@ pub(super) async fn replace_table(node: &Arc<NodeContext>, target: BackfillTarge
 /// no longer catching up.
 fn stale_replica(txn: &Txn, target: BackfillTarget) -> Result<Option<(Replica, Replica)>> {
     let catalog = txn.catalog();
-    let Some(table) = catalog.tables.get(&target.table) else { return Ok(None) };
+    let Some(table) = catalog.tables().get(&target.table) else { return Ok(None) };
     let Some(position) = table.fragment_position(target.fragment) else { return Ok(None) };
     let fragment = &table.fragments[position];
     let is_stale = fragment.joining.get(&target.site).is_some_and(|pending| pending.stale);
-    if !is_stale || fragment.adopted.contains_key(&target.site) || catalog.is_group(target.site) {
+    if !is_stale || fragment.adopted.contains_key(&target.site) || catalog.sites().is_group(target.site) {
         return Ok(None);
     }
     Ok(Some((route::first_replica(table, position)?, route::replica(table, position, target.site)?)))

@@ -23,9 +23,10 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Records that a site has lost committed writes. Its replicas catch up from the others. From now on, access to a
 /// fragment that has no other serving replica returns an error.
 pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
-    let name = node.catalog.latest().site_name(site);
+    let name = node.catalog.latest().sites().name_of(site);
     stale::apply_replica_change(node, CatalogCommand::MarkSiteDataLost { site: name.clone() }).await?;
-    let lost = node.catalog.latest().lost_fragments().filter(|(_, fragment)| fragment.replicas == [site]).count();
+    let lost =
+        node.catalog.latest().placement().lost_fragments().filter(|(_, fragment)| fragment.replicas == [site]).count();
     if lost == 0 {
         tracing::warn!(site = name, "a site has lost data; its replicas are rebuilt from the others");
     } else {
@@ -44,8 +45,9 @@ pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> R
 /// data is newer than the restored data directory.
 pub(crate) async fn rebuild_embedded_replicas(manager: &ReplicaManager, newer: SiteId) -> Result<()> {
     let catalog = manager.node.catalog.latest();
-    let is_embedded = |site: &&SiteId| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
-    for table in catalog.tables.values().filter(|table| catalog.root_of(table).id == table.id) {
+    let is_embedded =
+        |site: &&SiteId| catalog.sites().get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
+    for table in catalog.tables().values().filter(|table| catalog.tables().root_of(table).id == table.id) {
         for (position, fragment) in table.fragments.iter().enumerate().filter(|(_, f)| f.replicas.contains(&newer)) {
             for site in fragment.replicas.iter().filter(is_embedded) {
                 rebuild(manager, table, position, *site, false).await?;
@@ -64,16 +66,17 @@ pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<V
     let catalog = manager.node.catalog.latest();
     match repair {
         Repair::Rebuild { table, fragment, site, wait } => {
-            let (table, position) = catalog.fragment_named(table.as_ref(), &fragment)?;
+            let (table, position) = catalog.placement().fragment_named(table.as_ref(), &fragment)?;
             // Co-located replicas catch up together, but leaderless replicas are rebuilt individually.
-            let table = if table.leaderless().is_some() { table } else { catalog.root_of(table) };
+            let table = if table.leaderless().is_some() { table } else { catalog.tables().root_of(table) };
             rebuild(manager, table, position, site_named(&catalog, &site)?, wait).await?;
             Ok(vec![])
         }
         Repair::Reopen { group, member, accepts_loss } => {
-            let site = Some(site_named(&catalog, &group)?).filter(|id| catalog.is_group(*id)).ok_or_else(|| {
-                Error::new(ErrorKind::WrongObjectType, format!("site \"{group}\" is not a replica group"))
-            })?;
+            let site =
+                Some(site_named(&catalog, &group)?).filter(|id| catalog.sites().is_group(*id)).ok_or_else(|| {
+                    Error::new(ErrorKind::WrongObjectType, format!("site \"{group}\" is not a replica group"))
+                })?;
             manager.node.sites.hosts.reopen(site, site_named(&catalog, &member)?, accepts_loss).await
         }
         Repair::AcceptLoss(scope) => accept_losses(&manager.node, &catalog, &scope).await,
@@ -93,20 +96,20 @@ async fn rebuild(
         return leaderless::rebuild_replica(&manager.node, table, position, site, wait).await;
     }
     let has_member = |replica_site: &&SiteId| {
-        catalog.is_group(**replica_site) && catalog.storage_sites(**replica_site).contains(&site)
+        catalog.sites().is_group(**replica_site) && catalog.sites().storage_sites(**replica_site).contains(&site)
     };
     if let Some(group) = fragment.replicas.iter().find(has_member) {
         return manager.node.sites.hosts.rebuild_member(*group, site).await;
     }
-    if catalog.is_group(site) {
-        let message = format!("site \"{}\" is a replica group", catalog.site_name(site));
+    if catalog.sites().is_group(site) {
+        let message = format!("site \"{}\" is a replica group", catalog.sites().name_of(site));
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .hint("Name the member to rebuild. atoll.group_members lists them."));
     }
     let (table, name) = (table.name.clone(), fragment.name.clone());
     stale::apply_replica_change(
         &manager.node,
-        CatalogCommand::RebuildReplica { table, fragment: name, site: catalog.site_name(site) },
+        CatalogCommand::RebuildReplica { table, fragment: name, site: catalog.sites().name_of(site) },
     )
     .await?;
     if wait { moves::wait_for_backfill(manager, (fragment.id, site), &fragment.name).await } else { Ok(()) }
@@ -117,7 +120,7 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
     let (fragments, not_lost_message): (Vec<(&Arc<Table>, usize)>, String) = match scope {
         LossScope::Fragment { table, fragment, keep: site } => {
             keep = site.as_ref().map(|site| site_named(catalog, site)).transpose()?;
-            let table_and_position = catalog.fragment_named(table.as_ref(), fragment)?;
+            let table_and_position = catalog.placement().fragment_named(table.as_ref(), fragment)?;
             (vec![table_and_position], format!("fragment \"{fragment}\" is not lost"))
         }
         LossScope::Table(name) => {
@@ -127,18 +130,19 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
         }
         LossScope::Site(name) => {
             let site = site_named(catalog, name)?;
-            let is_on_site =
-                |replica_site: SiteId| replica_site == site || catalog.storage_sites(replica_site).contains(&site);
-            let all = catalog.tables.values().flat_map(positions);
+            let is_on_site = |replica_site: SiteId| {
+                replica_site == site || catalog.sites().storage_sites(replica_site).contains(&site)
+            };
+            let all = catalog.tables().values().flat_map(positions);
             let on_site = all.filter(|(table, position)| table.fragments[*position].all_replicas().any(is_on_site));
             (on_site.collect(), format!("site \"{name}\" has no lost fragment"))
         }
     };
     let mut outcomes = vec![];
     let replica_sites = fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas());
-    for group in replica_sites.filter(|site| catalog.is_group(*site)).collect::<BTreeSet<_>>() {
+    for group in replica_sites.filter(|site| catalog.sites().is_group(*site)).collect::<BTreeSet<_>>() {
         if node.sites.hosts.accept_loss(group).await? {
-            let name = catalog.site_name(group);
+            let name = catalog.sites().name_of(group);
             tracing::warn!(group = name, "accepted the loss of data in a replica group");
             outcomes.push(format!("replica group \"{name}\" resumes from its most advanced member"));
         }
@@ -167,7 +171,7 @@ async fn accept_loss(
     // The loss may just have been accepted together with that of a co-located fragment.
     let catalog = node.catalog.latest();
     let Some((table, position)) =
-        catalog.fragment_by_id(fragment.id).filter(|(table, position)| table.fragments[*position].lost)
+        catalog.placement().fragment_by_id(fragment.id).filter(|(table, position)| table.fragments[*position].lost)
     else {
         return Ok(None);
     };
@@ -175,7 +179,7 @@ async fn accept_loss(
         Some(site) => (None, site),
         None => replica_with_most_rows(node, &catalog, table, position).await.map(|(rows, site)| (Some(rows), site))?,
     };
-    let site = catalog.site_name(site);
+    let site = catalog.sites().name_of(site);
     let (table, fragment) = (table.name.clone(), fragment.name.clone());
     stale::apply_replica_change(node, CatalogCommand::AcceptLoss { table, fragment, site: site.clone() }).await?;
     tracing::warn!(site, rows, "accepted the loss of data in {subject}");
@@ -194,10 +198,10 @@ async fn replica_with_most_rows(
     let mut counts: Vec<(usize, usize, SiteId)> = vec![];
     for site in fragment.all_replicas() {
         let (mut total, mut table_rows) = (0, 0);
-        for related in catalog.co_located_tables(table.id) {
+        for related in catalog.placement().co_located_tables(table.id) {
             let replica = Replica { site, fragment: related.fragments[position].id, table: related.clone() };
             let rows = count_rows(node, &replica).await.map_err(|error| {
-                let (fragment, site) = (&fragment.name, catalog.site_name(site));
+                let (fragment, site) = (&fragment.name, catalog.sites().name_of(site));
                 Error::new(error.kind(), format!("could not read the replica of \"{fragment}\" on site \"{site}\""))
                     .detail(error.message().to_owned())
                     .hint("Start that site, or name the replica to keep: ACCEPT DATA LOSS FOR FRAGMENT … USING site.")
@@ -216,7 +220,7 @@ async fn replica_with_most_rows(
     // than the writes that a replica has missed.
     for (.., other) in tied.iter().filter(|_| total > 0) {
         if !have_same_rows(node, catalog, table, position, [site, *other]).await.unwrap_or(false) {
-            let (name, site, other) = (&fragment.name, catalog.site_name(site), catalog.site_name(*other));
+            let (name, site, other) = (&fragment.name, catalog.sites().name_of(site), catalog.sites().name_of(*other));
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
                 format!("cannot choose a replica of \"{name}\""),
@@ -235,7 +239,7 @@ async fn have_same_rows(
     position: usize,
     sites: [SiteId; 2],
 ) -> Result<bool> {
-    for related in catalog.co_located_tables(table.id) {
+    for related in catalog.placement().co_located_tables(table.id) {
         let [first, second] =
             sites.map(|site| Replica { site, fragment: related.fragments[position].id, table: related.clone() });
         if digest(node, &first).await? != digest(node, &second).await? {
@@ -270,5 +274,5 @@ fn positions(table: &Arc<Table>) -> impl Iterator<Item = (&Arc<Table>, usize)> {
 
 fn site_named(catalog: &Catalog, name: &str) -> Result<SiteId> {
     let missing = || Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"));
-    catalog.site(name).map(|site| site.id).ok_or_else(missing)
+    catalog.sites().named(name).map(|site| site.id).ok_or_else(missing)
 }

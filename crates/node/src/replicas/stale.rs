@@ -34,7 +34,7 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
         node.serving.step_finished.notify_waiters();
     }
     let definitions = node.catalog.current.load_full();
-    let fragments = definitions.tables_tagged(Tag::PendingReplica).flat_map(|t| &t.fragments);
+    let fragments = definitions.tags().tables(Tag::PendingReplica).flat_map(|t| &t.fragments);
     let stale_sites = fragments.filter(|f| !f.lost).flat_map(|f| f.stale_replicas.keys().copied());
     for site in stale_sites.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };
@@ -42,7 +42,7 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
         if open.site.in_doubt().await.is_err() {
             continue;
         }
-        let Some(name) = definitions.sites.get(&site).map(|s| s.name.clone()) else { continue };
+        let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { continue };
         match apply_replica_change(node, CatalogCommand::Rejoin { site: name.clone() }).await {
             Ok(()) => tracing::info!(site = name, "site is available again; its replicas are catching up"),
             // The next coordinator starts the catch-up.
@@ -54,8 +54,8 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
 
 async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     let definitions = node.catalog.current.load_full();
-    let Some(name) = definitions.sites.get(&site).map(|s| s.name.clone()) else { return Ok(()) };
-    if !definitions.can_mark_site_stale(site, false) {
+    let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { return Ok(()) };
+    if !definitions.placement().can_mark_site_stale(site, false) {
         return Ok(());
     }
     // The outage may already be over.
@@ -64,7 +64,7 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
         return Ok(());
     }
     apply_replica_change(node, CatalogCommand::MarkSiteStale { site: name.clone(), lost: false }).await?;
-    if has_left(node, definitions.sites.get(&site).and_then(|site| site.node())) {
+    if has_left(node, definitions.sites().get(&site).and_then(|site| site.node())) {
         tracing::info!(site = name, "a site's node has left; its replicas were marked stale");
     } else {
         tracing::warn!(site = name, "a site is down; its replicas were marked stale");
@@ -110,7 +110,7 @@ pub(crate) async fn mark_replicas_stale(node: &Arc<NodeContext>, site: SiteId) -
         }
     };
     tokio::time::timeout(MARK_STALE_TIMEOUT, marked).await.map_err(|_| {
-        let name = node.catalog.current.load().site_name(site);
+        let name = node.catalog.current.load().sites().name_of(site);
         Error::new(
             ErrorKind::SiteUnavailable,
             format!("site \"{name}\" is down, and its replicas could not be marked stale"),

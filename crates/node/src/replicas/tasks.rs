@@ -42,7 +42,7 @@ fn start_tasks(manager: &Arc<ReplicaManager>) {
     let catalog = manager.node.catalog.current.load_full();
     for (replica, _) in backfill::pending_backfills(&catalog) {
         if manager.tasks.lock().insert(replica) {
-            let object = catalog.fragment_by_id(replica.0).map(|(table, _)| table.id);
+            let object = catalog.placement().fragment_by_id(replica.0).map(|(table, _)| table.id);
             let (id, weak) = (JobId { object, ..JobId::from("backfill") }, Arc::downgrade(manager));
             manager.node.role.spawn_as_coordinator(id, move |job| backfill::run(weak.clone(), replica, job));
         }
@@ -59,7 +59,7 @@ impl CatalogObserver for ReplicaManager {
 #[dyn_async]
 impl DataLossHandler for ReplicaManager {
     fn uses_site(&self, site: SiteId) -> bool {
-        !self.node.coordinator.has_ended() && self.node.catalog.current.load().sites.contains_key(&site)
+        !self.node.coordinator.has_ended() && self.node.catalog.current.load().sites().contains_key(&site)
     }
 
     async fn handle_data_loss(&self, site: SiteId, probe: &dyn Site) -> Result<()> {

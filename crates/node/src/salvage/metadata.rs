@@ -52,12 +52,12 @@ impl Metadata {
         let catalog = Arc::new(membership::catalog(|key| newest.values.get(key).cloned())?.ok_or_else(empty)?);
         let (sequences, rosters, outcomes, client_commits) = Default::default();
         let mut metadata = Metadata { cluster, catalog, sequences, rosters, outcomes, client_commits };
-        for group in metadata.catalog.groups() {
+        for group in metadata.catalog.sites().groups() {
             if let Some(stored) = newest.values.get(&persist::roster_key(group.id)) {
                 metadata.rosters.insert(group.id, Roster::decode(stored)?);
             }
         }
-        for sequence in metadata.catalog.sequences.values() {
+        for sequence in metadata.catalog.sequences().values() {
             let stored = newest.values.get(&persist::sequence_key(sequence.id)).map(Vec::as_slice);
             metadata.sequences.insert(sequence.id, sequences::position_after_crash(sequence, stored)?);
         }

@@ -61,7 +61,7 @@ impl Salvage {
             pause: Duration::ZERO,
         };
         let mut salvage = Salvage { moment, problems, incomplete_fragments: 0, chosen: BTreeMap::new() };
-        for table in catalog.tables.values().filter(|table| has_backed_up_rows(catalog, table)) {
+        for table in catalog.tables().values().filter(|table| has_backed_up_rows(catalog, table)) {
             for fragment in &table.fragments {
                 let candidates = sources.of(table, fragment, &mut salvage.problems).await;
                 salvage.choose(catalog, table, fragment, candidates).await;
@@ -103,7 +103,7 @@ impl Salvage {
         }
         let defect = match &best {
             None => Some("is missing: no replica of it remains".to_owned()),
-            Some((source, Survey { rows, error, .. })) => match (catalog.site_name(source.site.id()), error) {
+            Some((source, Survey { rows, error, .. })) => match (catalog.sites().name_of(source.site.id()), error) {
                 (site, Some(error)) => Some(format!("has only {rows} rows from site \"{site}\": {}", error.message())),
                 (site, None) => source.is_outdated.then(|| format!("has the outdated rows of site \"{site}\"")),
             },
@@ -121,7 +121,7 @@ impl Salvage {
     /// Moves sequences past the values in the rows, because the survivors may lack their last leases.
     fn advance_sequences(&mut self, catalog: &Catalog, survey: &Survey) {
         for (id, (least, greatest)) in &survey.generated {
-            let Some((sequence, position)) = catalog.sequences.get(id).zip(self.moment.sequences.get_mut(id)) else {
+            let Some((sequence, position)) = catalog.sequences().get(id).zip(self.moment.sequences.get_mut(id)) else {
                 continue;
             };
             let (last, is_reached) = if sequence.increment > 0 {

@@ -58,7 +58,7 @@ impl<'a> Sources<'a> {
     pub(super) async fn open(survivors: &'a [Survivor], metadata: &'a Metadata, problems: &mut Vec<String>) -> Self {
         let (sites, hosts, groups, decided) = Default::default();
         let mut sources = Sources { metadata, sites, hosts, groups, decided };
-        for definition in metadata.catalog.sites.values().filter(|site| site.engine != SiteEngine::Quorum) {
+        for definition in metadata.catalog.sites().values().filter(|site| site.engine != SiteEngine::Quorum) {
             let is_embedded = definition.engine == SiteEngine::Embedded;
             let Some(host) = survivors.iter().find(|host| !is_embedded || host.node == definition.node()) else {
                 continue;
@@ -75,13 +75,13 @@ impl<'a> Sources<'a> {
         }
         sources.decided = sources.read_decided().await;
         for (id, site) in &sources.sites {
-            let name = metadata.catalog.site_name(*id);
+            let name = metadata.catalog.sites().name_of(*id);
             if let Err(error) = sources.resolve_prepared(&name, &**site, problems).await {
                 problems
                     .push(format!("The prepared transactions of site \"{name}\" are unknown: {}.", error.message()));
             }
         }
-        for group in metadata.catalog.groups() {
+        for group in metadata.catalog.sites().groups() {
             let members = sources.read_members(group, problems).await;
             sources.groups.insert(group.id, members);
         }
@@ -92,8 +92,8 @@ impl<'a> Sources<'a> {
     async fn read_decided(&self) -> BTreeSet<TransactionId> {
         let Metadata { catalog, cluster, .. } = self.metadata;
         let (mut decided, mut votes) = (BTreeSet::new(), BTreeMap::new());
-        for group in catalog.groups() {
-            if catalog.storage_sites(group.id).iter().any(|member| self.hosts.contains_key(member))
+        for group in catalog.sites().groups() {
+            if catalog.sites().storage_sites(group.id).iter().any(|member| self.hosts.contains_key(member))
                 && let Some((member, image)) = self.read_members(group, &mut vec![]).await.into_iter().next()
             {
                 // The transactions whose decisions are unreadable are reported as undecided.
@@ -146,9 +146,9 @@ impl<'a> Sources<'a> {
         let (config, name) = (self.metadata.rosters.get(&group.id).map(|roster| &roster.quorum_config), &group.name);
         // The two differ during a change of members.
         let mut ids = config.map(|config| config.members.clone()).unwrap_or_default();
-        ids.extend(catalog.storage_sites(group.id));
+        ids.extend(catalog.sites().storage_sites(group.id));
         let is_committed = |name: &PreparedName| self.is_committed(name) == Some(true);
-        for (member, site) in ids.iter().filter_map(|id| catalog.sites.get(id).zip(self.sites.get(id))) {
+        for (member, site) in ids.iter().filter_map(|id| catalog.sites().get(id).zip(self.sites.get(id))) {
             match MemberImage::read(*cluster, group, (&**member, site), &is_committed).await {
                 Ok(image) => members.push((member.id, image)),
                 Err(error) => problems.push(format!(
@@ -191,7 +191,7 @@ impl<'a> Sources<'a> {
             for other in self.hosts.keys().filter(|other| table.leaderless().is_some() && **other != id) {
                 if let Err(error) = self.merge(fragment, *other, &replica).await {
                     let catalog = &self.metadata.catalog;
-                    let (subject, other) = (describe(catalog, table, fragment), catalog.site_name(*other));
+                    let (subject, other) = (describe(catalog, table, fragment), catalog.sites().name_of(*other));
                     problems.push(format!("{subject} may lack the writes of site \"{other}\": {}.", error.message()));
                 }
             }

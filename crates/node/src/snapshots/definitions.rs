@@ -67,8 +67,8 @@ fn keeps_columns(old: &Table, new: &Table) -> bool {
 /// Returns the parts that a catalog change replaces or fills from existing rows.
 fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)> {
     let mut parts = vec![];
-    for (id, new) in next.tables.updated_since(&base.tables) {
-        let Some(old) = base.tables.get(id).or_else(|| base.table(&new.name)) else { continue };
+    for (id, new) in next.tables().updated_since(base.tables()) {
+        let Some(old) = base.tables().get(id).or_else(|| base.table(&new.name)) else { continue };
         let is_repartitioned = old.id == new.id && new.repartitioning.generation > old.repartitioning.generation;
         if !keeps_columns(old, new) || !(is_repartitioned || keeps_fragments(old, new)) {
             parts.push((*id, TablePart::Rows));
@@ -89,13 +89,13 @@ pub(crate) async fn record_change(node: &NodeContext, home: &dyn Branch, base: &
     if !super::are_available(node) {
         return Ok(());
     }
-    for (id, _) in base.tables.added_since(&next.tables) {
+    for (id, _) in base.tables().added_since(next.tables()) {
         for part in [TablePart::Rows, TablePart::Indexes, TablePart::Layout] {
             persist::remove(home, &key(*id, part))?;
         }
     }
     let now = node.role.cluster_time();
-    for (id, _) in next.tables.added_since(&base.tables) {
+    for (id, _) in next.tables().added_since(base.tables()) {
         Record { table: *id, part: TablePart::Rows, since: CommitTime::at(now), is_provisional: false }.write(home)?;
     }
     for (table, part) in replaced_parts(base, next) {
@@ -158,7 +158,7 @@ pub(super) async fn load(node: &NodeContext, version: CatalogVersion) -> Result<
 
 /// Returns a table with the layout that it had in a snapshot at a past time, if `table` has another one.
 pub(crate) fn with_layout_of(snapshot: &Snapshot, table: &Arc<Table>) -> Option<Arc<Table>> {
-    let committed = || snapshot.later_catalog.tables.get(&table.id).filter(|own| !keeps_replicas(own, table));
+    let committed = || snapshot.later_catalog.tables().get(&table.id).filter(|own| !keeps_replicas(own, table));
     let own = snapshot.earlier_tables.get(&table.id).or_else(committed)?;
     (own.columns == table.columns && own.key == table.key).then(|| own.clone())
 }
@@ -171,7 +171,7 @@ pub(crate) fn check_readable(snapshot: &Snapshot, table: &Arc<Table>) -> Result<
             table.name
         )));
     }
-    let committed = snapshot.later_catalog.tables.get(&table.id);
+    let committed = snapshot.later_catalog.tables().get(&table.id);
     let is_current = committed
         .is_some_and(|own| Arc::ptr_eq(own, table) || (keeps_columns(own, table) && keeps_replicas(own, table)));
     let is_earlier = snapshot.is_earlier(table);

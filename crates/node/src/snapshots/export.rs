@@ -39,7 +39,7 @@ pub(crate) fn respond(
     let exported = node.active.get(transaction).and_then(|txn| txn.exported_snapshot(number));
     let Some(ExportedSnapshot { snapshot, catalog }) = exported else { return Ok(None) };
     let encode = |own: &IndexedCatalog, known: CatalogVersion| {
-        (own.version != known).then(|| persist::encode(own.written_format(), &*own.catalog)).transpose()
+        (own.version() != known).then(|| persist::encode(own.written_format(), &*own.catalog)).transpose()
     };
     Ok(Some(SnapshotMessage {
         at: snapshot.at,
@@ -49,7 +49,7 @@ pub(crate) fn respond(
             _ => None,
         },
         catalog: encode(&catalog, known)?,
-        later_catalog: encode(&snapshot.later_catalog, catalog.version)?,
+        later_catalog: encode(&snapshot.later_catalog, catalog.version())?,
     }))
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn respond(
 /// `InvalidParameterValue` if the exporter has ended.
 pub(crate) async fn import(node: &NodeContext, id: SnapshotId) -> Result<(Snapshot, Arc<IndexedCatalog>)> {
     let latest = node.catalog.current.load_full();
-    let Some(message) = fetch(node, id, latest.version).await? else {
+    let Some(message) = fetch(node, id, latest.version()).await? else {
         return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid snapshot identifier: \"{id}\"")));
     };
     let catalog = decode(message.catalog, &latest)?;

@@ -71,8 +71,9 @@ async fn list(node: &NodeContext) -> Result<Vec<Layout>> {
 
 /// Returns true if all replicas of a table exist, and can be read at a timestamp.
 fn has_history(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
-    let keeps_versions =
-        |site: &SiteId| catalog.is_stored_embedded(*site) && (node.role.term.is_some() || !catalog.is_group(*site));
+    let keeps_versions = |site: &SiteId| {
+        catalog.sites().is_stored_embedded(*site) && (node.role.term.is_some() || !catalog.sites().is_group(*site))
+    };
     table.leaderless().is_none()
         && table.fragments.iter().all(|own| !own.lost && own.replicas.iter().all(keeps_versions))
 }
@@ -85,16 +86,16 @@ pub(super) async fn record(
     id: RelationId,
     since: CommitTime,
 ) -> Result<()> {
-    let Some(table) = base.tables.get(&id).filter(|table| has_history(node, base, table)) else { return Ok(()) };
+    let Some(table) = base.tables().get(&id).filter(|table| has_history(node, base, table)) else { return Ok(()) };
     let until = super::now(node).await?;
-    let mut layout = Layout { table: Table::clone(table), version: base.version, since, until, is_provisional: true };
+    let mut layout = Layout { table: Table::clone(table), version: base.version(), since, until, is_provisional: true };
     layout.table.repartitioning.in_progress = None;
-    persist::write(home, &key(id, base.version), FORMAT, &layout)
+    persist::write(home, &key(id, base.version()), FORMAT, &layout)
 }
 
 /// Extends the period of a replaced layout to a time before the first write to its successor.
 pub(super) fn extend(home: &dyn Branch, base: &Catalog, table: RelationId, until: CommitTime) -> Result<()> {
-    let key = key(table, base.version);
+    let key = key(table, base.version());
     let Some(layout) = persist::read::<Layout>(home, DESCRIPTION, &key, FORMAT)? else { return Ok(()) };
     persist::write(home, &key, FORMAT, &Layout { until, is_provisional: false, ..layout })
 }
@@ -118,7 +119,7 @@ pub(crate) async fn attach(node: &NodeContext, snapshot: &mut Snapshot) -> Resul
     }
     layouts.retain(|own| (own.since..own.until).contains(&at));
     for layout in &layouts {
-        let table = snapshot.later_catalog.tables.get(&layout.table.id).and_then(|current| layout.apply_to(current));
+        let table = snapshot.later_catalog.tables().get(&layout.table.id).and_then(|current| layout.apply_to(current));
         snapshot.earlier_tables.extend(table.map(|table| (table.id, Arc::new(table))));
     }
     Ok(layouts.iter().map(|own| own.version).min())
@@ -139,9 +140,9 @@ pub(crate) async fn expire(node: &NodeContext) -> Result<BTreeSet<Purge>> {
         let bytes: u64 =
             table.fragments.iter().filter(is_surplus).map(|own| node.sites.statistics(table, own.id).bytes).sum();
         if layout.until > retention::start_of_period(node)
-            && catalog.tables.contains_key(&table.id)
+            && catalog.tables().contains_key(&table.id)
             && has_history(node, &catalog, table)
-            && total_bytes + bytes <= catalog.cluster_settings.snapshots.disk_limit
+            && total_bytes + bytes <= catalog.cluster_settings().snapshots.disk_limit
             && total_fragments + table.fragments.len() <= MAX_FRAGMENTS
         {
             total_bytes += bytes;
@@ -162,9 +163,9 @@ pub(crate) async fn expire(node: &NodeContext) -> Result<BTreeSet<Purge>> {
 pub(crate) fn conflicting_replicas(node: &NodeContext, next: &Catalog) -> Vec<Purge> {
     let mut dropped: Vec<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
     dropped.retain(|(site, fragment)| {
-        next.fragment_by_id(*fragment).is_some_and(|(table, position)| {
-            let mut stores = table.fragments[position].all_replicas().flat_map(|own| next.storage_sites(own));
-            stores.any(|store| next.storage_sites(*site).contains(&store))
+        next.placement().fragment_by_id(*fragment).is_some_and(|(table, position)| {
+            let mut stores = table.fragments[position].all_replicas().flat_map(|own| next.sites().storage_sites(own));
+            stores.any(|store| next.sites().storage_sites(*site).contains(&store))
         })
     });
     dropped

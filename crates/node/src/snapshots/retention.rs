@@ -20,7 +20,7 @@ const STARTUP_DELAY: Duration = Duration::from_secs(6);
 
 /// Returns the oldest time that AS OF SYSTEM TIME accepts.
 pub(super) fn start_of_period(node: &NodeContext) -> CommitTime {
-    ago(node, node.catalog.latest().cluster_settings.snapshots.retention)
+    ago(node, node.catalog.latest().cluster_settings().snapshots.retention)
 }
 
 fn ago(node: &NodeContext, age: Duration) -> CommitTime {
@@ -56,6 +56,6 @@ pub(super) async fn run(node: Weak<NodeContext>) {
 fn retain(node: &NodeContext, horizon: CommitTime) {
     let catalog = node.catalog.latest();
     if let Some(store) = private_storage::site(node, &catalog).and_then(|id| node.sites.get(id).ok()) {
-        store.site.retain(horizon, Some(catalog.cluster_settings.snapshots.disk_limit));
+        store.site.retain(horizon, Some(catalog.cluster_settings().snapshots.disk_limit));
     }
 }

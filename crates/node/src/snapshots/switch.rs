@@ -50,7 +50,7 @@ pub(crate) fn load(node: &NodeContext, home: &dyn Branch) -> Result<()> {
 }
 
 fn is_ready(links: &dyn Links, home: &dyn Branch, catalog: &Catalog) -> Result<bool> {
-    for group in catalog.groups().filter(|group| catalog.is_stored_embedded(group.id)) {
+    for group in catalog.sites().groups().filter(|group| catalog.sites().is_stored_embedded(group.id)) {
         if Roster::read(home, group.id)?.is_some_and(|roster| !roster.uses_node_log) {
             return Ok(false);
         }
@@ -130,7 +130,8 @@ pub(crate) async fn drain_local(node: &NodeContext) -> Result<()> {
 /// Checks that no embedded group has a prepared transaction. Reads would not wait for one without a proposal.
 async fn check_nothing_prepared(node: &NodeContext) -> Result<()> {
     let catalog = node.catalog.latest();
-    let groups: Vec<_> = catalog.groups().map(|group| group.id).filter(|id| catalog.is_stored_embedded(*id)).collect();
+    let groups: Vec<_> =
+        catalog.sites().groups().map(|group| group.id).filter(|id| catalog.sites().is_stored_embedded(*id)).collect();
     for group in groups {
         let site = node.sites.get(group)?.site;
         if !site.in_doubt().await?.is_empty() {

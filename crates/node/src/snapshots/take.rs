@@ -32,6 +32,6 @@ pub(crate) async fn take_at(node: &NodeContext, time: i64) -> Result<Snapshot> {
     }
     node.role.confirm_term().await?;
     let later_catalog = node.catalog.current.load_full();
-    let origin = Origin::Past(definitions::load(node, later_catalog.version).await?);
+    let origin = Origin::Past(definitions::load(node, later_catalog.version()).await?);
     Ok(Snapshot::new(at, later_catalog, term.map_or(0, |term| term.last_incarnation_at(at)), origin))
 }

@@ -47,7 +47,7 @@ pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
         .map(|fragment_index| root.fragments[fragment_index].name.as_str())
         .collect();
     let sites: BTreeSet<String> =
-        root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.site_name(*s)).collect();
+        root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.sites().name_of(*s)).collect();
     let moved = root.source_positions().pop().filter(|_| root.is_moving_by_repartition());
     let state = match moved {
         Some(_) => "copying",
@@ -59,7 +59,7 @@ pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
         fragment: sources.join(", "),
         source: moved
             .and_then(|position| root.fragments[position].replicas.first())
-            .map(|site| catalog.site_name(*site)),
+            .map(|site| catalog.sites().name_of(*site)),
         target: Vec::from_iter(sites).join(", "),
         state: state.into(),
         rows: 0,
@@ -94,7 +94,7 @@ enum TaskStep {
 
 /// Returns the steps that follow the copy.
 fn final_steps(catalog: &Catalog, root: &Table) -> VecDeque<TaskStep> {
-    let verify = catalog.changing_tables(root.id).into_iter().map(|table| TaskStep::Verify(table.id));
+    let verify = catalog.placement().changing_tables(root.id).into_iter().map(|table| TaskStep::Verify(table.id));
     verify.chain([TaskStep::Switch]).collect()
 }
 
@@ -115,7 +115,8 @@ pub(super) struct RepartitionTask {
 
 impl RepartitionTask {
     pub(super) fn new(catalog: &Catalog, root: &Arc<Table>, repartition: RepartitionId) -> RepartitionTask {
-        let tables: Vec<RelationId> = catalog.changing_tables(root.id).iter().map(|table| table.id).collect();
+        let tables: Vec<RelationId> =
+            catalog.placement().changing_tables(root.id).iter().map(|table| table.id).collect();
         let copy = |table| {
             root.source_positions().into_iter().map(move |fragment_index| TaskStep::Copy {
                 table,
@@ -162,7 +163,7 @@ impl RepartitionTask {
 
     fn is_in_progress(&self, catalog: &Catalog) -> bool {
         catalog
-            .tables
+            .tables()
             .get(&self.root.id)
             .and_then(|root| root.target_fragments().first())
             .is_some_and(|f| f.id == self.id)
@@ -190,7 +191,7 @@ impl RepartitionTask {
     fn repeat_verification(&mut self, catalog: &Catalog) {
         let mut sites = self.root.target_fragments().iter().flat_map(|target| &target.replicas);
         if matches!(self.steps.front(), Some(TaskStep::Verify(_) | TaskStep::Switch))
-            && sites.any(|site| catalog.is_group(*site))
+            && sites.any(|site| catalog.sites().is_group(*site))
         {
             self.steps = final_steps(catalog, &self.root);
         }
@@ -266,7 +267,7 @@ impl RepartitionTask {
     /// Returns a table of this repartition as `txn` sees it.
     fn table(&self, txn: &Txn, id: RelationId) -> Result<Arc<Table>> {
         let catalog = txn.catalog();
-        catalog.tables.get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
+        catalog.tables().get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
     }
 
     /// Copies one chunk and returns the follow-up steps.
@@ -357,7 +358,7 @@ impl RepartitionTask {
             .flat_map(|target| &target.replicas)
             .find(|site| node.sites.is_down(**site))
         {
-            let message = format!("site \"{}\" is down", node.catalog.latest().site_name(*site));
+            let message = format!("site \"{}\" is down", node.catalog.latest().sites().name_of(*site));
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
         let txn = self.begin_with_catalog_lock(node).await?;

@@ -26,7 +26,7 @@ pub(super) async fn run(manager: Weak<SplitManager>, started: Arc<Table>, id: Re
         let changed = manager.changed.clone();
         let changed = changed.notified();
         let catalog = manager.node.catalog.latest();
-        let Some(table) = catalog.tables.get(&started.id).filter(|table| table.change_id() == Some(id)) else {
+        let Some(table) = catalog.tables().get(&started.id).filter(|table| table.change_id() == Some(id)) else {
             return manager.end_task(&started, id, &catalog);
         };
         let delay = match Box::pin(advance(&manager, &catalog, table)).await {
@@ -69,7 +69,7 @@ async fn advance(manager: &SplitManager, catalog: &Catalog, table: &Table) -> Re
 /// Updates the progress. Fails with the error of a backfill that has stopped.
 fn observe_backfills(manager: &SplitManager, catalog: &Catalog, root: &Table, change: &ReplicaChange) -> Result<()> {
     let (mut done, mut total, mut last_error) = (0, 0, None);
-    for table in catalog.co_located_tables(root.id) {
+    for table in catalog.placement().co_located_tables(root.id) {
         for (position, site) in change.added_replicas() {
             let fragment = &table.fragments[position];
             if fragment.joining.contains_key(&site) {
@@ -83,7 +83,7 @@ fn observe_backfills(manager: &SplitManager, catalog: &Catalog, root: &Table, ch
             let error = error.filter(|error| error.kind() != ErrorKind::SerializationFailure);
             last_error = error.map(|error| error.message().to_owned()).or(last_error);
             if fragment.stale_replicas.contains_key(&site) {
-                last_error = Some(format!("site \"{}\" is down", catalog.site_name(site)));
+                last_error = Some(format!("site \"{}\" is down", catalog.sites().name_of(site)));
             }
         }
     }

@@ -49,14 +49,15 @@ pub(super) async fn begin(
 ) -> Result<StartedRepartition> {
     let catalog = node.catalog.latest();
     if let RepartitionOp::Split { fragment, at: split_key @ None } = &mut operation {
-        *split_key = choose_split_key(node, &catalog, catalog.fragment_named(Some(table), fragment)?).await?;
+        *split_key =
+            choose_split_key(node, &catalog, catalog.placement().fragment_named(Some(table), fragment)?).await?;
     }
-    let down_sites = catalog.sites.keys().copied().filter(|site| node.sites.is_down(*site)).collect();
+    let down_sites = catalog.sites().keys().copied().filter(|site| node.sites.is_down(*site)).collect();
     let lock_timeout = if by_load { AUTO_LOCK_TIMEOUT } else { LOCK_TIMEOUT };
     let txn = Txn::begin(node, BranchOptions { lock_timeout, ..BranchOptions::default() });
     txn.apply(step_command(table, RepartitionStep::Begin { operation, by_load, down_sites })).await?;
     let catalog = txn.catalog();
-    let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
+    let tables = catalog.table(table).map(|table| catalog.placement().co_located_tables(table.id)).unwrap_or_default();
     let Some(root) = tables.first() else {
         return Err(Error::internal(format!("table \"{table}\" has no target fragments")));
     };
@@ -99,7 +100,7 @@ pub(super) async fn wait_for_change(manager: &SplitManager, started: &Table) -> 
         let changed = manager.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        match manager.node.catalog.latest().tables.get(&started.id) {
+        match manager.node.catalog.latest().tables().get(&started.id) {
             Some(table) if table.change_id() == Some(id) => {}
             Some(table) if has_succeeded(started, table) => return Ok(()),
             _ => return Err(fetch_abort_error(manager, id).await?.unwrap_or_else(|| cancelled_error(change))),
@@ -147,7 +148,7 @@ async fn choose_split_key(
     if !matches!(table.fragments[fragment_index].bounds, FragmentBounds::Range { .. }) {
         return Ok(None);
     }
-    let loads = load::co_located_loads(node, &catalog.co_located_tables(table.id)).await;
+    let loads = load::co_located_loads(node, &catalog.placement().co_located_tables(table.id)).await;
     match loads.get(fragment_index).filter(|load| !load.is_ascending()).and_then(load::Load::median_key) {
         Some(key) => Ok(Some(key)),
         None => median_row_key(node, table, fragment_index).await,
@@ -185,8 +186,8 @@ async fn fetch_abort_error(manager: &SplitManager, repartition_id: RepartitionId
 impl SplitManager {
     /// Records the outcome of a change that `catalog` no longer has.
     pub(super) fn end_task(&self, started: &Table, id: RepartitionId, catalog: &Catalog) {
-        if let Some(table) = catalog.tables.get(&started.id).filter(|table| has_succeeded(started, table)) {
-            tracing::info!(table = %table.name, layout = catalog.describe_layout(table), "new layout is now serving");
+        if let Some(table) = catalog.tables().get(&started.id).filter(|table| has_succeeded(started, table)) {
+            tracing::info!(table = %table.name, layout = catalog.placement().describe_layout(table), "new layout is now serving");
             self.record_outcome(id, "done", None);
         } else if self.abort_error(id).is_none() {
             self.record_outcome(id, "cancelled", None);

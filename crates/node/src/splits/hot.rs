@@ -31,10 +31,10 @@ pub(super) async fn run(manager: Weak<SplitManager>) {
         ticks::pause(CHECK_INTERVAL).await;
         let Some(manager) = manager.upgrade() else { return };
         let catalog = manager.node.catalog.latest();
-        policies.retain(|id, _| catalog.tables.get(id).is_some_and(|table| table.repartitioning.auto));
-        let is_split = |table: &&Arc<Table>| table.repartitioning.auto && !catalog.is_unspread(table);
-        let roots: Vec<&Arc<Table>> = catalog.tables.values().filter(is_split).collect();
-        let co_located: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
+        policies.retain(|id, _| catalog.tables().get(id).is_some_and(|table| table.repartitioning.auto));
+        let is_split = |table: &&Arc<Table>| table.repartitioning.auto && !catalog.placement().is_unspread(table);
+        let roots: Vec<&Arc<Table>> = catalog.tables().values().filter(is_split).collect();
+        let co_located: Vec<_> = roots.iter().map(|root| catalog.placement().co_located_tables(root.id)).collect();
         let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
         for (root, loads) in roots.into_iter().zip(loads) {
             let name = |fragment_index: usize| root.fragments[fragment_index].name.clone();
@@ -59,25 +59,26 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&RelationNam
     let roots: Vec<&Arc<Table>> = match table {
         Some(name) => {
             let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
-            vec![catalog.root_of(catalog.table(name).ok_or_else(missing)?)]
+            vec![catalog.tables().root_of(catalog.table(name).ok_or_else(missing)?)]
         }
         None => {
             let is_splittable =
                 |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
             // Skip tables with a single fragment, which trivially has all of the load.
-            let has_several =
-                |t: &&Arc<Table>| t.fragments.len() > 1 || (t.repartitioning.auto && !catalog.is_unspread(t));
+            let has_several = |t: &&Arc<Table>| {
+                t.fragments.len() > 1 || (t.repartitioning.auto && !catalog.placement().is_unspread(t))
+            };
             catalog
-                .tables
+                .tables()
                 .values()
                 .filter(is_splittable)
                 .filter(has_several)
-                .filter(|t| catalog.check_may_be_split(t).is_ok())
+                .filter(|t| catalog.placement().check_may_be_split(t).is_ok())
                 .collect()
         }
     };
     // Sample all tables before splitting any, so that their loads are measured at the same time.
-    let co_located: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
+    let co_located: Vec<_> = roots.iter().map(|root| catalog.placement().co_located_tables(root.id)).collect();
     let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
     let mut hot_fragments = vec![];
     for (root, loads) in roots.into_iter().zip(loads) {

@@ -48,7 +48,8 @@ pub(super) async fn begin_in(
     table: &Table,
     mut request: LayoutRequest,
 ) -> Result<Table> {
-    request.down_sites = node.catalog.latest().sites.keys().copied().filter(|site| node.sites.is_down(*site)).collect();
+    request.down_sites =
+        node.catalog.latest().sites().keys().copied().filter(|site| node.sites.is_down(*site)).collect();
     txn.apply(CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request)) }).await?;
     let is_unchanged = |own: &&Arc<Table>| {
         let fragments = if table.is_spreading_automatically() { &own.fragments } else { &table.fragments };
@@ -65,7 +66,7 @@ pub(super) async fn begin_in(
 
 pub(super) async fn cancel(manager: &SplitManager, table: &RelationName) -> Result<()> {
     let (node, catalog) = (&manager.node, manager.node.catalog.latest());
-    let head = catalog.table(table).and_then(|table| catalog.changing_tables(table.id).into_iter().next());
+    let head = catalog.table(table).and_then(|table| catalog.placement().changing_tables(table.id).into_iter().next());
     let id = head.filter(|head| head.target_layout().is_some()).and_then(|head| head.change_id());
     let txn = Txn::begin(node, BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() });
     let interrupt = async {
@@ -106,7 +107,7 @@ pub(super) async fn fill_and_switch(manager: &SplitManager, head: &Table, id: Re
 /// Locks the tables, fills their targets, and locks the catalog.
 async fn fill(manager: &SplitManager, txn: &Txn, head: &Table, id: RepartitionId) -> Result<()> {
     let catalog = txn.catalog();
-    let tables = catalog.changing_tables(head.id);
+    let tables = catalog.placement().changing_tables(head.id);
     if tables.first().and_then(|first| first.change_id()) != Some(id) {
         return Err(ended_error());
     }
@@ -116,7 +117,7 @@ async fn fill(manager: &SplitManager, txn: &Txn, head: &Table, id: RepartitionId
         matches!(scheme, Fragmentation::Derived { parent, .. } if parent == other.id)
             || tables.iter().any(|own| own.id == other.id || other.foreign_keys.iter().any(|key| key.parent == own.id))
     };
-    let involved: Vec<Arc<Table>> = catalog.tables.values().filter(is_involved).cloned().collect();
+    let involved: Vec<Arc<Table>> = catalog.tables().values().filter(is_involved).cloned().collect();
     for table in &involved {
         txn.lock_table(table, TableLock::Exclusive).await?;
         txn.replica_sync().converge_replicas(table, None).await?;
@@ -152,7 +153,7 @@ pub(super) fn initial_move_info(catalog: &Catalog, table: &Table) -> MoveInfo {
         table: catalog.display_name(&table.name),
         fragment: String::new(),
         source: None,
-        target: catalog.describe_layout(&table.with_target_layout()),
+        target: catalog.placement().describe_layout(&table.with_target_layout()),
         state: "copying".into(),
         rows: 0,
         rows_estimated: 0,

@@ -111,7 +111,8 @@ impl SplitManager {
             let sources = table.repartitioning.in_progress.iter().flat_map(|repartition| &repartition.sources);
             sources.map(|source| self.node.sites.statistics(table, *source).rows).sum::<u64>()
         };
-        let estimated: u64 = self.node.catalog.latest().changing_tables(table).iter().map(source_rows).sum();
+        let estimated: u64 =
+            self.node.catalog.latest().placement().changing_tables(table).iter().map(source_rows).sum();
         self.update_progress(id, |info| {
             info.rows += rows as u64;
             (info.rows_written, info.rows_estimated) = (info.rows, estimated.max(info.rows));

@@ -41,8 +41,8 @@ impl SplitManager {
         if std::mem::replace(&mut *task_epoch, epoch) != epoch {
             self.in_progress.lock().clear();
         }
-        for (head, id) in catalog.tables_tagged(Tag::Changing).filter_map(|table| Some((table, table.change_id()?))) {
-            if catalog.changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
+        for (head, id) in catalog.tags().tables(Tag::Changing).filter_map(|table| Some((table, table.change_id()?))) {
+            if catalog.placement().changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
                 && let Entry::Vacant(entry) = self.in_progress.lock().entry(id)
             {
                 entry.insert(backfill::initial_move_info(catalog, head));

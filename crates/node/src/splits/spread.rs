@@ -71,15 +71,16 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
 impl Spreader {
     async fn start_due_tables(&mut self, node: &Arc<NodeContext>) -> Result<()> {
         let catalog = node.catalog.latest();
-        self.backoffs.retain(|id, _| catalog.tables.get(id).is_some_and(|table| catalog.is_unspread(table)));
+        self.backoffs
+            .retain(|id, _| catalog.tables().get(id).is_some_and(|table| catalog.placement().is_unspread(table)));
         let mut running = 0;
-        for table in catalog.tables.values().filter(|table| table.is_spreading_automatically()) {
+        for table in catalog.tables().values().filter(|table| table.is_spreading_automatically()) {
             self.backoffs.entry(table.id).and_modify(|backoff| backoff.since = Instant::now());
             running += 1;
         }
         let (mut drains, mut outcome) = (std::mem::take(&mut self.drains), Ok(()));
-        for table in catalog.tables.values() {
-            if running >= catalog.cluster_settings.max_concurrent_repairs || !self.is_due(node, &catalog, table) {
+        for table in catalog.tables().values() {
+            if running >= catalog.cluster_settings().max_concurrent_repairs || !self.is_due(node, &catalog, table) {
                 continue;
             }
             let mut drain = drains.remove(&table.id).unwrap_or_default();
@@ -101,11 +102,11 @@ impl Spreader {
     }
 
     fn is_due(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
-        let Some(group) = catalog.unspread_group(table) else { return false };
+        let Some(group) = catalog.placement().unspread_group(table) else { return false };
         let is_large_or_busy = |threshold: u64| {
             stored_bytes(node, catalog, table, group) > threshold || self.busy_tables.contains(&table.id)
         };
-        (table.repartitioning.auto || catalog.cluster_settings.spread_threshold.is_some_and(is_large_or_busy))
+        (table.repartitioning.auto || catalog.cluster_settings().spread_threshold.is_some_and(is_large_or_busy))
             && self.backoffs.get(&table.id).is_none_or(|backoff| backoff.since.elapsed() >= backoff.delay)
             && can_begin(node, catalog, table)
     }
@@ -114,8 +115,8 @@ impl Spreader {
     async fn find_busy_tables(&mut self, node: &Arc<NodeContext>) -> Vec<RelationId> {
         let catalog = node.catalog.latest();
         // A copy in progress would count as load.
-        let is_needed = catalog.tables.values().any(|table| catalog.is_unspread(table))
-            && !catalog.tables.values().any(|table| table.is_spreading_automatically());
+        let is_needed = catalog.tables().values().any(|table| catalog.placement().is_unspread(table))
+            && !catalog.tables().values().any(|table| table.is_spreading_automatically());
         let mut counters = if is_needed { load::cpu_counters(node) } else { vec![] };
         if !counters.is_empty() {
             counters = node.role.gather_from_peers(counters, &NodeRequest::CpuCounters).await;
@@ -126,11 +127,11 @@ impl Spreader {
         }
         let loads = load::gather(node, None).await;
         let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for table in catalog.tables.values() {
+        for table in catalog.tables().values() {
             for fragment in &table.fragments {
                 let leader = fragment.replicas.first().and_then(|group| node.sites.hosts.routed_node(*group));
                 let Some((leader, load)) = leader.zip(loads.get(&fragment.id)) else { continue };
-                let is_divisible = load.dominant_key().is_none() && catalog.can_spread(table);
+                let is_divisible = load.dominant_key().is_none() && catalog.placement().can_spread(table);
                 by_leader.entry(leader).or_default().push((is_divisible.then_some(table.id), load.per_second));
             }
         }
@@ -140,15 +141,15 @@ impl Spreader {
 
 fn can_begin(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
     table.change_id().is_none()
-        && catalog.can_spread(table)
-        && catalog.default_groups().all(|group| !node.sites.is_down(group.id))
+        && catalog.placement().can_spread(table)
+        && catalog.sites().default_groups().all(|group| !node.sites.is_down(group.id))
 }
 
 /// Returns the size of an unspread table. A member on this node knows it without a request.
 fn stored_bytes(node: &NodeContext, catalog: &Catalog, table: &Table, group: SiteId) -> u64 {
     let me = node.coordinator.me().node;
-    let is_local = |member: &SiteId| catalog.sites.get(member).is_some_and(|site| site.node() == Some(me));
-    let site = catalog.storage_sites(group).into_iter().find(is_local).unwrap_or(group);
+    let is_local = |member: &SiteId| catalog.sites().get(member).is_some_and(|site| site.node() == Some(me));
+    let site = catalog.sites().storage_sites(group).into_iter().find(is_local).unwrap_or(group);
     node.sites.get(site).map_or(0, |open| open.site.statistics(table.fragments[0].id).bytes)
 }
 
@@ -162,21 +163,21 @@ async fn begin(node: &Arc<NodeContext>, table: &Table) -> Result<()> {
 /// Implements [`atoll_ports::splits::Splitter::spread_before_load`] on any node.
 pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Result<()> {
     let (node, catalog, mut outcome) = (&manager.node, manager.node.catalog.latest(), Ok(()));
-    let Some(table) = catalog.tables.get(&id) else { return Ok(()) };
+    let Some(table) = catalog.tables().get(&id) else { return Ok(()) };
     // If the switch had to wait, the load would write every row to both layouts.
     check_snapshots(node, Instant::now()).await?;
     if can_begin(node, &catalog, table) && node.deadlocks().writers(&tables_of_switch(&catalog, id)).await.is_empty() {
         outcome = begin(node, table).await;
     }
     // A concurrent load may have begun the change instead.
-    let started = node.catalog.latest().tables.get(&id).filter(|table| table.is_spreading_automatically()).cloned();
+    let started = node.catalog.latest().tables().get(&id).filter(|table| table.is_spreading_automatically()).cloned();
     let Some(started) = started else { return outcome };
     tokio::time::timeout(MAX_LOAD_DELAY, execute::wait_for_change(manager, &started)).await.unwrap_or(Ok(()))
 }
 
 /// Returns the tables that the switch of `table` locks.
 pub(super) fn tables_of_switch(catalog: &Catalog, table: RelationId) -> Vec<RelationId> {
-    let all = catalog.tables.values();
+    let all = catalog.tables().values();
     let locked = all.filter(|other| other.id == table || other.foreign_keys.iter().any(|key| key.parent == table));
     locked.map(|other| other.id).collect()
 }

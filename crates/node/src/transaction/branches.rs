@@ -230,7 +230,7 @@ impl Branches<'_> {
             return Ok(());
         }
         let definitions = self.catalog.definitions();
-        let fragments = definitions.tables.get(&table).into_iter().flat_map(|table| &table.fragments);
+        let fragments = definitions.tables().get(&table).into_iter().flat_map(|table| &table.fragments);
         let capacity = |site: &SiteId| self.node.sites.get(*site).ok()?.site.capacity();
         match fragments.flat_map(|fragment| &fragment.replicas).find_map(capacity) {
             Some(capacity) => self.admit(capacity.wait_timeout, false).await,
@@ -334,19 +334,19 @@ impl Branches<'_> {
     pub(super) fn detect_site_failure<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.catalog.definitions();
-        if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
+        if error.kind() == ErrorKind::SerializationFailure && definitions.sites().is_group(site) {
             // The group may have lost its leader, in which case a retry on the next leader can succeed.
             self.branch_set.state.lock().failed_site = Some(site);
         }
         if error.kind() != ErrorKind::SiteUnavailable {
             return Err(error);
         }
-        if !definitions.can_mark_site_stale(site, false) {
+        if !definitions.placement().can_mark_site_stale(site, false) {
             return Err(name_unavailable_site(&definitions, site, error));
         }
         self.branch_set.state.lock().failed_site = Some(site);
         self.node.serving.report_down(site);
-        let name = definitions.sites.get(&site).map_or("?", |s| s.name.as_str());
+        let name = definitions.sites().get(&site).map_or("?", |s| s.name.as_str());
         Err(Error::new(
             ErrorKind::SerializationFailure,
             format!("site \"{name}\" is down, and its replicas are being marked stale"),
@@ -362,7 +362,7 @@ pub(super) fn transaction_ended_error() -> Error {
 
 /// Adds the names of the site and its node to a connection error, which only has the node's address.
 pub(super) fn name_unavailable_site(catalog: &Catalog, site: SiteId, error: Error) -> Error {
-    let Some((name, node)) = catalog.sites.get(&site).and_then(|site| Some((&site.name, site.node()?))) else {
+    let Some((name, node)) = catalog.sites().get(&site).and_then(|site| Some((&site.name, site.node()?))) else {
         return error;
     };
     if error.message().starts_with("site \"") {

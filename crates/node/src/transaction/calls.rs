@@ -64,7 +64,7 @@ fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
 }
 
 async fn send(txn: &Txn, site: SiteId, statement: CallStatement) -> Result<CallOutcome> {
-    let (locked, catalog) = (txn.lock_set.locked_tables(), txn.catalog().version);
+    let (locked, catalog) = (txn.lock_set.locked_tables(), txn.catalog().version());
     let log = if locked.is_empty() { None } else { txn.capture().log() };
     let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log };
     let call = ShippedCall { statement, scope };
@@ -90,7 +90,7 @@ pub(crate) async fn host_call(
     // The caller's own attempt finds out whether it can retry after the failure of a site.
     let is_served = || txn.failed_replica_site().is_none() && node.sites.hosts.local(call.scope.site).is_some();
     // Unlike a guest, the caller can still read a fragment that has moved since its snapshot.
-    let is_current = || node.catalog.latest().version == call.scope.catalog;
+    let is_current = || node.catalog.latest().version() == call.scope.catalog;
     let answer = answer.filter(|answer| answer.result.is_ok() || (is_served() && is_current()));
     let outcome = match answer.zip(effects(&txn)) {
         Some((answer, effects)) => CallOutcome::Answered(Box::new(answer), effects),
@@ -112,7 +112,7 @@ async fn begin_guest(node: &Arc<NodeContext>, branch: &Arc<dyn Branch>, scope: &
     txn.branch_set.borrow_branch(guest, participant, branch.clone());
     txn.capture_state.lock().set_log(scope.log);
     txn.begin_statement().await.ok()?;
-    (txn.catalog().version == scope.catalog).then_some(txn)
+    (txn.catalog().version() == scope.catalog).then_some(txn)
 }
 
 /// Returns `None` unless the caller can take over all that the guest has done.

@@ -33,7 +33,7 @@ impl UsedIndexes {
 
     /// Returns true if a later catalog has the table, but lacks one of these indexes.
     fn has_dropped(self, table: &Table, later: &Catalog) -> bool {
-        let is_dropped = |index| later.tables.get(&table.id).is_some_and(|current| current.index(index).is_none());
+        let is_dropped = |index| later.tables().get(&table.id).is_some_and(|current| current.index(index).is_none());
         match self {
             UsedIndexes::None => false,
             UsedIndexes::One(index) => is_dropped(index),
@@ -88,7 +88,7 @@ impl CatalogState {
 
     /// Returns the version of the committed catalog that the transaction sees.
     pub(super) fn committed_version(&self) -> atoll_model::CatalogVersion {
-        self.committed().version
+        self.committed().version()
     }
 
     pub(super) fn committed(&self) -> &Arc<IndexedCatalog> {
@@ -100,16 +100,16 @@ impl CatalogState {
     pub(super) fn can_adopt(&self, newer: &IndexedCatalog) -> bool {
         let own = &**self.committed();
         let is_kept = |from: &IndexedCatalog, to: &IndexedCatalog| {
-            let mut changed = from.tables.updated_since(&to.tables);
-            changed.all(|(id, table)| !to.tables.contains_key(id) && from.is_temporary(table.name.schema()))
+            let mut changed = from.tables().updated_since(to.tables());
+            changed.all(|(id, table)| !to.tables().contains_key(id) && from.schemas().is_temporary(table.name.schema()))
         };
-        let is_in_both = |id: RelationId| own.tables.contains_key(&id) && newer.tables.contains_key(&id);
-        own.version == newer.version
+        let is_in_both = |id: RelationId| own.tables().contains_key(&id) && newer.tables().contains_key(&id);
+        own.version() == newer.version()
             || (is_kept(own, newer)
                 && is_kept(newer, own)
                 && !newer.relations_with_changed_rules(own).any(is_in_both)
-                && own.sites == newer.sites
-                && newer.types.changes_since(&own.types).all(|(_, old, new)| old == new))
+                && own.sites() == newer.sites()
+                && newer.types().changes_since(own.types()).all(|(_, old, new)| old == new))
     }
 }
 
@@ -161,8 +161,8 @@ impl CatalogView<'_> {
         let state = self.catalog_state.lock();
         // If the table belongs to a topic, compare the topic's definition too, because events are also written for each
         // of its consumers.
-        let current = newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
-            && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
+        let current = newest.tables().get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
+            && newest.topics().get(&table.id) == state.definitions.topics().get(&table.id)
             && newest.has_same_rules(&state.definitions, table.id);
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
@@ -177,7 +177,7 @@ impl CatalogView<'_> {
                 && new.foreign_keys == table.foreign_keys
         };
         self.check_current(table).or_else(|error| {
-            if self.latest().tables.get(&table.id).is_some_and(is_searched_alike) { Ok(()) } else { Err(error) }
+            if self.latest().tables().get(&table.id).is_some_and(is_searched_alike) { Ok(()) } else { Err(error) }
         })
     }
 
@@ -186,7 +186,7 @@ impl CatalogView<'_> {
     pub(super) fn check_parents(&self, table: &Table) -> Result<()> {
         for key in &table.foreign_keys {
             let (own, newest) = (self.definitions(), self.node.catalog.current.load());
-            if let Some((known, parent)) = own.tables.get(&key.parent).zip(newest.tables.get(&key.parent))
+            if let Some((known, parent)) = own.tables().get(&key.parent).zip(newest.tables().get(&key.parent))
                 && parent.repartitioning.generation > known.repartitioning.generation
             {
                 return Err(definition_changed_error(parent));
@@ -198,7 +198,7 @@ impl CatalogView<'_> {
     /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
     /// concurrent change could have hidden children from the search.
     pub(super) fn check_children(&self, table: &Table, definitions: &IndexedCatalog) -> Result<()> {
-        if self.sees_newest_catalog() || definitions.is_temporary(table.name.schema()) {
+        if self.sees_newest_catalog() || definitions.schemas().is_temporary(table.name.schema()) {
             return Ok(());
         }
         let newest = self.latest();
@@ -207,7 +207,7 @@ impl CatalogView<'_> {
             return Err(definition_changed_error(table));
         }
         let tables = previous.into_iter().flat_map(Dependents::tables);
-        tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_searched(child))
+        tables.filter_map(|id| definitions.tables().get(&id)).try_for_each(|child| self.check_searched(child))
     }
 
     /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
@@ -241,7 +241,7 @@ impl CatalogView<'_> {
             catalog = snapshot.later_catalog.clone();
         }
         // An external database maintains the indexes that it uses.
-        if catalog.is_stored_embedded(site) && indexes.has_dropped(table, &catalog) {
+        if catalog.sites().is_stored_embedded(site) && indexes.has_dropped(table, &catalog) {
             return Err(self.stale_read_error(definition_changed_error(table)));
         }
         self.check_route(&catalog, table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
@@ -250,10 +250,11 @@ impl CatalogView<'_> {
     /// Returns true if a replica still has the rows of the transaction's timestamp after a move or a split.
     fn keeps_history(&self, newest: &Catalog, table: &Table, fragment_index: usize, site: SiteId) -> bool {
         let has_timestamps = match self.node.role.term {
-            Some(_) => newest.is_stored_embedded(site),
-            None => newest.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded),
+            Some(_) => newest.sites().is_stored_embedded(site),
+            None => newest.sites().get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded),
         };
-        let current = table.fragments.get(fragment_index).and_then(|fragment| newest.fragment_by_id(fragment.id));
+        let current =
+            table.fragments.get(fragment_index).and_then(|fragment| newest.placement().fragment_by_id(fragment.id));
         let may_be_lost = current.is_some_and(|(table, position)| {
             let fragment = &table.fragments[position];
             fragment.lost || (!fragment.replicas.contains(&site) && fragment.all_replicas().any(|own| own == site))
@@ -275,7 +276,7 @@ impl CatalogView<'_> {
         }
         if let Some(term) = self.node.role.term.as_ref().filter(|_| table.leaderless().is_none())
             && let Some(site) =
-                snapshot.later_catalog.sites.get(&site).filter(|site| site.engine == SiteEngine::Embedded)
+                snapshot.later_catalog.sites().get(&site).filter(|site| site.engine == SiteEngine::Embedded)
             && site.node().is_some_and(|node| term.has_joined_after(node, snapshot.last_incarnation))
         {
             let kind = if is_past { ErrorKind::SnapshotTooOld } else { ErrorKind::SerializationFailure };
@@ -295,7 +296,7 @@ impl CatalogView<'_> {
     pub(super) fn can_use_index(&self, table: RelationId, index: IndexId) -> bool {
         let past = self.snapshot_state.current().filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)));
         past.is_none_or(|snapshot| {
-            let committed = snapshot.later_catalog.tables.get(&table).and_then(|table| table.index(index));
+            let committed = snapshot.later_catalog.tables().get(&table).and_then(|table| table.index(index));
             committed.is_some_and(|index| !index.invalid) && !snapshot.predates(table, TablePart::Indexes)
         })
     }
@@ -324,7 +325,7 @@ impl CatalogView<'_> {
             return Ok(());
         }
         let (definitions, latest) = (self.definitions(), self.node.catalog.latest());
-        for (_, table) in definitions.tables.updated_since(&latest.tables) {
+        for (_, table) in definitions.tables().updated_since(latest.tables()) {
             for fragment_index in 0..table.fragments.len() {
                 let reads = route::of_fragment(table, fragment_index)?.reads;
                 self.check_route(&latest, table, fragment_index, |current| current.reads == reads)?;
@@ -341,7 +342,7 @@ impl CatalogView<'_> {
     /// Returns true if `table` is the newest definition. A statement that rereads its rows may have been planned with
     /// an older definition than the one that the transaction now sees.
     fn is_newest_definition(&self, table: &Arc<Table>) -> bool {
-        self.node.catalog.current.load().tables.get(&table.id).is_some_and(|current| Arc::ptr_eq(current, table))
+        self.node.catalog.current.load().tables().get(&table.id).is_some_and(|current| Arc::ptr_eq(current, table))
             // The locks of DDL keep the transaction's own definition current.
             || self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.is_locked() || ddl.has_changed(table.id))
     }
@@ -355,7 +356,7 @@ impl CatalogView<'_> {
         fragment_index: usize,
         is_valid: impl Fn(Route<'_>) -> bool,
     ) -> Result<()> {
-        let Some(current) = catalog.tables.get(&table.id) else { return Ok(()) };
+        let Some(current) = catalog.tables().get(&table.id) else { return Ok(()) };
         let id = table.fragments.get(fragment_index).map(|f| f.id);
         let change = match id.and_then(|id| Route::for_fragment(current, current.fragment_position(id)?)).map(is_valid)
         {

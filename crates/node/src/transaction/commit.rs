@@ -125,7 +125,8 @@ impl Committer<'_> {
         }
         let catalog = self.node.catalog.current.load();
         // The loss of one node must not leave the other participants in doubt.
-        let is_replicated = |group: ParticipantId| has_one_voter || catalog.storage_sites(SiteId(group.0)).len() >= 3;
+        let is_replicated =
+            |group: ParticipantId| has_one_voter || catalog.sites().storage_sites(SiteId(group.0)).len() >= 3;
         let mut voters = branches.iter().filter(|(_, branch)| branch.has_locks()).peekable();
         voters.peek().is_some() && voters.all(|(p, _)| self.node.sites.is_timestamped_group(*p) && is_replicated(*p))
     }
@@ -157,7 +158,7 @@ impl Committer<'_> {
     fn writes_only_unversioned_tables(&self) -> bool {
         let (catalog, locked) = (self.node.catalog.current.load(), self.catalog.lock_set.locked_tables());
         !locked.is_empty()
-            && locked.iter().all(|id| catalog.tables.get(id).is_none_or(|table| table.leaderless().is_some()))
+            && locked.iter().all(|id| catalog.tables().get(id).is_none_or(|table| table.leaderless().is_some()))
     }
 
     /// Returns the replica group that stores the decision, or `None` if the home site does.
@@ -178,7 +179,7 @@ impl Committer<'_> {
         let serving = self.lock_serving_replicas(ddl).await?;
         let ddl = ddl.filter(|ddl| ddl.has_changes());
         let has_logged_rows = self.capture.state.lock().has_rows();
-        let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.shared.change_log.is_some()) {
+        let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.shared.change_log().is_some()) {
             let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.shared.catalog.clone());
             Some(Box::pin(self.capture.begin_commit(branches, &catalog)).await?)
         } else {
@@ -244,7 +245,7 @@ impl Committer<'_> {
     ) -> Result<BTreeMap<ParticipantId, CommitBranch>> {
         let committed = self.node.catalog.current.load();
         let mut recoverable = vec![self.node.home.site.participant()];
-        for id in committed.sites.keys() {
+        for id in committed.sites().keys() {
             recoverable.push(self.node.sites.participant(*id)?);
         }
         let mut commit_branches = BTreeMap::new();

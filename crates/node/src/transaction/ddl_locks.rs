@@ -52,7 +52,7 @@ impl Locker<'_> {
         if view.is_private_change(footprint) {
             return Ok(false);
         }
-        let version = view.definitions().version;
+        let version = view.definitions().version();
         if footprint.scope != DdlScope::Objects || !self.node.role.all_nodes_run(Release::V0_4) {
             self.lock_catalog().await?;
         } else if !view.holds_catalog_lock() {
@@ -68,7 +68,7 @@ impl Locker<'_> {
             self.record_held(acquired);
         }
         self.catalog_state.lock().overlay().share_if_needed(footprint);
-        Ok(view.definitions().version != version)
+        Ok(view.definitions().version() != version)
     }
 
     /// Locks what a command needs beyond its statement's footprint, such as the name of a staging table.
@@ -98,8 +98,8 @@ impl Locker<'_> {
             self.catalog_state.lock().overlay().hold(lock);
         }
         self.catalog_state.lock().overlay().rebase(self.node.catalog.current.load_full())?;
-        let log = self.catalog_state.lock().overlay().shared.change_log_id();
-        if log != self.node.catalog.latest().change_log_id() {
+        let log = self.catalog_state.lock().overlay().shared.logging().id();
+        if log != self.node.catalog.latest().logging().id() {
             // A prepared transaction has captured its changes for the current log, or not at all.
             self.acquire(log_switch_lock_id(), TableLock::Exclusive).await?;
             self.wait_for_prepared(None).await?;
@@ -125,9 +125,9 @@ impl Locker<'_> {
         left.retain(|member| !members.contains(member));
         let ddl = self.catalog_state.lock().overlay().clone();
         let has_left = |id: SiteId| {
-            ddl.base.sites.get(&id).is_some_and(|site| left.iter().any(|member| site.node() == Some(member.node)))
+            ddl.base.sites().get(&id).is_some_and(|site| left.iter().any(|member| site.node() == Some(member.node)))
         };
-        let mut altered = ddl.base.tables.updated_since(&ddl.shared.tables).flat_map(|(_, table)| &table.fragments);
+        let mut altered = ddl.base.tables().updated_since(ddl.shared.tables()).flat_map(|(_, table)| &table.fragments);
         if altered.any(|fragment| fragment.all_replicas().any(has_left)) {
             return Err(concurrent_change_error().detail("A node that stores an altered table has left the cluster."));
         }

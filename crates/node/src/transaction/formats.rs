@@ -23,11 +23,11 @@ pub(super) fn restrict_catalog(role: &ClusterRole, base: &Catalog, mut next: Cat
     if role.all_nodes_run(Release::V0_4) {
         return Ok(next);
     }
-    if next.format > base.format.max(PREVIOUS_CATALOG_FORMAT) {
-        let detail = format!("The statement needs catalog format {}, which release 0.3.0 cannot read.", next.format);
+    if next.format() > base.format().max(PREVIOUS_CATALOG_FORMAT) {
+        let detail = format!("The statement needs catalog format {}, which release 0.3.0 cannot read.", next.format());
         return Err(incomplete_upgrade().detail(detail));
     }
-    for column in next.tables.values().flat_map(|table| &table.columns) {
+    for column in next.tables().values().flat_map(|table| &table.columns) {
         check_value(&next, column, &column.missing)?;
     }
     if has_shapes(&next) && !has_shapes(base) {
@@ -35,10 +35,12 @@ pub(super) fn restrict_catalog(role: &ClusterRole, base: &Catalog, mut next: Cat
     }
     // Without ranks, foreign keys apply in the order of their tables, like those that release 0.3.0 creates.
     let has_ranks = |table: &Table| table.foreign_keys.iter().any(|key| key.options.rank > 0);
-    if !base.tables.values().any(|table| has_ranks(table)) {
-        for table in next.tables.values_mut().filter(|table| has_ranks(table)) {
+    if !base.tables().values().any(|table| has_ranks(table)) {
+        let mut tables = next.tables().clone();
+        for table in tables.values_mut().filter(|table| has_ranks(table)) {
             Arc::make_mut(table).foreign_keys.iter_mut().for_each(|key| key.options.rank = 0);
         }
+        next = next.with_tables(tables);
     }
     Ok(next)
 }
@@ -66,13 +68,13 @@ fn check_value(catalog: &Catalog, column: &Column, value: &Value) -> Result<()> 
 }
 
 fn has_shapes(catalog: &Catalog) -> bool {
-    let columns = catalog.tables.values().flat_map(|table| &table.columns);
+    let columns = catalog.tables().values().flat_map(|table| &table.columns);
     columns.filter_map(|column| column.declared).any(|declared| contains_type(catalog, declared.ty, &SHAPE_OIDS))
 }
 
 fn contains_type(catalog: &Catalog, ty: TypeRef, oids: &[u32]) -> bool {
     match ty.object() {
-        Some(id) => catalog.type_components(id).into_iter().any(|part| contains_type(catalog, part, oids)),
+        Some(id) => catalog.objects().type_components(id).into_iter().any(|part| contains_type(catalog, part, oids)),
         None => oids.contains(&ty.oid),
     }
 }

@@ -67,7 +67,7 @@ impl CatalogOverlay {
 
     /// Returns true if there are changes to publish.
     pub(super) fn has_changes(&self) -> bool {
-        self.shared.version != self.base.version
+        self.shared.version() != self.base.version()
     }
 
     /// Returns true if there are shared or private changes.
@@ -76,16 +76,16 @@ impl CatalogOverlay {
     }
 
     pub(super) fn has_changed(&self, table: RelationId) -> bool {
-        self.base.tables.get(&table).map(Arc::as_ptr) != self.current.tables.get(&table).map(Arc::as_ptr)
+        self.base.tables().get(&table).map(Arc::as_ptr) != self.current.tables().get(&table).map(Arc::as_ptr)
     }
 
     /// Returns true if an object is private or uncommitted.
     pub(super) fn has_created(&self, id: RelationId) -> bool {
-        self.base.securable(id).is_none() && self.current.securable(id).is_some()
+        self.base.objects().securable(id).is_none() && self.current.objects().securable(id).is_some()
     }
 
     pub(super) fn is_private(&self, id: RelationId) -> bool {
-        self.has_created(id) && self.shared.securable(id).is_none()
+        self.has_created(id) && self.shared.objects().securable(id).is_none()
     }
 
     /// Returns true if no other transaction can request a lock.
@@ -100,14 +100,14 @@ impl CatalogOverlay {
     /// Returns true if a change concerns only objects that are private, or can be. `site` stores the private tables.
     pub(super) fn is_private_change(&self, footprint: &Footprint, site: SiteId) -> bool {
         let is_shared = |lock: &DdlLock| match lock {
-            DdlLock::Object(id) | DdlLock::Access(id) => self.shared.has_relation(*id),
+            DdlLock::Object(id) | DdlLock::Access(id) => self.shared.objects().has_relation(*id),
             DdlLock::Name(..) => false,
             DdlLock::Roles => true,
         };
         !(self.shares_temporary || footprint.has_shared || footprint.locks.keys().any(is_shared))
             && footprint.scope == DdlScope::Objects
             && footprint.sites.iter().all(|own| *own == site)
-            && footprint.changed.iter().all(|id| self.shared.securable(*id).is_none())
+            && footprint.changed.iter().all(|id| self.shared.objects().securable(*id).is_none())
     }
 
     /// Shares the private objects if a shared change involves a temporary object, so that other sessions see all
@@ -121,7 +121,7 @@ impl CatalogOverlay {
 
     /// Returns true if other transactions have changed the catalog since the base.
     pub(super) fn is_behind(&self, latest: &Catalog) -> bool {
-        self.base.version < latest.version
+        self.base.version() < latest.version()
     }
 
     /// Returns `base`, `shared` and `current` as they would be on top of the latest committed catalog.
@@ -129,7 +129,7 @@ impl CatalogOverlay {
         if !self.is_behind(&latest) {
             return Ok([self.base.clone(), self.shared.clone(), self.current.clone()]);
         }
-        if let Some(layers) = self.rebased.as_ref().filter(|layers| layers[0].version == latest.version) {
+        if let Some(layers) = self.rebased.as_ref().filter(|layers| layers[0].version() == latest.version()) {
             return Ok(layers.clone());
         }
         let shared = if self.has_changes() { merged(latest.merge(&self.base, &self.shared))? } else { latest.clone() };
@@ -159,7 +159,7 @@ impl CatalogOverlay {
             };
             self.record_discarded(&next);
         }
-        for (id, sequence) in next.sequences.added_since(&self.current.sequences) {
+        for (id, sequence) in next.sequences().added_since(self.current.sequences()) {
             node.sequences.register_created(sequence);
             self.created_sequences.push(*id);
         }
@@ -168,8 +168,8 @@ impl CatalogOverlay {
     }
 
     fn record_discarded(&mut self, next: &Catalog) {
-        for (id, table) in self.current.tables.updated_since(&next.tables) {
-            let (committed, new) = (self.base.tables.get(id), next.tables.get(id));
+        for (id, table) in self.current.tables().updated_since(next.tables()) {
+            let (committed, new) = (self.base.tables().get(id), next.tables().get(id));
             let is_gone = |f: &Fragment| committed.into_iter().chain(new).all(|t| t.fragment_position(f.id).is_none());
             for fragment in table.fragments.iter().filter(|f| is_gone(f) && f.adopted.is_empty()) {
                 self.discarded.extend(fragment.all_replicas().map(|site| (site, fragment.id)));
@@ -179,8 +179,8 @@ impl CatalogOverlay {
 
     /// Turns an overlay without changes into one that only skips the IDs below `end`.
     pub(super) fn skip_ids(&mut self, end: u32, lock: CatalogLockGuard) {
-        let mut next = (*self.base.catalog).clone();
-        (next.next_id, next.version) = (end, CatalogVersion(next.version.0 + 1));
+        let version = CatalogVersion(self.base.version().0 + 1);
+        let next = (*self.base.catalog).clone().with_next_id(end).with_version(version);
         self.shared = IndexedCatalog::new(Arc::new(next));
         self.current = self.shared.clone();
         self.hold(lock);
@@ -193,10 +193,10 @@ impl CatalogOverlay {
 
     /// Returns true if the transaction has created a table and spread another, as co-location does.
     pub(super) fn spreads_parent(&self) -> bool {
-        let changes = || self.shared.tables.changes_since(&self.base.tables);
+        let changes = || self.shared.tables().changes_since(self.base.tables());
         let mut altered = changes().filter_map(|(_, old, new)| old.zip(new));
         changes().any(|(_, old, _)| old.is_none())
-            && altered.any(|(old, new)| self.base.is_unspread(old) && new.fragments.len() > 1)
+            && altered.any(|(old, new)| self.base.placement().is_unspread(old) && new.fragments.len() > 1)
     }
 
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
@@ -211,10 +211,10 @@ impl CatalogOverlay {
         let replicas = changed_replicas(catalog, &self.base);
         let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
         // The fragments of a staging table live on in the rebuilt table.
-        let is_gone = |replica: &&Purge| !replicas.contains(*replica) && catalog.sites.contains_key(&replica.0);
+        let is_gone = |replica: &&Purge| !replicas.contains(*replica) && catalog.sites().contains_key(&replica.0);
         dropped.extend(self.discarded.iter().filter(is_gone).collect::<BTreeSet<_>>());
         dropped.extend(purges_at_members(node, &self.base, catalog, &dropped));
-        for group in self.base.groups().filter(|group| !catalog.is_group(group.id)) {
+        for group in self.base.sites().groups().filter(|group| !catalog.sites().is_group(group.id)) {
             persist::remove(branch, &persist::roster_key(group.id))?;
         }
         if !dropped.is_empty() {
@@ -279,26 +279,26 @@ pub(super) fn concurrent_change_error() -> Error {
 }
 
 fn sequences_only_in(catalog: &Catalog, other: &Catalog) -> Vec<Arc<atoll_model::Sequence>> {
-    catalog.sequences.added_since(&other.sequences).map(|(_, sequence)| sequence.clone()).collect()
+    catalog.sequences().added_since(other.sequences()).map(|(_, sequence)| sequence.clone()).collect()
 }
 
 /// Returns all replicas that must be purged when they are dropped. Adopted tables (existing tables of an external
 /// database) are never purged. They are included only if their site is a replica group, which must remove its record of
 /// them.
 pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purge> {
-    catalog.tables.values().flat_map(move |table| replicas_of(catalog, table)).chain(catalog.outboxes())
+    catalog.tables().values().flat_map(move |table| replicas_of(catalog, table)).chain(catalog.logging().outboxes())
 }
 
 /// Like [`purgeable_replicas`], without the tables that are the same in `other`.
 fn changed_replicas(catalog: &Catalog, other: &Catalog) -> BTreeSet<Purge> {
-    let tables = catalog.tables.updated_since(&other.tables);
-    tables.flat_map(|(_, table)| replicas_of(catalog, table)).chain(catalog.outboxes()).collect()
+    let tables = catalog.tables().updated_since(other.tables());
+    tables.flat_map(|(_, table)| replicas_of(catalog, table)).chain(catalog.logging().outboxes()).collect()
 }
 
 fn replicas_of(catalog: &Catalog, table: &Table) -> Vec<Purge> {
     let mut replicas = vec![];
     for fragment in table.fragments.iter().chain(table.target_fragments()) {
-        let is_purged = |site: &SiteId| !fragment.adopted.contains_key(site) || catalog.is_group(*site);
+        let is_purged = |site: &SiteId| !fragment.adopted.contains_key(site) || catalog.sites().is_group(*site);
         replicas.extend(fragment.all_replicas().filter(is_purged).map(|site| (site, fragment.id)));
     }
     replicas
@@ -309,12 +309,12 @@ fn replicas_of(catalog: &Catalog, table: &Table) -> Vec<Purge> {
 fn purges_at_members(node: &NodeContext, before: &Catalog, next: &Catalog, dropped: &[Purge]) -> Vec<Purge> {
     let earlier: Vec<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
     let mut purges = vec![];
-    for group in before.groups().filter(|group| !next.is_group(group.id)) {
+    for group in before.sites().groups().filter(|group| !next.sites().is_group(group.id)) {
         let fragments =
             earlier.iter().chain(dropped).filter(|(site, _)| *site == group.id).map(|(_, fragment)| *fragment);
         let decision_fragment = group.default_for().map(|_| decisions::replica(group.id).fragment);
         for fragment in fragments.chain(decision_fragment).chain([log_fragment(group.id)]) {
-            purges.extend(before.storage_sites(group.id).into_iter().map(|member| (member, fragment)));
+            purges.extend(before.sites().storage_sites(group.id).into_iter().map(|member| (member, fragment)));
         }
     }
     purges

@@ -126,7 +126,7 @@ impl Placement<'_> {
         let parent = self
             .catalog
             .definitions()
-            .tables
+            .tables()
             .get(parent)
             .cloned()
             .ok_or_else(|| Error::internal(format!("the parent of table \"{}\" is missing", table.name)))?;
@@ -182,7 +182,7 @@ impl Placement<'_> {
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
         let is_concurrent = self.branches.node.role.term.is_some()
             && table.leaderless().is_none()
-            && sites.all(|site| definitions.is_stored_embedded(*site));
+            && sites.all(|site| definitions.sites().is_stored_embedded(*site));
         if is_concurrent { (MAX_CONCURRENT_LOOKUPS / values.max(1)).max(1) } else { 1 }
     }
 

@@ -549,7 +549,7 @@ impl ActiveTransaction for Txn {
     }
 
     fn catalog_version(&self) -> CatalogVersion {
-        let exported = self.snapshot_state.timestamp.lock().exports.first().map(|first| first.catalog.version);
+        let exported = self.snapshot_state.timestamp.lock().exports.first().map(|first| first.catalog.version());
         let own = exported.unwrap_or_else(|| self.catalog_state.lock().committed_version());
         self.snapshot_state.timestamp.lock().layout_version.map_or(own, |earlier| earlier.min(own))
     }

@@ -103,8 +103,8 @@ fn obstacle(txn: &Txn) -> Option<&'static str> {
     let read = txn.lock_set.accesses.lock().relations();
     let has_gates = !txn.lock_set.accesses.lock().gates.is_empty();
     let is_temporary =
-        |id: &RelationId| catalog.relation_name(*id).is_some_and(|name| catalog.is_temporary(name.schema()));
-    let is_leaderless = |id: &RelationId| catalog.tables.get(id).is_some_and(|table| table.leaderless().is_some());
+        |id: &RelationId| catalog.relation_name(*id).is_some_and(|name| catalog.schemas().is_temporary(name.schema()));
+    let is_leaderless = |id: &RelationId| catalog.tables().get(id).is_some_and(|table| table.leaderless().is_some());
     let is_strong = |id: &RelationId| is_ddl_lock(*id) || txn.lock_set.mode(*id) == Some(TableLock::Exclusive);
     let has_ddl = txn.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_run_ddl);
     let has_channel_commands = !txn.channel_commands.lock().take().is_empty();
@@ -206,11 +206,11 @@ pub(crate) async fn finish(
     let mut record =
         record.ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("{subject} does not exist")))?;
     let catalog = node.catalog.latest();
-    if record.info.owner != role && !catalog.is_superuser(role) {
+    if record.info.owner != role && !catalog.roles().is_superuser(role) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to finish prepared transaction")
             .hint("Must be superuser or the user that prepared the transaction."));
     }
-    if record.info.database != database && catalog.databases.contains_key(&record.info.database) {
+    if record.info.database != database && catalog.databases().contains_key(&record.info.database) {
         return Err(Error::unsupported("prepared transaction belongs to another database")
             .hint("Connect to the database where the transaction was prepared to finish it."));
     }

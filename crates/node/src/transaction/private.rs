@@ -93,14 +93,14 @@ fn private_branch(view: &CatalogView<'_>, branches: &BranchList, ddl: &CatalogOv
     let position = branches.iter().position(|(participant, branch)| *participant == local && branch.has_writes())?;
     let locked = view.lock_set.locked_tables();
     let is_stored_locally = |id: RelationId| {
-        catalog.tables.get(&id).is_some_and(|table| {
+        catalog.tables().get(&id).is_some_and(|table| {
             let mut replicas =
                 table.fragments.iter().chain(table.target_fragments()).flat_map(|own| own.all_replicas());
             replicas.any(|site| sites.participant(site).ok().is_none_or(|participant| participant == local))
         })
     };
     // A write also locks the parent rows of its foreign keys.
-    let has_shared_rows = (locked.iter().filter_map(|id| catalog.tables.get(id)))
+    let has_shared_rows = (locked.iter().filter_map(|id| catalog.tables().get(id)))
         .any(|table| is_stored_locally(table.id) || table.foreign_keys.iter().any(|key| is_stored_locally(key.parent)));
     let has_private_rows = ddl.has_run_ddl() || locked.iter().any(|id| ddl.is_private(*id));
     (has_private_rows && !has_shared_rows && !ddl.has_changes()).then_some(position)

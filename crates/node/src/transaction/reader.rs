@@ -250,7 +250,7 @@ impl Reader<'_> {
         }
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
-        let number = if self.catalog.definitions().is_stored_embedded(site) {
+        let number = if self.catalog.definitions().sites().is_stored_embedded(site) {
             let branch = self.snapshots.branch_for_read(site).await?;
             self.catalog.confirm_serves(&fragment.table, fragment.position, site).await?;
             self.branches.detect_site_failure(site, branch.version(&replica).await)?

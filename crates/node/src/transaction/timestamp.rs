@@ -90,7 +90,7 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
     let mut catalog = node.catalog.current.load_full();
     if node.role.term.is_none() {
         // Other participants and leaderless replicas must be known before the snapshot is taken.
-        if node.coordinator.has_single_participant() && !catalog.has_tagged(Tag::Leaderless) {
+        if node.coordinator.has_single_participant() && !catalog.tags().any(Tag::Leaderless) {
             txn.catalog_state.lock().refresh(catalog)?;
             branches.branch_at(node.home.site.id()).await?;
         }
@@ -99,7 +99,7 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
             txn.snapshot_state.discard_timestamp();
             txn.catalog_state.lock().refresh(catalog.clone())?;
             let later = branches.ensure_timestamp().await?.later_catalog.clone();
-            if later.version == catalog.version {
+            if later.version() == catalog.version() {
                 break;
             }
             catalog = later;
@@ -143,7 +143,7 @@ pub(super) async fn adopt(txn: &Txn, at: SnapshotAt) -> Result<()> {
 
 fn switch_catalog(state: &mut CatalogState, catalog: Arc<IndexedCatalog>) -> Result<()> {
     // The private objects may depend on shared ones that an older catalog lacks.
-    if state.ddl.is_some() && catalog.version < state.committed_version() {
+    if state.ddl.is_some() && catalog.version() < state.committed_version() {
         if state.can_adopt(&catalog) {
             return Ok(());
         }
@@ -185,7 +185,7 @@ pub(super) async fn export(txn: &Txn) -> Result<SnapshotId> {
 /// Makes a long transaction's branch on a standalone server's store read at its timestamp.
 pub(super) fn release_store_snapshot(txn: &Txn) {
     // Leaderless tables have no undo log.
-    if txn.started_at.elapsed() < MAX_STORE_SNAPSHOT_AGE || txn.catalog().has_tagged(Tag::Leaderless) {
+    if txn.started_at.elapsed() < MAX_STORE_SNAPSHOT_AGE || txn.catalog().tags().any(Tag::Leaderless) {
         return;
     }
     let Ok(Some(branch)) = txn.branches().existing_branch(txn.node.home.site.participant()) else { return };

@@ -23,7 +23,7 @@ fn can_share(reader: &Reader<'_>, fragment: &FragmentRef, site: SiteId) -> bool 
     reader.node.role.term.is_some()
         && reader.node.role.minority.is_none()
         && fragment.table.leaderless().is_none()
-        && reader.catalog.definitions().is_stored_embedded(site)
+        && reader.catalog.definitions().sites().is_stored_embedded(site)
 }
 
 /// Returns the node that would hold the view of a fragment that is read on `site`.
@@ -31,7 +31,7 @@ pub(super) fn predict_node(reader: &Reader<'_>, fragment: &FragmentRef, site: Si
     if !can_share(reader, fragment, site) {
         return None;
     }
-    reader.node.sites.hosts.routed_node(site).or_else(|| reader.catalog.definitions().sites.get(&site)?.node())
+    reader.node.sites.hosts.routed_node(site).or_else(|| reader.catalog.definitions().sites().get(&site)?.node())
 }
 
 /// The replicas to share at one participant. There is at least one.

@@ -56,7 +56,7 @@ async fn begin(
     let is_named = tables.is_some();
     let names: BTreeSet<RelationName> = match tables {
         Some(names) => names.into_iter().collect(),
-        None => definitions.tables.values().map(|table| table.name.clone()).collect(),
+        None => definitions.tables().values().map(|table| table.name.clone()).collect(),
     };
     let mut participants = BTreeSet::new();
     for name in &names {
@@ -112,7 +112,7 @@ impl<'t> Verifier<'t> {
     /// Locks the table's definition and that of its parent, and opens consistent snapshots on all reachable sites.
     async fn begin(txn: &'t Txn, table: Arc<Table>) -> Result<Self> {
         let parent = match &table.fragmentation {
-            Fragmentation::Derived { parent, direct: false, .. } => txn.catalog().tables.get(parent).cloned(),
+            Fragmentation::Derived { parent, direct: false, .. } => txn.catalog().tables().get(parent).cloned(),
             _ => None,
         };
         for table_to_lock in [Some(&table), parent.as_ref()].into_iter().flatten() {
@@ -176,10 +176,11 @@ impl<'t> Verifier<'t> {
             finding.site == checked_replica.site && finding.fragment.as_ref() == Some(&checked_replica.fragment)
         };
         let was_read = |member: &SiteId| {
-            let name = catalog.site_name(*member);
+            let name = catalog.sites().name_of(*member);
             !self.findings.iter().filter(is_about_replica).any(|finding| is_uncompared(finding, &name))
         };
-        let members = catalog.storage_sites(checked_replica.replica.site).into_iter().filter(was_read).count() as u64;
+        let members =
+            catalog.sites().storage_sites(checked_replica.replica.site).into_iter().filter(was_read).count() as u64;
         if members < 2 {
             return;
         }
@@ -197,7 +198,7 @@ impl<'t> Verifier<'t> {
         let fragment = self.table.fragments[fragment_index].clone();
         let mut replicas = vec![];
         for site in &fragment.replicas {
-            let name = self.txn.catalog().site_name(*site);
+            let name = self.txn.catalog().sites().name_of(*site);
             let participant = self.txn.node().sites.participant(*site).ok();
             match (participant.and_then(|p| self.branches.get(&p)), route::replica(&self.table, fragment_index, *site))
             {

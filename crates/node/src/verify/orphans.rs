@@ -38,10 +38,10 @@ impl OrphanCandidates {
         // A dropped site stays open for a while, but its server may be gone for good.
         let catalog = self.node.catalog.latest();
         let dropped = self.node.sites.participants().into_iter().filter(|participant| {
-            catalog.sites.keys().all(|site| self.node.sites.participant(*site).ok() != Some(*participant))
+            catalog.sites().keys().all(|site| self.node.sites.participant(*site).ok() != Some(*participant))
         });
         let dropped: Vec<String> = dropped.map(|participant| self.node.coordinator.name_of(participant)).collect();
-        let is_dropped = |site: &String| dropped.contains(site) && catalog.site(site).is_none();
+        let is_dropped = |site: &String| dropped.contains(site) && catalog.sites().named(site).is_none();
         branches.retain(|branch| branch.problem.is_none() || !is_dropped(&branch.site));
         branches
     }

@@ -222,6 +222,6 @@ fn rejects_write_to_uncommitted_site(engines: [Engine; 2]) -> TestResult {
         txn.commit().await
     });
     assert_eq!(outcome.err().map(|e| e.kind()), Some(ErrorKind::NotSupported));
-    assert!(node.catalog().site("pc").is_none() && node.catalog().table("t").is_none());
+    assert!(node.catalog().sites().named("pc").is_none() && node.catalog().table("t").is_none());
     Ok(())
 }

@@ -80,7 +80,7 @@ async fn captures_replicated_rows_once_and_obeys_savepoints() -> TestResult {
     txn.commit().await?;
     replay.catch_up(&test.node).await?;
     assert!(replay.0.into_values().eq([2, 3, 40].map(row)));
-    for (site, fragment) in test.node.catalog().outboxes() {
+    for (site, fragment) in test.node.catalog().logging().outboxes() {
         assert_eq!(test.store.fragment_size(&*test.store.space(&site.to_string())?, fragment.0).rows, 0);
     }
     Ok(())

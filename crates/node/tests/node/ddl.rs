@@ -30,7 +30,7 @@ async fn ddl_and_rows_commit_together_and_survive_restart() -> Result<()> {
     let (store, node) = open(dir.path()).await?;
     let test_node = TestNode { dir, store, node };
     assert_eq!(test_node.rows("t").await?, before);
-    assert!(test_node.node.catalog().site("s3").is_some());
+    assert!(test_node.node.catalog().sites().named("s3").is_some());
     assert!(test_node.node.sequences().next_values(sequence, 1).await? > 3, "a value is never returned twice");
     assert!(test_node.node.sequences().row_ids(1) > hidden_row_id);
     Ok(())

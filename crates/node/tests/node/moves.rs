@@ -186,7 +186,7 @@ fn fill(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
 fn replica_sites(node: &Node) -> Vec<String> {
     let catalog = node.catalog();
     let fragment = &catalog.table("t").expect("the table exists").fragments[0];
-    fragment.replicas.iter().map(|s| catalog.sites[s].name.clone()).collect()
+    fragment.replicas.iter().map(|s| catalog.sites()[s].name.clone()).collect()
 }
 
 fn move_with_concurrent_writers_preserves_rows(engines: [Engine; 2]) -> TestResult {
@@ -439,7 +439,7 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
     let catalog = test_node.node.catalog();
     for name in ["t", "c"] {
         let fragment = &test_node.table(name).fragments[0];
-        let sites: Vec<&str> = fragment.replicas.iter().map(|s| catalog.sites[s].name.as_str()).collect();
+        let sites: Vec<&str> = fragment.replicas.iter().map(|s| catalog.sites()[s].name.as_str()).collect();
         assert_eq!((sites, fragment.joining.len()), (vec!["s3"], 0), "{name}");
     }
     assert_eq!(test_node.rows("c").await?, before);
@@ -499,7 +499,7 @@ async fn row_lock_blocks_switch_to_new_replica() -> atoll_model::Result<()> {
         let replicas = catalog
             .fragment(atoll_model::RelationName::public(name))
             .map(|(t, position)| t.fragments[position].replicas.clone());
-        replicas.and_then(|sites| Some(catalog.sites.get(sites.first()?)?.name.clone()))
+        replicas.and_then(|sites| Some(catalog.sites().get(sites.first()?)?.name.clone()))
     };
     let fragment = FragmentRef { table: test_node.table("t"), position: 0 };
     let holder = loop {

@@ -24,7 +24,7 @@ async fn create_table(node: &Node, objects: &Arc<PrivateObjects>) -> Result<Arc<
     let create =
         NamespaceCommand::CreateSchema { database, name: "own".into(), owner: BOOTSTRAP_ROLE.into(), temporary };
     txn.apply(CatalogCommand::Namespace(create)).await?;
-    let name = RelationName::new(txn.catalog().schema(database, "own").expect("the schema exists").id, "t");
+    let name = RelationName::new(txn.catalog().schemas().named(database, "own").expect("the schema exists").id, "t");
     let new = NewTable { name: name.clone(), sites: vec!["main".into()], ..table("t", "id int key") };
     txn.apply(CatalogCommand::CreateTable(Box::new(new))).await?;
     let created = txn.catalog().table(&name).cloned().expect("the table exists");
@@ -47,7 +47,7 @@ async fn rows_are_purged_after_a_drop_a_disconnect_and_a_restart() -> Result<()>
     let txn = begin(&node, &sessions[0]).await?;
     txn.apply(CatalogCommand::DropTable { name: tables[0].name.clone(), cascade: false }).await?;
     txn.commit().await?;
-    assert_eq!(node.catalog().version.0, 1, "only the range of IDs is committed");
+    assert_eq!(node.catalog().version().0, 1, "only the range of IDs is committed");
     assert_eq!(stored_rows(&node, &tables), [1, 1, 1]);
     node.maintenance().purge_private(Box::new(|session| session != 1)).await?;
     assert_eq!(stored_rows(&node, &tables), [0, 0, 1]);
@@ -56,7 +56,7 @@ async fn rows_are_purged_after_a_drop_a_disconnect_and_a_restart() -> Result<()>
     drop((txn, node, store));
     tokio::time::sleep(std::time::Duration::from_millis(700)).await;
     let (_store, node) = open(directory.path()).await?;
-    assert!(node.catalog().next_id > tables[2].fragments[0].id.0);
+    assert!(node.catalog().next_id() > tables[2].fragments[0].id.0);
     assert_eq!(stored_rows(&node, &tables[2..]), [1]);
     node.maintenance().purge_private(Box::new(|_| false)).await?;
     assert_eq!(stored_rows(&node, &tables[2..]), [0]);

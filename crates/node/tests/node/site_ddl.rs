@@ -227,7 +227,7 @@ fn alter_site_validates_and_applies_options() -> TestResult {
     rig.restart_node()?;
     assert_eq!(rig.balances()?, [INITIAL_BALANCE; 3]);
     assert!(count_altered_connections(&rig)? > 0);
-    let site = rig.node().catalog().site("pa").map(|site| format!("{site:?}")).unwrap_or_default();
+    let site = rig.node().catalog().sites().named("pa").map(|site| format!("{site:?}")).unwrap_or_default();
     assert!(site.contains("url") && !site.contains("altered"), "{site}");
     Ok(())
 }
@@ -246,7 +246,7 @@ fn describes_tables_of_a_site() -> TestResult {
         CREATE VIEW shop.shown AS SELECT 1 AS one";
     rig.control_runtime.block_on(rig.databases[0].run(sql))?;
     let node = rig.node();
-    let site = node.catalog().site("pa").map(|s| s.id).ok_or("no site")?;
+    let site = node.catalog().sites().named("pa").map(|s| s.id).ok_or("no site")?;
     let (tables, missing, reserved) = rig.incarnation().block_on(async {
         (
             node.sites().site_tables(site, "shop").await,
@@ -286,7 +286,7 @@ fn describes_tables_of_mariadb_site() -> TestResult {
         CREATE VIEW shop.shown AS SELECT 1 AS one";
     rig.control_runtime.block_on(rig.databases[0].run(sql))?;
     let node = rig.node();
-    let site = node.catalog().site("pa").map(|s| s.id).ok_or("no site")?;
+    let site = node.catalog().sites().named("pa").map(|s| s.id).ok_or("no site")?;
     let (tables, missing, reserved) = rig.incarnation().block_on(async {
         (
             node.sites().site_tables(site, "shop").await,

@@ -111,7 +111,7 @@ fn resolves_orphaned_transactions_manually() -> TestResult {
     // Extract the cluster ID from a transaction name, which has the form `atoll_<cluster>_…`.
     let name = ready_value(node.views().transactions_log())[0].name.clone();
     let cluster = name.split('_').nth(1).ok_or("no cluster")?.to_owned();
-    let site = node.catalog().site("pa").map(|s| s.id.0).ok_or("no site")?;
+    let site = node.catalog().sites().named("pa").map(|s| s.id.0).ok_or("no site")?;
     execute_on_site(&rig, 0, "CREATE TABLE marks (name text)")?;
     let prepare = |owner: &str, mark: &str| {
         let sql = format!("BEGIN; INSERT INTO marks VALUES ('{mark}'); PREPARE TRANSACTION 'atoll_{owner}_{site}'");

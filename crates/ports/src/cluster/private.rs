@@ -40,7 +40,8 @@ impl PrivateObjects {
 
     /// Replaces the objects with those that `own` adds to `committed`.
     pub fn replace(&self, committed: Arc<Catalog>, own: Arc<Catalog>) {
-        let has_objects = own.schemas.len() > committed.schemas.len() || own.names.len() > committed.names.len();
+        let has_objects =
+            own.schemas().len() > committed.schemas().len() || own.names().len() > committed.names().len();
         *self.catalogs.lock() = has_objects.then_some((committed, own));
     }
 

@@ -24,7 +24,7 @@ impl FilterColumns {
     /// Collects the filter columns of each table scan of a statement.
     pub fn collect(root: &Relation, catalog: &Catalog) -> Vec<FilterColumns> {
         let scans = algebra::scans(root).into_iter().filter_map(|(scan, conditions)| {
-            let table = catalog.tables.get(&RelationId(scan.table.oid))?;
+            let table = catalog.tables().get(&RelationId(scan.table.oid))?;
             let mut columns: Vec<ColumnId> = algebra::bounds(scan, &conditions, &mut Expr::is_constant)
                 .iter()
                 .filter(|bound| matches!(bound.kind, BoundKind::OneOf(_) | BoundKind::InArray(_)))
@@ -41,7 +41,7 @@ impl FilterColumns {
     /// Returns a CREATE INDEX statement that would help a query returning `rows` rows. Returns `None` if a suitable
     /// index exists or none would help.
     pub fn suggest_index(&self, rows: u64, catalog: &Catalog, cluster: &dyn Cluster) -> Option<String> {
-        let table = catalog.tables.get(&self.table).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))?;
+        let table = catalog.tables().get(&self.table).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))?;
         let mut index_keys = table.indexes.iter().map(|index| &index.columns).chain([&table.key]);
         let has_index =
             index_keys.any(|key_columns| key_columns.first().is_some_and(|first| self.columns.contains(first)));

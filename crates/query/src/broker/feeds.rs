@@ -48,7 +48,7 @@ async fn lock_row(txn: &dyn Transaction, fragment: &FragmentRef) -> Result<Optio
 
 fn fragment(txn: &dyn Transaction, feed: RelationId) -> Result<FragmentRef> {
     let dropped = || Error::new(ErrorKind::SerializationFailure, "changefeed was dropped concurrently");
-    Ok(FragmentRef { table: txn.catalog().tables.get(&feed).cloned().ok_or_else(dropped)?, position: 0 })
+    Ok(FragmentRef { table: txn.catalog().tables().get(&feed).cloned().ok_or_else(dropped)?, position: 0 })
 }
 
 fn decode(row: Option<Row>) -> Result<FeedProgress> {

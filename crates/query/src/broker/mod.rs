@@ -42,8 +42,9 @@ impl ExternalServices {
     /// Fails if the topic was dropped or the broker cannot be opened.
     pub fn broker<'c>(&self, catalog: &'c Catalog, topic: RelationId) -> Result<(Arc<dyn Broker>, &'c BrokerTopic)> {
         let found = catalog
+            .topics()
             .broker_topic(topic)
-            .and_then(|broker_topic| Some((catalog.service(&broker_topic.site)?, broker_topic)));
+            .and_then(|broker_topic| Some((catalog.services().named(&broker_topic.site)?, broker_topic)));
         let (site, broker_topic) =
             found.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "topic was dropped concurrently"))?;
         Ok((self.services()?.broker(site)?, broker_topic))
@@ -57,7 +58,7 @@ impl ExternalServices {
     pub async fn prepare(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         match command {
             CatalogCommand::CreateSite { name, .. } | CatalogCommand::AlterSite { name, .. } => {
-                match catalog.service(name) {
+                match catalog.services().named(name) {
                     Some(site) if site.engine == SiteEngine::Kafka => self.services()?.broker(site).map(drop),
                     // Check the connection now, because queries that later find the cache unreachable do not report an
                     // error.
@@ -72,7 +73,7 @@ impl ExternalServices {
                 }
             }
             CatalogCommand::Repository(atoll_model::RepositoryChange::Create { name, .. }) => {
-                let repository = catalog.repository(name)?;
+                let repository = catalog.repositories().require(name)?;
                 let store = self.services()?.repository(repository)?;
                 store.check().await?;
                 // A repository that is only used for restores may be read-only.
@@ -84,11 +85,12 @@ impl ExternalServices {
                 Ok(())
             }
             CatalogCommand::Repository(atoll_model::RepositoryChange::Alter { name, .. }) => {
-                self.services()?.repository(catalog.repository(name)?).map(drop)
+                self.services()?.repository(catalog.repositories().require(name)?).map(drop)
             }
             CatalogCommand::CreateTopic { broker: Some(broker_topic), retention, .. } => {
                 let site = catalog
-                    .service(&broker_topic.site)
+                    .services()
+                    .named(&broker_topic.site)
                     .ok_or_else(|| Error::internal("broker site of topic is missing from the catalog"))?;
                 self.services()?
                     .broker(site)?

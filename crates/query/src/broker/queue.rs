@@ -17,7 +17,7 @@ const SCAN_BATCH_SIZE: usize = 1024;
 /// # Errors
 /// `SerializationFailure` if the table was dropped.
 pub fn events_table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result<Arc<Table>> {
-    let table = txn.catalog().tables.get(&id).cloned();
+    let table = txn.catalog().tables().get(&id).cloned();
     table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "consumer was dropped concurrently"))
 }
 

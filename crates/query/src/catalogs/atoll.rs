@@ -13,13 +13,13 @@ pub(super) fn tables() -> Vec<Declaration> {
     let mut tables = vec![
         table("sites", "site_id:int8 name:text engine:text node:int8 fragments:int8", |s| {
             s.catalog
-                .sites
+                .sites()
                 .values()
-                .chain(s.catalog.services.values())
+                .chain(s.catalog.services().values())
                 .map(|site| {
                     let fragment_count = s
                         .catalog
-                        .tables
+                        .tables()
                         .values()
                         .flat_map(|x| &x.fragments)
                         .filter(|f| f.all_replicas().any(|replica_site| replica_site == site.id))
@@ -35,14 +35,14 @@ pub(super) fn tables() -> Vec<Declaration> {
              on_replica_down:text",
             |s| {
                 s.catalog
-                    .tables
+                    .tables()
                     .values()
                     .map(|x| {
                         let (rows, bytes, _) = table_size(s, x);
                         let fragmentation = match &x.fragmentation {
                             Fragmentation::None => "none".into(),
                             Fragmentation::Derived { parent, .. } => {
-                                format!("as {}", s.catalog.tables.get(parent).map_or("?", |p| p.name.as_str()))
+                                format!("as {}", s.catalog.tables().get(parent).map_or("?", |p| p.name.as_str()))
                             }
                             _ => def::partition_key(x, None).unwrap_or_default().to_lowercase(),
                         };
@@ -61,13 +61,13 @@ pub(super) fn tables() -> Vec<Declaration> {
             },
         ),
         table("table_names", "table_id:int8 name:text database:text schema_name:text relation:text", |s| {
-            let rows = s.catalog.tables.values().map(|x| {
+            let rows = s.catalog.tables().values().map(|x| {
                 let schema = x.name.schema();
                 vec![
                     o(x.id.0),
                     t(s.catalog.display_name(&x.name)),
-                    t(s.catalog.database_name(s.catalog.database_of(schema))),
-                    t(x.name.system_name().map_or(s.catalog.schema_name(schema), |_| super::ATOLL)),
+                    t(s.catalog.databases().name_of(s.catalog.schemas().database_of(schema))),
+                    t(x.name.system_name().map_or(s.catalog.schemas().name_of(schema), |_| super::ATOLL)),
                     t(x.name.system_name().unwrap_or(x.name.as_str())),
                 ]
             });
@@ -77,10 +77,10 @@ pub(super) fn tables() -> Vec<Declaration> {
         super::segments::definition(),
         table("replicas", "fragment_id:int8 table_name:text fragment:text site:text state:text", |s| {
             let mut rows = vec![];
-            for x in s.catalog.tables.values() {
+            for x in s.catalog.tables().values() {
                 for f in &x.fragments {
                     for id in f.all_replicas() {
-                        let site = s.catalog.sites.get(&id).map(|site| site.name.clone());
+                        let site = s.catalog.sites().get(&id).map(|site| site.name.clone());
                         let state = match () {
                             () if f.replicas.contains(&id) && f.lost => "lost",
                             () if f.replicas.contains(&id) => "serving",
@@ -101,19 +101,19 @@ pub(super) fn tables() -> Vec<Declaration> {
         }),
         table("site_states", "site:text state:text", |s| {
             let state = |id| if s.cluster.sites().is_down(id) { "down" } else { "up" };
-            s.catalog.sites.values().map(|site| vec![t(&site.name), t(state(site.id))]).collect()
+            s.catalog.sites().values().map(|site| vec![t(&site.name), t(state(site.id))]).collect()
         }),
         table("replica_uses", "fragment_id:int8 site:text reads:int8 writes:int8", |s| {
-            let fragments = s.catalog.tables.values().flat_map(|x| &x.fragments);
+            let fragments = s.catalog.tables().values().flat_map(|x| &x.fragments);
             let row = |(fragment, site)| {
                 let [reads, writes] = s.session.replica_usage(fragment, site);
-                vec![o(fragment.0), t(s.catalog.site_name(site)), number(reads), number(writes)]
+                vec![o(fragment.0), t(s.catalog.sites().name_of(site)), number(reads), number(writes)]
             };
             fragments.flat_map(|f| f.all_replicas().map(|site| (f.id, site))).map(row).collect()
         }),
         table("indexes", "table_name:text name:text columns:text[] is_unique:bool", |s| {
             let mut rows = vec![];
-            for x in s.catalog.tables.values() {
+            for x in s.catalog.tables().values() {
                 for i in x.declared_indexes() {
                     let definition = x.new_index(i).declared();
                     let columns = definition.keys.iter().map(|key| match &key.source {
@@ -145,22 +145,22 @@ pub(super) fn tables() -> Vec<Declaration> {
                             Returns::Blob => "blob",
                         }),
                         definition.status.map_or(Value::Null, |status| Value::Int8(status.into())),
-                        t(s.catalog.owner_of(endpoint.id)),
+                        t(s.catalog.security().owner_of(endpoint.id)),
                         t(definition.to_string()),
                         Value::Array(parameters.into_iter().map(t).collect()),
                         number(requests.calls),
                         number(requests.failed),
                         optional_float(requests.p95_ms()),
-                        s.catalog.disabled_reason(endpoint).map_or(Value::Null, t),
+                        s.catalog.routes().disabled_reason(endpoint).map_or(Value::Null, t),
                     ]
                 };
-                s.catalog.endpoints.values().map(|endpoint| row(endpoint)).collect()
+                s.catalog.endpoints().values().map(|endpoint| row(endpoint)).collect()
             },
         ),
         table("cluster_settings", "name:text value:text default_value:text description:text", |s| {
             let row = |setting: ClusterSetting| {
                 let (value, default) =
-                    (setting.get(&s.catalog.cluster_settings), setting.get(&ClusterSettings::NEW_CLUSTER));
+                    (setting.get(s.catalog.cluster_settings()), setting.get(&ClusterSettings::NEW_CLUSTER));
                 vec![t(setting.name), t(value), t(default), t(setting.description)]
             };
             ClusterSetting::ALL.into_iter().map(row).collect()

@@ -137,17 +137,18 @@ impl<'a> Attribute<'a> {
 
     /// Returns the kind of an identity column, as its code in `pg_attribute` and its keywords.
     pub fn identity(&self, catalog: &Catalog) -> Option<(&'static str, &'static str)> {
-        let column = self.stored.filter(|column| catalog.is_identity(column))?;
+        let column = self.stored.filter(|column| catalog.sequences().is_identity(column))?;
         Some(if matches!(column.generated, Some(Generated::Always(_))) { ("a", "ALWAYS") } else { ("d", "BY DEFAULT") })
     }
 
     fn view_default<'c>(&self, catalog: &'c Catalog, class: &Class<'_>) -> Option<&'c String> {
-        catalog.view_options.get(&class.id)?.defaults.get(&usize::try_from(self.number - 1).ok()?)
+        catalog.view_options().get(&class.id)?.defaults.get(&usize::try_from(self.number - 1).ok()?)
     }
 
     pub fn has_default(&self, catalog: &Catalog, class: &Class<'_>) -> bool {
         let Some(column) = self.stored else { return self.view_default(catalog, class).is_some() };
-        !catalog.is_identity(column) && (column.generated.is_some() || column.default.is_some() || self.is_generated())
+        !catalog.sequences().is_identity(column)
+            && (column.generated.is_some() || column.default.is_some() || self.is_generated())
     }
 
     /// Returns the default or the generation expression as SQL.

@@ -24,7 +24,7 @@ pub(super) fn tables() -> Vec<Declaration> {
             valuntil:timestamptz useconfig:text[]",
         rows: RowGenerator::Fallible(|cx| Box::pin(rows_from(cx, "pg_user"))),
     };
-    let groups = declare! { pg_group(cx) for role in cx.catalog.all_roles().filter(|role| !role.login) =>
+    let groups = declare! { pg_group(cx) for role in cx.catalog.roles().all().filter(|role| !role.login) =>
         groname: name = &role.name, grosysid: oid = cx.role(&role.name), grolist: _oid = members(cx, &role.name),
     };
     vec![roles, users, groups]

@@ -17,7 +17,8 @@ pub(super) fn format_bounds(source: &Context<'_>, table: &Table, fragment: &Frag
 /// Returns true if the values in a fragment's bounds are hidden from the role.
 pub(super) fn are_hidden(source: &Context<'_>, table: &Table, bounds: &FragmentBounds) -> bool {
     // A co-located table inherits the bounds of its root table, including those from splits that preceded its creation.
-    let root = source.catalog.tables.get(&table.id).map_or(table, |table| source.catalog.root_of(table).as_ref());
+    let root =
+        source.catalog.tables().get(&table.id).map_or(table, |table| source.catalog.tables().root_of(table).as_ref());
     let may_come_from_rows = match bounds {
         FragmentBounds::Range { .. } => root.repartitioning.generation > 0,
         FragmentBounds::Bucket { .. } => true,

@@ -16,9 +16,9 @@ pub(super) fn tables() -> Vec<Declaration> {
         oid: oid = oid, nspname: name = name, nspowner: oid = cx.owner(RelationId(oid)),
         nspacl: _aclitem = schema_acl(cx, SchemaId(oid)),
     };
-    let databases = declare! { pg_database(cx) for database in cx.catalog.databases.values() =>
+    let databases = declare! { pg_database(cx) for database in cx.catalog.databases().values() =>
         oid: oid = database.id.0, datname: name = &database.name,
-        datdba: oid = cx.role(cx.catalog.owner(Securable::Database(database.id))), encoding: int4 = UTF8,
+        datdba: oid = cx.role(cx.catalog.security().owner(Securable::Database(database.id))), encoding: int4 = UTF8,
         datlocprovider: char = if database.icu_locale().is_some() { 'i' } else { 'c' },
         datistemplate: bool = false, datallowconn: bool = database.allows_connections,
         datconnlimit: int4 = database.connection_limit.map_or(-1, u32::cast_signed),
@@ -45,7 +45,9 @@ pub(super) fn tables() -> Vec<Declaration> {
 /// Returns the names and OIDs of the schemas in the current database.
 pub(super) fn schemas<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
     let mut all: Vec<(&str, u32)> = def::SCHEMAS.to_vec();
-    all.extend(cx.reader.catalog.schemas_of(cx.reader.path.database()).map(|own| (own.name.as_str(), own.id.0)));
+    all.extend(
+        cx.reader.catalog.schemas().in_database(cx.reader.path.database()).map(|own| (own.name.as_str(), own.id.0)),
+    );
     all.sort_by_key(|(_, oid)| *oid);
     all
 }
@@ -53,13 +55,13 @@ pub(super) fn schemas<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
 /// NULL would mean that only the owner has privileges, which is not the default for `public`.
 fn schema_acl(cx: &Context<'_>, schema: SchemaId) -> Option<Vec<String>> {
     let object = Securable::Schema(schema);
-    let initial = || list(cx.catalog.effective_acl(object).iter().rev().map(acl::format_entry));
+    let initial = || list(cx.catalog.security().effective_acl(object).iter().rev().map(acl::format_entry));
     cx.acl(object).or_else(|| (schema == SchemaId::PUBLIC).then(initial))
 }
 
 /// Sites are listed as tablespaces, because `TABLESPACE` selects a site.
 fn tablespaces<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
-    let sites = cx.reader.catalog.sites.values().map(|site| (site.name.as_str(), site.id.0));
+    let sites = cx.reader.catalog.sites().values().map(|site| (site.name.as_str(), site.id.0));
     list([("pg_default", DEFAULT_TABLESPACE)].into_iter().chain(sites))
 }
 

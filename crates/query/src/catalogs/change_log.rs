@@ -10,13 +10,14 @@ pub(super) fn tables() -> Vec<Declaration> {
         "change_log",
         "repository:text started_at:timestamptz archived_until:timestamptz last_gap_at:timestamptz error:text",
         |Context { catalog, cluster, user, .. }| {
-            async move { row(&**cluster).await.filter(|_| catalog.is_superuser(user)).into_iter().collect() }.boxed()
+            async move { row(&**cluster).await.filter(|_| catalog.roles().is_superuser(user)).into_iter().collect() }
+                .boxed()
         },
     )]
 }
 
 async fn row(cluster: &dyn Cluster) -> Option<Row> {
-    let repository = t(cluster.catalog().logged_repository()?.name.clone());
+    let repository = t(cluster.catalog().repositories().logged()?.name.clone());
     let (times, error) = match cluster.change_log().status().await.transpose()? {
         Ok(status) => {
             let gap = (status.last_gap != status.archived.log).then_some(status.last_gap.time);

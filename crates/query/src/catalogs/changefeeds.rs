@@ -16,9 +16,9 @@ pub(super) fn tables() -> Vec<Declaration> {
     vec![async_table("changefeeds", columns, |context| {
         async move {
             let (catalog, mut all) = (context.cluster.catalog(), vec![]);
-            if catalog.is_superuser(context.user) && !catalog.changefeeds.is_empty() {
+            if catalog.roles().is_superuser(context.user) && !catalog.changefeeds().is_empty() {
                 let jobs = context.cluster.monitor().coordinator_jobs().await;
-                for feed in catalog.changefeeds.values() {
+                for feed in catalog.changefeeds().values() {
                     all.push(row(&context, feed, &jobs).await);
                 }
             }

@@ -74,7 +74,7 @@ fn constraint_table() -> Declaration {
         conislocal: bool = own.parent().is_none(), coninhcount: int4 = i32::from(own.parent().is_some()),
         connoinherit: bool = own.code != 'c', conkey: _int2 = own.numbers(cx),
         confkey: _int2 = own.foreign_key().and_then(|key| {
-            Some(def::attnums(cx.catalog.tables.get(&key.parent)?, &key.parent_columns))
+            Some(def::attnums(cx.catalog.tables().get(&key.parent)?, &key.parent_columns))
         }),
         conpfeqop: _oid, conppeqop: _oid, conffeqop: _oid,
         confdelsetcols: _int2 = own.foreign_key().zip(own.numbers(cx)).and_then(|(key, numbers)| {

@@ -59,7 +59,7 @@ async fn local_comments(cx: Context<'_>) -> atoll_model::Result<Vec<Vec<Datum>>>
 /// Returns true for the objects of the current database.
 pub(super) fn is_local(cx: &Context<'_>, object: &ObjectId) -> bool {
     let database = match object {
-        ObjectId::Schema(schema) => Some(cx.catalog.database_of(*schema)),
+        ObjectId::Schema(schema) => Some(cx.catalog.schemas().database_of(*schema)),
         _ => object.root().map(|id| crate::system::texts::database_of(cx.catalog, id)),
     };
     database == Some(cx.reader.path.database())
@@ -67,10 +67,12 @@ pub(super) fn is_local(cx: &Context<'_>, object: &ObjectId) -> bool {
 
 fn comments<'a>(cx: &Context<'a>, includes: impl Fn(&ObjectId) -> bool) -> Vec<(Address, &'a str)> {
     let catalog = cx.reader.catalog;
-    let schemas = catalog.schemas.keys().copied().map(ObjectId::Schema);
-    let mut all = list(catalog.all_comments());
-    for object in schemas.chain(catalog.extensions.keys().copied().map(ObjectId::Extension)) {
-        if let (None, Some(text)) = (catalog.comment_on(&object), addresses::initial_comment(catalog, &object)) {
+    let schemas = catalog.schemas().keys().copied().map(ObjectId::Schema);
+    let mut all = list(catalog.objects().all_comments());
+    for object in schemas.chain(catalog.extensions().keys().copied().map(ObjectId::Extension)) {
+        if let (None, Some(text)) =
+            (catalog.objects().comment_on(&object), addresses::initial_comment(catalog, &object))
+        {
             all.push((object, text));
         }
     }
@@ -130,7 +132,7 @@ impl Graph<'_> {
         if matches!(class.kind, 'v' | 'm') {
             self.add(Address::new(class::RULE, class.oid), [own], INTERNAL);
         }
-        if let Some((table, column)) = catalog.sequences.get(&class.id).and_then(|sequence| sequence.owned_by) {
+        if let Some((table, column)) = catalog.sequences().get(&class.id).and_then(|sequence| sequence.owned_by) {
             let kind = if is_identity_sequence(&self.cx, class.id) { INTERNAL } else { AUTOMATIC };
             self.add(own, Address::of(catalog, &ObjectId::Column(table, column)), kind);
         }
@@ -178,7 +180,7 @@ impl Graph<'_> {
             match entry.kind {
                 'b' => self.add(own, [ty(entry.element)], INTERNAL),
                 'm' => self.add(own, [ty(id.0)], INTERNAL),
-                'c' if reader.catalog.types.contains_key(&id) => self.add(relation(id.0), [own], INTERNAL),
+                'c' if reader.catalog.types().contains_key(&id) => self.add(relation(id.0), [own], INTERNAL),
                 'c' => self.add(own, [relation(id.0)], INTERNAL),
                 _ => {}
             }
@@ -191,7 +193,7 @@ impl Graph<'_> {
                 self.add(Address::new(class::CONSTRAINT, check.oid), [own], AUTOMATIC);
             }
         }
-        for collation in reader.catalog.collations.values().filter(|collation| reader.contains(&collation.name)) {
+        for collation in reader.catalog.collations().values().filter(|collation| reader.contains(&collation.name)) {
             self.on_schema(Address::new(class::COLLATION, collation.id.0), &collation.name);
         }
     }
@@ -223,7 +225,7 @@ impl Graph<'_> {
         self.add(Address::new(class::LANGUAGE, def::PLPGSQL_LANGUAGE), [plpgsql], EXTENSION);
         // `pg_dump` skips a schema that it does not know only if the schema belongs to an extension.
         self.add(Address::new(class::SCHEMA, def::ATOLL), [plpgsql], EXTENSION);
-        for installed in reader.catalog.extensions.values().filter(|extension| reader.contains(&extension.name)) {
+        for installed in reader.catalog.extensions().values().filter(|extension| reader.contains(&extension.name)) {
             let own = Address::new(class::EXTENSION, installed.id.0);
             self.on_schema(own, &installed.name);
             let Some(extension) = catalog::extension_named(&installed.name) else { continue };
@@ -252,8 +254,8 @@ impl Graph<'_> {
 /// Returns true for the sequence of an identity column.
 pub(super) fn is_identity_sequence(cx: &Context<'_>, id: RelationId) -> bool {
     let column = || {
-        let (table, column) = cx.catalog.sequences.get(&id)?.owned_by?;
-        cx.catalog.tables.get(&table)?.columns.iter().find(|own| own.id == column)
+        let (table, column) = cx.catalog.sequences().get(&id)?.owned_by?;
+        cx.catalog.tables().get(&table)?.columns.iter().find(|own| own.id == column)
     };
-    column().is_some_and(|column| cx.catalog.is_identity(column))
+    column().is_some_and(|column| cx.catalog.sequences().is_identity(column))
 }

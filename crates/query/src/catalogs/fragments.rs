@@ -29,7 +29,7 @@ async fn rows(s: Context<'_>) -> Vec<Row> {
         loads.extend(s.cluster.splitter().loads().await.into_iter().map(|load| (load.fragment, load)));
     }
     let mut rows = vec![];
-    for table in s.catalog.tables.values() {
+    for table in s.catalog.tables().values() {
         rows.extend(table.fragments.iter().map(|fragment| row(&s, table, fragment, loads.get(&fragment.id))));
     }
     rows
@@ -37,7 +37,7 @@ async fn rows(s: Context<'_>) -> Vec<Row> {
 
 fn row(s: &Context<'_>, x: &Table, f: &Fragment, load: Option<&FragmentLoad>) -> Row {
     let size = s.cluster.sites().statistics(x, f.id);
-    let sites = f.replicas.iter().filter_map(|id| s.catalog.sites.get(id)).map(|site| t(&site.name));
+    let sites = f.replicas.iter().filter_map(|id| s.catalog.sites().get(id)).map(|site| t(&site.name));
     let keys = match load {
         None => t("[]"),
         Some(_) if !s.session.may_select(x.id) => Value::Null,

@@ -62,7 +62,7 @@ impl Total {
 async fn usage_rows(cx: Context<'_>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
     let (reports, mut rows) = (monitor.index_usage().await, Vec::new());
-    for table in cx.catalog.tables.values() {
+    for table in cx.catalog.tables().values() {
         for index in table.declared_indexes() {
             let total = Total::of(&reports, table, index);
             let is_needed = total.scans > 0 || index.constraint || index.declared().unique;

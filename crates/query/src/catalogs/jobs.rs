@@ -14,7 +14,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 
 async fn rows(context: Context<'_>) -> Vec<Row> {
     let (catalog, mut rows) = (context.cluster.catalog(), vec![]);
-    if catalog.is_superuser(context.user) {
+    if catalog.roles().is_superuser(context.user) {
         for (node, jobs) in context.cluster.monitor().jobs().await {
             rows.extend(jobs.into_iter().map(|job| {
                 let object = optional_text(job.id.object.and_then(|id| object_name(&catalog, id)));
@@ -28,8 +28,8 @@ async fn rows(context: Context<'_>) -> Vec<Row> {
 
 fn object_name(catalog: &Catalog, id: RelationId) -> Option<String> {
     // A changefeed has the same ID as its progress table.
-    let feed = catalog.changefeeds.get(&id).map(|feed| feed.name.clone());
-    feed.or_else(|| Some(catalog.consumers.get(&id)?.definition.name.clone()))
-        .or_else(|| subscriptions::name_of(catalog.tables.get(&id)?).map(str::to_owned))
-        .or_else(|| Some(catalog.display_name(&catalog.tables.get(&id)?.name)))
+    let feed = catalog.changefeeds().get(&id).map(|feed| feed.name.clone());
+    feed.or_else(|| Some(catalog.consumers().get(&id)?.definition.name.clone()))
+        .or_else(|| subscriptions::name_of(catalog.tables().get(&id)?).map(str::to_owned))
+        .or_else(|| Some(catalog.display_name(&catalog.tables().get(&id)?.name)))
 }

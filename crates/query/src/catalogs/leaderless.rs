@@ -12,7 +12,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         table(
             "leaderless_tables",
             "table_name:text write_quorum:int8 read_quorum:int8 sloppy_quorum:bool conflict:text topology:text",
-            |s| s.catalog.tables.values().filter_map(|x| options(s.catalog, x)).collect(),
+            |s| s.catalog.tables().values().filter_map(|x| options(s.catalog, x)).collect(),
         ),
         async_table(
             "leaderless_copies",
@@ -58,15 +58,17 @@ fn replica_rows(
 ) -> Vec<Row> {
     let (catalog, mut rows) = (&cx.cluster.catalog(), vec![]);
     for fragment_replicas in replicas.chunk_by(|a, b| a.fragment == b.fragment) {
-        let Some((table, fragment_index)) = catalog.fragment_by_id(fragment_replicas[0].fragment) else { continue };
-        if !cx.catalog.tables.contains_key(&table.id) {
+        let Some((table, fragment_index)) = catalog.placement().fragment_by_id(fragment_replicas[0].fragment) else {
+            continue;
+        };
+        if !cx.catalog.tables().contains_key(&table.id) {
             continue;
         }
         rows.extend(fragment_replicas.iter().map(|replica| {
             let names = vec![
                 t(catalog.display_name(&table.name)),
                 t(&table.fragments[fragment_index].name),
-                t(catalog.site_name(replica.site)),
+                t(catalog.sites().name_of(replica.site)),
             ];
             [names, extra_columns(catalog, replica, fragment_replicas)].concat()
         }));
@@ -77,6 +79,7 @@ fn replica_rows(
 fn replica_columns(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas: &[LeaderlessReplicaInfo]) -> Row {
     let is_serving = |fragment: FragmentId| {
         catalog
+            .placement()
             .fragment_by_id(fragment)
             .is_some_and(|(table, fragment_index)| table.fragments[fragment_index].replicas.contains(&replica.site))
     };
@@ -88,7 +91,7 @@ fn replica_columns(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas:
     let mut reachable = replicas.iter().filter(|other| other.counts.is_some());
     let is_up_to_date = reachable.all(|other| replica.progress.clock.covers(&other.progress.clock));
     let site_entries = replica.progress.clock.iter().filter(|(site, _)| *site != Clock::BASE);
-    let positions = site_entries.map(|(site, position)| (catalog.site_name(site), position.into()));
+    let positions = site_entries.map(|(site, position)| (catalog.sites().name_of(site), position.into()));
     let clock = serde_json::Value::Object(positions.collect()).to_string();
     vec![
         t(role),
@@ -108,7 +111,7 @@ fn tombstones(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas: &[Le
     };
     vec![
         count.map_or(Value::Null, number),
-        texts(replicas.iter().filter(lacks_tombstones).map(|other| catalog.site_name(other.site))),
+        texts(replicas.iter().filter(lacks_tombstones).map(|other| catalog.sites().name_of(other.site))),
     ]
 }
 
@@ -116,7 +119,7 @@ fn tombstones(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas: &[Le
 async fn lost_updates(Context { cluster, session, .. }: Context<'_>) -> Vec<Row> {
     let (catalog, mut rows) = (cluster.catalog(), vec![]);
     let micros = |time: u64| i64::try_from(time).ok();
-    for table in catalog.tables.values().filter(|table| table.leaderless().is_some()) {
+    for table in catalog.tables().values().filter(|table| table.leaderless().is_some()) {
         if !session.may_select(table.id) {
             continue;
         }
@@ -128,7 +131,7 @@ async fn lost_updates(Context { cluster, session, .. }: Context<'_>) -> Vec<Row>
                     t(loss.operation.name()),
                     optional_text(loss.lost_values()),
                     optional_text(loss.kept),
-                    t(catalog.site_name(loss.dot.site)),
+                    t(catalog.sites().name_of(loss.dot.site)),
                     time(micros(loss.dot.stamp)),
                     time(micros(detected_at)),
                 ]

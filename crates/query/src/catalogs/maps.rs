@@ -11,8 +11,9 @@ use atoll_model::{FragmentBounds, Fragmentation, RangeBound, RepartitionState, R
 
 pub(super) fn table() -> Declaration {
     define("maps", "table_name:text map:text", |s| {
-        let may_use = |table: &Table| !s.catalog.privileges_of(s.user, Securable::Relation(table.id)).is_empty();
-        s.catalog.tables.values().filter(|table| may_use(table)).filter_map(|table| row(s, table)).collect()
+        let may_use =
+            |table: &Table| !s.catalog.security().privileges_of(s.user, Securable::Relation(table.id)).is_empty();
+        s.catalog.tables().values().filter(|table| may_use(table)).filter_map(|table| row(s, table)).collect()
     })
 }
 
@@ -32,7 +33,7 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
         }
     }
     for site in stripped.fragments.iter_mut().flat_map(|fragment| &mut fragment.replicas) {
-        *site = source.catalog.preferred_site(*site);
+        *site = source.catalog.sites().preferred_site(*site);
     }
     let map = with_base_types(&stripped).unwrap_or(stripped);
     Some(vec![t(source.catalog.display_name(&table.name)), t(serde_json::to_string(&map).ok()?)])

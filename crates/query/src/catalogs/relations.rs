@@ -76,8 +76,8 @@ fn class_table() -> Declaration {
         relchecks: int2 = class.table.into_iter().flat_map(TableEntry::constraints).filter(|c| c.code() == 'c').count(),
         relhasrules: bool = matches!(class.kind, 'v' | 'm'), relhastriggers: bool = class.has_triggers,
         relhassubclass: bool = matches!(class.kind, 'p' | 'I'),
-        relrowsecurity: bool = cx.catalog.row_security.get(&RelationId(class.oid)).is_some_and(|own| own.enabled),
-        relforcerowsecurity: bool = cx.catalog.row_security.get(&RelationId(class.oid)).is_some_and(|own| own.forced),
+        relrowsecurity: bool = cx.catalog.row_security().get(&RelationId(class.oid)).is_some_and(|own| own.enabled),
+        relforcerowsecurity: bool = cx.catalog.row_security().get(&RelationId(class.oid)).is_some_and(|own| own.forced),
         relispopulated: bool = class.is_populated(cx.catalog),
         relreplident: char = if class.table.is_some() { 'd' } else { 'n' },
         relispartition: bool = class.parent().is_some(), relrewrite: oid = 0, relfrozenxid: xid = 0,
@@ -131,7 +131,7 @@ impl<'a> Class<'a> {
     }
 
     pub fn is_populated(&self, catalog: &Catalog) -> bool {
-        catalog.materialized.get(&RelationId(self.oid)).is_none_or(|view| view.as_of.is_some())
+        catalog.materialized().get(&RelationId(self.oid)).is_none_or(|view| view.as_of.is_some())
     }
 
     fn has_row_type(&self) -> bool {
@@ -147,7 +147,7 @@ impl<'a> Class<'a> {
     }
 
     pub fn persistence(&self, catalog: &Catalog) -> char {
-        match (catalog.is_temporary(self.name.schema()), catalog.unlogged.contains(&self.id)) {
+        match (catalog.schemas().is_temporary(self.name.schema()), catalog.unlogged().contains(&self.id)) {
             (true, _) => 't',
             (false, true) => 'u',
             (false, false) => 'p',
@@ -158,8 +158,8 @@ impl<'a> Class<'a> {
         if let Some(index) = &self.index {
             return index.definition.options.clone();
         }
-        let Some(view) = catalog.view_options.get(&self.id) else {
-            return catalog.storage_parameters(RelationId(self.oid)).to_vec();
+        let Some(view) = catalog.view_options().get(&self.id) else {
+            return catalog.annotations().storage_parameters(RelationId(self.oid)).to_vec();
         };
         let check = view.check_option.map(|check| if check == CheckOption::Local { "local" } else { "cascaded" });
         let options = [
@@ -188,7 +188,7 @@ pub(super) fn classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let composites = reader.types().filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
     all.extend(composites.map(|ty| Class::new(ty.id, &ty.name, 'c')));
     let related = reader.tables().flat_map(|table| table.foreign_keys.iter().flat_map(|key| [table.id, key.parent]));
-    let with_triggers: HashSet<RelationId> = related.chain(cx.catalog.triggers.keys().copied()).collect();
+    let with_triggers: HashSet<RelationId> = related.chain(cx.catalog.triggers().keys().copied()).collect();
     for class in &mut all {
         class.has_triggers = class.index.is_none() && with_triggers.contains(&class.id);
     }

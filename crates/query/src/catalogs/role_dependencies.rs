@@ -32,18 +32,18 @@ async fn rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
     };
     for object in securables(catalog) {
         let Some(address) = address(catalog, object) else { continue };
-        let database = if address.class == class::DATABASE { 0 } else { catalog.location_of(object).0.0 };
-        add(database, address, mentioned(catalog.owner(object), &catalog.effective_acl(object)));
+        let database = if address.class == class::DATABASE { 0 } else { catalog.objects().location_of(object).0.0 };
+        add(database, address, mentioned(catalog.security().owner(object), &catalog.security().effective_acl(object)));
     }
-    for table in catalog.tables.values() {
-        for policy in catalog.policies_of(table.id) {
+    for table in catalog.tables().values() {
+        for policy in catalog.row_security().policies_of(table.id) {
             let roles = policy.roles.iter().map(|role| (role.as_str(), b'r')).collect();
-            add(catalog.database_of(table.name.schema()).0, Address::new(class::POLICY, policy.id.0), roles);
+            add(catalog.schemas().database_of(table.name.schema()).0, Address::new(class::POLICY, policy.id.0), roles);
         }
     }
     let class = oid_of(PG_CATALOG, "pg_default_acl").unwrap_or_default();
-    for database in catalog.databases.keys() {
-        for (oid, own) in (16_384..).zip(catalog.access.defaults.iter().filter(|own| own.database == *database)) {
+    for database in catalog.databases().keys() {
+        for (oid, own) in (16_384..).zip(catalog.access().defaults.iter().filter(|own| own.database == *database)) {
             add(database.0, Address::new(class, oid), mentioned(&own.role, &own.entries));
         }
     }
@@ -62,10 +62,10 @@ fn mentioned<'a>(owner: &'a str, list: &'a [AccessEntry]) -> BTreeSet<(&'a str, 
 
 /// Returns the objects that may have other than the built-in owner and privileges.
 fn securables(catalog: &Catalog) -> Vec<Securable> {
-    let (access, public) = (&catalog.access, Securable::Schema(SchemaId::PUBLIC));
-    let ids: BTreeSet<_> = access.owners.keys().chain(access.lists.keys()).chain(catalog.sequences.keys()).collect();
-    let objects = ids.into_iter().filter_map(|id| catalog.securable(*id)).filter(|own| *own != public);
-    objects.chain([public]).chain(access.columns.keys().flat_map(|id| catalog.granted_columns(*id))).collect()
+    let (access, public) = (catalog.access(), Securable::Schema(SchemaId::PUBLIC));
+    let ids: BTreeSet<_> = access.owners.keys().chain(access.lists.keys()).chain(catalog.sequences().keys()).collect();
+    let objects = ids.into_iter().filter_map(|id| catalog.objects().securable(*id)).filter(|own| *own != public);
+    objects.chain([public]).chain(access.columns.keys().flat_map(|id| catalog.access().granted_columns(*id))).collect()
 }
 
 fn address(catalog: &Catalog, object: Securable) -> Option<Address> {
@@ -73,10 +73,10 @@ fn address(catalog: &Catalog, object: Securable) -> Option<Address> {
         Securable::Database(id) => ObjectId::Database(id),
         Securable::Schema(id) => ObjectId::Schema(id),
         Securable::Column(id, column) => ObjectId::Column(id, column),
-        Securable::Relation(id) if catalog.types.contains_key(&id) => ObjectId::Type(id),
-        Securable::Relation(id) if catalog.routines.contains_key(&id) => ObjectId::Routine(id),
-        Securable::Relation(id) if catalog.collations.contains_key(&id) => ObjectId::Collation(id),
-        Securable::Relation(id) if catalog.extensions.contains_key(&id) => ObjectId::Extension(id),
+        Securable::Relation(id) if catalog.types().contains_key(&id) => ObjectId::Type(id),
+        Securable::Relation(id) if catalog.routines().contains_key(&id) => ObjectId::Routine(id),
+        Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
+        Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
         Securable::Relation(id) => ObjectId::Relation(id),
     };
     Address::of(catalog, &object)

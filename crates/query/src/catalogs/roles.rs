@@ -10,7 +10,7 @@ use atoll_sql::types::Datum;
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
-    let roles = declare! { pg_roles(cx) for role in cx.catalog.all_roles() =>
+    let roles = declare! { pg_roles(cx) for role in cx.catalog.roles().all() =>
         rolname: name = &role.name, rolsuper: bool = role.superuser, rolinherit: bool = role.inherit,
         rolcreaterole: bool = role.create_role || role.superuser, rolcreatedb: bool = role.create_db || role.superuser,
         rolcanlogin: bool = role.login, rolreplication: bool = role.replication || role.superuser,
@@ -19,7 +19,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         rolbypassrls: bool = role.bypass_rls || role.superuser, rolconfig: _text = settings(cx, None, Some(&role.name)),
         oid: oid = cx.role(&role.name),
     };
-    let users = declare! { pg_user(cx) for role in cx.catalog.roles.values().filter(|role| role.login) =>
+    let users = declare! { pg_user(cx) for role in cx.catalog.roles().values().filter(|role| role.login) =>
         usename: name = &role.name, usesysid: oid = cx.role(&role.name),
         usecreatedb: bool = role.create_db || role.superuser, usesuper: bool = role.superuser,
         userepl: bool = role.replication || role.superuser, usebypassrls: bool = role.bypass_rls || role.superuser,
@@ -31,12 +31,12 @@ pub(super) fn tables() -> Vec<Declaration> {
         admin_option: bool = admin,
     };
     let session_defaults = declare! { pg_db_role_setting(cx) for (database, role)
-        in cx.catalog.session_defaults.iter().map(|own| (own.database, own.role.as_ref())).collect::<BTreeSet<_>>() =>
+        in cx.catalog.session_defaults().iter().map(|own| (own.database, own.role.as_ref())).collect::<BTreeSet<_>>() =>
         setdatabase: oid = database.map_or(0, |database| database.0),
         setrole: oid = role.map_or(0, |role| cx.role(role)), setconfig: _text = settings(cx, database, role),
     };
     let default_privileges = declare! { pg_default_acl(cx) for (oid, own)
-        in (16_384..).zip(cx.catalog.access.defaults.iter().filter(|own| own.database == cx.reader.path.database())) =>
+        in (16_384..).zip(cx.catalog.access().defaults.iter().filter(|own| own.database == cx.reader.path.database())) =>
         oid: oid = oid, defaclrole: oid = cx.role(&own.role), defaclnamespace: oid = own.schema.map_or(0, |id| id.0),
         defaclobjtype: char = match own.kind {
             DefaultKind::Tables => 'r',
@@ -53,7 +53,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 /// Returns the role, the member, the grantor and the ADMIN OPTION of each membership.
 pub(super) fn memberships(catalog: &Catalog) -> Vec<(&str, &str, &str, bool)> {
     let mut all = PREDEFINED_MEMBERSHIPS.map(|(role, member)| (role, member, BOOTSTRAP_ROLE, false)).to_vec();
-    for (role, members) in &catalog.access.members {
+    for (role, members) in &catalog.access().members {
         all.extend(
             members.iter().map(|(member, own)| (role.as_str(), member.as_str(), own.grantor.as_str(), own.admin)),
         );
@@ -66,6 +66,6 @@ fn expiry(role: &Role) -> Option<Datum> {
 }
 
 fn settings(cx: &Context<'_>, database: Option<DatabaseId>, role: Option<&String>) -> Option<Vec<String>> {
-    let all = cx.catalog.session_defaults.iter().filter(|own| own.database == database && own.role.as_ref() == role);
+    let all = cx.catalog.session_defaults().iter().filter(|own| own.database == database && own.role.as_ref() == role);
     nonempty(all.map(|own| format!("{}={}", own.name, own.value)))
 }

@@ -70,7 +70,7 @@ fn procedures() -> Declaration {
         prosrc: text = signatures::source(&routine), probin: text,
         prosqlbody: pg_node_tree = signatures::standard_body(cx.reader, &routine),
         proconfig: _text = assignments(&routine.settings),
-        proacl: _aclitem = cx.catalog.routines.get(&routine.id).and_then(|own| cx.acl(Securable::Relation(own.id))),
+        proacl: _aclitem = cx.catalog.routines().get(&routine.id).and_then(|own| cx.acl(Securable::Relation(own.id))),
     }
 }
 

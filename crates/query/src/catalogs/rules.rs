@@ -61,8 +61,8 @@ fn query_tree(cx: &Context<'_>, view: RelationId) -> String {
 /// Binds the query of a view or materialized view.
 fn result_columns(cx: &Context<'_>, view: RelationId) -> Option<Vec<OutputColumn>> {
     let catalog = cx.reader.catalog;
-    let materialized = || Some(&catalog.materialized.get(&view)?.query);
-    let text = catalog.views.get(&view).map(|own| &own.query).or_else(materialized)?;
+    let materialized = || Some(&catalog.materialized().get(&view)?.query);
+    let text = catalog.views().get(&view).map(|own| &own.query).or_else(materialized)?;
     let query = Dml::Query(Box::new(parse_query(text).ok()?));
     let path = SearchPath::stored(catalog, cx.reader.path.database());
     with_context(cx.reader.relations, &path, None, |context| context.statement(&query, &[])).ok()?.output
@@ -93,7 +93,7 @@ fn trigger_table() -> Declaration {
 /// Returns the triggers of the current database.
 pub(super) fn triggers<'a>(cx: &Context<'a>) -> Vec<TriggerEntry<'a>> {
     let catalog = cx.reader.catalog;
-    let relations = catalog.triggers.keys().filter_map(|id| Some((*id, catalog.relation_name(*id)?)));
+    let relations = catalog.triggers().keys().filter_map(|id| Some((*id, catalog.relation_name(*id)?)));
     let relations = relations.filter(|(_, name)| cx.reader.contains(name));
     list(relations.flat_map(|(id, _)| TriggerEntry::all(catalog, id)))
 }
@@ -121,7 +121,11 @@ fn type_bits(trigger: &Trigger) -> i16 {
 
 pub(super) fn policies<'a>(cx: &Context<'a>) -> Vec<(&'a Table, &'a Policy)> {
     let catalog = cx.reader.catalog;
-    list(cx.reader.tables().flat_map(|table| catalog.policies_of(table.id).iter().map(move |own| (table, &**own))))
+    list(
+        cx.reader
+            .tables()
+            .flat_map(|table| catalog.row_security().policies_of(table.id).iter().map(move |own| (table, &**own))),
+    )
 }
 
 /// Returns the conditions after USING and WITH CHECK.

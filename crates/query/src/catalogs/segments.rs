@@ -17,14 +17,14 @@ pub(super) fn definition() -> Declaration {
 
 async fn rows(s: Context<'_>) -> Vec<Row> {
     let sites = s.cluster.sites();
-    let requests: Vec<_> = s.catalog.sites.values().map(|site| sites.segment_usage(site.id)).collect();
+    let requests: Vec<_> = s.catalog.sites().values().map(|site| sites.segment_usage(site.id)).collect();
     let responses = join_all(requests).await;
     let mut names = HashMap::new();
-    for table in s.catalog.tables.values() {
+    for table in s.catalog.tables().values() {
         names.extend(table.fragments.iter().map(|fragment| (fragment.id, (&table.name, &fragment.name))));
     }
     let mut rows = vec![];
-    for (site, replicas) in s.catalog.sites.values().zip(responses) {
+    for (site, replicas) in s.catalog.sites().values().zip(responses) {
         for usage in replicas {
             let Some(&(table, fragment)) = names.get(&usage.fragment) else { continue };
             let mut row = vec![t(s.catalog.display_name(table)), t(fragment), t(&site.name)];

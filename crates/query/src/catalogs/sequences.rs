@@ -52,7 +52,8 @@ async fn overview(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
             let (value, is_called) = cx.cluster.sequences().sequence_position(own.id).await?;
             last = is_called.then_some(value);
         }
-        let mut row = list([cx.schema(&own.name), own.name.as_str(), cx.catalog.owner_of(own.id)].map(Datum::from));
+        let mut row =
+            list([cx.schema(&own.name), own.name.as_str(), cx.catalog.security().owner_of(own.id)].map(Datum::from));
         row.push(lookup::named(cx.reader, TypeId::REGTYPE, own.data_type().pg_oid()));
         row.extend([own.start, own.min, own.max, own.increment].map(Datum::Int8));
         row.extend([Datum::Bool(own.cycle), Datum::Int8(own.traits.cache.unwrap_or(1)), last.into()]);

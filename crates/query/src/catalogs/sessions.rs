@@ -47,7 +47,7 @@ pub(super) fn atoll_views() -> Vec<Declaration> {
 async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &SessionInfo) -> Vec<Row>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
     let sessions = if needs_blockers { monitor.sessions_with_blockers().await } else { monitor.sessions().await };
-    let sessions = sessions.iter().filter(|session| cx.catalog.databases.contains_key(&session.database));
+    let sessions = sessions.iter().filter(|session| cx.catalog.databases().contains_key(&session.database));
     sessions.flat_map(|session| rows_of(&cx, session)).collect()
 }
 
@@ -72,7 +72,7 @@ fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
     });
     vec![
         o(session.database.0),
-        t(cx.catalog.database_name(session.database)),
+        t(cx.catalog.databases().name_of(session.database)),
         Value::Int4(session.process_id),
         Value::Null,
         o(cx.role(&session.user)),
@@ -102,7 +102,7 @@ fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         optional_node(session.node),
         Value::Int4(session.process_id),
         t(&session.user),
-        t(cx.catalog.database_name(session.database)),
+        t(cx.catalog.databases().name_of(session.database)),
         t(&session.application),
         details.and_then(|session| session.client).map_or(Value::Null, |client| t(client.to_string())),
         details.map_or(Value::Null, |session| t(&session.state)),

@@ -20,7 +20,7 @@ const DATABASES: &str = "datid:oid datname:name numbackends:int4 xact_commit:int
 
 pub(super) fn tables() -> Vec<Declaration> {
     let databases = async_table("pg_stat_database", DATABASES, |cx| database_rows(cx).boxed());
-    let conflicts = declare! { pg_stat_database_conflicts(cx) for database in cx.catalog.databases.values() =>
+    let conflicts = declare! { pg_stat_database_conflicts(cx) for database in cx.catalog.databases().values() =>
         datid: oid = database.id.0, datname: name = &database.name, confl_tablespace: int8 = 0, confl_lock: int8 = 0,
         confl_snapshot: int8 = 0, confl_bufferpin: int8 = 0, confl_deadlock: int8 = 0,
     };
@@ -74,7 +74,7 @@ fn server_start(cx: &Context<'_>) -> Datum {
 async fn database_rows(cx: Context<'_>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
     let sessions = monitor.sessions().await;
-    list(cx.catalog.databases.values().map(|database| {
+    list(cx.catalog.databases().values().map(|database| {
         let clients = sessions.iter().filter(|session| session.database == database.id && session.process_id >= 0);
         let count = Value::Int4(i32::try_from(clients.count()).unwrap_or(i32::MAX));
         let mut row = vec![o(database.id.0), t(&database.name), count];

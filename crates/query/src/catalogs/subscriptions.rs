@@ -86,7 +86,7 @@ fn definition_rows(cx: &Context<'_>, Entry { id, name, subscription, .. }: &Entr
         b(false),
         t("d"),
         b(false),
-        optional_text(cx.catalog.is_superuser(cx.user).then(|| subscription.address.clone())),
+        optional_text(cx.catalog.roles().is_superuser(cx.user).then(|| subscription.address.clone())),
         optional_text(subscription.slot.clone()),
         t("on"),
         texts(subscription.publications.clone()),
@@ -96,8 +96,8 @@ fn definition_rows(cx: &Context<'_>, Entry { id, name, subscription, .. }: &Entr
 fn table_rows(cx: &Context<'_>, Entry { id, subscription, .. }: &Entry) -> Vec<Row> {
     let tables = subscription.tables.values().filter(|_| subscription.database == cx.reader.path.database());
     let rows = tables.filter_map(|table| {
-        let name = RelationName::new(cx.catalog.schema(subscription.database, &table.schema)?.id, &table.name);
-        let oid = match cx.catalog.names.get(&name)? {
+        let name = RelationName::new(cx.catalog.schemas().named(subscription.database, &table.schema)?.id, &table.name);
+        let oid = match cx.catalog.names().get(&name)? {
             NamedObject::Table(target) => target.0,
             _ => cx.catalog.fragment(&name).map(|(parent, position)| parent.fragments[position].oid())?,
         };
@@ -117,7 +117,7 @@ fn worker_rows(_: &Context<'_>, Entry { id, name, subscription, progress, .. }: 
 async fn overview(cx: Context<'_>) -> Vec<Row> {
     let (catalog, mut all) = (cx.cluster.catalog(), vec![]);
     let listed = subscriptions::list(&catalog);
-    if catalog.is_superuser(cx.user) && !listed.is_empty() {
+    if catalog.roles().is_superuser(cx.user) && !listed.is_empty() {
         let jobs = cx.cluster.monitor().coordinator_jobs().await;
         for (id, name) in listed {
             all.push(match read(cx, id, name.clone()).await {

@@ -40,7 +40,7 @@ pub struct Context<'a> {
 impl<'a> Context<'a> {
     /// Returns the name of the current database.
     pub(super) fn database(&self) -> &'a str {
-        self.catalog.database_name(self.reader.path.database())
+        self.catalog.databases().name_of(self.reader.path.database())
     }
 
     /// Returns the name of an object's schema.
@@ -54,7 +54,7 @@ impl<'a> Context<'a> {
 
     /// Returns the OID of the role that owns an object.
     pub(super) fn owner(&self, id: RelationId) -> u32 {
-        self.role(self.catalog.owner_of(id))
+        self.role(self.catalog.security().owner_of(id))
     }
 
     /// Returns an access control list, unless it is the default one.
@@ -229,7 +229,7 @@ pub(super) fn optional_node(node: Option<atoll_model::NodeId>) -> Value {
 
 /// Builds the name of a database, or NULL if it has been dropped.
 pub(super) fn database_name(catalog: &Catalog, database: atoll_model::DatabaseId) -> Value {
-    catalog.databases.get(&database).map_or(Value::Null, |database| t(&database.name))
+    catalog.databases().get(&database).map_or(Value::Null, |database| t(&database.name))
 }
 
 /// Builds a text array.

@@ -64,11 +64,11 @@ fn built_in(oid: u32, name: &str) -> Row {
 }
 
 fn is_in_database(cx: &Context<'_>, name: &RelationName) -> bool {
-    cx.catalog.database_of(name.schema()) == cx.reader.path.database()
+    cx.catalog.schemas().database_of(name.schema()) == cx.reader.path.database()
 }
 
 fn owner(cx: &Context<'_>, id: RelationId) -> u32 {
-    def::role_oid(cx.catalog, cx.catalog.owner_of(id))
+    def::role_oid(cx.catalog, cx.catalog.security().owner_of(id))
 }
 
 fn dictionary(language: &Language) -> Row {
@@ -81,7 +81,7 @@ fn extensions(cx: &Context<'_>) -> Vec<Row> {
         let version = catalog::extension_named(name).map_or("1.0", |extension| extension.version);
         vec![o(oid), t(name), o(owner), o(schema), b(schema != def::PG_CATALOG), t(version), Value::Null, Value::Null]
     };
-    let installed = cx.catalog.extensions.values().filter(|it| is_in_database(cx, &it.name));
+    let installed = cx.catalog.extensions().values().filter(|it| is_in_database(cx, &it.name));
     let installed = installed.map(|it| row(it.id.0, it.name.as_str(), owner(cx, it.id), it.name.schema().0));
     [row(def::PLPGSQL_EXTENSION, "plpgsql", def::OWNER, def::PG_CATALOG)].into_iter().chain(installed).collect()
 }
@@ -101,7 +101,7 @@ fn collations(cx: &Context<'_>) -> Vec<Row> {
         };
         row(built_in(oid, name), provider, locale, true)
     });
-    let defined = cx.catalog.collations.values().filter(|it| is_in_database(cx, &it.name)).map(|it| {
+    let defined = cx.catalog.collations().values().filter(|it| is_in_database(cx, &it.name)).map(|it| {
         let identity = vec![o(it.id.0), t(it.name.as_str()), o(it.name.schema().0), o(owner(cx, it.id))];
         row(identity, if it.icu { "i" } else { "c" }, &it.locale, it.deterministic)
     });

@@ -21,12 +21,13 @@ pub(super) fn tables() -> Vec<Declaration> {
             "topic_id:int8 name:text owner:text events:int8 bytes:int8 retention_seconds:int8 broker:text \
              name_at_broker:text definition:text",
             |s| {
-                let topics = s.catalog.topics.iter().filter_map(|(id, topic)| Some((s.catalog.tables.get(id)?, topic)));
+                let topics =
+                    s.catalog.topics().iter().filter_map(|(id, topic)| Some((s.catalog.tables().get(id)?, topic)));
                 topics
                     .map(|(table, topic)| {
                         let (events, bytes, _) = table_size(s, table);
                         let retention = topic.retention.map_or(Value::Null, rows::number);
-                        let owner = t(s.catalog.owner_of(table.id));
+                        let owner = t(s.catalog.security().owner_of(table.id));
                         let [events, bytes, broker, broker_name] = match &topic.broker {
                             Some(broker_topic) => {
                                 [Value::Null, Value::Null, t(&broker_topic.site), t(&broker_topic.name)]
@@ -62,9 +63,9 @@ pub(super) fn tables() -> Vec<Declaration> {
             |context| {
                 async move {
                     let catalog = context.cluster.catalog();
-                    let (jobs, mut all) = (coordinator_jobs(&context, !catalog.consumers.is_empty()).await, vec![]);
+                    let (jobs, mut all) = (coordinator_jobs(&context, !catalog.consumers().is_empty()).await, vec![]);
                     for consumer in
-                        catalog.consumers.values().filter(|own| context.catalog.consumers.contains_key(&own.id))
+                        catalog.consumers().values().filter(|own| context.catalog.consumers().contains_key(&own.id))
                     {
                         all.push(row(&context, &catalog, consumer, &jobs).await);
                     }
@@ -82,21 +83,21 @@ async fn coordinator_jobs(context: &Context<'_>, is_needed: bool) -> Vec<JobStat
 
 /// Returns a job's error, if the session may monitor the current owner of `table`.
 fn last_error(context: &Context<'_>, jobs: &[JobStatus], job: &JobId, table: RelationId) -> Value {
-    let is_visible = context.session.can_monitor(context.cluster.catalog().owner_of(table));
+    let is_visible = context.session.can_monitor(context.cluster.catalog().security().owner_of(table));
     optional_text(job.error_in(jobs).filter(|_| is_visible).map(str::to_owned))
 }
 
 async fn view_rows(context: Context<'_>) -> Vec<Row> {
     let catalog = context.catalog;
-    let has_jobs = catalog.materialized.values().any(|view| view.refresh.is_some());
+    let has_jobs = catalog.materialized().values().any(|view| view.refresh.is_some());
     let jobs = coordinator_jobs(&context, has_jobs).await;
-    let views = catalog.materialized.iter().filter_map(|(id, view)| Some((catalog.tables.get(id)?, view)));
+    let views = catalog.materialized().iter().filter_map(|(id, view)| Some((catalog.tables().get(id)?, view)));
     views
         .map(|(table, view)| {
             vec![
                 o(table.id.0),
                 t(catalog.display_name(&table.name)),
-                t(catalog.owner_of(table.id)),
+                t(catalog.security().owner_of(table.id)),
                 Value::Int8(table_size(&context, table).0),
                 view.refresh.map_or(Value::Null, rows::number),
                 time(view.as_of),
@@ -109,7 +110,7 @@ async fn view_rows(context: Context<'_>) -> Vec<Row> {
 
 async fn row(context: &Context<'_>, catalog: &Catalog, consumer: &Consumer, jobs: &[JobStatus]) -> Row {
     let cluster = context.cluster;
-    let (pending_count, lag) = match catalog.broker_topic(consumer.topic) {
+    let (pending_count, lag) = match catalog.topics().broker_topic(consumer.topic) {
         None => match count_events(cluster, catalog, consumer.queue_table).await {
             Some((count, Some(smallest_id))) => {
                 (rows::number(count), uuids::time_of(&smallest_id).map(clock::seconds_since))
@@ -130,7 +131,7 @@ async fn row(context: &Context<'_>, catalog: &Catalog, consumer: &Consumer, jobs
         o(consumer.id.0),
         t(&definition.name),
         t(&definition.topic),
-        t(catalog.owner_of(consumer.queue_table)),
+        t(catalog.security().owner_of(consumer.queue_table)),
         pending_count,
         lag.map_or(Value::Null, Value::Float8),
         rejected.map_or(Value::Null, |(count, _)| rows::number(count)),
@@ -157,7 +158,7 @@ async fn count_events(
     catalog: &Catalog,
     table: RelationId,
 ) -> Option<(u64, Option<String>)> {
-    let table = catalog.tables.get(&table)?;
+    let table = catalog.tables().get(&table)?;
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
     let mut smallest_id: Option<String> = None;

@@ -32,7 +32,7 @@ pub(super) fn tables() -> Vec<Declaration> {
     let ranges = declare! { pg_range(cx) for (range, subtype, multirange) in ranges(cx) =>
         rngtypid: oid = range, rngsubtype: oid = subtype, rngmultitypid: oid = multirange,
         rngcollation: oid = match collation(carrier(cx, type_ref(subtype))) {
-            DEFAULT_COLLATION if cx.catalog.default_order(cx.reader.path.database()).is_some() => C_COLLATION,
+            DEFAULT_COLLATION if cx.catalog.databases().default_order(cx.reader.path.database()).is_some() => C_COLLATION,
             other => other,
         },
         rngsubopc: oid = operator_classes::class_oid("btree", None, carrier(cx, type_ref(subtype)).id),
@@ -62,7 +62,7 @@ fn types() -> Declaration {
         typcollation: oid = collation(ty.info),
         typdefaultbin: pg_node_tree = ty.domain.and_then(|domain| domain_default(cx, RelationId(ty.oid), domain)),
         typdefault: text = ty.domain.and_then(|domain| domain_default(cx, RelationId(ty.oid), domain)),
-        typacl: _aclitem = cx.catalog.types.get(&RelationId(ty.oid)).and_then(|ty| cx.acl(Securable::Relation(ty.id))),
+        typacl: _aclitem = cx.catalog.types().get(&RelationId(ty.oid)).and_then(|ty| cx.acl(Securable::Relation(ty.id))),
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) fn table() -> Declaration {
 async fn rows(cluster: &dyn Cluster, catalog: &Catalog) -> Vec<Row> {
     let groups = cluster.views().groups().await;
     let (health, mut rows) = (ReplicaHealth::new(cluster, catalog, &groups), vec![]);
-    for table in catalog.tables.values() {
+    for table in catalog.tables().values() {
         for fragment in &table.fragments {
             let Some(count) = health.shortfall(fragment) else { continue };
             rows.push(vec![

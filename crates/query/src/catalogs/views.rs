@@ -9,17 +9,17 @@ use crate::system::print;
 pub(super) fn tables() -> Vec<Declaration> {
     let tables = declare! { pg_tables(cx) for table in classes_of(cx, "rp") =>
         schemaname: name = cx.schema(&table.name), tablename: name = &table.name,
-        tableowner: name = cx.catalog.owner_of(table.id), tablespace: name, hasindexes: bool = table.has_indexes(),
+        tableowner: name = cx.catalog.security().owner_of(table.id), tablespace: name, hasindexes: bool = table.has_indexes(),
         hasrules: bool = false, hastriggers: bool = table.has_triggers,
-        rowsecurity: bool = cx.catalog.row_security.get(&table.id).is_some_and(|security| security.enabled),
+        rowsecurity: bool = cx.catalog.row_security().get(&table.id).is_some_and(|security| security.enabled),
     };
     let views = declare! { pg_views(cx) for view in cx.reader.views() =>
         schemaname: name = cx.schema(&view.name), viewname: name = &view.name,
-        viewowner: name = cx.catalog.owner_of(view.id), definition: text = print::view(cx.reader, view.id, false),
+        viewowner: name = cx.catalog.security().owner_of(view.id), definition: text = print::view(cx.reader, view.id, false),
     };
     let materialized = declare! { pg_matviews(cx) for view in classes_of(cx, "m") =>
         schemaname: name = cx.schema(&view.name), matviewname: name = &view.name,
-        matviewowner: name = cx.catalog.owner_of(view.id), tablespace: name, hasindexes: bool = view.has_indexes(),
+        matviewowner: name = cx.catalog.security().owner_of(view.id), tablespace: name, hasindexes: bool = view.has_indexes(),
         ispopulated: bool = view.is_populated(cx.catalog), definition: text = print::view(cx.reader, view.id, false),
     };
     let indexes = declare! { pg_indexes(cx) for index in cx.reader.entries().flat_map(TableEntry::indexes) =>

@@ -68,7 +68,7 @@ impl Reads {
     pub(crate) fn lines(&self, catalog: &Catalog, has_run: bool) -> Vec<String> {
         let mut lines: Vec<String> = self.tables.iter().map(TableFragments::line).collect();
         for (site, reads) in &self.sites {
-            let mut line = format!("Site {}: reads {}", catalog.site_name(*site), reads.fragments.join(", "));
+            let mut line = format!("Site {}: reads {}", catalog.sites().name_of(*site), reads.fragments.join(", "));
             if has_run {
                 line.push_str(&format!(" (shipped {} rows, {} bytes)", reads.rows, reads.bytes));
             }
@@ -91,7 +91,7 @@ impl Reads {
     /// Returns the value of the field `Sites`.
     pub(crate) fn sites_json(&self, catalog: &Catalog, has_run: bool) -> serde_json::Value {
         let entries = self.sites.iter().map(|(site, reads)| {
-            let name = catalog.site_name(*site);
+            let name = catalog.sites().name_of(*site);
             let mut entry = json!({ "Site": name, "Fragments": reads.fragments, "Statements": reads.statements });
             if has_run {
                 entry["Shipped Rows"] = reads.rows.into();

@@ -59,7 +59,7 @@ impl PartialAggregateCache {
         }
         cx.txn.start_recording_reads();
         let catalog = cx.txn.catalog();
-        let is_embedded = |site: &SiteId| catalog.is_stored_embedded(*site);
+        let is_embedded = |site: &SiteId| catalog.sites().is_stored_embedded(*site);
         for aggregate in &PerFragmentAggregate::find_all(&plan).map_err(map_error)? {
             if aggregate.table.table.fragments.iter().all(|fragment| fragment.replicas.iter().all(is_embedded))
                 && let Some(partials) = self.get_or_compute(cx, aggregate).await?

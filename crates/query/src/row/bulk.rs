@@ -234,8 +234,8 @@ impl BulkInsert {
 
 fn is_embedded(cx: &RunContext, fragment: &FragmentRef) -> bool {
     let (catalog, replicas) = (cx.txn.catalog(), &fragment.table.fragments[fragment.position].replicas);
-    let mut sites = replicas.iter().flat_map(|site| catalog.storage_sites(*site));
-    sites.all(|id| catalog.sites.get(&id).is_some_and(|site| site.engine == SiteEngine::Embedded))
+    let mut sites = replicas.iter().flat_map(|site| catalog.sites().storage_sites(*site));
+    sites.all(|id| catalog.sites().get(&id).is_some_and(|site| site.engine == SiteEngine::Embedded))
 }
 
 fn scan_request(columns: Vec<usize>, lower: Bound<Vec<Value>>, limit: Option<usize>) -> ScanRequest {

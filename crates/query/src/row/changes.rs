@@ -169,7 +169,7 @@ impl TableChanges {
         if self.references(self) || (!self.changed.is_empty() && table.leaderless().is_some()) {
             return false;
         }
-        if self.deletes() && plan.catalog.has_tagged(atoll_model::Tag::References(table.id)) {
+        if self.deletes() && plan.catalog.tags().any(atoll_model::Tag::References(table.id)) {
             return false;
         }
         // An update may take a unique value that a later one gives up.

@@ -30,7 +30,7 @@ impl Identities {
         if block.remaining == 0 {
             let remaining = block.reserved.max(1);
             let next = session.draw_values(id, remaining).await?;
-            let increment = catalog.sequences.get(&id).map_or(1, |sequence| sequence.increment);
+            let increment = catalog.sequences().get(&id).map_or(1, |sequence| sequence.increment);
             *block = Block { next, increment, remaining, reserved: 0 };
         }
         let value = block.next;

@@ -259,7 +259,7 @@ impl RowPlan {
 
     /// Returns a table whose `xmin` the statement reads, but which does not store it in a transaction's catalog.
     pub fn table_without_versions(&self, txn: &dyn Transaction) -> Option<Arc<Table>> {
-        let mut tables = self.sources.versioned.iter().filter_map(|id| txn.catalog().tables.get(id).cloned());
+        let mut tables = self.sources.versioned.iter().filter_map(|id| txn.catalog().tables().get(id).cloned());
         tables.find(|table| table.row_version_position().is_none())
     }
 
@@ -306,7 +306,7 @@ impl RowPlan {
     /// Returns false if an index or the layout of a scanned table is newer than the transaction's snapshot. Only the
     /// scans of the row executor on this node can avoid them.
     pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {
-        let mut tables = self.summary.scanned.iter().filter_map(|id| self.catalog.tables.get(id));
+        let mut tables = self.summary.scanned.iter().filter_map(|id| self.catalog.tables().get(id));
         tables.all(|table| {
             txn.earlier_layout(table).is_none()
                 && table.valid_indexes().all(|index| txn.can_use_index(table.id, index.id))
@@ -476,7 +476,7 @@ pub(super) fn check_system_time_tables(plan: &algebra::Plan, definitions: &Defin
     let catalog = definitions.catalog();
     for table in plan.system_times.iter().flat_map(|clause| &clause.tables) {
         let kind = match definitions.source(table)? {
-            Source::Table(own) | Source::Fragment(own, _) if catalog.is_temporary(own.name.schema()) => {
+            Source::Table(own) | Source::Fragment(own, _) if catalog.schemas().is_temporary(own.name.schema()) => {
                 "temporary table"
             }
             Source::Broker(_) => "broker topic",
@@ -495,7 +495,7 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
         // A write to a topic also changes the queues of its consumers.
         Relation::Scan(scan) => plan.table(&scan.table).ok().is_none_or(|read| {
             let is_queue =
-                plan.catalog.topics.get(&target.id).is_some_and(|topic| topic.queue_tables.contains(&read.table.id));
+                plan.catalog.topics().get(&target.id).is_some_and(|topic| topic.queue_tables.contains(&read.table.id));
             read.table.id != target.id && !is_queue
         }),
         Relation::Modify(_, modify) => {

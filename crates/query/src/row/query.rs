@@ -102,7 +102,7 @@ pub async fn query_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -
     let cx = past.as_ref().unwrap_or(cx);
     if cx.partials.is_some() {
         // The fragments are read one after another, but their snapshots must be taken together.
-        for table in plan.dependencies().iter().flatten().filter_map(|id| plan.catalog.tables.get(id)) {
+        for table in plan.dependencies().iter().flatten().filter_map(|id| plan.catalog.tables().get(id)) {
             for position in 0..table.fragments.len() {
                 cx.txn.site_for_read(&FragmentRef { table: table.clone(), position });
             }

@@ -104,7 +104,7 @@ fn is_unconstrained(ty: &SqlType) -> bool {
 
 /// Returns the indexes of the target's columns for which values are rounded.
 fn unconstrained_columns(modify: &Modify, catalog: &Catalog) -> Vec<usize> {
-    let columns = catalog.tables.get(&RelationId(modify.table.oid)).into_iter().flat_map(|table| &table.columns);
+    let columns = catalog.tables().get(&RelationId(modify.table.oid)).into_iter().flat_map(|table| &table.columns);
     let visible = columns.filter(|column| !column.hidden).enumerate();
     visible.filter(|(_, column)| is_unconstrained(&column.ty)).map(|(index, _)| index).collect()
 }

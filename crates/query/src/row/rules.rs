@@ -69,7 +69,7 @@ impl RuleCache {
 
     /// Returns the triggers of a relation that fire for the plan.
     pub fn triggers(&self, relation: RelationId) -> impl Iterator<Item = &Arc<Trigger>> {
-        let triggers = self.catalog().triggers_of(relation).iter();
+        let triggers = self.catalog().triggers().of(relation).iter();
         triggers.filter(|trigger| !self.is_internal && trigger.is_enabled(self.identity.is_replica))
     }
 
@@ -84,7 +84,7 @@ impl RuleCache {
 
     /// Returns true if foreign keys are off for changes to a table. PostgreSQL enforces them with triggers.
     pub fn skips_foreign_keys(&self, table: RelationId) -> bool {
-        !self.is_internal && (self.identity.is_replica || self.catalog().unchecked_tables.contains(&table))
+        !self.is_internal && (self.identity.is_replica || self.catalog().unchecked_tables().contains(&table))
     }
 
     /// Returns true if an updated row of a table must be completed or checked by evaluating expressions.
@@ -102,7 +102,7 @@ impl RuleCache {
 
     /// Checks that rows of `table` have the columns that the plan expects.
     pub(super) fn check_definition(&self, table: &Table) -> Result<()> {
-        let is_same = self.catalog().tables.get(&table.id).is_some_and(|own| own.columns == table.columns);
+        let is_same = self.catalog().tables().get(&table.id).is_some_and(|own| own.columns == table.columns);
         if is_same { Ok(()) } else { Err(definition_changed(table)) }
     }
 
@@ -144,7 +144,7 @@ impl TableRules {
             });
         }
         if cache.triggers(relation).any(|trigger| trigger.partition.is_some()) {
-            rules.router = cache.catalog().tables.get(&relation).map(|table| Router::new(table, &rules.table));
+            rules.router = cache.catalog().tables().get(&relation).map(|table| Router::new(table, &rules.table));
         }
         Ok(rules)
     }
@@ -154,7 +154,7 @@ impl TableRules {
     }
 
     pub(super) fn indexes(&self, columns: &[ColumnId]) -> Vec<usize> {
-        let index = |id: &ColumnId| match self.definitions.catalog().tables.get(&self.id()) {
+        let index = |id: &ColumnId| match self.definitions.catalog().tables().get(&self.id()) {
             Some(table) => table.columns.iter().filter(|column| !column.hidden).position(|column| column.id == *id),
             None => usize::from(id.0).checked_sub(1),
         };
@@ -164,7 +164,7 @@ impl TableRules {
     /// Returns the columns after UPDATE OF, and the inputs of the generated ones. A BEFORE trigger can change any
     /// input, so PostgreSQL then counts all generated columns as updated.
     fn firing_columns(&self, trigger: &Trigger) -> Vec<usize> {
-        let has_before_trigger = self.definitions.catalog().triggers_of(self.id()).iter().any(|other| {
+        let has_before_trigger = self.definitions.catalog().triggers().of(self.id()).iter().any(|other| {
             other.for_each_row && other.timing == TriggerTiming::Before && other.events.contains(&TriggerEvent::Update)
         });
         let mut columns = self.indexes(&trigger.columns);

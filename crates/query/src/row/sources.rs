@@ -61,7 +61,7 @@ impl Sources {
         let name = &modify.table.name;
         let wrong_type = |message: String| Error::new(ErrorKind::WrongObjectType, message);
         Err(match self.add(&modify.table, definitions)? {
-            Source::Table(table) if !is_internal && definitions.catalog().materialized(&table.name).is_some() => {
+            Source::Table(table) if !is_internal && definitions.catalog().materialized_view(&table.name).is_some() => {
                 wrong_type(format!("cannot change materialized view \"{name}\""))
                     .hint("Use REFRESH MATERIALIZED VIEW to update its contents.")
             }
@@ -76,7 +76,7 @@ impl Sources {
             Source::Fragment(table, _)
                 if table.leaderless().is_none()
                     && !table.fragments.are_salted()
-                    && definitions.catalog().materialized(&table.name).is_none() =>
+                    && definitions.catalog().materialized_view(&table.name).is_none() =>
             {
                 return Ok(table);
             }

@@ -35,7 +35,7 @@ pub(super) fn reads_short_ranges(plan: &RowPlan) -> bool {
     let needs_same_sites = plan.sources.sites.len() == 1 || matches!(scans.as_slice(), [(scan, _)] if is_hashed(scan));
     let has_limit = matches!(below_columns(&plan.algebra.root), Relation::Limit(..));
     needs_same_sites
-        && plan.sources.sites.iter().all(|site| plan.catalog.is_stored_embedded(*site))
+        && plan.sources.sites.iter().all(|site| plan.catalog.sites().is_stored_embedded(*site))
         && scans.iter().all(|(scan, conditions)| has_short_ranges(scan, conditions, has_limit))
 }
 

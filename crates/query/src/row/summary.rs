@@ -78,7 +78,7 @@ impl Summary {
         match operator {
             Relation::Scan(scan) => {
                 let id = RelationId(scan.table.oid);
-                self.scanned.extend(self.rules.catalog().tables.contains_key(&id).then_some(id));
+                self.scanned.extend(self.rules.catalog().tables().contains_key(&id).then_some(id));
             }
             Relation::Modify(_, modify) => self.add_change(modify),
             Relation::Aggregate(_, aggregate) => aggregate.calls.iter().for_each(|(_, call)| self.add_call(&call.call)),
@@ -127,7 +127,7 @@ impl Summary {
     fn add_referential_actions(&mut self, catalog: &Catalog, table: RelationId, event: TriggerEvent) {
         let (mut pending, mut seen) = (vec![(table, event == TriggerEvent::Delete)], BTreeSet::new());
         while let Some((parent, deletes_parent)) = pending.pop() {
-            for (child, key) in catalog.references_to(parent) {
+            for (child, key) in catalog.tags().references_to(parent) {
                 self.referencing.insert(child.id);
                 let action = if deletes_parent { key.on_delete } else { key.on_update };
                 if action == ReferentialAction::NoAction {

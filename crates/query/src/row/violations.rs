@@ -28,14 +28,14 @@ pub fn redact_violation(error: Error, txn: &dyn Transaction, identity: &Identity
     }
     let (catalog, role) = (txn.latest_catalog(), &*identity.current_user);
     let error = with_routine(with_table_schema(error, &catalog, identity, targets));
-    if error.detail_text().is_none() || catalog.is_superuser(role) {
+    if error.detail_text().is_none() || catalog.roles().is_superuser(role) {
         return error;
     }
     let may_read = |id: RelationId, columns: &[ColumnId]| {
         let may_select = |column: &ColumnId| {
-            catalog.privileges_of(role, Securable::Column(id, *column)).contains(Privileges::SELECT)
+            catalog.security().privileges_of(role, Securable::Column(id, *column)).contains(Privileges::SELECT)
         };
-        columns.iter().all(may_select) && !catalog.is_row_security_active(id, role)
+        columns.iter().all(may_select) && !catalog.security().is_row_security_active(id, role)
     };
     let (is_readable, replacement) = match error.detail_values() {
         DetailValues::None => (true, None),
@@ -89,9 +89,9 @@ fn possible_tables<'a>(
     identity: &Identity,
     targets: &[Arc<Table>],
 ) -> Vec<&'a Table> {
-    let all = catalog.tables.values().map(Arc::as_ref);
+    let all = catalog.tables().values().map(Arc::as_ref);
     let mut tables: Vec<&Table> =
-        all.filter(|table| catalog.database_of(table.name.schema()) == identity.database).collect();
+        all.filter(|table| catalog.schemas().database_of(table.name.schema()) == identity.database).collect();
     let mut reached: BTreeSet<RelationId> = match error.detail_values() {
         DetailValues::Key { table, .. } => BTreeSet::from([*table]),
         _ => targets.iter().map(|table| table.id).collect(),
@@ -110,7 +110,7 @@ fn possible_tables<'a>(
         tables.retain(|table| reached.contains(&table.id));
     }
     if let Some(name) = error.table_name() {
-        tables.retain(|table| catalog.secured_relation(table.name.sibling(name)) == Some(table.id));
+        tables.retain(|table| catalog.names().secured_relation(table.name.sibling(name)) == Some(table.id));
     }
     tables
 }

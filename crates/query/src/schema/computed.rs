@@ -13,7 +13,7 @@ use crate::datums;
 
 /// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
 pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
-    table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.is_stored_embedded(*site))
+    table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.sites().is_stored_embedded(*site))
 }
 
 /// A table whose expressions are being bound.
@@ -77,7 +77,8 @@ impl ComputedBinder<'_> {
             KeySource::Expression { text, .. } => parse_expression(text)?,
         };
         if key.encoding == KeyEncoding::DefaultOrder
-            && let Some(locale) = self.catalog.default_order(self.catalog.database_of(self.table.name.schema()))
+            && let Some(locale) =
+                self.catalog.databases().default_order(self.catalog.schemas().database_of(self.table.name.schema()))
         {
             syntax = atoll_call("collation_key", vec![syntax, build::string(locale), build::boolean(true)]);
         }

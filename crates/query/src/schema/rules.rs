@@ -20,12 +20,16 @@ pub(crate) fn transition_table(name: &str, columns: Vec<Column>) -> Arc<Table> {
 /// Returns the policies that apply to a role, or `None` if row-level security does not restrict it.
 pub fn applicable_policies(catalog: &Catalog, table: RelationId, role: &str) -> Option<Vec<Arc<Policy>>> {
     let has_role = |other: &str| {
-        role == other || catalog.has_privileges_of_role(role, catalog.resolve_role(other, Securable::Relation(table)))
+        role == other
+            || catalog
+                .security()
+                .has_privileges_of_role(role, catalog.security().resolve_role(other, Securable::Relation(table)))
     };
     let applies = |policy: &&Arc<Policy>| policy.roles.is_empty() || policy.roles.iter().any(|other| has_role(other));
     catalog
+        .security()
         .is_row_security_active(table, role)
-        .then(|| catalog.policies_of(table).iter().filter(applies).cloned().collect())
+        .then(|| catalog.row_security().policies_of(table).iter().filter(applies).cloned().collect())
 }
 
 impl Rules for CatalogSchema<'_> {
@@ -34,7 +38,7 @@ impl Rules for CatalogSchema<'_> {
     }
 
     fn with_row_version(&self, table: &Table) -> Result<Arc<Table>> {
-        let stored = self.catalog().tables.get(&RelationId(table.oid));
+        let stored = self.catalog().tables().get(&RelationId(table.oid));
         let stored = stored.ok_or_else(|| Error::internal("the table is not stored"))?;
         let mut translated = Table { computed: Default::default(), ..table.clone() };
         translated.columns.push(super::tables::row_version(self.catalog(), stored)?);
@@ -42,7 +46,7 @@ impl Rules for CatalogSchema<'_> {
     }
 
     fn view_options(&self, view: &Table) -> Option<&ViewOptions> {
-        self.catalog().view_options.get(&RelationId(view.oid))
+        self.catalog().view_options().get(&RelationId(view.oid))
     }
 
     fn runs_as_invoker(&self, view: &Table) -> bool {
@@ -50,20 +54,20 @@ impl Rules for CatalogSchema<'_> {
     }
 
     fn has_instead_trigger(&self, view: &Table, event: TriggerEvent) -> bool {
-        let mut triggers = self.catalog().triggers_of(RelationId(view.oid)).iter();
+        let mut triggers = self.catalog().triggers().of(RelationId(view.oid)).iter();
         triggers.any(|trigger| trigger.timing == TriggerTiming::InsteadOf && trigger.events.contains(&event))
     }
 
     fn policies(&self, table: &Table, view: Option<&Table>) -> Result<Option<Vec<Arc<Policy>>>> {
         let Some(Caller { identity, .. }) = self.caller else { return Ok(None) };
         let (catalog, id) = (self.catalog(), RelationId(table.oid));
-        let role = view.map_or(&*identity.current_user, |view| catalog.owner_of(RelationId(view.oid)));
+        let role = view.map_or(&*identity.current_user, |view| catalog.security().owner_of(RelationId(view.oid)));
         let policies = applicable_policies(catalog, id, role);
         if policies.is_some() && !identity.row_security {
             let message = format!("query would be affected by row-level security policy for table \"{}\"", table.name);
             let error = Error::new(ErrorKind::InsufficientPrivilege, message);
             let hint = "To disable the policy for the table's owner, use ALTER TABLE NO FORCE ROW LEVEL SECURITY.";
-            return Err(if catalog.has_privileges_of_role(role, catalog.owner_of(id)) {
+            return Err(if catalog.security().has_privileges_of_role(role, catalog.security().owner_of(id)) {
                 error.hint(hint)
             } else {
                 error

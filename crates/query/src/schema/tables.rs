@@ -110,8 +110,8 @@ pub(super) fn row_version(catalog: &Catalog, table: &Table) -> Result<algebra::C
     } else if table.fragments.iter().any(|fragment| !fragment.adopted.is_empty()) {
         "It is an adopted table, which Atoll does not alter and which other clients can write to."
     } else if table.name.system_name().is_some()
-        || catalog.topics.contains_key(&table.id)
-        || catalog.materialized.contains_key(&table.id)
+        || catalog.topics().contains_key(&table.id)
+        || catalog.materialized().contains_key(&table.id)
     {
         "It is not an ordinary table."
     } else {

@@ -5,7 +5,7 @@ use atoll_model::{AccessEntry, Catalog, Error, ErrorKind, Privileges, Result, Se
 
 /// Returns an object's access control list as in `pg_class.relacl`, or `None` if it has the default privileges.
 pub(crate) fn format_acl(catalog: &Catalog, object: Securable) -> Option<Vec<String>> {
-    catalog.stored_acl(object).map(|list| list.iter().map(format_entry).collect())
+    catalog.access().stored_acl(object).map(|list| list.iter().map(format_entry).collect())
 }
 
 /// Formats an entry as `grantee=privileges/grantor`. An asterisk follows each privilege that has the grant option.
@@ -45,11 +45,11 @@ pub(crate) fn has_any(
     for (privilege, with_grant_option) in parse_privileges(valid_privileges, text)? {
         let role = role.unwrap_or_default();
         any |= if with_grant_option {
-            catalog.grantor_for(role, object, privilege).1.contains(privilege)
+            catalog.security().grantor_for(role, object, privilege).1.contains(privilege)
         } else if let (Securable::Relation(id), true) = (object, privilege == Privileges::MAINTAIN) {
-            catalog.may_maintain(role, id)
+            catalog.security().may_maintain(role, id)
         } else {
-            catalog.privileges_of(role, object).contains(privilege)
+            catalog.security().privileges_of(role, object).contains(privilege)
         };
     }
     Ok(any)
@@ -92,13 +92,11 @@ mod tests {
             privileges,
             grantable,
         };
-        let mut catalog = Catalog::initial();
-        catalog.access.schema = Some(vec![
+        let list = [
             entry(None, Privileges::USAGE, Privileges::NONE),
             entry(Some("a b"), Privileges::SCHEMA, Privileges::CREATE),
-        ]);
-        let list = format_acl(&catalog, Securable::Schema(atoll_model::SchemaId::PUBLIC));
-        assert_eq!(list, Some(vec!["=U/ann".to_owned(), "\"a b\"=UC*/ann".to_owned()]));
+        ];
+        assert_eq!(list.each_ref().map(format_entry), ["=U/ann", "\"a b\"=UC*/ann"]);
         assert!(parse_privileges(Privileges::TABLE, "select, INSERT with grant option").is_ok());
         assert!(parse_privileges(Privileges::TABLE, "usage").is_err());
     }

@@ -65,7 +65,7 @@ impl Address {
             ObjectId::Extension(id) => (class::EXTENSION, id.0),
             ObjectId::Relation(id) => (class::RELATION, catalog.relation_name(*id).map(|_| id.0)?),
             ObjectId::Fragment(id, name) => {
-                (class::RELATION, catalog.tables.get(id)?.fragments.iter().find(|own| own.name == *name)?.id.0)
+                (class::RELATION, catalog.tables().get(id)?.fragments.iter().find(|own| own.name == *name)?.id.0)
             }
             ObjectId::Consumer(_) => return None,
             ObjectId::Column(id, column) => return Some(Address::column(id.0, column_number(catalog, *id, *column)?)),
@@ -76,22 +76,23 @@ impl Address {
                 let indexes = TableEntry::declaring(catalog, *id, name)?.indexes();
                 (class::RELATION, indexes.iter().find(|own| own.name == *name)?.oid)
             }
-            ObjectId::Constraint(id, name) => match TableEntry::declaring(catalog, *id, name)
-                .map(TableEntry::constraints)
-            {
-                Some(constraints) => (class::CONSTRAINT, constraints.iter().find(|own| own.name == *name)?.oid),
-                None => {
-                    (class::CONSTRAINT, domain_checks(catalog.types.get(id)?).iter().find(|own| own.name == *name)?.oid)
+            ObjectId::Constraint(id, name) => {
+                match TableEntry::declaring(catalog, *id, name).map(TableEntry::constraints) {
+                    Some(constraints) => (class::CONSTRAINT, constraints.iter().find(|own| own.name == *name)?.oid),
+                    None => (
+                        class::CONSTRAINT,
+                        domain_checks(catalog.types().get(id)?).iter().find(|own| own.name == *name)?.oid,
+                    ),
                 }
-            },
+            }
             ObjectId::Trigger(id, name) => {
-                (class::TRIGGER, catalog.triggers_of(*id).iter().find(|own| own.name == *name)?.id.0)
+                (class::TRIGGER, catalog.triggers().of(*id).iter().find(|own| own.name == *name)?.id.0)
             }
             ObjectId::Policy(id, name) => {
-                (class::POLICY, catalog.policies_of(*id).iter().find(|own| own.name == *name)?.id.0)
+                (class::POLICY, catalog.row_security().policies_of(*id).iter().find(|own| own.name == *name)?.id.0)
             }
             ObjectId::Type(id) => (class::TYPE, id.0),
-            ObjectId::Routine(id) => match catalog.routines.get(id)?.kind {
+            ObjectId::Routine(id) => match catalog.routines().get(id)?.kind {
                 RoutineKind::Operator => (class::OPERATOR, id.0),
                 RoutineKind::Cast => (class::CAST, id.0),
                 _ => (class::ROUTINE, id.0),
@@ -110,7 +111,7 @@ impl Address {
             class::SCHEMA => ObjectId::Schema(SchemaId(oid)),
             class::EXTENSION => ObjectId::Extension(id),
             class::RELATION if self.column != 0 => {
-                ObjectId::Column(id, catalog.columns_of(id).get(usize::try_from(self.column).ok()? - 1)?.0)
+                ObjectId::Column(id, catalog.objects().columns_of(id).get(usize::try_from(self.column).ok()? - 1)?.0)
             }
             class::RELATION if catalog.relation_name(id).is_some() => ObjectId::Relation(id),
             class::RELATION => match IndexEntry::find(catalog, oid) {
@@ -127,7 +128,7 @@ impl Address {
             class::TRIGGER => {
                 find_trigger(catalog, oid).map(|(table, own)| ObjectId::Trigger(table, own.name.clone()))?
             }
-            class::POLICY => catalog.row_security.iter().find_map(|(table, security)| {
+            class::POLICY => catalog.row_security().iter().find_map(|(table, security)| {
                 Some(ObjectId::Policy(*table, security.policies.iter().find(|own| own.id == id)?.name.clone()))
             })?,
             class::TYPE => ObjectId::Type(id),
@@ -144,19 +145,19 @@ pub(crate) fn domain_checks(ty: &UserType) -> &[DomainCheck] {
 }
 
 pub(crate) fn find_domain_check(catalog: &Catalog, oid: u32) -> Option<(RelationId, &DomainCheck)> {
-    catalog.types.values().find_map(|ty| Some((ty.id, domain_checks(ty).iter().find(|check| check.oid == oid)?)))
+    catalog.types().values().find_map(|ty| Some((ty.id, domain_checks(ty).iter().find(|check| check.oid == oid)?)))
 }
 
 pub(crate) fn find_trigger(catalog: &Catalog, oid: u32) -> Option<(RelationId, &Trigger)> {
-    catalog.triggers.iter().find_map(|(id, all)| Some((*id, &**all.iter().find(|trigger| trigger.id.0 == oid)?)))
+    catalog.triggers().iter().find_map(|(id, all)| Some((*id, &**all.iter().find(|trigger| trigger.id.0 == oid)?)))
 }
 
 /// Returns the comment that an object has until COMMENT ON replaces it.
 pub(crate) fn initial_comment(catalog: &Catalog, object: &ObjectId) -> Option<&'static str> {
     match object {
-        ObjectId::Schema(id) => (catalog.schemas.get(id)?.name == PUBLIC_SCHEMA).then_some("standard public schema"),
+        ObjectId::Schema(id) => (catalog.schemas().get(id)?.name == PUBLIC_SCHEMA).then_some("standard public schema"),
         ObjectId::Extension(id) => {
-            Some(atoll_sql::catalog::extension_named(&catalog.extensions.get(id)?.name)?.description)
+            Some(atoll_sql::catalog::extension_named(&catalog.extensions().get(id)?.name)?.description)
         }
         _ => None,
     }

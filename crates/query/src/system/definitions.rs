@@ -24,7 +24,7 @@ pub const SCHEMAS: [(&str, u32); 3] =
 
 /// Returns the name of the role with this OID.
 pub fn role_by_oid(catalog: &Catalog, oid: u32) -> Option<&str> {
-    catalog.all_roles().map(|role| role.name.as_str()).find(|name| role_oid(catalog, name) == oid)
+    catalog.roles().all().map(|role| role.name.as_str()).find(|name| role_oid(catalog, name) == oid)
 }
 
 /// Returns the OID of a role.
@@ -34,7 +34,7 @@ pub fn role_oid(catalog: &Catalog, name: &str) -> u32 {
     } else if let Some(oid) = predefined_role_oid(name) {
         oid
     } else {
-        12_000 + catalog.roles.keys().position(|n| n == name).unwrap_or_default() as u32
+        12_000 + catalog.roles().keys().position(|n| n == name).unwrap_or_default() as u32
     }
 }
 
@@ -57,7 +57,7 @@ pub fn attnum(table: &Table, id: ColumnId) -> Option<i16> {
 
 /// Returns the `attnum` of a column of any relation. Only the columns of tables have IDs that differ from it.
 pub fn column_number(catalog: &Catalog, relation: RelationId, id: ColumnId) -> Option<i16> {
-    catalog.tables.get(&relation).map_or_else(|| i16::try_from(id.0).ok(), |table| attnum(table, id))
+    catalog.tables().get(&relation).map_or_else(|| i16::try_from(id.0).ok(), |table| attnum(table, id))
 }
 
 /// Implements `pg_get_partkeydef` for a fragment, or else for the table.
@@ -79,7 +79,7 @@ pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
 /// groups, regardless of the mode that the table declares.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
-    let is_stored_on_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
+    let is_stored_on_groups = sites.peek().is_some() && sites.all(|site| catalog.sites().is_group(*site));
     if is_stored_on_groups { Replication::Quorum } else { table.replication.clone() }
 }
 
@@ -121,7 +121,7 @@ pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values
             format!("FOR VALUES WITH (modulus {modulus}, remainder {remainder})")
         }
         FragmentBounds::Derived(id) => {
-            let parent = catalog.fragment_by_id(*id);
+            let parent = catalog.placement().fragment_by_id(*id);
             format!("as {}", parent.map_or("its parent", |(table, position)| table.fragments[position].name.as_str()))
         }
         FragmentBounds::Default => "DEFAULT".into(),
@@ -138,5 +138,5 @@ pub fn has_declared_fragments(catalog: &Catalog, table: &Table) -> bool {
         || table
             .fragments
             .iter()
-            .any(|f| matches!(catalog.names.get(&table.name.sibling(&f.name)), Some(NamedObject::Fragment(_))))
+            .any(|f| matches!(catalog.names().get(&table.name.sibling(&f.name)), Some(NamedObject::Fragment(_))))
 }

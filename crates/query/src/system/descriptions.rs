@@ -12,7 +12,7 @@ use atoll_sql::catalog::TypeId;
 pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> {
     let (catalog, oid) = (reader.catalog, Some(address.oid).filter(|oid| *oid != 0)?);
     let routine_types = || {
-        let routine = catalog.routines.get(&RelationId(oid))?;
+        let routine = catalog.routines().get(&RelationId(oid))?;
         Some((routine, routine.parameters.iter().map(|own| reader.plain_type(own.ty)).collect::<Vec<_>>()))
     };
     Some(match address.class {
@@ -30,13 +30,13 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
         }
         _ => match address.object(catalog)? {
             ObjectId::Column(id, column) => {
-                format!("column {} of {}", catalog.column_name(id, column)?, relation(reader, oid)?)
+                format!("column {} of {}", catalog.objects().column_name(id, column)?, relation(reader, oid)?)
             }
             ObjectId::Constraint(_, name) => format!("constraint {name}"),
             ObjectId::Trigger(id, name) => format!("trigger {name} on {}", relation(reader, id.0)?),
             ObjectId::Policy(id, name) => format!("policy {name} on {}", relation(reader, id.0)?),
-            ObjectId::Extension(id) => format!("extension {}", catalog.extensions.get(&id)?.name),
-            ObjectId::Database(id) => format!("database {}", catalog.databases.get(&id)?.name),
+            ObjectId::Extension(id) => format!("extension {}", catalog.extensions().get(&id)?.name),
+            ObjectId::Database(id) => format!("database {}", catalog.databases().get(&id)?.name),
             ObjectId::Role(name) => format!("role {name}"),
             _ => return None,
         },
@@ -46,10 +46,10 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
 fn relation(reader: &Reader<'_>, oid: u32) -> Option<String> {
     let (catalog, id) = (reader.catalog, RelationId(oid));
     let kinds = [
-        ("view", catalog.views.contains_key(&id)),
-        ("materialized view", catalog.materialized.contains_key(&id)),
-        ("sequence", catalog.sequences.contains_key(&id)),
-        ("composite type", catalog.types.contains_key(&id)),
+        ("view", catalog.views().contains_key(&id)),
+        ("materialized view", catalog.materialized().contains_key(&id)),
+        ("sequence", catalog.sequences().contains_key(&id)),
+        ("composite type", catalog.types().contains_key(&id)),
         ("index", IndexEntry::find(catalog, oid).is_some()),
     ];
     let kind = kinds.into_iter().find(|(_, applies)| *applies).map_or("table", |(kind, _)| kind);

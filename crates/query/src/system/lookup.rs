@@ -33,7 +33,7 @@ pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
         TypeId::REGCLASS => find_relation(reader, text),
         TypeId::REGTYPE => find_type(reader, text),
         TypeId::REGNAMESPACE => find_schema(reader, &simple_name(text)?),
-        TypeId::REGROLE => Ok(definitions::role_oid(catalog, &catalog.role_named(&simple_name(text)?)?.name)),
+        TypeId::REGROLE => Ok(definitions::role_oid(catalog, &catalog.roles().require(&simple_name(text)?)?.name)),
         TypeId::REGPROC => match functions(reader, &qualified_name(reader, text)?)[..] {
             [(oid, _)] => Ok(oid),
             [] => Err(undefined_function(text)),
@@ -77,7 +77,7 @@ pub(crate) fn named(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Datum {
 /// Reads a name whose database and schema must exist.
 fn qualified_name(reader: &Reader<'_>, text: &str) -> Result<QualifiedName> {
     let name = identifiers::qualified_name(text)?;
-    let current = reader.catalog.database_name(reader.path.database());
+    let current = reader.catalog.databases().name_of(reader.path.database());
     if matches!(name.qualifiers.as_slice(), [database, _] if database != current) {
         return Err(Error::unsupported(format!("cross-database references are not implemented: \"{text}\"")));
     }
@@ -89,7 +89,7 @@ fn qualified_name(reader: &Reader<'_>, text: &str) -> Result<QualifiedName> {
 pub(crate) fn find_schema(reader: &Reader<'_>, name: &str) -> Result<u32> {
     let defined = || match name {
         crate::names::PG_TEMP => reader.path.temporary_schema(),
-        _ => reader.catalog.schema(reader.path.database(), name).map(|schema| schema.id),
+        _ => reader.catalog.schemas().named(reader.path.database(), name).map(|schema| schema.id),
     };
     let oid = SCHEMAS.iter().find(|schema| schema.0 == name).map(|schema| schema.1).or_else(|| Some(defined()?.0));
     oid.ok_or_else(|| Error::new(ErrorKind::InvalidSchema, format!("schema \"{name}\" does not exist")))
@@ -97,7 +97,7 @@ pub(crate) fn find_schema(reader: &Reader<'_>, name: &str) -> Result<u32> {
 
 pub(crate) fn schema_name(catalog: &Catalog, oid: u32) -> Option<&str> {
     let system = SCHEMAS.iter().find(|schema| schema.1 == oid).map(|schema| schema.0);
-    catalog.schemas.get(&SchemaId(oid)).map(|schema| schema.name.as_str()).or(system)
+    catalog.schemas().get(&SchemaId(oid)).map(|schema| schema.name.as_str()).or(system)
 }
 
 fn find_relation(reader: &Reader<'_>, text: &str) -> Result<u32> {
@@ -117,7 +117,7 @@ fn find_relation(reader: &Reader<'_>, text: &str) -> Result<u32> {
 }
 
 fn relation_oid(catalog: &Catalog, name: &RelationName) -> Option<u32> {
-    match catalog.names.get(name)? {
+    match catalog.names().get(name)? {
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) => Some(id.0),
         NamedObject::Fragment(_) => catalog.fragment(name).map(|(table, position)| table.fragments[position].oid()),
         NamedObject::Index(id) => {
@@ -131,7 +131,7 @@ fn relation_oid(catalog: &Catalog, name: &RelationName) -> Option<u32> {
 
 /// Finds a composite type, or a partition's copy of an index.
 fn unlisted_relation_oid(reader: &Reader<'_>, name: &RelationName) -> Option<u32> {
-    let composite = reader.catalog.user_type(name).filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
+    let composite = reader.catalog.types().named(name).filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
     composite.map(|ty| ty.id.0).or_else(|| {
         let partitions = reader.entries().filter(|own| own.partition.is_some() && own.name().schema() == name.schema());
         partitions.flat_map(TableEntry::indexes).find(|index| index.name == name.as_str()).map(|index| index.oid)
@@ -185,7 +185,7 @@ fn functions(reader: &Reader<'_>, name: &QualifiedName) -> Vec<(u32, Vec<u32>)> 
     let built_in = built_in_functions(&name.name).filter(|(function, _)| function.schema == schema);
     let mut oids: Vec<u32> = built_in.map(|(_, oid)| oid).collect();
     for name in reader.candidates(name) {
-        oids.extend(reader.catalog.routines_named(&name).map(|routine| routine.id.0));
+        oids.extend(reader.catalog.routines().named(&name).map(|routine| routine.id.0));
         let installed = catalog::extension_functions_named(&name).iter().map(|function| function.oid);
         oids.extend(installed.filter(|oid| reader.extension_schema(*oid) == Some(name.schema())));
     }
@@ -199,7 +199,7 @@ fn functions(reader: &Reader<'_>, name: &QualifiedName) -> Vec<(u32, Vec<u32>)> 
 }
 
 fn input_types(catalog: &Catalog, function: u32) -> Vec<u32> {
-    match catalog.routines.get(&RelationId(function)) {
+    match catalog.routines().get(&RelationId(function)) {
         Some(routine) => routine.inputs().map(|input| type_oid(input.ty)).collect(),
         None => catalog::function(function).iter().flat_map(|own| &own.arguments).map(|ty| ty.oid()).collect(),
     }

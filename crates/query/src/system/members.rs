@@ -26,7 +26,7 @@ fn derived_oid(first: u32, relation: u32, number: u32) -> u32 {
 /// Returns the relations from which an OID can be derived.
 fn owners(catalog: &Catalog, first: u32, oid: u32) -> impl Iterator<Item = TableEntry<'_>> {
     let lowest = oid.checked_sub(first).map(|offset| offset / OIDS_PER_RELATION).filter(|id| *id < RELATIONS);
-    let ids = (lowest.unwrap_or(u32::MAX)..catalog.next_id).step_by(RELATIONS as usize);
+    let ids = (lowest.unwrap_or(u32::MAX)..catalog.next_id()).step_by(RELATIONS as usize);
     ids.filter_map(move |id| TableEntry::find(catalog, id))
 }
 
@@ -78,16 +78,16 @@ impl<'a> TableEntry<'a> {
     }
 
     pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
-        if let Some(table) = catalog.tables.get(&RelationId(oid)) {
+        if let Some(table) = catalog.tables().get(&RelationId(oid)) {
             return Some(TableEntry::of(catalog, table));
         }
-        let (table, position) = catalog.fragment_by_oid(oid)?;
+        let (table, position) = catalog.placement().fragment_by_oid(oid)?;
         Some(TableEntry { catalog, table, partition: Some(&table.fragments[position]) })
     }
 
     /// Returns the table or partition for which an index or constraint was declared.
     pub fn declaring(catalog: &'a Catalog, table: RelationId, member: &str) -> Option<Self> {
-        let table = catalog.tables.get(&table)?;
+        let table = catalog.tables().get(&table)?;
         let name = table.partition_member(member).map(|member| &member.fragment);
         Some(TableEntry { catalog, table, partition: table.fragments.iter().find(|own| Some(&own.name) == name) })
     }
@@ -133,7 +133,7 @@ impl<'a> TableEntry<'a> {
     }
 
     pub fn is_materialized(self) -> bool {
-        self.catalog.materialized.contains_key(&self.table.id)
+        self.catalog.materialized().contains_key(&self.table.id)
     }
 
     /// Returns `None` unless a member of the table applies here, and otherwise true if it is inherited.
@@ -247,7 +247,7 @@ impl<'a> IndexEntry<'a> {
         let relation = self.owner.name();
         choose_name(&relation, &columns.join("_"), label, |name: &str| {
             earlier.iter().any(|index| index.name == name)
-                || self.owner.catalog.names.contains_key(&relation.sibling(name))
+                || self.owner.catalog.names().contains_key(&relation.sibling(name))
         })
     }
 }
@@ -309,10 +309,10 @@ pub(crate) struct TriggerEntry<'a> {
 impl<'a> TriggerEntry<'a> {
     /// Returns the triggers of a view, or of a table and its partitions.
     pub fn all(catalog: &'a Catalog, id: RelationId) -> Vec<Self> {
-        if let Some(table) = catalog.tables.get(&id) {
+        if let Some(table) = catalog.tables().get(&id) {
             return TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(TriggerEntry::of).collect();
         }
-        let entries = catalog.triggers_of(id).iter().filter_map(|trigger| {
+        let entries = catalog.triggers().of(id).iter().filter_map(|trigger| {
             let relation_name = catalog.relation_name(id)?.clone();
             Some(TriggerEntry { oid: trigger.id.0, trigger, table: id, relation: id.0, relation_name, parent: None })
         });
@@ -320,14 +320,14 @@ impl<'a> TriggerEntry<'a> {
     }
 
     pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
-        let declaring = catalog.triggers.iter().find(|(_, all)| all.iter().any(|trigger| trigger.id.0 == oid));
+        let declaring = catalog.triggers().iter().find(|(_, all)| all.iter().any(|trigger| trigger.id.0 == oid));
         let declared = declaring.into_iter().flat_map(|(id, _)| TriggerEntry::all(catalog, *id));
         declared.chain(owners(catalog, FIRST_TRIGGER, oid).flat_map(TriggerEntry::of)).find(|own| own.oid == oid)
     }
 
     fn of(owner: TableEntry<'a>) -> Vec<Self> {
         let (table, relation, mut all) = (owner.table.id, owner.oid(), vec![]);
-        for (number, trigger) in (0..).zip(owner.catalog.triggers_of(table)) {
+        for (number, trigger) in (0..).zip(owner.catalog.triggers().of(table)) {
             let oid_at = |entry: TableEntry<'_>| {
                 if entry.inherits_from(trigger.fragment())? {
                     trigger.for_each_row.then(|| derived_oid(FIRST_TRIGGER, entry.oid(), number))

@@ -32,22 +32,22 @@ impl<'a> Naming<'a> {
     /// Names a column of a table or view, or an attribute of a composite type.
     fn attribute(&mut self, id: RelationId, index: usize) -> Option<Name> {
         let (before, after) = (self.source.catalog, self.target.catalog);
-        if let Some(table) = before.tables.get(&id) {
+        if let Some(table) = before.tables().get(&id) {
             let column = table.columns.iter().filter(|column| !column.hidden).nth(index)?.id;
             self.found.push(ObjectId::Column(id, column));
-            let table = after.tables.get(&id)?;
+            let table = after.tables().get(&id)?;
             return Some(Name::from(&table.columns[table.position(column)?].name));
         }
-        let name = match after.types.get(&id).map(|ty| &ty.kind) {
+        let name = match after.types().get(&id).map(|ty| &ty.kind) {
             Some(TypeKind::Composite(attributes)) => attributes.get(index).map(|attribute| &attribute.name),
-            _ => after.views.get(&id)?.columns.get(index),
+            _ => after.views().get(&id)?.columns.get(index),
         };
         self.found.push(ObjectId::Column(id, ColumnId(index as u16 + 1)));
         name.map(Name::from)
     }
 
     fn label(&self, id: RelationId, text: &str) -> Option<String> {
-        let labels = |reader: &Reader<'a>| match &reader.catalog.types.get(&id)?.kind {
+        let labels = |reader: &Reader<'a>| match &reader.catalog.types().get(&id)?.kind {
             TypeKind::Enum(labels) => Some(labels),
             _ => None,
         };
@@ -78,7 +78,7 @@ fn extension_object(reader: &Reader<'_>, oid: u32) -> Option<ObjectId> {
 /// Returns the object that defines a type, unless the type is in `pg_catalog`.
 pub(crate) fn type_object(reader: &Reader<'_>, ty: TypeRef) -> Option<ObjectId> {
     match ty.object() {
-        Some(id) if reader.catalog.types.contains_key(&id) => Some(ObjectId::Type(id)),
+        Some(id) if reader.catalog.types().contains_key(&id) => Some(ObjectId::Type(id)),
         Some(id) => Some(ObjectId::Relation(id)),
         None => extension_object(reader, ty.oid),
     }
@@ -96,7 +96,7 @@ impl Names for Naming<'_> {
             let (_, position) = before.fragment(old.sibling(&table.name))?;
             self.found.push(ObjectId::Fragment(id, table.name.to_string()));
             // Other DDL than a rename can shift the positions.
-            let fragments = &after.tables.get(&id)?.fragments;
+            let fragments = &after.tables().get(&id)?.fragments;
             name = name.sibling(&fragments.get(fragments.position_of(&table.name).unwrap_or(position))?.name);
         }
         Some(if is_hidden(&name) { self.target.qualified(&name) } else { self.target.relation(&name) })
@@ -126,7 +126,7 @@ impl Names for Naming<'_> {
     fn function(&mut self, oid: u32) -> Option<QualifiedName> {
         self.use_extension(oid);
         let id = RelationId(oid);
-        self.found.extend(self.source.catalog.routines.contains_key(&id).then_some(ObjectId::Routine(id)));
+        self.found.extend(self.source.catalog.routines().contains_key(&id).then_some(ObjectId::Routine(id)));
         self.target.defined_function(oid).or_else(|| {
             let function = catalog::function(oid).filter(|function| function.schema != "pg_catalog")?;
             let is_visible = self.target.path.names().iter().any(|schema| schema == function.schema);
@@ -163,7 +163,7 @@ impl Names for Naming<'_> {
             TypeId::REGCLASS if catalog.relation_name(id).is_some() => Some(ObjectId::Relation(id)),
             TypeId::REGCLASS => IndexEntry::find(catalog, oid).map(|index| index.object()),
             TypeId::REGTYPE => type_object(self.source, type_ref(oid)),
-            _ => catalog.routines.contains_key(&id).then_some(ObjectId::Routine(id)),
+            _ => catalog.routines().contains_key(&id).then_some(ObjectId::Routine(id)),
         });
         lookup::name(self.target, ty.id, oid)
     }

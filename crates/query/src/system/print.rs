@@ -34,7 +34,7 @@ pub(crate) fn column_default(reader: &Reader<'_>, table: RelationId, column: &Co
         return Some(texts::show(reader, &ObjectId::Column(table, column.id), expression, false));
     }
     match &column.generated {
-        Some(_) if reader.catalog.is_identity(column) => None,
+        Some(_) if reader.catalog.sequences().is_identity(column) => None,
         Some(Generated::Always(id) | Generated::ByDefault(id)) => {
             Some(format!("nextval({}::regclass)", build::string(&reader.relation_by_oid(id.0)?.to_string())))
         }
@@ -44,8 +44,8 @@ pub(crate) fn column_default(reader: &Reader<'_>, table: RelationId, column: &Co
 
 /// Implements `pg_get_viewdef`.
 pub(crate) fn view(reader: &Reader<'_>, id: RelationId, pretty: bool) -> Option<String> {
-    let materialized = || Some(&reader.catalog.materialized.get(&id)?.query);
-    let query = reader.catalog.views.get(&id).map(|view| &view.query).or_else(materialized)?;
+    let materialized = || Some(&reader.catalog.materialized().get(&id)?.query);
+    let query = reader.catalog.views().get(&id).map(|view| &view.query).or_else(materialized)?;
     Some(texts::show(reader, &ObjectId::Relation(id), query, pretty) + ";")
 }
 
@@ -188,7 +188,7 @@ pub(crate) fn actions(key: &ForeignKey) -> [(char, &'static str); 2] {
 }
 
 fn foreign_key(reader: &Reader<'_>, table: &Table, key: &ForeignKey) -> String {
-    let parent = reader.catalog.tables.get(&key.parent);
+    let parent = reader.catalog.tables().get(&key.parent);
     let parent = parent.map(|own| format!("{}({})", reader.relation(&own.name), column_list(own, &key.parent_columns)));
     let [on_update, on_delete] = actions(key).map(|(code, keywords)| (code != 'a').then_some(keywords));
     let cleared: Vec<_> = key.options.delete_columns.iter().map(|position| key.columns[*position]).collect();
@@ -207,7 +207,8 @@ fn foreign_key(reader: &Reader<'_>, table: &Table, key: &ForeignKey) -> String {
 pub(crate) fn trigger(reader: &Reader<'_>, entry: &TriggerEntry<'_>, pretty: bool) -> Option<String> {
     use TriggerEvent::{Delete, Insert, Truncate, Update};
     let (table, name, trigger) = (entry.table, &entry.relation_name, entry.trigger);
-    let columns = trigger.columns.iter().filter_map(|id| reader.catalog.column_name(table, *id)).map(quote_identifier);
+    let columns =
+        trigger.columns.iter().filter_map(|id| reader.catalog.objects().column_name(table, *id)).map(quote_identifier);
     let columns = clause(" OF ", columns, "");
     let events = [Insert, Delete, Update, Truncate].into_iter().filter(|event| trigger.events.contains(event));
     let events: Vec<_> = events.map(|event| format!("{}{}", event.name(), when(event == Update, &columns))).collect();

@@ -35,11 +35,11 @@ impl<'a> Reader<'a> {
 
     /// Returns true for the user-defined objects of the reader's database.
     pub(crate) fn contains(&self, name: &RelationName) -> bool {
-        name.system_name().is_none() && self.catalog.database_of(name.schema()) == self.path.database()
+        name.system_name().is_none() && self.catalog.schemas().database_of(name.schema()) == self.path.database()
     }
 
     pub(crate) fn tables(&self) -> impl Iterator<Item = &'a Table> {
-        self.catalog.tables.values().map(Arc::as_ref).filter(|table| self.contains(&table.name))
+        self.catalog.tables().values().map(Arc::as_ref).filter(|table| self.contains(&table.name))
     }
 
     /// Returns the tables, each followed by its partitions.
@@ -48,15 +48,15 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn views(&self) -> impl Iterator<Item = &'a View> {
-        self.catalog.views.values().map(Arc::as_ref).filter(|view| self.contains(&view.name))
+        self.catalog.views().values().map(Arc::as_ref).filter(|view| self.contains(&view.name))
     }
 
     pub(crate) fn sequences(&self) -> impl Iterator<Item = &'a Sequence> {
-        self.catalog.sequences.values().map(Arc::as_ref).filter(|sequence| self.contains(&sequence.name))
+        self.catalog.sequences().values().map(Arc::as_ref).filter(|sequence| self.contains(&sequence.name))
     }
 
     pub(crate) fn types(&self) -> impl Iterator<Item = &'a UserType> {
-        self.catalog.types.values().map(Arc::as_ref).filter(|ty| self.contains(&ty.name))
+        self.catalog.types().values().map(Arc::as_ref).filter(|ty| self.contains(&ty.name))
     }
 
     pub(crate) fn routines(&self) -> impl Iterator<Item = &'a Routine> {
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the routines together with the operators and casts.
     pub fn routines_and_operators(&self) -> impl Iterator<Item = &'a Routine> {
-        self.catalog.routines.values().map(Arc::as_ref).filter(|routine| self.contains(&routine.name))
+        self.catalog.routines().values().map(Arc::as_ref).filter(|routine| self.contains(&routine.name))
     }
 
     /// Returns the schema of the installed extension that a built-in type or function belongs to.
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn relation(&self, name: &RelationName) -> QualifiedName {
         let is_built_in = self.relations.system_oid("pg_catalog", name).is_some();
-        self.shortest(name, is_built_in, |other| self.catalog.names.contains_key(other))
+        self.shortest(name, is_built_in, |other| self.catalog.names().contains_key(other))
     }
 
     /// Names anything that `pg_class` can list.
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
             return Some(if is_visible { build::name(name) } else { build::qualified_name(schema, name) });
         }
         let (catalog, id) = (self.catalog, RelationId(oid));
-        let name = catalog.relation_name(id).or_else(|| Some(&catalog.types.get(&id)?.name)).cloned();
+        let name = catalog.relation_name(id).or_else(|| Some(&catalog.types().get(&id)?.name)).cloned();
         let index = || IndexEntry::find(catalog, oid).map(|index| index.owner.table.name.sibling(&index.name));
         Some(self.relation(&name.or_else(index).or_else(|| Some(TableEntry::find(catalog, oid)?.name()))?))
     }
@@ -117,7 +117,7 @@ impl<'a> Reader<'a> {
         let Some(id) = ty.object() else {
             return Some(RelationName::new(self.extension_schema(ty.oid)?, TypeId::from_oid(ty.oid)?.info().name));
         };
-        match self.catalog.types.get(&id).map(|defined| (&defined.name, &defined.kind)) {
+        match self.catalog.types().get(&id).map(|defined| (&defined.name, &defined.kind)) {
             Some((name, TypeKind::Range { multirange, .. })) if ty.oid != id.0 => Some(name.sibling(multirange)),
             Some((name, _)) => Some(name.clone()),
             None => self.catalog.relation_name(id).cloned(),
@@ -128,7 +128,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn type_name(&self, ty: TypeRef) -> Option<QualifiedName> {
         let (catalog, name) = (self.catalog, self.defined_type(ty)?);
         Some(self.shortest(&name, catalog::type_named(&name).is_some(), |other| {
-            catalog.user_type(other).is_some() || catalog.table(other).is_some() || catalog.view(other).is_some()
+            catalog.types().named(other).is_some() || catalog.table(other).is_some() || catalog.view(other).is_some()
         }))
     }
 
@@ -160,13 +160,13 @@ impl<'a> Reader<'a> {
         let is_built_in = catalog::functions_named(&routine.name).iter().any(|function| {
             function.schema == "pg_catalog" && function.arguments.iter().map(|ty| ty.oid()).eq(own.iter().copied())
         });
-        let is_hidden = is_built_in || self.catalog.is_temporary(routine.name.schema());
-        self.shortest(&routine.name, is_hidden, |other| self.catalog.routines_named(other).any(|r| inputs(r) == own))
+        let is_hidden = is_built_in || self.catalog.schemas().is_temporary(routine.name.schema());
+        self.shortest(&routine.name, is_hidden, |other| self.catalog.routines().named(other).any(|r| inputs(r) == own))
     }
 
     /// Names a function that is user-defined or belongs to an extension.
     pub(crate) fn defined_function(&self, oid: u32) -> Option<QualifiedName> {
-        if let Some(routine) = self.catalog.routines.get(&RelationId(oid)) {
+        if let Some(routine) = self.catalog.routines().get(&RelationId(oid)) {
             return Some(self.routine(routine));
         }
         let name = RelationName::new(self.extension_schema(oid)?, catalog::function(oid)?.name);
@@ -177,8 +177,8 @@ impl<'a> Reader<'a> {
         match collation {
             CollationRef::BuiltIn(name) => Some(build::name(name)),
             CollationRef::Defined(id) => {
-                let name = &self.catalog.collations.get(id)?.name;
-                Some(self.shortest(name, false, |other| self.catalog.collation(other).is_some()))
+                let name = &self.catalog.collations().get(id)?.name;
+                Some(self.shortest(name, false, |other| self.catalog.collations().named(other).is_some()))
             }
         }
     }
@@ -194,7 +194,8 @@ impl<'a> Reader<'a> {
 
     /// Resolves the name of a collation that is known to exist.
     pub(crate) fn find_collation(&self, name: &QualifiedName) -> CollationRef {
-        let defined = self.candidates(name).iter().find_map(|name| self.catalog.collation(name)).map(|found| found.id);
+        let defined =
+            self.candidates(name).iter().find_map(|name| self.catalog.collations().named(name)).map(|found| found.id);
         defined.map_or_else(|| CollationRef::BuiltIn(name.name.to_string()), CollationRef::Defined)
     }
 }

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 /// Returns a user-defined or built-in routine.
 pub(crate) fn find(catalog: &Catalog, oid: u32) -> Option<Cow<'_, Routine>> {
-    match catalog.routines.get(&RelationId(oid)) {
+    match catalog.routines().get(&RelationId(oid)) {
         Some(routine) => Some(Cow::Borrowed(&**routine)),
         None => Some(Cow::Owned(built_in(catalog::function(oid)?, SchemaId(super::definitions::PG_CATALOG)))),
     }

@@ -40,11 +40,11 @@ pub(crate) struct StoredText<'a> {
 
 /// Returns the database of an object.
 pub(crate) fn database_of(catalog: &Catalog, id: RelationId) -> DatabaseId {
-    let name = catalog.relation_name(id).or_else(|| Some(&catalog.types.get(&id)?.name));
-    let name = name.or_else(|| Some(&catalog.routines.get(&id)?.name));
-    let name = name.or_else(|| Some(&catalog.collations.get(&id)?.name));
-    let name = name.or_else(|| Some(&catalog.extensions.get(&id)?.name));
-    name.map_or(DatabaseId::DEFAULT, |name| catalog.database_of(name.schema()))
+    let name = catalog.relation_name(id).or_else(|| Some(&catalog.types().get(&id)?.name));
+    let name = name.or_else(|| Some(&catalog.routines().get(&id)?.name));
+    let name = name.or_else(|| Some(&catalog.collations().get(&id)?.name));
+    let name = name.or_else(|| Some(&catalog.extensions().get(&id)?.name));
+    name.map_or(DatabaseId::DEFAULT, |name| catalog.schemas().database_of(name.schema()))
 }
 
 impl<'a> StoredText<'a> {
@@ -65,17 +65,17 @@ impl<'a> StoredText<'a> {
     fn enter(&mut self, object: &ObjectId, id: RelationId, index: usize) -> Option<()> {
         let Reader { catalog, relations, .. } = self.source;
         let row = || relations.table(catalog.relation_name(id)?);
-        match (object, catalog.types.get(&id).map(|ty| &ty.kind)) {
+        match (object, catalog.types().get(&id).map(|ty| &ty.kind)) {
             (ObjectId::Type(_), Some(TypeKind::Domain(domain))) => self.target = relations.resolve_type(domain.base),
             (_, Some(TypeKind::Domain(domain))) => {
                 (self.form, self.rows) = (Form::DomainCheck, vec![relations.domain_row(domain.base)?]);
             }
             (ObjectId::Relation(_) | ObjectId::Consumer(_), _) => {
                 self.form = Form::Statement;
-                self.columns = catalog.columns_of(id).into_iter().map(|(_, name)| name).collect();
+                self.columns = catalog.objects().columns_of(id).into_iter().map(|(_, name)| name).collect();
             }
             (ObjectId::Routine(_), _) => {
-                let routine: &Routine = catalog.routines.get(&id)?;
+                let routine: &Routine = catalog.routines().get(&id)?;
                 match routine.parameters.iter().filter(|parameter| parameter.default.is_some()).nth(index) {
                     Some(parameter) => {
                         self.target = relations.resolve_type(parameter.ty).filter(|ty| !ty.id.is_polymorphic())
@@ -88,7 +88,9 @@ impl<'a> StoredText<'a> {
                 self.rows = ["old", "new"].map(|name| Arc::new(Table { name: name.into(), ..(*row).clone() })).into();
             }
             // A hidden column has an expression of a partition key.
-            (ObjectId::Column(_, column), _) if catalog.column_name(id, *column).is_none() => self.rows.push(row()?),
+            (ObjectId::Column(_, column), _) if catalog.objects().column_name(id, *column).is_none() => {
+                self.rows.push(row()?)
+            }
             (ObjectId::Default(_, column) | ObjectId::Column(_, column), _) => {
                 let (row, number) = (row()?, super::definitions::column_number(catalog, id, *column)?);
                 self.target = Some(row.columns.get(usize::try_from(number - 1).ok()?)?.ty.clone());
@@ -196,7 +198,7 @@ pub(crate) fn show_nth(reader: &Reader<'_>, object: &ObjectId, index: usize, tex
 /// Like [`show`], for the condition of an index or CHECK constraint, which may belong to one partition.
 pub(crate) fn show_condition(reader: &Reader<'_>, object: &ObjectId, text: &str, pretty: bool) -> Option<String> {
     let (ObjectId::Index(id, name) | ObjectId::Constraint(id, name)) = object else { return None };
-    let guards = reader.catalog.tables.get(id)?.partition_member(name).map_or(0, |member| member.guards);
+    let guards = reader.catalog.tables().get(id)?.partition_member(name).map_or(0, |member| member.guards);
     let Ok(stored) = StoredText::new(reader.relations, object, 0, text) else { return Some(text.to_owned()) };
     Some(stored.without_guards(guards)?.display(reader, pretty).unwrap_or_else(|_| text.to_owned()))
 }
@@ -220,10 +222,10 @@ pub(crate) fn dependencies(relations: &dyn Relations, object: &ObjectId, texts: 
 /// Returns the relations that a statement used when it was created.
 fn recorded_relations<'c>(catalog: &'c Catalog, object: &ObjectId) -> &'c [RelationId] {
     let (ObjectId::Relation(id) | ObjectId::Consumer(id)) = object else { return &[] };
-    let recorded = catalog.views.get(id).map(|view| &view.depends_on);
+    let recorded = catalog.views().get(id).map(|view| &view.depends_on);
     recorded
-        .or_else(|| Some(&catalog.materialized.get(id)?.depends_on))
-        .or_else(|| Some(&catalog.endpoints.get(id)?.depends_on))
-        .or_else(|| Some(&catalog.consumers.get(id)?.depends_on))
+        .or_else(|| Some(&catalog.materialized().get(id)?.depends_on))
+        .or_else(|| Some(&catalog.endpoints().get(id)?.depends_on))
+        .or_else(|| Some(&catalog.consumers().get(id)?.depends_on))
         .map_or(&[], Vec::as_slice)
 }

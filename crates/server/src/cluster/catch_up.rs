@@ -91,7 +91,7 @@ impl CatchUp {
             let catalog = node.catalog();
             let mut pending = local_members(&catalog, me);
             while let Some(&(group, _)) = pending.keys().next() {
-                *self.awaited_group.lock() = Some(catalog.site_name(group));
+                *self.awaited_group.lock() = Some(catalog.sites().name_of(group));
                 sleep(POLL_INTERVAL).await;
                 let groups = node.views().groups().await;
                 pending.retain(|(id, _), member| groups.iter().any(|info| info.site == *id && member.is_behind(info)));
@@ -112,8 +112,8 @@ impl CatchUp {
 /// Returns the members on a node, by their group and site.
 fn local_members(catalog: &Catalog, node: NodeId) -> BTreeMap<(SiteId, SiteId), PendingMember> {
     let mut members = BTreeMap::new();
-    for group in catalog.groups() {
-        let sites = catalog.storage_sites(group.id).into_iter().filter_map(|id| catalog.sites.get(&id));
+    for group in catalog.sites().groups() {
+        let sites = catalog.sites().storage_sites(group.id).into_iter().filter_map(|id| catalog.sites().get(&id));
         for site in sites.filter(|site| site.node() == Some(node)) {
             let member = PendingMember { name: site.name.clone(), target: None, group_available_at: Instant::now() };
             members.insert((group.id, site.id), member);

@@ -36,7 +36,7 @@ pub(super) async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Nod
 }
 
 fn has_site(node: &Node, member: NodeId) -> bool {
-    node.catalog().sites.values().any(|site| site.node() == Some(member))
+    node.catalog().sites().values().any(|site| site.node() == Some(member))
 }
 
 /// Creates an embedded site on a member that has none.

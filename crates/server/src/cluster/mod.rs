@@ -139,7 +139,7 @@ fn check_advertised(config: &ServeConfig, is_member: bool) -> Result<()> {
 
 /// Returns true if a role has a password in the catalog that `value` reads from the consensus state.
 fn has_password(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
-    membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.has_password()))
+    membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.roles().has_password()))
 }
 
 /// Starts a node without its client listeners, and returns once it listens for other nodes. `event_loop` is an optional

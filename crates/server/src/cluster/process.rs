@@ -38,8 +38,8 @@ impl ThisNode {
     /// role has a password.
     pub(super) fn is_set_up(&self, needs_password: bool) -> bool {
         let Some(catalog) = self.current().map(|current| current.catalog()) else { return false };
-        catalog.sites.values().any(|site| site.node() == Some(self.me))
-            && (!needs_password || catalog.has_password())
+        catalog.sites().values().any(|site| site.node() == Some(self.me))
+            && (!needs_password || catalog.roles().has_password())
             && atoll_node::membership::default_groups_are_built(&catalog, |key| self.terms.get()?.consensus.value(key))
     }
 

@@ -34,7 +34,7 @@ pub(super) async fn begin_incarnation(
             tokio::time::sleep(RETRY_DELAY).await;
         }
         let catalog = membership::catalog(|key| consensus.value(key))?;
-        is_new = catalog.is_none_or(|catalog| catalog.sites.values().all(|site| site.node() != Some(me)));
+        is_new = catalog.is_none_or(|catalog| catalog.sites().values().all(|site| site.node() != Some(me)));
         if !is_new {
             engine.mark_group_members_stale().await?;
             engine.mark_leaderless_replicas_stale().await?;

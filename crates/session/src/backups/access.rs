@@ -32,8 +32,8 @@ struct Location {
 impl Location {
     async fn read(engine: &EngineShared, repository: &Repository) -> Result<Location> {
         let (catalog, records) = (engine.cluster.catalog(), engine.cluster.job_store());
-        let named = catalog.repositories.values().find(|other| other.id == repository.id);
-        let named = named.or_else(|| catalog.repositories.values().find(|other| other.has_location_of(repository)));
+        let named = catalog.repositories().values().find(|other| other.id == repository.id);
+        let named = named.or_else(|| catalog.repositories().values().find(|other| other.has_location_of(repository)));
         // While the location is empty, only the catalog knows whether it is to be encrypted.
         if let Some(named) = named
             && named.is_encrypted() != repository.is_encrypted()

@@ -60,7 +60,7 @@ pub(crate) async fn back_up(
     };
     // The options may have changed while the backup ran.
     let catalog = engine.cluster.catalog();
-    let Some(repository) = catalog.repositories.values().find(|other| other.id == repository.id) else {
+    let Some(repository) = catalog.repositories().values().find(|other| other.id == repository.id) else {
         if result.is_ok() && repository.directory().is_some() {
             match Box::pin(record_unnamed_backup(engine, repository)).await {
                 Ok(warning) => notices.extend(warning),

@@ -67,7 +67,7 @@ fn key(repository: &Repository) -> String {
 /// Returns the status of each repository. An overdue backup is due now.
 pub(crate) async fn repository_statuses(cluster: &dyn Cluster) -> Result<Vec<RepositoryStatus>> {
     let (catalog, mut statuses) = (cluster.catalog(), vec![]);
-    for repository in catalog.repositories.values() {
+    for repository in catalog.repositories().values() {
         let state = RepositoryState::load(&*cluster.job_store(), repository).await?;
         let log = if repository.is_logged() { cluster.change_log().status().await? } else { None };
         let log_needs_backup = log.is_some_and(|status| {
@@ -87,7 +87,7 @@ pub(crate) async fn forget_dropped_repositories(cluster: &dyn Cluster) -> Result
     let store = cluster.job_store();
     for prefix in [KEY_PREFIX, CLAIM_PREFIX] {
         for (stored, _) in store.list(prefix).await? {
-            let exists = cluster.catalog().repositories.values().any(|own| format!("{prefix}{}", own.id) == stored);
+            let exists = cluster.catalog().repositories().values().any(|own| format!("{prefix}{}", own.id) == stored);
             if !exists {
                 store.put(&stored, None).await?;
             }

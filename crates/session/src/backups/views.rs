@@ -23,7 +23,7 @@ pub(crate) async fn rows(engine: &EngineShared, view: BackupView) -> Result<Vec<
 
 async fn all_backups(engine: &EngineShared) -> Vec<Row> {
     let (catalog, mut rows) = (engine.cluster.catalog(), vec![]);
-    for repository in catalog.repositories.values() {
+    for repository in catalog.repositories().values() {
         let listed = access::list(engine, repository).await.unwrap_or_else(|error| {
             let problem = Some(describe(&error));
             vec![ListedBackup { id: String::new(), summary: None, restorable_until: None, problem }]

@@ -61,8 +61,8 @@ impl BatchInsert {
         let is_batchable = insert.with.is_none()
             && target.leaderless().is_none()
             // Triggers, policies and views may read the rows that earlier events have written.
-            && definitions.catalog().triggers_of(target.id).is_empty()
-            && definitions.catalog().row_security.keys().all(|id| *id != target.id && !joined_tables.contains(id))
+            && definitions.catalog().triggers().of(target.id).is_empty()
+            && definitions.catalog().row_security().keys().all(|id| *id != target.id && !joined_tables.contains(id))
             && plan.accesses.iter().all(|access| access.view.is_none())
             && operators.iter().copied().all(allows_operator)
             && modify.table.columns.iter().all(|column| analyzer.allows_default(column))

@@ -47,7 +47,7 @@ struct ForeignKeyColumns {
 impl BatchPlan {
     /// Builds the batch plan. Returns `None` if the consumer must run once per event.
     pub(crate) fn of(definitions: &Definitions, consumer: &Consumer) -> Option<BatchPlan> {
-        let topic = definitions.catalog().tables.get(&consumer.topic)?;
+        let topic = definitions.catalog().tables().get(&consumer.topic)?;
         let inserts: Vec<BatchInsert> = consumer
             .definition
             .statements

@@ -29,7 +29,7 @@ impl Analyzer<'_> {
         let sites = self.shared.cluster.sites();
         for id in self.tables(arguments)? {
             let committed = self.session.committed_catalog();
-            let Some(table) = committed.tables.get(&id) else { continue };
+            let Some(table) = committed.tables().get(&id) else { continue };
             let name = &table.name;
             if !self.may_analyze(id) {
                 self.session.notice(
@@ -51,19 +51,21 @@ impl Analyzer<'_> {
 
     fn may_analyze(&self, table: RelationId) -> bool {
         let (catalog, role) = (&self.catalog, &*self.identity.current_user);
-        let database_owner = catalog.owner(Securable::Database(self.identity.database));
-        catalog.is_administrator(role)
-            || catalog.may_maintain(role, table)
-            || catalog.has_privileges_of_role(role, database_owner)
+        let database_owner = catalog.security().owner(Securable::Database(self.identity.database));
+        catalog.security().is_administrator(role)
+            || catalog.security().may_maintain(role, table)
+            || catalog.security().has_privileges_of_role(role, database_owner)
     }
 
     /// Returns the named tables, or else the permanent tables of the database that the role may analyze.
     fn tables(&self, arguments: &Maintenance) -> Result<Vec<RelationId>> {
         let catalog = &self.catalog;
         if arguments.tables.is_empty() {
-            let is_included =
-                |schema| catalog.database_of(schema) == self.identity.database && !catalog.is_temporary(schema);
-            let tables = catalog.tables.values().filter(|table| is_included(table.name.schema()));
+            let is_included = |schema| {
+                catalog.schemas().database_of(schema) == self.identity.database
+                    && !catalog.schemas().is_temporary(schema)
+            };
+            let tables = catalog.tables().values().filter(|table| is_included(table.name.schema()));
             return Ok(tables.map(|table| table.id).filter(|id| self.may_analyze(*id)).collect());
         }
         let definitions = self.shared.definitions(catalog);
@@ -73,7 +75,7 @@ impl Analyzer<'_> {
             let schema = name.qualifiers.last().map_or("pg_catalog", |schema| schema.as_str());
             if definitions.system_oid(schema, &name.name).is_none() {
                 let name = binder.relation_name(name)?;
-                let object = catalog.names.get(&name).ok_or_else(|| ddl::undefined_table(&name))?;
+                let object = catalog.names().get(&name).ok_or_else(|| ddl::undefined_table(&name))?;
                 if let NamedObject::Table(id) | NamedObject::Fragment(id) = object {
                     tables.push(*id);
                 }

@@ -18,7 +18,7 @@ pub(super) async fn run(cx: &StatementContext, name: &str, action: &ChangefeedAc
     let bound = steps::bind_with(cx, text, |binder| changefeed::bind(binder, name, action)).await?;
     let (tag, has_steps) = (bound.tag, !bound.steps.is_empty());
     steps::execute(cx, bound).await?;
-    let id = || cx.catalog().changefeed(name).map(|feed| feed.id);
+    let id = || cx.catalog().changefeeds().require(name).map(|feed| feed.id);
     let progress = match action {
         ChangefeedAction::Create(create) if has_steps => {
             start(cx, changefeed::initial(&create.options)?.unwrap_or(false), false).await?

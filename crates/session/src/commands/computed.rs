@@ -60,7 +60,7 @@ pub(super) fn start_build<'a>(
     table: &'a Arc<Table>,
     index: &'a Index,
 ) -> Result<IndexBuild<'a>> {
-    let cx = cx.restricted_to(cx.catalog().owner_of(table.id));
+    let cx = cx.restricted_to(cx.catalog().security().owner_of(table.id));
     IndexBuild::new(cx.run_context(), &cx.definitions(), cx.identity(), table, index)
 }
 

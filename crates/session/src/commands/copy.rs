@@ -138,7 +138,7 @@ fn check_columns(cx: &StatementContext, table: &Table, positions: &[usize]) -> R
     let (auth, role) = (cx.authorization(), &*cx.identity().current_user);
     positions.iter().try_for_each(|position| {
         let column = Securable::Column(table.id, table.columns[*position].id);
-        auth.catalog_for(table.id).check_privileges(role, column, Privileges::INSERT)
+        auth.catalog_for(table.id).security().check_privileges(role, column, Privileges::INSERT)
     })
 }
 

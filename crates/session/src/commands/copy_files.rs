@@ -37,14 +37,14 @@ pub(super) fn resolve(cx: &StatementContext, location: &CopyLocation, is_input: 
         ));
     };
     let (direction, role) = if is_input { ("from", "pg_read_server_files") } else { ("to", "pg_write_server_files") };
-    if !cx.authorization().current().has_privileges_of_role(&cx.identity().current_user, role) {
+    if !cx.authorization().current().security().has_privileges_of_role(&cx.identity().current_user, role) {
         let message = format!("permission denied to COPY {direction} a file");
         return Err(Error::new(ErrorKind::InsufficientPrivilege, message)
             .detail(format!("Only roles with privileges of the \"{role}\" role may COPY {direction} a file.")));
     }
     let (name, path) = address.split_once('/').unwrap_or((address, ""));
     let catalog = cx.catalog();
-    let site = catalog.object_store().filter(|site| site.name == name).ok_or_else(|| {
+    let site = catalog.services().object_store().filter(|site| site.name == name).ok_or_else(|| {
         Error::new(ErrorKind::UndefinedObject, format!("object store site \"{name}\" does not exist"))
     })?;
     let problem = match path.matches('*').count() {

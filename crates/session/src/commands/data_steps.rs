@@ -26,7 +26,7 @@ pub(super) fn bind(
 
 /// Returns the named tables, and those of the named fragments.
 fn tables(catalog: &Catalog, names: &[RelationName]) -> Vec<Arc<Table>> {
-    names.iter().filter_map(|name| catalog.tables.get(&catalog.secured_relation(name)?).cloned()).collect()
+    names.iter().filter_map(|name| catalog.tables().get(&catalog.names().secured_relation(name)?).cloned()).collect()
 }
 
 /// Locks tables against writes, and checks that the transaction sees all their rows.
@@ -43,7 +43,7 @@ pub(super) async fn lock(cx: &StatementContext, names: &[RelationName]) -> Resul
 /// `since`. No writer can add a violation, so these steps need no lock.
 pub(super) fn enforced_checks(catalog: &Catalog, since: &Catalog, steps: &[DdlStep]) -> Vec<usize> {
     let is_unchanged = |table: &Arc<Table>| {
-        table.leaderless().is_none() && since.tables.get(&table.id).is_some_and(|old| Arc::ptr_eq(old, table))
+        table.leaderless().is_none() && since.tables().get(&table.id).is_some_and(|old| Arc::ptr_eq(old, table))
     };
     let is_enforced = |pair: &&[DdlStep]| match pair {
         [DdlStep::Check { locked_tables, .. }, DdlStep::Apply(CatalogCommand::AlterTable { change, .. })] => {
@@ -78,7 +78,7 @@ pub(super) async fn finds_row(cx: &StatementContext, query: &Dml, owner: Option<
 pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
     let plan = bind(cx, statement, cx.identity(), true)?;
     let target = plan.targets.first().ok_or_else(|| Error::internal("a step's statement has no target table"))?;
-    let as_owner = cx.restricted_to(cx.catalog().owner_of(target.id));
+    let as_owner = cx.restricted_to(cx.catalog().security().owner_of(target.id));
     Box::pin(as_owner.execute(&plan, vec![])).await.map(drop)
 }
 
@@ -94,9 +94,10 @@ pub(super) async fn copy(
     lock(cx, std::slice::from_ref(source)).await?;
     let (catalog, plan) = (cx.catalog(), bind(cx, statement, cx.identity(), false)?);
     // A table that this statement has created takes the place of the source, and has no owner of its own yet.
-    let existing = plan.targets.iter().map(|table| table.id).find(|id| initial_catalog.has_relation(*id));
-    let owned = existing.or_else(|| catalog.secured_relation(source)).ok_or_else(|| ddl::undefined_table(source))?;
-    let as_owner = cx.restricted_to(catalog.owner_of(owned));
+    let existing = plan.targets.iter().map(|table| table.id).find(|id| initial_catalog.objects().has_relation(*id));
+    let owned =
+        existing.or_else(|| catalog.names().secured_relation(source)).ok_or_else(|| ddl::undefined_table(source))?;
+    let as_owner = cx.restricted_to(catalog.security().owner_of(owned));
     let copied = match catalog.table(source).zip(staging.and_then(|name| catalog.table(name))) {
         Some((from, to)) if keeps_stored_values(from, to) => {
             Box::pin(copy_stored_values(&as_owner, cx.identity(), from, to)).await

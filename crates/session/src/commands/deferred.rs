@@ -21,8 +21,8 @@ pub(super) fn check_no_pending_events(
         _ => return Ok(()),
     };
     let after = cx.catalog();
-    for table in cx.txn.deferred_trigger_tables().iter().filter_map(|id| before.tables.get(id)) {
-        if after.tables.get(&table.id) != Some(table) || !after.has_same_rules(before, table.id) {
+    for table in cx.txn.deferred_trigger_tables().iter().filter_map(|id| before.tables().get(id)) {
+        if after.tables().get(&table.id) != Some(table) || !after.has_same_rules(before, table.id) {
             let message = format!("cannot {statement} \"{}\" because it has pending trigger events", table.name);
             return Err(Error::new(ErrorKind::ObjectInUse, message).hint("Use SET CONSTRAINTS ALL IMMEDIATE first."));
         }
@@ -32,7 +32,7 @@ pub(super) fn check_no_pending_events(
 
 /// Warns of the keys that were declared DEFERRABLE, but that a command needs to be immediate.
 pub(super) fn warn_of_immediate_keys(cx: &StatementContext, before: &Catalog, command: &CatalogCommand) {
-    let was_deferrable = |table: &Table, index: &Index| match (before.tables.get(&table.id), command) {
+    let was_deferrable = |table: &Table, index: &Index| match (before.tables().get(&table.id), command) {
         (Some(old), _) => old.indexes.iter().any(|own| own.name == index.name && !own.declared().deferral.is_never()),
         (None, CatalogCommand::CreateTable(new)) => {
             let columns = table.new_index(index).columns;
@@ -41,7 +41,7 @@ pub(super) fn warn_of_immediate_keys(cx: &StatementContext, before: &Catalog, co
         }
         _ => false,
     };
-    for (_, table) in cx.catalog().tables.updated_since(&before.tables) {
+    for (_, table) in cx.catalog().tables().updated_since(before.tables()) {
         let immediate = table.indexes.iter().filter(|index| index.constraint && index.declared().deferral.is_never());
         for index in immediate.filter(|index| was_deferrable(table, index)) {
             let message = format!("constraint \"{}\" of relation \"{}\" is not deferrable", index.name, table.name);

@@ -72,10 +72,10 @@ async fn store_access(store: LargeObjectStore<'_>, object: &LargeObject) -> Resu
 fn change_owner(cx: &StatementContext, object: &mut LargeObject, owner: &RoleName) -> Result<()> {
     let (catalog, old) = (cx.txn.latest_catalog(), object.access.owner.clone());
     let new = ddl::role_name(owner, cx.identity())?;
-    catalog.role_named(&new)?;
+    catalog.roles().require(&new)?;
     if new != old {
         object.check_owner(cx)?;
-        if !catalog.can_set_role(&cx.identity().current_user, &new) {
+        if !catalog.security().can_set_role(&cx.identity().current_user, &new) {
             return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("must be member of role \"{new}\"")));
         }
         object.access.replace_role(&old, &new);
@@ -101,7 +101,7 @@ fn change_privileges(cx: &StatementContext, object: &mut LargeObject, grant: &Gr
     let grantable = if change.with_option { privileges } else { Privileges::NONE };
     for grantee in change.grantees.iter().map(|role| ddl::grantee(role, identity)) {
         if let Some(name) = &grantee {
-            catalog.role_named(name)?;
+            catalog.roles().require(name)?;
         }
         let entry = AccessEntry { grantee, grantor: grantor.clone(), privileges, grantable };
         if change.revoke {
@@ -117,7 +117,7 @@ fn change_privileges(cx: &StatementContext, object: &mut LargeObject, grant: &Gr
 pub(super) async fn follow_role(cx: &StatementContext, command: &CatalogCommand) -> Result<()> {
     let (role, databases): (&str, Vec<_>) = match command {
         CatalogCommand::DropRole { name } | CatalogCommand::RenameRole { name, .. } => {
-            (name.as_str(), cx.catalog().databases.keys().copied().collect())
+            (name.as_str(), cx.catalog().databases().keys().copied().collect())
         }
         CatalogCommand::ReassignOwned { database, from: role, .. } | CatalogCommand::RevokeAll { database, role } => {
             (role.as_str(), vec![*database])
@@ -155,7 +155,7 @@ async fn follow_in_group(
             let (relation, id) = (if is_owner { "owner of" } else { "privileges for" }, group[1].get::<i64>()?);
             let detail = format!(
                 "{relation} large object {id} in database {}",
-                store.cx.catalog().database_name(store.database)
+                store.cx.catalog().databases().name_of(store.database)
             );
             return Err(Error::new(ErrorKind::DependentObjects, message).detail(detail));
         }

@@ -158,13 +158,13 @@ fn resolve(cx: &StatementContext, tables: &[TableReference], mode: TableLockMode
     let (catalog, auth, role) = (cx.catalog(), cx.authorization(), &*cx.identity().current_user);
     let target = |id: RelationId, name: &RelationName, role: &str| -> Result<Target> {
         privileges::check_lock(&auth, role, name, mode)?;
-        let (table, is_temporary) = (catalog.tables.get(&id).cloned(), catalog.is_temporary(name.schema()));
+        let (table, is_temporary) = (catalog.tables().get(&id).cloned(), catalog.schemas().is_temporary(name.schema()));
         Ok(Target { id, name: name.clone(), table, is_temporary })
     };
     let mut targets = Vec::new();
     for reference in tables {
         let name = catalog_name(cx, &reference.name)?;
-        let id = match catalog.names.get(&name) {
+        let id = match catalog.names().get(&name) {
             Some(NamedObject::Table(id) | NamedObject::Fragment(id) | NamedObject::View(id)) => *id,
             Some(_) => {
                 return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot lock relation \"{name}\""))
@@ -173,7 +173,7 @@ fn resolve(cx: &StatementContext, tables: &[TableReference], mode: TableLockMode
             None => return Err(ddl::undefined_table(&name)),
         };
         targets.push(target(id, &name, role)?);
-        if !catalog.views.contains_key(&id) {
+        if !catalog.views().contains_key(&id) {
             continue;
         }
         // An internal statement has no policies, whose tables would count as accessed.
@@ -181,11 +181,15 @@ fn resolve(cx: &StatementContext, tables: &[TableReference], mode: TableLockMode
         let options = BindOptions { is_internal: true, ..BindOptions::default() };
         for access in cx.bind(&query, options).map_err(Error::without_position)?.accesses() {
             let (id, Some(view)) = (RelationId(access.table.oid), &access.view) else { continue };
-            let is_lockable = !catalog.materialized.contains_key(&id) && !catalog.sequences.contains_key(&id);
+            let is_lockable = !catalog.materialized().contains_key(&id) && !catalog.sequences().contains_key(&id);
             let Some(name) = catalog.relation_name(id).filter(|_| is_lockable) else { continue };
             let view = RelationId(view.oid);
-            let is_invoker = catalog.view_options.get(&view).is_some_and(|options| options.security_invoker);
-            targets.push(target(id, name, if is_invoker { role } else { auth.catalog_for(view).owner_of(view) })?);
+            let is_invoker = catalog.view_options().get(&view).is_some_and(|options| options.security_invoker);
+            targets.push(target(
+                id,
+                name,
+                if is_invoker { role } else { auth.catalog_for(view).security().owner_of(view) },
+            )?);
         }
     }
     Ok(targets)

@@ -33,8 +33,8 @@ pub(super) async fn lock_steps(cx: &StatementContext, steps: &[DdlStep]) -> Resu
 fn footprint_of(before: &Catalog, after: Catalog, steps: &[DdlStep]) -> Footprint {
     let mut footprint = Footprint::between(before, &after);
     let mut used = vec![];
-    for table in footprint.changed.iter().filter_map(|id| after.tables.get(id)) {
-        let database = after.database_of(table.name.schema());
+    for table in footprint.changed.iter().filter_map(|id| after.tables().get(id)) {
+        let database = after.schemas().database_of(table.name.schema());
         let extensions = table.columns.iter().filter_map(|column| extension_of(column.declared?.ty.oid));
         used.extend(extensions.filter_map(|extension| Some(after.extension(database, extension.name)?.id)));
     }
@@ -53,7 +53,10 @@ fn footprint_of(before: &Catalog, after: Catalog, steps: &[DdlStep]) -> Footprin
             DdlStep::Copy { source, .. } => std::slice::from_ref(source),
             _ => continue,
         };
-        scanned.iter().filter_map(|name| before.secured_relation(name)).for_each(|id| footprint.alter(before, id));
+        scanned
+            .iter()
+            .filter_map(|name| before.names().secured_relation(name))
+            .for_each(|id| footprint.alter(before, id));
     }
     footprint
 }

@@ -51,7 +51,7 @@ async fn create_and_populate(
         create.kind == ObjectKind::MaterializedView,
     );
     let tag = if is_view { "CREATE MATERIALIZED VIEW" } else { "CREATE TABLE AS" };
-    if cx.catalog().names.contains_key(&name) {
+    if cx.catalog().names().contains_key(&name) {
         let message = format!("relation \"{name}\" already exists");
         if !create.if_not_exists {
             return Err(Error::new(ErrorKind::DuplicateTable, message));
@@ -103,8 +103,8 @@ fn warn_of_object_names(cx: &StatementContext, table: &RelationName, columns: &[
 /// new rows are written.
 pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<Execution> {
     let (name, catalog) = (cx.with_binder(|binder| binder.relation_name(name))?, cx.catalog());
-    let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized(&name)) else {
-        return Err(match catalog.names.contains_key(&name) {
+    let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized_view(&name)) else {
+        return Err(match catalog.names().contains_key(&name) {
             true => Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a materialized view")),
             false => Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist")),
         });
@@ -116,7 +116,7 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
         cx.txn.apply(command).await
     };
     if with_data {
-        let (owner_cx, plan) = bind_view(cx, catalog.owner_of(table.id), view)?;
+        let (owner_cx, plan) = bind_view(cx, catalog.security().owner_of(table.id), view)?;
         owner_cx.authorize(&plan)?;
         let rows = view_rows(&owner_cx, &plan).await?;
         truncate.await?;
@@ -135,7 +135,7 @@ pub(crate) fn bind_view(
     view: &MaterializedView,
 ) -> Result<(StatementContext, Arc<RowPlan>)> {
     let mut settings = Settings::clone(cx.settings());
-    settings.restrict_to(owner, cx.catalog().is_superuser(owner));
+    settings.restrict_to(owner, cx.catalog().roles().is_superuser(owner));
     settings.use_stored_path();
     // A view with automatic refresh uses its stored settings, so that manual and automatic refreshes produce the same
     // rows. Other views use the session's settings, as in PostgreSQL.

@@ -88,7 +88,8 @@ async fn bind_import(cx: &StatementContext, import: &ImportForeignSchema, text: 
     ddl::check_import(import)?;
     let catalog = cx.catalog();
     let site = catalog
-        .site(&import.server)
+        .sites()
+        .named(&import.server)
         .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("site \"{}\" does not exist", import.server)))?;
     let tables = cx.shared.cluster.sites().site_tables(site.id, &import.schema).await?;
     steps::bind_with(cx, text, |binder| ddl::import_schema(binder, site, import, &tables)).await

@@ -43,7 +43,8 @@ pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: 
             return Err(Error::unsupported("endpoints and consumers can be dropped only in database \"atoll\""));
         }
         Statement::CreateEndpoint(_) | Statement::CreateConsumer(_) | Statement::AlterConsumer { .. } => {
-            if cx.identity().database != DatabaseId::DEFAULT || !cx.catalog().schemas.contains_key(&SchemaId::PUBLIC) {
+            if cx.identity().database != DatabaseId::DEFAULT || !cx.catalog().schemas().contains_key(&SchemaId::PUBLIC)
+            {
                 return Err(Error::unsupported("endpoints and consumers need schema \"public\" of database \"atoll\""));
             }
             let mut settings = Settings::clone(cx.settings());
@@ -70,7 +71,7 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
     // Binding checks the privileges.
     cx.with_binder(|binder| ddl::bind(statement, binder))?;
     let name = &ddl::plain_name(name)?.name;
-    let database = cx.catalog().database(name).map(|database| database.id);
+    let database = cx.catalog().databases().named(name).map(|database| database.id);
     let Some(database) = database.filter(|id| *id != DatabaseId::DEFAULT) else { return Ok(()) };
     if matches!(statement, Statement::Drop(_)) {
         super::subscription::check_database_is_unused(cx, database).await?;
@@ -110,7 +111,7 @@ async fn create_elements(cx: &StatementContext, create: &CreateSchema, text: &st
     let mut settings = Settings::clone(cx.settings());
     let path = format!("{}, {}", quote_identifier(&schema), cx.identity().search_path);
     settings.set("search_path", Some(path.trim_end_matches([',', ' '])))?;
-    settings.act_as(&owner, cx.catalog().is_superuser(&owner));
+    settings.act_as(&owner, cx.catalog().roles().is_superuser(&owner));
     let cx = cx.with_settings(Arc::new(settings));
     let mut elements = vec![];
     for mut element in create.elements.iter().cloned() {

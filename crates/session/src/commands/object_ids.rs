@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 pub(super) async fn update_stored(cx: &StatementContext, before: &Catalog) -> Result<()> {
     let catalog = cx.catalog();
     let mut by_owner: BTreeMap<&str, Vec<&Table>> = BTreeMap::new();
-    for table in catalog.tables.values().filter(|table| !regclass_columns(table).is_empty()) {
-        by_owner.entry(catalog.owner_of(table.id)).or_default().push(table);
+    for table in catalog.tables().values().filter(|table| !regclass_columns(table).is_empty()) {
+        by_owner.entry(catalog.security().owner_of(table.id)).or_default().push(table);
     }
     if by_owner.is_empty() {
         return Ok(());
@@ -65,8 +65,8 @@ async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oi
 
 fn can_update(catalog: &Catalog, owner: &Identity, table: &Table) -> bool {
     let (schema, path) = (table.name.schema(), names::SearchPath::new(catalog, owner));
-    path.schema(catalog, catalog.schema_name(schema)).is_ok_and(|found| found == Some(schema))
-        && catalog.materialized.get(&table.id).is_none_or(|view| view.as_of.is_some())
+    path.schema(catalog, catalog.schemas().name_of(schema)).is_ok_and(|found| found == Some(schema))
+        && catalog.materialized().get(&table.id).is_none_or(|view| view.as_of.is_some())
 }
 
 /// Returns the columns of type `regclass` or `regclass[]` that can take any value.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Applies an authorized catalog command, and makes `owner` the owner of the objects that it creates.
 pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogCommand, owner: &str) -> Result<()> {
-    let needs_access = owner != BOOTSTRAP_ROLE || !txn.catalog().access.defaults.is_empty();
+    let needs_access = owner != BOOTSTRAP_ROLE || !txn.catalog().access().defaults.is_empty();
     let creates_objects = matches!(
         command,
         CatalogCommand::CreateTable(_)

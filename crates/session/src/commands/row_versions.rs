@@ -19,7 +19,7 @@ const SEPARATE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// is preferred, because it blocks writers only briefly, and no rollback undoes it.
 pub(crate) async fn add_in_block(cx: &StatementContext, table: &Arc<Table>) -> Result<()> {
     let (txn, may_lock) = (&cx.txn, may_keep_lock(cx, table));
-    if (may_lock && txn.has_writes()) || cx.catalog().is_temporary(table.name.schema()) {
+    if (may_lock && txn.has_writes()) || cx.catalog().schemas().is_temporary(table.name.schema()) {
         return add(cx, table.id).await;
     }
     if txn.has_fixed_snapshot() {
@@ -55,7 +55,7 @@ pub(crate) async fn add_in_routine(cx: &StatementContext, table: &Table, is_vola
 
 /// Returns true if the statement's transaction may block the table's writers until it ends.
 fn may_keep_lock(cx: &StatementContext, table: &Table) -> bool {
-    let held = cx.catalog().privileges_of(&cx.identity().current_user, Securable::Relation(table.id));
+    let held = cx.catalog().security().privileges_of(&cx.identity().current_user, Securable::Relation(table.id));
     let writes = [Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE];
     !cx.txn.options().read_only && writes.into_iter().any(|privilege| held.contains(privilege))
 }
@@ -79,7 +79,7 @@ async fn add(cx: &StatementContext, table: RelationId) -> Result<()> {
     apply(cx, table).await?;
     let (after, hint) = (cx.catalog(), "Select xmin from the table once in an ordinary query.");
     cx.view.session.nesting.check_unused(&before, &after, "add xmin to").map_err(|error| error.hint(hint))?;
-    match after.tables.get(&table) {
+    match after.tables().get(&table) {
         Some(table) if cx.txn.has_fixed_snapshot() => cx.txn.check_sees_all_rows(table).await,
         _ => Ok(()),
     }
@@ -94,7 +94,7 @@ async fn apply(cx: &StatementContext, table: RelationId) -> Result<()> {
 }
 
 fn without_versions(cx: &StatementContext, table: RelationId) -> Option<Arc<Table>> {
-    cx.catalog().tables.get(&table).filter(|table| table.row_version_position().is_none()).cloned()
+    cx.catalog().tables().get(&table).filter(|table| table.row_version_position().is_none()).cloned()
 }
 
 fn older_snapshot(table: &Table) -> Error {

@@ -97,7 +97,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     if steps.iter().any(|step| matches!(step, DdlStep::Copy { .. })) {
         Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }
-    for message in cx.catalog().newly_disabled_endpoints(&initial_catalog) {
+    for message in cx.catalog().routes().newly_disabled(&initial_catalog) {
         cx.notice(Notice::new("WARNING", "01000", message));
     }
     Ok(())
@@ -106,12 +106,12 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
 /// Rechecks privileges if the catalog has changed since `checked`.
 fn recheck_privileges(cx: &StatementContext, steps: &[DdlStep], checked: &Catalog) -> Result<()> {
     let latest = cx.txn.latest_catalog();
-    if latest.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &latest, cx.identity()) }
+    if latest.version() <= checked.version() { Ok(()) } else { privileges::check_steps(steps, &latest, cx.identity()) }
 }
 
 async fn check_new_repository(cx: &StatementContext, command: &CatalogCommand) -> Result<()> {
     if let CatalogCommand::Repository(atoll_model::RepositoryChange::Create { name, .. }) = command
-        && let Ok(repository) = cx.catalog().repository(name)
+        && let Ok(repository) = cx.catalog().repositories().require(name)
     {
         for notice in crate::backups::access::check_new(&cx.shared, repository).await? {
             cx.notice(notice);

@@ -62,7 +62,7 @@ pub(super) async fn check_database_is_unused(cx: &StatementContext, database: Da
     let catalog = cx.shared.cluster.catalog();
     for (id, name) in subscriptions::list(&catalog) {
         if subscriptions::read::<Subscription>(&*cx.shared.cluster, id).await?.database == database {
-            let database = catalog.database_name(database);
+            let database = catalog.databases().name_of(database);
             let message = format!("database \"{database}\" is being used by logical replication subscription");
             return Err(Error::new(ErrorKind::ObjectInUse, message).hint(format!("Drop subscription {name} first.")));
         }

@@ -77,7 +77,7 @@ pub(super) async fn prepare_table(cx: &mut StatementContext, create: &mut Create
     let has_placement = !create.options.is_empty() || create.partition_by.is_some() || create.partition_of.is_some();
     if is_temporary && !has_placement && create.tablespace.is_none() {
         let (catalog, node) = (cx.catalog(), cx.view.session.temporary.get().and_then(|schema| schema.key.node));
-        let mut embedded = catalog.sites.values().filter(|site| site.engine == atoll_model::SiteEngine::Embedded);
+        let mut embedded = catalog.sites().values().filter(|site| site.engine == atoll_model::SiteEngine::Embedded);
         create.tablespace = embedded.find(|site| site.node() == node).map(|site| site.name.as_str().into());
     }
     Ok(clauses)
@@ -87,7 +87,7 @@ pub(super) async fn prepare_table(cx: &mut StatementContext, create: &mut Create
 fn inherit_persistence(cx: &StatementContext, create: &mut CreateView) {
     let reads_temporary = |binder: &ddl::Binder<'_>| {
         let relations = binder.statement(&create.query.clone().into()).map(|plan| binder.dependencies(&plan.accesses));
-        relations.iter().flatten().any(|name| binder.catalog.is_temporary(name.schema()))
+        relations.iter().flatten().any(|name| binder.catalog.schemas().is_temporary(name.schema()))
     };
     if create.persistence == Persistence::Permanent && own_schema(cx).is_some() && cx.with_binder(reads_temporary) {
         create.persistence = Persistence::Temporary;
@@ -125,7 +125,7 @@ async fn place(cx: &mut StatementContext, name: &mut QualifiedName, persistence:
 
 /// Resolves the name of a new relation. Returns `None` if it is taken, which IF NOT EXISTS allows.
 fn unused_name(cx: &StatementContext, name: &QualifiedName) -> Result<Option<RelationName>> {
-    cx.with_binder(|binder| Ok(Some(binder.new_name(name)?).filter(|name| !binder.catalog.names.contains_key(name))))
+    cx.with_binder(|binder| Ok(Some(binder.new_name(name)?).filter(|name| !binder.catalog.names().contains_key(name))))
 }
 
 fn invalid(message: &'static str) -> Error {
@@ -144,10 +144,11 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
     }
     let (catalog, database) = (cx.authorization().current().clone(), cx.identity().database);
     if !catalog
+        .security()
         .privileges_of(&cx.identity().current_user, Securable::Database(database))
         .contains(Privileges::TEMPORARY)
     {
-        let name = catalog.database_name(database);
+        let name = catalog.databases().name_of(database);
         let message = format!("permission denied to create temporary tables in database \"{name}\"");
         return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
     }
@@ -169,7 +170,7 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
 /// Moves the session's private objects to the shared catalog, in a transaction of its own.
 pub(crate) async fn share(session: &SessionState, lock_timeout: Duration) -> Result<()> {
     let (Some(schema), shared) = (session.temporary.get(), session.shared.cluster.catalog()) else { return Ok(()) };
-    if schema.objects.add_to(shared.clone()).names.len() == shared.names.len() {
+    if schema.objects.add_to(shared.clone()).names().len() == shared.names().len() {
         return session.check_private();
     }
     let txn = session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() });
@@ -199,7 +200,7 @@ pub(crate) async fn before_commit(cx: &StatementContext) -> Result<()> {
     let Some(schema) = cx.view.session.temporary.get() else { return Ok(()) };
     // A table that this transaction has dropped returns if the commit fails.
     let (catalog, committed) = (cx.catalog(), cx.view.session.committed_catalog());
-    let exists = |id: &RelationId| catalog.tables.contains_key(id) || committed.tables.contains_key(id);
+    let exists = |id: &RelationId| catalog.tables().contains_key(id) || committed.tables().contains_key(id);
     schema.on_commit.lock().retain(|(id, _)| exists(id));
     let (mut actions, mut dropped) = (schema.on_commit.lock().clone(), vec![]);
     while let Some((id, action)) = actions.pop() {

@@ -14,7 +14,7 @@ pub(super) async fn fire_for_truncate(
 ) -> Result<()> {
     let (Some(CatalogCommand::Truncate { tables, .. }), catalog) = (command, cx.catalog()) else { return Ok(()) };
     let mut tables: Vec<_> = tables.iter().filter_map(|name| catalog.table(name).cloned()).collect();
-    tables.retain(|table| !catalog.triggers_of(table.id).is_empty());
+    tables.retain(|table| !catalog.triggers().of(table.id).is_empty());
     if timing == TriggerTiming::Before && !tables.is_empty() {
         cx.txn.lock_definitions(&tables).await?;
     }

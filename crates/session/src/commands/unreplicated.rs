@@ -15,7 +15,7 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
     };
     let catalog = cx.catalog();
     let Some(table) =
-        catalog.table(name).filter(|_| name.as_str() != BLOBS_TABLE && !catalog.is_temporary(name.schema()))
+        catalog.table(name).filter(|_| name.as_str() != BLOBS_TABLE && !catalog.schemas().is_temporary(name.schema()))
     else {
         return;
     };
@@ -30,7 +30,7 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
         Some(fragment) => format!("fragment \"{fragment}\" of table \"{name}\" is not replicated"),
         None => format!("table \"{name}\" is not replicated"),
     };
-    let options = match catalog.default_groups().next() {
+    let options = match catalog.sites().default_groups().next() {
         Some(_) => "SET (replication = 'default')",
         None => "SET (replicas = 3, replication = 'quorum') or SET (replicas = 2, replication = 'all')",
     };
@@ -43,5 +43,5 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
 /// replicate by themselves.
 fn is_unreplicated(catalog: &Catalog, fragment: &Fragment) -> bool {
     let [site] = fragment.replicas.as_slice() else { return false };
-    catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded)
+    catalog.sites().get(site).is_some_and(|site| site.engine == SiteEngine::Embedded)
 }

@@ -88,7 +88,7 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
         _ => object::resolve(binder, *kind, &ObjectName::Plain(target.name.clone()))?,
     };
     object::check_owner(binder, &object)?;
-    let table = object.root().and_then(|id| binder.catalog.tables.get(&id));
+    let table = object.root().and_then(|id| binder.catalog.tables().get(&id));
     let pass = |action: &TableAction| table.map_or(Pass::Other, |table| Pass::of(table, action, &alter.actions));
     let mut actions: Vec<&TableAction> = actions.iter().collect();
     actions.sort_by_key(|action| pass(action));
@@ -114,7 +114,7 @@ fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction]
         commands.into_iter().for_each(|command| bound.apply(command));
         return Ok(());
     }
-    match (action, object, binder.catalog.tables.get(&id)) {
+    match (action, object, binder.catalog.tables().get(&id)) {
         (TableAction::OwnerTo(owner), ..) => rename::set_owner(binder, object, owner, bound),
         (TableAction::SetOptions(_) | TableAction::ResetOptions(_), _, Some(table)) => {
             alter_options::set_options(binder.catalog, table, object, action, bound)

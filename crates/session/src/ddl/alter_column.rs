@@ -37,7 +37,10 @@ pub(super) fn add_column(
     let require_empty = |error: Error| validation::no_rows(catalog, &table.name, None, error);
     // The default is stored text, but is evaluated in the session's time zone.
     let stored = Binder { identity: &validation::stored_path(binder.identity), text: "", ..*binder };
-    match (constant_value(&stored, &column).map_err(Error::without_position)?, catalog.check_can_rebuild(table)) {
+    match (
+        constant_value(&stored, &column).map_err(Error::without_position)?,
+        atoll_model::check_can_rebuild(catalog, table),
+    ) {
         (Some(missing), _) => {
             if column.not_null && missing.is_null() {
                 bound.steps.push(require_empty(validation::contains_nulls(&table.name, name)));
@@ -60,7 +63,7 @@ pub(super) fn add_column(
             bound.alter(table, TableChange::AddColumn(column));
         }
     }
-    if !(catalog.views.is_empty() && catalog.materialized.is_empty()) {
+    if !(catalog.views().is_empty() && catalog.materialized().is_empty()) {
         let (after, _) = preview.table_after(bound, &table.name)?;
         atoll_query::references::check_new_column(binder.definitions, after.definitions, table.id)?;
     }
@@ -102,7 +105,7 @@ pub(super) fn alter_column(
         AddIdentity, AlterIdentity, DropDefault, DropExpression, DropIdentity, DropNotNull, SetDefault, SetNotNull,
     };
     let (stored, column) = (column::find(table, name)?, name.to_owned());
-    let (is_identity, is_generated) = (binder.catalog.is_identity(stored), stored.expression.is_some());
+    let (is_identity, is_generated) = (binder.catalog.sequences().is_identity(stored), stored.expression.is_some());
     let mut not_applicable = |if_exists: bool, state: &str| {
         let message = describe(table, name, state);
         bound.notice("00000", format!("{message}, skipping"));
@@ -145,7 +148,7 @@ pub(super) fn alter_column(
         }
         _ => return Err(Error::unsupported("ALTER COLUMN … OPTIONS is not supported")),
     };
-    if let Some(own) = binder.catalog.sequence_of(stored).filter(|_| is_identity)
+    if let Some(own) = binder.catalog.sequences().of_column(stored).filter(|_| is_identity)
         && matches!(action, SetDefault(_) | DropDefault | DropNotNull)
     {
         bound.warning("01000", describe(table, name, "is no longer an identity column"));
@@ -163,7 +166,11 @@ fn alter_identity(
     action: &ColumnAction,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let own = binder.catalog.sequence_of(column).ok_or_else(|| Error::internal("identity column has no sequence"))?;
+    let own = binder
+        .catalog
+        .sequences()
+        .of_column(column)
+        .ok_or_else(|| Error::internal("identity column has no sequence"))?;
     let ColumnAction::AlterIdentity(changes) = action else {
         let objects = [ObjectId::Default(table.id, column.id), ObjectId::Relation(own.id)];
         return cascade::drop_with_dependents(binder, &objects, false, bound);

@@ -116,7 +116,9 @@ pub(super) fn add_resolved(
                 bound.apply(CatalogCommand::CreateBlobs);
             }
             for own in column::visible(table).filter(|own| key.columns.contains(&own.name)) {
-                if binder.catalog.needs_sort_key(own) && table.indexes.iter().all(|i| i.sort_key_of(own.id).is_none()) {
+                if binder.catalog.objects().needs_sort_key(own)
+                    && table.indexes.iter().all(|i| i.sort_key_of(own.id).is_none())
+                {
                     index::add(binder, table, NewIndex::new(vec![own.name.clone()]), bound)?;
                 }
             }
@@ -143,7 +145,7 @@ pub(super) fn validate(binder: &Binder<'_>, table: &Table, name: &str, bound: &m
     find(table, name)?;
     let wrong_kind =
         || constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key or check constraint");
-    let owner = binder.catalog.owner_of(table.id);
+    let owner = binder.catalog.security().owner_of(table.id);
     let step = validation::constraint(binder.catalog, table, name, owner)?.ok_or_else(wrong_kind)?;
     if !validation::is_valid(table, name) {
         bound.steps.push(step);

@@ -51,7 +51,7 @@ pub(super) fn set_options(
             super::index::storage_options(&index.declared().method, changes, None)?;
             index.declared().options.clone()
         }
-        None => catalog.storage_parameters(table.id).to_vec(),
+        None => catalog.annotations().storage_parameters(table.id).to_vec(),
     };
     let mut parameters = old.clone();
     for (name, value) in options::pairs(changes) {
@@ -77,7 +77,7 @@ pub(super) fn set_options(
 
 /// Sets one of Atoll's options, or resets it if there is no value.
 fn set_option(catalog: &Catalog, table: &Table, name: &str, value: Option<&str>) -> Result<CatalogCommand> {
-    let is_materialized = catalog.materialized.contains_key(&table.id);
+    let is_materialized = catalog.materialized().contains_key(&table.id);
     let seconds = || options::parse_seconds(name, value.unwrap_or("none"));
     let change = match (name, value) {
         ("refresh", _) if is_materialized => {

@@ -65,7 +65,7 @@ impl Closure {
     fn check_keeps_partition_keys(&self, catalog: &Catalog) -> Result<()> {
         for object in &self.objects {
             if let ObjectId::Column(id, column) = object
-                && let Some(table) = catalog.tables.get(id)
+                && let Some(table) = catalog.tables().get(id)
                 && table.columns.iter().any(|own| own.id == *column && own.key_expression().is_some())
             {
                 let message = format!("cannot drop a part of the partition key of relation \"{}\"", table.name);
@@ -82,7 +82,7 @@ impl Closure {
         let mut preview = CatalogPreview::new(binder, bound);
         for object in &self.objects {
             let binder = preview.after(bound)?;
-            if binder.catalog.has_object(object) {
+            if binder.catalog.objects().contains(object) {
                 drop_one(&binder, object, bound)?;
             }
         }
@@ -149,13 +149,13 @@ fn has_dependents(binder: &Binder<'_>, objects: &[ObjectId], closure: &Closure) 
 /// Orders the kinds of objects so that each step leaves a consistent catalog.
 fn phase(catalog: &Catalog, object: &ObjectId) -> u8 {
     match object {
-        ObjectId::Constraint(id, name) => match catalog.tables.get(id) {
+        ObjectId::Constraint(id, name) => match catalog.tables().get(id) {
             Some(table) if table.primary_key.as_ref() == Some(name) => 3,
             Some(table) if table.index_names().any(|index| index == name) => 2,
             _ => 0,
         },
         ObjectId::Default(..) | ObjectId::Trigger(..) | ObjectId::Policy(..) | ObjectId::Consumer(_) => 0,
-        ObjectId::Relation(id) if !catalog.sequences.contains_key(id) => 1,
+        ObjectId::Relation(id) if !catalog.sequences().contains_key(id) => 1,
         ObjectId::Index(..) => 2,
         ObjectId::Column(..) | ObjectId::Fragment(..) => 4,
         ObjectId::Schema(_) => 6,
@@ -170,10 +170,10 @@ fn drop_one(binder: &Binder<'_>, object: &ObjectId, bound: &mut BoundDdl) -> Res
     }
     let Some(id) = object.root() else { return Ok(()) };
     let name = ownership::name_of(catalog, id);
-    let column_name = |column| catalog.column_name(id, column).unwrap_or_default().to_owned();
+    let column_name = |column| catalog.objects().column_name(id, column).unwrap_or_default().to_owned();
     let alter_table = |change| CatalogCommand::AlterTable { table: name.clone(), change };
     let alter_type = |change| CatalogCommand::Type(TypeCommand::Alter { id, change });
-    let command = match (object.clone(), catalog.tables.get(&id)) {
+    let command = match (object.clone(), catalog.tables().get(&id)) {
         (ObjectId::Relation(_), _) => match object::kind_of(catalog, object) {
             ObjectKind::View => CatalogCommand::DropView { name, cascade: true },
             ObjectKind::Sequence => CatalogCommand::DropSequence { name },

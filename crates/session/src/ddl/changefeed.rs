@@ -14,7 +14,7 @@ const TOMBSTONES: &str = "tombstones";
 
 pub(crate) fn bind(binder: &Binder<'_>, name: &str, action: &ChangefeedAction) -> Result<BoundDdl> {
     let command = |change| CatalogCommand::Changefeed(name.to_owned(), change);
-    let exists = binder.catalog.changefeed(name).is_ok();
+    let exists = binder.catalog.changefeeds().require(name).is_ok();
     Ok(match action {
         ChangefeedAction::Create(create) if create.if_not_exists && exists => {
             BoundDdl::skipped("CREATE CHANGEFEED", "42710", format!("changefeed \"{name}\" already exists, skipping"))
@@ -68,7 +68,7 @@ fn table_names(binder: &Binder<'_>, names: &[QualifiedName]) -> Result<Vec<Relat
 fn create_topic(binder: &Binder<'_>, create: &CreateChangefeed) -> Result<BoundDdl> {
     let mut topic_options = create.options.clone();
     topic_options.retain(|option| !is_named(option, INITIAL) && !is_named(option, TOMBSTONES));
-    if binder.catalog.names.contains_key(&RelationName::public(&create.topic)) {
+    if binder.catalog.names().contains_key(&RelationName::public(&create.topic)) {
         if topic_options.is_empty() && create.tablespace.is_none() {
             return Ok(BoundDdl::empty("CREATE TOPIC"));
         }

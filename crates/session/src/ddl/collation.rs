@@ -30,13 +30,13 @@ pub(super) fn resolve(binder: &Binder<'_>, name: Option<&QualifiedName>, ty: Typ
         }
     }
     let mut schemas = binder.schemas_for(name)?.into_iter();
-    let found = schemas.find_map(|schema| binder.catalog.collation(&RelationName::new(schema, bare)));
+    let found = schemas.find_map(|schema| binder.catalog.collations().named(&RelationName::new(schema, bare)));
     found.map(|collation| Some(CollationRef::Defined(collation.id))).ok_or_else(|| Rules::undefined(bare))
 }
 
 /// Returns true if the default collation of the current database does not compare bytewise.
 pub(super) fn has_icu_default(binder: &Binder<'_>) -> bool {
-    binder.catalog.default_order(binder.identity.database).is_some()
+    binder.catalog.databases().default_order(binder.identity.database).is_some()
 }
 
 /// Resolves the locale options of CREATE DATABASE. Returns `None` for `C`.
@@ -94,7 +94,7 @@ pub(super) fn create(
 ) -> Result<BoundDdl> {
     const TAG: &str = "CREATE COLLATION";
     let name = binder.new_name(name)?;
-    if if_not_exists && binder.catalog.collation(&name).is_some() {
+    if if_not_exists && binder.catalog.collations().named(&name).is_some() {
         return Ok(BoundDdl::skipped(TAG, "42710", format!("collation \"{name}\" already exists, skipping")));
     }
     let bytewise = Collation { id: RelationId(0), name, icu: false, locale: "C".into(), deterministic: true };
@@ -118,7 +118,7 @@ fn copy(binder: &Binder<'_>, source: &OptionValue, bytewise: Collation) -> Resul
     Ok(match resolve(binder, Some(&source), TypeId::TEXT)? {
         None => return Err(invalid("collation \"default\" cannot be copied")),
         Some(CollationRef::Defined(id)) => {
-            Collation { name: bytewise.name, ..(*binder.catalog.collations[&id]).clone() }
+            Collation { name: bytewise.name, ..(*binder.catalog.collations()[&id]).clone() }
         }
         Some(CollationRef::BuiltIn(name)) => match Rules::named(&name).and_then(|rules| rules.locale) {
             Some(locale) => Collation { icu: true, locale: locale.to_string(), ..bytewise },

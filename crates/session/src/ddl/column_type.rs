@@ -112,7 +112,7 @@ impl TypeChange {
         let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
         let keeps_values = self.is_cast && (are_integers || old == new || is_widening(old, new));
         let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
-        let child = catalog.tables_tagged(Tag::DerivedFrom(table.id)).find(|child| match child.fragmentation {
+        let child = catalog.tags().tables(Tag::DerivedFrom(table.id)).find(|child| match child.fragmentation {
             Fragmentation::Derived { parent, parent_column, direct: false, .. } => {
                 parent == table.id && (places_rows || parent_column == self.old.id)
             }
@@ -130,7 +130,8 @@ impl TypeChange {
     fn keeps_storage(&self, catalog: &Catalog, table: &Table) -> bool {
         // An external database has its own copy of the type.
         let replicas = table.fragments.iter().flat_map(atoll_model::Fragment::all_replicas);
-        let mut sites = replicas.flat_map(|site| catalog.storage_sites(site)).filter_map(|id| catalog.sites.get(&id));
+        let mut sites =
+            replicas.flat_map(|site| catalog.sites().storage_sites(site)).filter_map(|id| catalog.sites().get(&id));
         let is_embedded = sites.all(|site| site.engine == SiteEngine::Embedded);
         let (old, new) = (&self.old, &self.new);
         self.is_cast
@@ -198,8 +199,8 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
     let role = if rewritten.iter().all(|change| change.is_cast) { CopyRole::Owner } else { CopyRole::Caller };
     rebuild::rebuild(binder, table, layout, &values, role, bound);
     let catalog = preview.after(bound)?.catalog;
-    for old in binder.catalog.co_located_tables(table.id).iter().skip(1) {
-        if catalog.tables.get(&old.id).is_some_and(|new| new.fragmentation != old.fragmentation) {
+    for old in binder.catalog.placement().co_located_tables(table.id).iter().skip(1) {
+        if catalog.tables().get(&old.id).is_some_and(|new| new.fragmentation != old.fragmentation) {
             let message =
                 format!("table \"{}\" is no longer co-located, because its parent's key has another type", old.name);
             bound.warning("01000", message);
@@ -207,9 +208,9 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
     }
     for dependent in &affected {
         if let ObjectId::Constraint(id, name) = dependent
-            && let Some(table) = catalog.tables.get(id).filter(|table| validation::is_valid(table, name))
+            && let Some(table) = catalog.tables().get(id).filter(|table| validation::is_valid(table, name))
         {
-            bound.steps.extend(validation::constraint(catalog, table, name, catalog.owner_of(table.id))?);
+            bound.steps.extend(validation::constraint(catalog, table, name, catalog.security().owner_of(table.id))?);
         }
     }
     Ok(())
@@ -220,16 +221,16 @@ fn check_dependent(binder: &Binder<'_>, column: &Column, dependent: &ObjectId) -
     let (catalog, name) = (binder.catalog, &column.name);
     let (usage, rule) = match dependent {
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
-        ObjectId::Relation(id) if catalog.sequences.contains_key(id) => return Ok(()),
+        ObjectId::Relation(id) if catalog.sequences().contains_key(id) => return Ok(()),
         ObjectId::Column(id, generated) => {
-            let Some(generated) = catalog.column_name(*id, *generated) else {
+            let Some(generated) = catalog.objects().column_name(*id, *generated) else {
                 let message = format!("cannot alter column \"{name}\" because it is part of a partition key");
                 return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
             };
             return Err(Error::unsupported("cannot alter type of a column used by a generated column")
                 .detail(format!("Column \"{name}\" is used by generated column \"{generated}\".")));
         }
-        ObjectId::Relation(id) if !catalog.endpoints.contains_key(id) => ("by a view or rule", "rule _RETURN on "),
+        ObjectId::Relation(id) if !catalog.endpoints().contains_key(id) => ("by a view or rule", "rule _RETURN on "),
         ObjectId::Trigger(..) => ("in a trigger definition", ""),
         ObjectId::Policy(..) => ("in a policy definition", ""),
         ObjectId::Routine(_) => ("by a function or procedure", ""),

@@ -101,7 +101,7 @@ fn referenced_table(binder: &Binder<'_>, child: &RelationName, name: &tree::Qual
         return Ok(BLOBS_TABLE.into());
     }
     let mut candidates = binder.schemas_for(name)?.into_iter().map(|schema| RelationName::new(schema, &name.name));
-    let found = candidates.find(|candidate| candidate == child || binder.catalog.names.contains_key(candidate));
+    let found = candidates.find(|candidate| candidate == child || binder.catalog.names().contains_key(candidate));
     found.map_or_else(|| binder.relation_name(name), Ok)
 }
 
@@ -145,7 +145,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut NewTable, constraint: TableCo
 pub(super) fn add_supporting_indexes(binder: &Binder<'_>, table: &mut NewTable) {
     for column in &table.columns {
         let is_referencing = table.foreign_keys.iter().any(|key| key.columns.contains(&column.name));
-        if is_referencing && binder.catalog.needs_sort_key(&super::generated::draft_column(column, 0)) {
+        if is_referencing && binder.catalog.objects().needs_sort_key(&super::generated::draft_column(column, 0)) {
             table.uniques.push(NewIndex::new(vec![column.name.clone()]));
         }
     }

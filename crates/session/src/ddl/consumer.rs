@@ -52,8 +52,9 @@ fn create_consumer(create: &CreateConsumer, binder: &Binder<'_>) -> Result<Bound
     let (catalog, definition) = (binder.catalog, Box::new(consumer_definition(binder, create)?));
     // The catalog reports a relation that is not a topic.
     let depends_on = if catalog.is_topic(&definition.topic) { dependencies(&definition, binder)? } else { vec![] };
-    let is_new = catalog.consumer(&definition.name).is_none();
-    let is_at_broker = catalog.table(&definition.topic).is_some_and(|topic| catalog.broker_topic(topic.id).is_some());
+    let is_new = catalog.consumers().named(&definition.name).is_none();
+    let is_at_broker =
+        catalog.table(&definition.topic).is_some_and(|topic| catalog.topics().broker_topic(topic.id).is_some());
     let backlog = (is_new && !is_at_broker).then(|| enqueue(&definition, public_name(&definition.topic)));
     let command = CatalogCommand::CreateConsumer { definition, depends_on, replace: create.or_replace };
     let mut bound = BoundDdl::single("CREATE CONSUMER", command);
@@ -75,9 +76,10 @@ fn dependencies(consumer: &ConsumerDefinition, binder: &Binder<'_>) -> Result<Ve
 
 fn alter_consumer(name: &str, action: &ConsumerAction, catalog: &Catalog) -> Result<BoundDdl> {
     let consumer = catalog
-        .consumer(name)
+        .consumers()
+        .named(name)
         .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("consumer {name} does not exist")))?;
-    let steps = match catalog.broker_topic(consumer.topic) {
+    let steps = match catalog.topics().broker_topic(consumer.topic) {
         Some(_) => replay_from_broker(&consumer.definition, action),
         None => replay_from_table(&consumer.definition, action)?,
     };
@@ -184,7 +186,7 @@ fn drop_consumers(names: &[ObjectName], if_exists: bool, catalog: &Catalog) -> R
     let mut bound = BoundDdl::empty("DROP CONSUMER");
     for name in names {
         let name = plain_name(name)?.name.to_string();
-        if if_exists && catalog.consumer(&name).is_none() {
+        if if_exists && catalog.consumers().named(&name).is_none() {
             bound.notice("00000", format!("consumer {name} does not exist, skipping"));
         } else {
             bound.apply(CatalogCommand::DropConsumer { name });

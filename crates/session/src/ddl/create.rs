@@ -59,7 +59,7 @@ fn define(
         ObjectKind::MaterializedView => "CREATE MATERIALIZED VIEW",
         _ => "CREATE TABLE",
     };
-    if create.if_not_exists && binder.catalog.names.contains_key(&name) {
+    if create.if_not_exists && binder.catalog.names().contains_key(&name) {
         return Ok(BoundDdl::skipped_existing(tag, &name));
     }
     let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
@@ -73,7 +73,8 @@ fn define(
     let broker = topic::broker_topic_definition(binder, create, &options)?;
     check_intervals(create.kind, &options)?;
     // The columns of an existing MySQL table cannot hold more than the base types do.
-    let is_mysql = |name: &String| binder.catalog.site(name).is_some_and(|site| site.engine == SiteEngine::Mysql);
+    let is_mysql =
+        |name: &String| binder.catalog.sites().named(name).is_some_and(|site| site.engine == SiteEngine::Mysql);
     let is_mysql_table = adopted.is_some() && options.sites.iter().any(is_mysql);
     let binder = &Binder { exact_types: binder.exact_types && !is_mysql_table, ..*binder };
     let mut table = NewTable::new(&name, columns.unwrap_or_default());

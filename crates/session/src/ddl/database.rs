@@ -49,7 +49,7 @@ fn denied(message: impl Into<String>) -> Error {
 
 pub(super) fn database_named<'c>(catalog: &'c Catalog, name: &str) -> Result<&'c Database> {
     let missing = || Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"));
-    catalog.database(name).map(|database| &**database).ok_or_else(missing)
+    catalog.databases().named(name).map(|database| &**database).ok_or_else(missing)
 }
 
 fn owned_database<'c>(binder: &Binder<'c>, name: &str) -> Result<&'c Database> {
@@ -59,13 +59,13 @@ fn owned_database<'c>(binder: &Binder<'c>, name: &str) -> Result<&'c Database> {
 
 /// Checks that the current role can become `role`.
 pub(super) fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {
-    binder.catalog.role_named(role)?;
-    let is_member = binder.catalog.can_set_role(&binder.identity.current_user, role);
+    binder.catalog.roles().require(role)?;
+    let is_member = binder.catalog.security().can_set_role(&binder.identity.current_user, role);
     if is_member { Ok(()) } else { Err(denied(format!("must be member of role \"{role}\""))) }
 }
 
 fn check_create_db(binder: &Binder<'_>, action: &str) -> Result<()> {
-    let role = binder.catalog.role_named(&binder.identity.current_user)?;
+    let role = binder.catalog.roles().require(&binder.identity.current_user)?;
     if role.superuser || role.create_db {
         Ok(())
     } else {
@@ -82,10 +82,10 @@ pub(crate) fn schema_and_owner(create: &CreateSchema, identity: &Identity) -> Re
 
 fn create_schema(binder: &Binder<'_>, create: &CreateSchema) -> Result<BoundDdl> {
     let ((name, owner), database) = (schema_and_owner(create, binder.identity)?, binder.identity.database);
-    if create.if_not_exists && (is_system_schema(&name) || binder.catalog.schema(database, &name).is_some()) {
+    if create.if_not_exists && (is_system_schema(&name) || binder.catalog.schemas().named(database, &name).is_some()) {
         return Ok(BoundDdl::skipped("CREATE SCHEMA", "42P06", format!("schema \"{name}\" already exists, skipping")));
     }
-    binder.catalog.check_privileges(
+    binder.catalog.security().check_privileges(
         &binder.identity.current_user,
         Securable::Database(database),
         Privileges::CREATE,
@@ -189,7 +189,7 @@ fn rename_or_transfer(binder: &Binder<'_>, database: &Database, action: &ObjectA
         }
         ObjectAction::OwnerTo(owner) => {
             let (object, owner) = (Securable::Database(database.id), role_name(owner, binder.identity)?);
-            if binder.catalog.owner(object) != owner {
+            if binder.catalog.security().owner(object) != owner {
                 check_create_db(binder, "change owner of")?;
             }
             CatalogCommand::ChangeOwner { object, owner }
@@ -201,7 +201,7 @@ fn rename_or_transfer(binder: &Binder<'_>, database: &Database, action: &ObjectA
 
 fn drop_database(binder: &Binder<'_>, drop: &DropObjects) -> Result<BoundDdl> {
     let name = &plain_name(drop.names.first().ok_or_else(|| Error::internal("DROP has no name"))?)?.name;
-    if drop.if_exists && binder.catalog.database(name).is_none() {
+    if drop.if_exists && binder.catalog.databases().named(name).is_none() {
         return Ok(BoundDdl::skipped(
             "DROP DATABASE",
             "00000",
@@ -212,7 +212,8 @@ fn drop_database(binder: &Binder<'_>, drop: &DropObjects) -> Result<BoundDdl> {
     if database == binder.identity.database {
         return Err(Error::new(ErrorKind::ObjectInUse, "cannot drop the currently open database"));
     }
-    let schemas: Vec<_> = binder.catalog.schemas_of(database).map(|schema| ObjectId::Schema(schema.id)).collect();
+    let schemas: Vec<_> =
+        binder.catalog.schemas().in_database(database).map(|schema| ObjectId::Schema(schema.id)).collect();
     // The catalog refuses to drop the default database.
     let schemas = if database == DatabaseId::DEFAULT { vec![] } else { schemas };
     let identity = Identity { database, ..binder.identity.clone() };
@@ -234,13 +235,17 @@ pub(crate) fn drop_silently(binder: &Binder<'_>, objects: &[ObjectId], tag: &'st
 
 fn check_role_setting(binder: &Binder<'_>, role: Option<&str>, database: Option<&str>) -> Result<()> {
     role.map_or(Ok(()), check_role_is_alterable)?;
-    let (catalog, current) = (binder.catalog, binder.catalog.role_named(&binder.identity.current_user)?);
-    match (role.map(|role| catalog.role_named(role)).transpose()?, database) {
+    let (catalog, current) = (binder.catalog, binder.catalog.roles().require(&binder.identity.current_user)?);
+    match (role.map(|role| catalog.roles().require(role)).transpose()?, database) {
         _ if current.superuser => Ok(()),
         (None, None) => Err(denied("must be superuser to alter settings globally")),
         (None, Some(database)) => owned_database(binder, database).map(drop),
         (Some(role), _) if role.superuser => Err(denied("must be superuser to alter superusers")),
-        (Some(role), _) if role == current || (current.create_role && !catalog.is_protected_role(&role.name)) => Ok(()),
+        (Some(role), _)
+            if role == current || (current.create_role && !catalog.security().is_protected_role(&role.name)) =>
+        {
+            Ok(())
+        }
         (Some(_), _) => Err(denied("permission denied")),
     }
 }
@@ -253,12 +258,13 @@ fn change_default(
     change: &SettingChange,
 ) -> Result<BoundDdl> {
     let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
-    probe.set_session_user(user, binder.catalog.is_superuser(user));
+    probe.set_session_user(user, binder.catalog.roles().is_superuser(user));
     let reset = |name: String| NamespaceCommand::ResetDefaults { database, role: role.clone(), name: Some(name) };
     let (name, value) = match change {
         SettingChange::Reset(None) => {
             let mut bound = BoundDdl::empty(tag);
-            for default in binder.catalog.session_defaults.iter().filter(|d| d.database == database && d.role == role) {
+            for default in binder.catalog.session_defaults().iter().filter(|d| d.database == database && d.role == role)
+            {
                 // As in PostgreSQL, the settings that the user may not change remain.
                 if !probe.set(&default.name, None).is_err_and(|e| e.kind() == ErrorKind::InsufficientPrivilege) {
                     bound.apply(CatalogCommand::Namespace(reset(default.name.clone())));

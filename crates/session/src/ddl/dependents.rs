@@ -22,28 +22,29 @@ pub(super) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
         ObjectId::Index(id, name) | ObjectId::Constraint(id, name) => {
             let needs_key =
                 |key: &ForeignKey, table: &Table| table.keys_on(&key.parent_columns).all(|other| other == name);
-            foreign_keys(catalog, *id, |key| catalog.tables.get(id).is_some_and(|t| needs_key(key, t)))
+            foreign_keys(catalog, *id, |key| catalog.tables().get(id).is_some_and(|t| needs_key(key, t)))
         }
         ObjectId::Fragment(id, name) => {
-            let members = catalog.tables.get(id).map_or(vec![], |table| partition_members(table, name));
+            let members = catalog.tables().get(id).map_or(vec![], |table| partition_members(table, name));
             [members, triggers(catalog, [*id], |own| own.fragment() == Some(name.as_str()))].concat()
         }
         ObjectId::Type(id) => users_of_type(catalog, *id),
         ObjectId::Routine(id) => {
-            let aggregates = catalog.routines.values().filter(|routine| routine.support_functions().any(|f| f == *id));
+            let aggregates =
+                catalog.routines().values().filter(|routine| routine.support_functions().any(|f| f == *id));
             let calls = |trigger: &Trigger| trigger.function == TriggerFunction::Routine(*id);
             aggregates
                 .map(|routine| ObjectId::Routine(routine.id))
-                .chain(triggers(catalog, catalog.triggers.keys().copied(), calls))
+                .chain(triggers(catalog, catalog.triggers().keys().copied(), calls))
                 .collect()
         }
-        ObjectId::Collation(id) => columns(catalog, &catalog.tagged(Tag::Collated), |_, column| {
+        ObjectId::Collation(id) => columns(catalog, &catalog.tags().ids(Tag::Collated), |_, column| {
             column.collation == Some(CollationRef::Defined(*id))
         }),
         ObjectId::Extension(id) => {
-            let all = catalog.tables.keys().chain(catalog.types.keys()).chain(catalog.routines.keys());
+            let all = catalog.tables().keys().chain(catalog.types().keys()).chain(catalog.routines().keys());
             type_users(catalog, &Vec::from_iter(all.copied()), |ty, user| {
-                let database = catalog.database_of(user.schema());
+                let database = catalog.schemas().database_of(user.schema());
                 let installed = extension_of(ty.oid).and_then(|extension| catalog.extension(database, extension.name));
                 installed.is_some_and(|extension| extension.id == *id)
             })
@@ -63,14 +64,14 @@ pub(super) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
 /// Returns true if a dependent is dropped with `object` even without CASCADE.
 pub(super) fn is_automatic(catalog: &Catalog, object: &ObjectId, dependent: &ObjectId) -> bool {
     match (object, dependent) {
-        (ObjectId::Relation(_) | ObjectId::Column(..), ObjectId::Relation(id)) => catalog.sequences.contains_key(id),
+        (ObjectId::Relation(_) | ObjectId::Column(..), ObjectId::Relation(id)) => catalog.sequences().contains_key(id),
         (
             ObjectId::Column(own, _) | ObjectId::Fragment(own, _),
             ObjectId::Index(id, _) | ObjectId::Constraint(id, _),
         ) => own == id,
         (ObjectId::Fragment(..), ObjectId::Fragment(..) | ObjectId::Trigger(..)) => true,
         (ObjectId::Relation(own), ObjectId::Trigger(id, name)) => {
-            catalog.triggers_of(*id).iter().any(|t| t.name == *name && t.referenced_table == Some(*own))
+            catalog.triggers().of(*id).iter().any(|t| t.name == *name && t.referenced_table == Some(*own))
         }
         _ => false,
     }
@@ -78,7 +79,7 @@ pub(super) fn is_automatic(catalog: &Catalog, object: &ObjectId, dependent: &Obj
 
 /// Replaces the index of a constraint with that constraint, and a generation expression with its column.
 fn droppable(catalog: &Catalog, object: ObjectId) -> ObjectId {
-    let Some(table) = object.parent().and_then(|id| catalog.tables.get(&id)) else { return object };
+    let Some(table) = object.parent().and_then(|id| catalog.tables().get(&id)) else { return object };
     match object {
         ObjectId::Index(id, name) if !table.declared_indexes().any(|index| index.name == name && !index.constraint) => {
             ObjectId::Constraint(id, name)
@@ -91,17 +92,17 @@ fn droppable(catalog: &Catalog, object: ObjectId) -> ObjectId {
 }
 
 fn schema_members(catalog: &Catalog, schema: SchemaId) -> Vec<ObjectId> {
-    let relations = catalog.names.iter().filter_map(|(name, object)| match *object {
+    let relations = catalog.names().iter().filter_map(|(name, object)| match *object {
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) | NamedObject::Endpoint(id) => {
             Some((name, ObjectId::Relation(id)))
         }
         NamedObject::Fragment(_) | NamedObject::Index(_) => None,
     });
     relations
-        .chain(catalog.types.values().map(|ty| (&ty.name, ObjectId::Type(ty.id))))
-        .chain(catalog.routines.values().map(|routine| (&routine.name, ObjectId::Routine(routine.id))))
-        .chain(catalog.collations.values().map(|collation| (&collation.name, ObjectId::Collation(collation.id))))
-        .chain(catalog.extensions.values().map(|extension| (&extension.name, ObjectId::Extension(extension.id))))
+        .chain(catalog.types().values().map(|ty| (&ty.name, ObjectId::Type(ty.id))))
+        .chain(catalog.routines().values().map(|routine| (&routine.name, ObjectId::Routine(routine.id))))
+        .chain(catalog.collations().values().map(|collation| (&collation.name, ObjectId::Collation(collation.id))))
+        .chain(catalog.extensions().values().map(|extension| (&extension.name, ObjectId::Extension(extension.id))))
         .filter(|(name, _)| name.schema() == schema && name.system_name().is_none())
         .map(|(_, object)| object)
         .collect()
@@ -109,25 +110,26 @@ fn schema_members(catalog: &Catalog, schema: SchemaId) -> Vec<ObjectId> {
 
 fn of_relation(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {
     let reader = |id: RelationId| {
-        if catalog.consumers.contains_key(&id) { ObjectId::Consumer(id) } else { ObjectId::Relation(id) }
+        if catalog.consumers().contains_key(&id) { ObjectId::Consumer(id) } else { ObjectId::Relation(id) }
     };
     // This also covers stored statements that can no longer be bound.
-    let mut found: Vec<_> = catalog.tagged(Tag::Reads(id)).into_iter().map(reader).collect();
-    found.extend(catalog.tagged(Tag::OwnedBy(id)).into_iter().map(ObjectId::Relation));
+    let mut found: Vec<_> = catalog.tags().ids(Tag::Reads(id)).into_iter().map(reader).collect();
+    found.extend(catalog.tags().ids(Tag::OwnedBy(id)).into_iter().map(ObjectId::Relation));
     found.extend(foreign_keys(catalog, id, |_| true));
-    found.extend(triggers(catalog, catalog.tagged(Tag::TriggerFrom(id)), |own| own.referenced_table == Some(id)));
+    found.extend(triggers(catalog, catalog.tags().ids(Tag::TriggerFrom(id)), |own| own.referenced_table == Some(id)));
     found.extend(users_of_type(catalog, id));
-    for table in catalog.tables_tagged(Tag::UsesSequence(id)) {
-        let generated = table.columns.iter().filter(|column| catalog.sequence_of(column).is_some_and(|s| s.id == id));
+    for table in catalog.tags().tables(Tag::UsesSequence(id)) {
+        let generated =
+            table.columns.iter().filter(|column| catalog.sequences().of_column(column).is_some_and(|s| s.id == id));
         found.extend(generated.map(|column| ObjectId::Default(table.id, column.id)));
     }
     found
 }
 
 fn of_column(catalog: &Catalog, id: RelationId, column: ColumnId) -> Vec<ObjectId> {
-    let Some(table) = catalog.tables.get(&id) else { return vec![] };
+    let Some(table) = catalog.tables().get(&id) else { return vec![] };
     let mut found = foreign_keys(catalog, id, |key| key.parent_columns.contains(&column));
-    let owned = catalog.owned_sequences(id).filter(|sequence| sequence.owned_by == Some((id, column)));
+    let owned = catalog.tags().owned_sequences(id).filter(|sequence| sequence.owned_by == Some((id, column)));
     found.extend(owned.map(|sequence| ObjectId::Relation(sequence.id)));
     found.extend(triggers(catalog, [id], |trigger| trigger.columns.contains(&column)));
     let indexes = table.declared_indexes().filter(|index| index.declared().columns().any(|own| *own == column));
@@ -150,8 +152,9 @@ fn index_users(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
         (_, "btree_gist") => method == "gist" && matches!(key.operator.as_deref(), Some("=" | "<>")),
         (_, name) => method == name,
     };
-    let database = catalog.database_of(name.schema());
-    let tables = catalog.tables.values().filter(|table| catalog.database_of(table.name.schema()) == database);
+    let database = catalog.schemas().database_of(name.schema());
+    let tables =
+        catalog.tables().values().filter(|table| catalog.schemas().database_of(table.name.schema()) == database);
     let all = tables.flat_map(|table| table.declared_indexes().map(|index| (table.id, index)));
     all.filter(|(_, index)| index.definition.iter().any(|own| own.keys.iter().any(|key| uses(&own.method, key))))
         .map(|(id, index)| ObjectId::Index(id, index.name.clone()))
@@ -166,7 +169,7 @@ fn partition_members(table: &Table, fragment: &str) -> Vec<ObjectId> {
 }
 
 fn users_of_type(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {
-    type_users(catalog, &catalog.tagged(Tag::UsesType(id)), |ty, _| ty.object() == Some(id))
+    type_users(catalog, &catalog.tags().ids(Tag::UsesType(id)), |ty, _| ty.object() == Some(id))
 }
 
 /// Returns the columns, types and routines that are declared with a type. `is_used` also gets the user's name.
@@ -177,14 +180,14 @@ fn type_users(
 ) -> Vec<ObjectId> {
     let mut found =
         columns(catalog, among, |table, column| column.declared.is_some_and(|own| is_used(&own.ty, &table.name)));
-    for ty in among.iter().filter_map(|id| catalog.types.get(id)) {
+    for ty in among.iter().filter_map(|id| catalog.types().get(id)) {
         let used = (1..).zip(ty.components()).filter(|(_, component)| is_used(component, &ty.name));
         found.extend(used.map(|(number, _)| match ty.kind {
             TypeKind::Composite(_) => ObjectId::Column(ty.id, ColumnId(number)),
             _ => ObjectId::Type(ty.id),
         }));
     }
-    let routines = among.iter().filter_map(|id| catalog.routines.get(id));
+    let routines = among.iter().filter_map(|id| catalog.routines().get(id));
     let routines = routines.filter(|routine| routine.types().any(|ty| is_used(ty, &routine.name)));
     found.extend(routines.map(|routine| ObjectId::Routine(routine.id)));
     found
@@ -192,10 +195,10 @@ fn type_users(
 
 /// Returns the matching columns. A materialized view stands for its columns, which cannot be dropped separately.
 fn columns(catalog: &Catalog, tables: &[RelationId], matches: impl Fn(&Table, &Column) -> bool) -> Vec<ObjectId> {
-    let tables = tables.iter().filter_map(|id| catalog.tables.get(id));
+    let tables = tables.iter().filter_map(|id| catalog.tables().get(id));
     let all = tables.flat_map(|table| table.columns.iter().map(move |column| (table, column)));
     all.filter(|(table, column)| matches(table, column))
-        .map(|(table, column)| match catalog.materialized.get(&table.id) {
+        .map(|(table, column)| match catalog.materialized().get(&table.id) {
             Some(_) => ObjectId::Relation(table.id),
             None => ObjectId::Column(table.id, column.id),
         })
@@ -203,7 +206,7 @@ fn columns(catalog: &Catalog, tables: &[RelationId], matches: impl Fn(&Table, &C
 }
 
 fn foreign_keys(catalog: &Catalog, parent: RelationId, matches: impl Fn(&ForeignKey) -> bool) -> Vec<ObjectId> {
-    let found = catalog.references_to(parent).filter(|(_, key)| matches(key));
+    let found = catalog.tags().references_to(parent).filter(|(_, key)| matches(key));
     found.map(|(table, key)| ObjectId::Constraint(table.id, key.name.clone())).collect()
 }
 
@@ -212,6 +215,6 @@ fn triggers(
     relations: impl IntoIterator<Item = RelationId>,
     matches: impl Fn(&Trigger) -> bool,
 ) -> Vec<ObjectId> {
-    let all = relations.into_iter().flat_map(|id| catalog.triggers_of(id).iter().map(move |trigger| (id, trigger)));
+    let all = relations.into_iter().flat_map(|id| catalog.triggers().of(id).iter().map(move |trigger| (id, trigger)));
     all.filter(|(_, trigger)| matches(trigger)).map(|(id, t)| ObjectId::Trigger(id, t.name.clone())).collect()
 }

@@ -48,7 +48,7 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateDomain) -> Result<Bound
 }
 
 fn definition_of(catalog: &Catalog, ty: TypeRef) -> Option<&DomainType> {
-    match &catalog.types.get(&RelationId(ty.oid))?.kind {
+    match &catalog.types().get(&RelationId(ty.oid))?.kind {
         TypeKind::Domain(domain) if !ty.array => Some(domain),
         _ => None,
     }
@@ -152,8 +152,11 @@ pub(super) fn columns_with<'a>(
     catalog: &'a Catalog,
     ty: &'a UserType,
 ) -> impl Iterator<Item = (&'a Table, &'a Column)> {
-    let columns = catalog.tables.values().flat_map(|table| table.columns.iter().map(move |column| (&**table, column)));
-    columns.filter(move |(_, column)| column.declared.is_some_and(|declared| catalog.type_contains(declared.ty, ty.id)))
+    let columns =
+        catalog.tables().values().flat_map(|table| table.columns.iter().map(move |column| (&**table, column)));
+    columns.filter(move |(_, column)| {
+        column.declared.is_some_and(|declared| catalog.objects().type_contains(declared.ty, ty.id))
+    })
 }
 
 /// Returns the steps that test all stored values of a domain against a CHECK constraint, or else NOT NULL.
@@ -172,7 +175,7 @@ fn validate(catalog: &Catalog, ty: &UserType, check: Option<&DomainCheck>) -> Re
             let message = format!("cannot alter type \"{}\" because column \"{table}.{name}\" uses it", ty.name);
             return Err(Error::unsupported(message));
         }
-        if catalog.materialized(table).is_some_and(|view| view.as_of.is_none()) {
+        if catalog.materialized_view(table).is_some_and(|view| view.as_of.is_none()) {
             continue;
         }
         let values = FromItem::Subquery {
@@ -185,8 +188,8 @@ fn validate(catalog: &Catalog, ty: &UserType, check: Option<&DomainCheck>) -> Re
         steps.push(DdlStep::Check {
             locked_tables: vec![table.clone()],
             query: Query { limit: Some(build::integer(1)), ..query }.into(),
-            owner: Some(catalog.owner_of(ty.id).to_owned()),
-            error: error.schema(catalog.schema_name(table.schema())).table(table).column(name),
+            owner: Some(catalog.security().owner_of(ty.id).to_owned()),
+            error: error.schema(catalog.schemas().name_of(table.schema())).table(table).column(name),
         });
     }
     Ok(steps)

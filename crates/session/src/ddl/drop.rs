@@ -65,10 +65,10 @@ fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
         object::check_owner(binder, target)?;
     }
     let user = match target {
-        ObjectId::Index(id, name) => (catalog.tables.get(id))
+        ObjectId::Index(id, name) => (catalog.tables().get(id))
             .filter(|table| table.declared_indexes().all(|index| index.name != *name || index.constraint))
             .map(|_| ObjectId::Constraint(*id, name.clone())),
-        ObjectId::Relation(id) => (catalog.sequences.get(id).filter(|sequence| sequence.traits.identity))
+        ObjectId::Relation(id) => (catalog.sequences().get(id).filter(|sequence| sequence.traits.identity))
             .and_then(|sequence| sequence.owned_by)
             .map(|(table, column)| ObjectId::Column(table, column)),
         _ => None,
@@ -91,10 +91,10 @@ pub(super) fn truncate(
     let mut tables: Vec<RelationName> = vec![];
     for target in targets {
         let name = binder.relation_name(&target.name)?;
-        match catalog.names.get(&name).ok_or_else(|| undefined_table(&name))? {
-            NamedObject::Table(_) if catalog.materialized(&name).is_none() => {}
+        match catalog.names().get(&name).ok_or_else(|| undefined_table(&name))? {
+            NamedObject::Table(_) if catalog.materialized_view(&name).is_none() => {}
             NamedObject::Fragment(id) => {
-                if catalog.has_tagged(Tag::References(*id)) {
+                if catalog.tags().any(Tag::References(*id)) {
                     return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
                         .hint("Use DELETE to remove the rows of one fragment."));
                 }
@@ -109,7 +109,7 @@ pub(super) fn truncate(
     }
     let mut next = 0;
     while let Some(parent) = tables.get(next).and_then(|name| catalog.table(name)) {
-        for child in catalog.tables_tagged(Tag::References(parent.id)) {
+        for child in catalog.tags().tables(Tag::References(parent.id)) {
             if tables.contains(&child.name) {
                 continue;
             }

@@ -38,7 +38,7 @@ pub(super) fn bind_check(
 ) -> Result<BoundCheck> {
     let typed = columns.iter().map(|(name, ty)| (Name::from(*name), ty.clone()));
     let mut row = schema::input_table(table, typed);
-    std::sync::Arc::make_mut(&mut row).schema = binder.catalog.schema_name(table.schema()).into();
+    std::sync::Arc::make_mut(&mut row).schema = binder.catalog.schemas().name_of(table.schema()).into();
     let plan = binder.plan(|context| context.check(&row, expr))?;
     reject_parameters(&plan)?;
 

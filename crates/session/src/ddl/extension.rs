@@ -21,7 +21,8 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateExtension) -> Result<Bo
             .hint("The view pg_available_extensions lists the extensions that can be installed.")
     })?;
     let (database, is_preloaded) = (binder.identity.database, PRELOADED_EXTENSIONS.contains(&extension.name));
-    let privileges = binder.catalog.privileges_of(&binder.identity.current_user, Securable::Database(database));
+    let privileges =
+        binder.catalog.security().privileges_of(&binder.identity.current_user, Securable::Database(database));
     let exists = binder.catalog.extension(database, name).is_some();
     if exists && (*if_not_exists || is_preloaded) {
         return Ok(BoundDdl::skipped(TAG, "42710", format!("extension \"{name}\" already exists, skipping")));

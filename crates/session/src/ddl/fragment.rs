@@ -68,7 +68,7 @@ pub(super) fn create_fragment(
     }
     if is_adopted {
         // The external database has not enforced these constraints on the existing rows.
-        let owner = binder.catalog.owner_of(table.id);
+        let owner = binder.catalog.security().owner_of(table.id);
         for check in &table.checks {
             bound.steps.push(validation::check(binder.catalog, &table.name, owner, &check.name, &check.expression)?);
         }
@@ -78,8 +78,10 @@ pub(super) fn create_fragment(
 
 /// Rejects a fragment's `replication` option unless it matches the mode implied by the table and the fragment's sites.
 fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
-    let is_stored_on_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
-        ([], Some(Allocation { sites, .. })) => !sites.is_empty() && sites.iter().all(|site| catalog.is_group(*site)),
+    let is_stored_on_groups = match (&options.sites[..], catalog.allocations().get(&table.id)) {
+        ([], Some(Allocation { sites, .. })) => {
+            !sites.is_empty() && sites.iter().all(|site| catalog.sites().is_group(*site))
+        }
         (site_names, _) => are_groups(site_names, catalog),
     };
     let requests_leaderless =
@@ -95,7 +97,11 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
             Err(invalid("fragment stored on a replica group must use quorum replication")
                 .hint("Omit the \"replication\" option."))
         }
-        (Some(Replication::Quorum), false) if options.sites.is_empty() && catalog.is_default_table(table) => Ok(()),
+        (Some(Replication::Quorum), false)
+            if options.sites.is_empty() && catalog.placement().is_default_table(table) =>
+        {
+            Ok(())
+        }
         (Some(Replication::Quorum), false) => Err(invalid(format!(
             "cannot create a replica group for a fragment of table \"{}\", which has replication = 'all'",
             table.name

@@ -52,12 +52,16 @@ fn bind_privileges(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDd
     check_granted_by(change.granted_by.as_ref(), binder.identity)?;
     let targets = resolve_targets(binder, grant, bound)?;
     for name in change.grantees.iter().filter_map(|role| grantee(role, binder.identity)) {
-        catalog.role_named(&name)?;
+        catalog.roles().require(&name)?;
     }
     let (whole, by_column): (Vec<_>, Vec<_>) = grant.privileges.iter().partition(|p| p.columns.is_empty());
     for object in targets {
-        let noun = catalog.default_kind(object).map_or(catalog.kind_and_name(object).0, DefaultKind::noun);
-        let requested = parse_privileges(whole.iter().copied(), catalog.applicable_privileges(object), noun, change)?;
+        let noun = catalog
+            .security()
+            .default_kind(object)
+            .map_or(catalog.objects().kind_and_name(object).0, DefaultKind::noun);
+        let requested =
+            parse_privileges(whole.iter().copied(), catalog.security().applicable_privileges(object), noun, change)?;
         if !requested.is_empty() {
             change_privileges(binder, grant, object, None, requested, bound)?;
         }
@@ -75,14 +79,15 @@ fn change_columns(
     privileges: &[&Privilege],
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let (Securable::Relation(id), Some(DefaultKind::Tables)) = (object, binder.catalog.default_kind(object)) else {
+    let (Securable::Relation(id), Some(DefaultKind::Tables)) = (object, binder.catalog.security().default_kind(object))
+    else {
         return Err(Error::new(ErrorKind::InvalidGrant, "column privileges are only valid for relations"));
     };
-    let (columns, mut requested) = (binder.catalog.securable_columns(id), BTreeMap::<_, Privileges>::new());
+    let (columns, mut requested) = (binder.catalog.objects().securable_columns(id), BTreeMap::<_, Privileges>::new());
     for privilege in privileges {
         for name in &privilege.columns {
             let column = columns.iter().find(|(_, other)| name == other).ok_or_else(|| {
-                let (_, relation) = binder.catalog.kind_and_name(object);
+                let (_, relation) = binder.catalog.objects().kind_and_name(object);
                 let message = format!("column \"{name}\" of relation \"{relation}\" does not exist");
                 Error::new(ErrorKind::UndefinedColumn, message)
             })?;
@@ -105,14 +110,14 @@ fn change_privileges(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     let (catalog, role, change) = (binder.catalog, &binder.identity.current_user, &grant.change);
-    let (grantor, grantable) = catalog.grantor_for(role, object, requested);
+    let (grantor, grantable) = catalog.security().grantor_for(role, object, requested);
     let granted = requested.intersection(grantable);
-    if grantable.is_empty() && catalog.privileges_of(role, object).is_empty() {
-        return Err(catalog.permission_denied(object));
+    if grantable.is_empty() && catalog.security().privileges_of(role, object).is_empty() {
+        return Err(catalog.security().permission_denied(object));
     }
     if let Some((sqlstate, message)) = incomplete_grant(grant, requested, granted) {
         let column = column.map(|name| format!("column \"{name}\" of relation ")).unwrap_or_default();
-        let (_, name) = catalog.kind_and_name(object);
+        let (_, name) = catalog.objects().kind_and_name(object);
         bound.warning(sqlstate, format!("{message} for {column}\"{name}\""));
     }
     if granted.is_empty() {
@@ -124,7 +129,7 @@ fn change_privileges(
     {
         target = GrantObject::Named(name.clone());
         // Revoking a privilege on a table also revokes it on each column.
-        for column in catalog.granted_columns(id).filter(|_| change.revoke) {
+        for column in catalog.access().granted_columns(id).filter(|_| change.revoke) {
             bound.cascade(command(binder, change, GrantObject::Existing(column), granted, &grantor));
         }
     }
@@ -251,7 +256,7 @@ fn is_skipped(
         }
         ObjectKind::Schema => grants("usage") && is_system_schema(name),
         ObjectKind::Language => grants("usage") && matches!(name.as_str(), "sql" | "plpgsql"),
-        ObjectKind::Database if grants("connect") && binder.catalog.database(name).is_none() => {
+        ObjectKind::Database if grants("connect") && binder.catalog.databases().named(name).is_none() => {
             bound.warning("01007", format!("no privileges were granted, because database \"{name}\" does not exist"));
             true
         }
@@ -267,8 +272,10 @@ fn is_granted_on_table(binder: &Binder<'_>, grant: &tree::Grant, name: &Qualifie
         return false;
     };
     let (table, change) = (Securable::Relation(table.id), &grant.change);
-    let requested = parse_privileges(&grant.privileges, catalog.applicable_privileges(table), "relation", change);
-    let held = |role| catalog.privileges_of(grantee(role, binder.identity).as_deref().unwrap_or("public"), table);
+    let requested =
+        parse_privileges(&grant.privileges, catalog.security().applicable_privileges(table), "relation", change);
+    let held =
+        |role| catalog.security().privileges_of(grantee(role, binder.identity).as_deref().unwrap_or("public"), table);
     super::ownership::owns(binder, table)
         && requested.is_ok_and(|requested| change.grantees.iter().map(held).all(|own| own.contains(requested)))
 }
@@ -276,22 +283,25 @@ fn is_granted_on_table(binder: &Binder<'_>, grant: &tree::Grant, name: &Qualifie
 fn all_of_class(binder: &Binder<'_>, class: ObjectClass, schemas: &[SchemaId]) -> Vec<Securable> {
     let catalog = binder.catalog;
     let ids: Vec<&RelationId> = match class {
-        ObjectClass::Tables => catalog.tables.keys().chain(catalog.views.keys()).collect(),
-        ObjectClass::Sequences => catalog.sequences.keys().collect(),
+        ObjectClass::Tables => catalog.tables().keys().chain(catalog.views().keys()).collect(),
+        ObjectClass::Sequences => catalog.sequences().keys().collect(),
         ObjectClass::Functions | ObjectClass::Procedures => {
             let is_in_class = |kind| (kind == RoutineKind::Procedure) == (class == ObjectClass::Procedures);
             catalog
-                .routines
+                .routines()
                 .values()
                 .filter(|routine| routine.kind.is_callable() && is_in_class(routine.kind))
                 .map(|routine| &routine.id)
                 .collect()
         }
-        _ => catalog.routines.values().filter(|own| own.kind.is_callable()).map(|own| &own.id).collect(),
+        _ => catalog.routines().values().filter(|own| own.kind.is_callable()).map(|own| &own.id).collect(),
     };
     // System tables have no default kind.
-    let objects = ids.into_iter().map(|id| Securable::Relation(*id)).filter(|o| catalog.default_kind(*o).is_some());
-    objects.filter(|object| catalog.location_of(*object).1.is_some_and(|schema| schemas.contains(&schema))).collect()
+    let objects =
+        ids.into_iter().map(|id| Securable::Relation(*id)).filter(|o| catalog.security().default_kind(*o).is_some());
+    objects
+        .filter(|object| catalog.objects().location_of(*object).1.is_some_and(|schema| schemas.contains(&schema)))
+        .collect()
 }
 
 fn resolve_target(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<Securable> {
@@ -318,7 +328,7 @@ fn resolve_target(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> R
 
 fn resolve_relation(binder: &Binder<'_>, kind: ObjectKind, name: &RelationName) -> Result<Securable> {
     let wrong_type = |problem: &str| Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" {problem}")));
-    match binder.catalog.names.get(name) {
+    match binder.catalog.names().get(name) {
         Some(_) if kind == ObjectKind::Sequence && binder.catalog.sequence(name).is_none() => {
             wrong_type("is not a sequence")
         }

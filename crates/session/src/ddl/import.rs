@@ -94,7 +94,7 @@ fn import_table(
     table: &SiteTable,
     name: &RelationName,
 ) -> Result<NewTable, String> {
-    if binder.catalog.names.contains_key(name) {
+    if binder.catalog.names().contains_key(name) {
         return Err("relation already exists".into());
     }
     let columns = table.columns.iter().map(|column| {

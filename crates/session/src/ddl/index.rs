@@ -24,11 +24,11 @@ const TAG: &str = "CREATE INDEX";
 pub(super) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<BoundDdl> {
     let (catalog, table_name) = (binder.catalog, binder.relation_name(&create.table.name)?);
     let name = create.name.as_deref().map(str::to_owned);
-    let exists = |name: &&String| catalog.names.contains_key(&table_name.sibling(name));
+    let exists = |name: &&String| catalog.names().contains_key(&table_name.sibling(name));
     if let Some(name) = name.as_ref().filter(|name| create.if_not_exists && exists(name)) {
         return Ok(BoundDdl::skipped_existing(TAG, name));
     }
-    catalog.names.get(&table_name).ok_or_else(|| undefined_table(&table_name))?;
+    catalog.names().get(&table_name).ok_or_else(|| undefined_table(&table_name))?;
     let table = catalog.table(&table_name).ok_or_else(|| {
         Error::new(ErrorKind::WrongObjectType, format!("cannot create index on relation \"{table_name}\""))
     })?;
@@ -106,7 +106,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &Table, mut index: NewIndex, bound
 /// Binds the generated columns and the indexes of a new table.
 pub(super) fn bind_new_table(binder: &Binder<'_>, new: &mut NewTable) -> Result<()> {
     let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
-    let table = Table::new(RelationId(binder.catalog.next_id), new.name.clone(), columns.collect());
+    let table = Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect());
     let row = schema::row_of(binder.catalog, &table)?;
     new.columns.iter_mut().try_for_each(|column| generated::bind_in(binder, &row, column))?;
     new.uniques.iter_mut().try_for_each(|index| bind(binder, &table, index))
@@ -158,11 +158,11 @@ fn bind_key<'t>(
     // Under an explicit collation, only the binder knows which strings are equal.
     let has_collate = key.column().is_none() && text.contains(" COLLATE ");
     let reads_loose_column =
-        expr.reads(|read| !binder.catalog.is_deterministic(columns[read.index()].collation.as_ref()));
+        expr.reads(|read| !binder.catalog.collations().is_deterministic(columns[read.index()].collation.as_ref()));
     let is_deterministic = !(expr.ty.id.info().collatable && (has_collate || reads_loose_column));
     if let Some(collation) = key.collation.as_deref().map(parse_type).transpose()?.map(|parsed| parsed.name) {
         let resolved = collation::resolve(binder, Some(&collation), expr.ty.id)?;
-        if !(is_deterministic && binder.catalog.is_deterministic(resolved.as_ref())) {
+        if !(is_deterministic && binder.catalog.collations().is_deterministic(resolved.as_ref())) {
             // The collation affects equality, so it becomes part of the expression.
             let collated =
                 ExprKind::Collate { operand: Box::new(parse_expression(&text)?), collation: Box::new(collation) };
@@ -195,11 +195,11 @@ pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<
     let (catalog, name, database) = (binder.catalog, reindex.name.name.as_str(), binder.identity.database);
     let tables: Vec<&Arc<Table>> = match reindex.scope {
         ReindexScope::Index | ReindexScope::Table => {
-            match (reindex.scope, catalog.names.get(&binder.relation_name(&reindex.name)?)) {
+            match (reindex.scope, catalog.names().get(&binder.relation_name(&reindex.name)?)) {
                 (_, None) => return Err(undefined_table(name)),
                 (ReindexScope::Index, Some(NamedObject::Index(id)))
                 | (ReindexScope::Table, Some(NamedObject::Table(id) | NamedObject::Fragment(id))) => {
-                    catalog.tables.get(id).into_iter().collect()
+                    catalog.tables().get(id).into_iter().collect()
                 }
                 (ReindexScope::Index, _) => {
                     return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not an index")));
@@ -209,19 +209,21 @@ pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<
         }
         ReindexScope::Schema => {
             let schema = binder.schema_named(name)?;
-            catalog.tables.values().filter(|table| table.name.schema() == schema).collect()
+            catalog.tables().values().filter(|table| table.name.schema() == schema).collect()
         }
-        _ if catalog.database_name(database) != name => {
+        _ if catalog.databases().name_of(database) != name => {
             return Err(Error::unsupported("can only reindex the currently open database"));
         }
-        ReindexScope::Database => {
-            catalog.tables.values().filter(|table| catalog.database_of(table.name.schema()) == database).collect()
-        }
+        ReindexScope::Database => catalog
+            .tables()
+            .values()
+            .filter(|table| catalog.schemas().database_of(table.name.schema()) == database)
+            .collect(),
         ReindexScope::System => Vec::new(),
     };
     let mut targets = Vec::new();
     for table in tables.into_iter().filter(|table| table.name.system_name().is_none()) {
-        if !catalog.may_maintain(&binder.identity.current_user, table.id) {
+        if !catalog.security().may_maintain(&binder.identity.current_user, table.id) {
             binder.check_owner(table.id, "table", &table.name)?;
         }
         let indexes = table.indexes.iter().filter(|index| reindex.scope != ReindexScope::Index || index.name == name);

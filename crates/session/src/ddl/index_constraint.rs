@@ -123,8 +123,8 @@ pub(crate) fn constraint_names(binder: &Binder<'_>, names: &[QualifiedName]) -> 
     let resolve = |written: &QualifiedName| {
         let (catalog, name) = (binder.catalog, written.name.as_str());
         let has_trigger =
-            |id| catalog.triggers_of(id).iter().any(|own| own.constraint.is_some() && own.declared_name() == name);
-        let tables = catalog.tables.values().filter(|table| table.has_constraint(name) || has_trigger(table.id));
+            |id| catalog.triggers().of(id).iter().any(|own| own.constraint.is_some() && own.declared_name() == name);
+        let tables = catalog.tables().values().filter(|table| table.has_constraint(name) || has_trigger(table.id));
         let schemas: Vec<_> = tables.map(|table| table.name.schema()).collect();
         let schema = binder.schemas_for(written)?.into_iter().find(|schema| schemas.contains(schema));
         let missing = || Error::new(ErrorKind::UndefinedObject, format!("constraint \"{name}\" does not exist"));

@@ -5,8 +5,8 @@
 use super::options::{self, TableOptions, invalid};
 use super::{Binder, dependents, fragment, leaderless, object, placement, undefined_table, user_relation_name};
 use atoll_model::{
-    BLOBS_TABLE, Catalog, Conflict, Error, ErrorKind, Fragmentation, LayoutRequest, NewFragment, NewFragmentation,
-    ObjectId, Replication, Result, SYSTEM_SCHEMA, Table,
+    BLOBS_TABLE, Conflict, Error, ErrorKind, Fragmentation, LayoutRequest, NewFragment, NewFragmentation, ObjectId,
+    Replication, Result, SYSTEM_SCHEMA, Table,
 };
 use atoll_query::references;
 use atoll_query::schema::Definitions;
@@ -33,7 +33,7 @@ const OPTIONS: [&str; 10] = [
 /// Resolves a table whose layout the current role may change.
 pub(crate) fn owned_table(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<Arc<Table>> {
     let is_named = |table: &&Arc<Table>| is_internal(table) && *name == super::names::public_name(&table.name);
-    if let Some(table) = binder.catalog.tables.values().find(is_named).filter(|_| kind == ObjectKind::Table) {
+    if let Some(table) = binder.catalog.tables().values().find(is_named).filter(|_| kind == ObjectKind::Table) {
         return object::check_owner(binder, &ObjectId::Relation(table.id)).map(|()| table.clone());
     }
     let resolved = user_relation_name(binder, name)?;
@@ -144,7 +144,7 @@ pub(crate) fn check_mergeable(definitions: &Arc<Definitions>, table: &Table) -> 
         let read = references::dependencies(definitions, &ObjectId::Constraint(table.id, check.name.clone()));
         let mut columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
         columns.retain(|column| read.contains(&ObjectId::Column(table.id, *column)));
-        Catalog::check_mergeable(table, &check.name, &columns)
+        atoll_model::check_mergeable(table, &check.name, &columns)
     })
 }
 

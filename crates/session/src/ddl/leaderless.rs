@@ -55,7 +55,7 @@ pub(super) fn parse_change(name: &str, value: &str, catalog: &Catalog) -> Result
 fn parse_topology(value: &str, catalog: &Catalog) -> Result<Topology> {
     let edge = |edge: &str| match edge.split("->").map(name_in_option).collect::<Vec<_>>().as_slice() {
         [from, to] if !from.is_empty() && !to.is_empty() && from != to => {
-            Ok((catalog.site_named(from)?, catalog.site_named(to)?))
+            Ok((catalog.placement().site_named(from)?, catalog.placement().site_named(to)?))
         }
         _ => Err(invalid("topology", value)
             .detail("Valid values: mesh, ring, star, or a list of edges between sites, such as 'a -> b, b -> a'.")),

@@ -80,7 +80,7 @@ fn copy_column(
         let row = atoll_query::schema::row_of(binder.catalog, source)?;
         fix_literals(binder, |binder| generated::bind_in(binder, &row, &mut copy))?;
     }
-    match (binder.catalog.sequence_of(original), binder.catalog.is_identity(original)) {
+    match (binder.catalog.sequences().of_column(original), binder.catalog.sequences().is_identity(original)) {
         (Some(&Sequence { start, increment, min, max, cycle, .. }), true)
             if includes(options, LikeOption::Identity) =>
         {

@@ -26,7 +26,9 @@ impl Binder<'_> {
             _ if name.name.starts_with(SYSTEM_SCHEMA) => Ok(Some("atoll")),
             [] => Ok(None),
             [schema] => Ok(Some(schema)),
-            [database, schema] if database == self.catalog.database_name(self.identity.database) => Ok(Some(schema)),
+            [database, schema] if database == self.catalog.databases().name_of(self.identity.database) => {
+                Ok(Some(schema))
+            }
             [_, _] => Err(Error::unsupported(format!("cross-database references are not implemented: {name}"))),
             _ => Err(Error::new(ErrorKind::Syntax, format!("improper relation name (too many dotted names): {name}"))),
         }
@@ -39,7 +41,8 @@ impl Binder<'_> {
         }
         let stored = self.identity.temporary_schema.as_deref().filter(|_| name == PG_TEMP).unwrap_or(name);
         self.catalog
-            .schema(self.identity.database, stored)
+            .schemas()
+            .named(self.identity.database, stored)
             .map(|schema| schema.id)
             .ok_or_else(|| undefined_schema(name))
     }
@@ -78,7 +81,7 @@ impl Binder<'_> {
     /// Like [`Binder::new_name`], but IF NOT EXISTS needs no privilege for a relation that exists.
     pub(crate) fn new_relation_name(&self, name: &QualifiedName, if_not_exists: bool) -> Result<RelationName> {
         let resolved = self.creation_name(name)?;
-        if if_not_exists && self.catalog.names.contains_key(&resolved) { Ok(resolved) } else { self.new_name(name) }
+        if if_not_exists && self.catalog.names().contains_key(&resolved) { Ok(resolved) } else { self.new_name(name) }
     }
 
     fn creation_name(&self, name: &QualifiedName) -> Result<RelationName> {
@@ -93,7 +96,7 @@ impl Binder<'_> {
 
     /// Checks that the role may create objects in a schema.
     pub(crate) fn check_create(&self, schema: SchemaId) -> Result<()> {
-        if self.catalog.is_temporary(schema) && self.path().temporary_schema() != Some(schema) {
+        if self.catalog.schemas().is_temporary(schema) && self.path().temporary_schema() != Some(schema) {
             let message = "cannot create relations in temporary schemas of other sessions";
             return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
         }
@@ -102,7 +105,11 @@ impl Binder<'_> {
 
     /// Checks that the role has the privileges of an object's owner.
     pub(crate) fn check_owner(&self, object: RelationId, kind: &str, name: &str) -> Result<()> {
-        if self.catalog.has_privileges_of_role(&self.identity.current_user, self.catalog.owner_of(object)) {
+        if self
+            .catalog
+            .security()
+            .has_privileges_of_role(&self.identity.current_user, self.catalog.security().owner_of(object))
+        {
             return Ok(());
         }
         Err(Error::new(ErrorKind::InsufficientPrivilege, format!("must be owner of {kind} {name}")))
@@ -122,11 +129,11 @@ pub(crate) fn own_name(binder: &Binder<'_>, name: &QualifiedName) -> Result<Rela
 /// Checks that a role has CREATE on a schema, or TEMPORARY on the database of a temporary schema.
 pub(crate) fn check_schema_create(catalog: &Catalog, role: &str, schema: SchemaId) -> Result<()> {
     // The latest catalog lacks a schema that the transaction has created.
-    let Some(schema) = catalog.schemas.get(&schema) else { return Ok(()) };
+    let Some(schema) = catalog.schemas().get(&schema) else { return Ok(()) };
     if schema.temporary.is_some() {
-        return catalog.check_privileges(role, Securable::Database(schema.database), Privileges::TEMPORARY);
+        return catalog.security().check_privileges(role, Securable::Database(schema.database), Privileges::TEMPORARY);
     }
-    catalog.check_privileges(role, Securable::Schema(schema.id), Privileges::CREATE).map_err(|error| {
+    catalog.security().check_privileges(role, Securable::Schema(schema.id), Privileges::CREATE).map_err(|error| {
         let (schema, role) = (quote_identifier(&schema.name), quote_identifier(role));
         error.hint(format!("A superuser can run GRANT CREATE ON SCHEMA {schema} TO {role}."))
     })

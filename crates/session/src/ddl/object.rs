@@ -57,12 +57,12 @@ fn resolve_plain(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) ->
     let (catalog, bare) = (binder.catalog, name.name.as_str());
     let found = match kind {
         ObjectKind::Schema => Some(ObjectId::Schema(binder.schema_named(bare)?)),
-        ObjectKind::Database => catalog.database(bare).map(|database| ObjectId::Database(database.id)),
-        ObjectKind::Role => catalog.roles.contains_key(bare).then(|| ObjectId::Role(bare.to_owned())),
-        ObjectKind::Consumer => catalog.consumer(bare).map(|consumer| ObjectId::Consumer(consumer.id)),
+        ObjectKind::Database => catalog.databases().named(bare).map(|database| ObjectId::Database(database.id)),
+        ObjectKind::Role => catalog.roles().contains_key(bare).then(|| ObjectId::Role(bare.to_owned())),
+        ObjectKind::Consumer => catalog.consumers().named(bare).map(|consumer| ObjectId::Consumer(consumer.id)),
         ObjectKind::Extension => catalog.extension(binder.identity.database, bare).map(|e| ObjectId::Extension(e.id)),
         ObjectKind::Collation => (binder.schemas_for(name)?.into_iter())
-            .find_map(|schema| catalog.collation(&RelationName::new(schema, bare)))
+            .find_map(|schema| catalog.collations().named(&RelationName::new(schema, bare)))
             .map(|collation| ObjectId::Collation(collation.id)),
         ObjectKind::Column => {
             let (parent, name) = split_column(name)?;
@@ -97,7 +97,7 @@ fn as_written(name: &QualifiedName) -> String {
 /// Resolves the name of a relation of any kind.
 pub(super) fn relation(binder: &Binder<'_>, name: &QualifiedName) -> Result<ObjectId> {
     let resolved = binder.relation_name(name)?;
-    Ok(match *binder.catalog.names.get(&resolved).ok_or_else(|| undefined_table(&as_written(name)))? {
+    Ok(match *binder.catalog.names().get(&resolved).ok_or_else(|| undefined_table(&as_written(name)))? {
         NamedObject::Fragment(table) => ObjectId::Fragment(table, resolved.to_string()),
         NamedObject::Index(table) => ObjectId::Index(table, resolved.to_string()),
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) | NamedObject::Endpoint(id) => {
@@ -116,7 +116,7 @@ fn relation_id(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationId> 
 
 /// Looks up a column of a table, view or composite type.
 pub(super) fn column(catalog: &Catalog, parent: RelationId, name: &str) -> Result<ObjectId> {
-    let found = catalog.columns_of(parent).into_iter().find(|(_, column)| *column == name);
+    let found = catalog.objects().columns_of(parent).into_iter().find(|(_, column)| *column == name);
     found.map(|(id, _)| ObjectId::Column(parent, id)).ok_or_else(|| {
         let message = format!("column \"{name}\" of relation \"{}\" does not exist", name_of(catalog, parent));
         Error::new(ErrorKind::UndefinedColumn, message)
@@ -125,11 +125,11 @@ pub(super) fn column(catalog: &Catalog, parent: RelationId, name: &str) -> Resul
 
 /// Looks up a trigger that was declared on a fragment.
 fn partition_trigger(catalog: &Catalog, table: RelationId, fragment: &str, name: &str) -> Result<ObjectId> {
-    let named = || catalog.triggers_of(table).iter().filter(|own| own.declared_name() == name);
+    let named = || catalog.triggers().of(table).iter().filter(|own| own.declared_name() == name);
     if let Some(trigger) = named().find(|own| own.fragment() == Some(fragment)) {
         return Ok(ObjectId::Trigger(table, trigger.name.clone()));
     }
-    let (kind, problem) = match catalog.tables.get(&table) {
+    let (kind, problem) = match catalog.tables().get(&table) {
         Some(table) if named().any(|own| own.is_inherited_by(table, fragment)) => {
             (ErrorKind::DependentObjects, "is inherited")
         }
@@ -145,17 +145,17 @@ pub(super) fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name
         ObjectKind::Policy => ObjectId::Policy(parent, name.to_owned()),
         _ => ObjectId::Constraint(parent, name.to_owned()),
     };
-    if catalog.has_object(&object) {
+    if catalog.objects().contains(&object) {
         return Ok(object);
     }
     let is_not_null = catalog
-        .tables
+        .tables()
         .get(&parent)
         .is_some_and(|table| table.columns.iter().any(|column| column.not_null_name.as_deref() == Some(name)));
     if kind == ObjectKind::Constraint && is_not_null {
         return Err(Error::unsupported(format!("this statement is not supported for NOT NULL constraint \"{name}\"")));
     }
-    let parent_kind = if catalog.types.contains_key(&parent) { "domain" } else { "table" };
+    let parent_kind = if catalog.types().contains_key(&parent) { "domain" } else { "table" };
     let message =
         format!("{} \"{name}\" for {parent_kind} \"{}\" does not exist", noun(kind), name_of(catalog, parent));
     Err(Error::new(ErrorKind::UndefinedObject, message))
@@ -164,11 +164,11 @@ pub(super) fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name
 /// Returns the kind of an object. As in PostgreSQL's messages, a domain is a type and every routine is a function.
 pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
     match object {
-        ObjectId::Relation(id) if catalog.materialized.contains_key(id) => ObjectKind::MaterializedView,
-        ObjectId::Relation(id) if catalog.topics.contains_key(id) => ObjectKind::Topic,
-        ObjectId::Relation(id) if catalog.views.contains_key(id) => ObjectKind::View,
-        ObjectId::Relation(id) if catalog.sequences.contains_key(id) => ObjectKind::Sequence,
-        ObjectId::Relation(id) if catalog.endpoints.contains_key(id) => ObjectKind::Endpoint,
+        ObjectId::Relation(id) if catalog.materialized().contains_key(id) => ObjectKind::MaterializedView,
+        ObjectId::Relation(id) if catalog.topics().contains_key(id) => ObjectKind::Topic,
+        ObjectId::Relation(id) if catalog.views().contains_key(id) => ObjectKind::View,
+        ObjectId::Relation(id) if catalog.sequences().contains_key(id) => ObjectKind::Sequence,
+        ObjectId::Relation(id) if catalog.endpoints().contains_key(id) => ObjectKind::Endpoint,
         ObjectId::Relation(_) | ObjectId::Fragment(..) => ObjectKind::Table,
         ObjectId::Database(_) => ObjectKind::Database,
         ObjectId::Role(_) => ObjectKind::Role,
@@ -181,7 +181,7 @@ pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
         ObjectId::Trigger(..) => ObjectKind::Trigger,
         ObjectId::Policy(..) => ObjectKind::Policy,
         ObjectId::Type(_) => ObjectKind::Type,
-        ObjectId::Routine(id) => match catalog.routines.get(id).map(|routine| routine.kind) {
+        ObjectId::Routine(id) => match catalog.routines().get(id).map(|routine| routine.kind) {
             Some(RoutineKind::Operator) => ObjectKind::Operator,
             Some(RoutineKind::Cast) => ObjectKind::Cast,
             _ => ObjectKind::Function,
@@ -192,7 +192,7 @@ pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
 
 /// Returns the relation or type that has this ID.
 pub(super) fn whole(catalog: &Catalog, id: RelationId) -> ObjectId {
-    if catalog.types.contains_key(&id) { ObjectId::Type(id) } else { ObjectId::Relation(id) }
+    if catalog.types().contains_key(&id) { ObjectId::Type(id) } else { ObjectId::Relation(id) }
 }
 
 /// Describes an object as PostgreSQL does, for example as `column a of table t`.
@@ -200,7 +200,7 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
     let catalog = binder.catalog;
     let qualifier = |id: &RelationId| match name_of(catalog, *id).schema() {
         schema if binder.path().schemas().contains(&schema) => String::new(),
-        schema => format!("{}.", quote_identifier(catalog.schema_name(schema))),
+        schema => format!("{}.", quote_identifier(catalog.schemas().name_of(schema))),
     };
     let parent = |id: &RelationId| describe(binder, &whole(catalog, *id));
     let name = match object {
@@ -208,29 +208,29 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
             return format!("default value for {}", describe(binder, &ObjectId::Column(*id, *column)));
         }
         ObjectId::Column(id, column) => {
-            let composite = if catalog.types.contains_key(id) { "composite " } else { "" };
-            format!("{} of {composite}{}", catalog.column_name(*id, *column).unwrap_or_default(), parent(id))
+            let composite = if catalog.types().contains_key(id) { "composite " } else { "" };
+            format!("{} of {composite}{}", catalog.objects().column_name(*id, *column).unwrap_or_default(), parent(id))
         }
         ObjectId::Trigger(id, name)
-            if let Some(own) = catalog.triggers_of(*id).iter().find(|own| own.name == *name)
+            if let Some(own) = catalog.triggers().of(*id).iter().find(|own| own.name == *name)
                 && let Some(partition) = &own.partition =>
         {
             format!("{} on {}", partition.name, describe(binder, &ObjectId::Fragment(*id, partition.fragment.clone())))
         }
-        ObjectId::Constraint(id, name) if catalog.types.contains_key(id) => name.clone(),
+        ObjectId::Constraint(id, name) if catalog.types().contains_key(id) => name.clone(),
         ObjectId::Constraint(id, name) | ObjectId::Trigger(id, name) | ObjectId::Policy(id, name) => {
             format!("{name} on {}", parent(id))
         }
         ObjectId::Fragment(id, name) | ObjectId::Index(id, name) => {
             format!("{}{}", qualifier(id), quote_identifier(name))
         }
-        ObjectId::Database(id) => catalog.database_name(*id).to_owned(),
-        ObjectId::Schema(id) => catalog.schema_name(*id).to_owned(),
+        ObjectId::Database(id) => catalog.databases().name_of(*id).to_owned(),
+        ObjectId::Schema(id) => catalog.schemas().name_of(*id).to_owned(),
         ObjectId::Role(name) => name.clone(),
         ObjectId::Extension(id) | ObjectId::Consumer(id) => name_of(catalog, *id).to_string(),
-        ObjectId::Relation(id) if catalog.endpoints.contains_key(id) => name_of(catalog, *id).to_string(),
+        ObjectId::Relation(id) if catalog.endpoints().contains_key(id) => name_of(catalog, *id).to_string(),
         ObjectId::Relation(id) | ObjectId::Type(id) | ObjectId::Routine(id) | ObjectId::Collation(id) => {
-            match catalog.routines.get(id).and_then(|routine| routines::signature(binder.definitions, routine).ok()) {
+            match catalog.routines().get(id).and_then(|routine| routines::signature(binder.definitions, routine).ok()) {
                 Some(signature) if signature.kind == RoutineKind::Cast => signature.to_string(),
                 Some(signature) => format!("{}{signature}", qualifier(id)),
                 None => format!("{}{}", qualifier(id), quote_identifier(&name_of(catalog, *id))),
@@ -244,17 +244,17 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
 pub(super) fn check_owner(binder: &Binder<'_>, object: &ObjectId) -> Result<()> {
     let catalog = binder.catalog;
     let (owned, name) = match (object, object.root()) {
-        (ObjectId::Database(id), _) => (Securable::Database(*id), catalog.database_name(*id).to_owned()),
-        (ObjectId::Schema(id), _) => (Securable::Schema(*id), catalog.schema_name(*id).to_owned()),
+        (ObjectId::Database(id), _) => (Securable::Database(*id), catalog.databases().name_of(*id).to_owned()),
+        (ObjectId::Schema(id), _) => (Securable::Schema(*id), catalog.schemas().name_of(*id).to_owned()),
         (ObjectId::Fragment(id, name) | ObjectId::Index(id, name), _) => (Securable::Relation(*id), name.clone()),
         (_, Some(id)) if object.parent().is_some() => return check_owner(binder, &whole(catalog, id)),
         (_, Some(id)) => {
-            let owned = catalog.consumers.get(&id).map_or(id, |consumer| consumer.queue_table);
+            let owned = catalog.consumers().get(&id).map_or(id, |consumer| consumer.queue_table);
             (Securable::Relation(owned), name_of(catalog, id).to_string())
         }
         (_, None) => {
-            let role = catalog.roles.get(&*binder.identity.current_user);
-            let is_protected = matches!(object, ObjectId::Role(name) if catalog.is_superuser(name));
+            let role = catalog.roles().get(&*binder.identity.current_user);
+            let is_protected = matches!(object, ObjectId::Role(name) if catalog.roles().is_superuser(name));
             let role = role.filter(|role| role.superuser || (role.create_role && !is_protected));
             return role
                 .map(drop)

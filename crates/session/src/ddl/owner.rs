@@ -26,11 +26,11 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 fn drop_owned(binder: &Binder<'_>, roles: &[RoleName], cascades: bool) -> Result<BoundDdl> {
     let (catalog, database) = (binder.catalog, binder.identity.database);
     let roles = roles.iter().map(|role| role_name(role, binder.identity)).collect::<Result<Vec<_>>>()?;
-    if !roles.iter().all(|role| catalog.has_privileges_of_role(&binder.identity.current_user, role)) {
+    if !roles.iter().all(|role| catalog.security().has_privileges_of_role(&binder.identity.current_user, role)) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to drop objects"));
     }
-    let owned = roles.iter().flat_map(|role| catalog.objects_owned_by(role));
-    let local = owned.filter(|object| catalog.location_of(*object).0 == database);
+    let owned = roles.iter().flat_map(|role| catalog.security().objects_owned_by(role));
+    let local = owned.filter(|object| catalog.objects().location_of(*object).0 == database);
     let objects: Vec<_> = local.filter_map(|object| droppable(catalog, object)).collect();
     let mut bound = BoundDdl::empty("DROP OWNED");
     cascade::drop_with_dependents(binder, &objects, cascades, &mut bound)?;
@@ -42,15 +42,15 @@ fn droppable(catalog: &Catalog, object: Securable) -> Option<ObjectId> {
     Some(match object {
         Securable::Database(_) | Securable::Column(..) => return None,
         Securable::Schema(id) => ObjectId::Schema(id),
-        Securable::Relation(id) if catalog.types.contains_key(&id) => ObjectId::Type(id),
-        Securable::Relation(id) if catalog.routines.contains_key(&id) => ObjectId::Routine(id),
-        Securable::Relation(id) if catalog.collations.contains_key(&id) => ObjectId::Collation(id),
-        Securable::Relation(id) if catalog.extensions.contains_key(&id) => ObjectId::Extension(id),
+        Securable::Relation(id) if catalog.types().contains_key(&id) => ObjectId::Type(id),
+        Securable::Relation(id) if catalog.routines().contains_key(&id) => ObjectId::Routine(id),
+        Securable::Relation(id) if catalog.collations().contains_key(&id) => ObjectId::Collation(id),
+        Securable::Relation(id) if catalog.extensions().contains_key(&id) => ObjectId::Extension(id),
         // A consumer has the owner of its queue table.
         Securable::Relation(id) if catalog.relation_name(id).is_some_and(|name| name.system_name().is_some()) => {
-            ObjectId::Consumer(catalog.consumers.values().find(|consumer| consumer.queue_table == id)?.id)
+            ObjectId::Consumer(catalog.consumers().values().find(|consumer| consumer.queue_table == id)?.id)
         }
-        Securable::Relation(id) if catalog.sequences.get(&id).is_some_and(|s| s.owned_by.is_some()) => return None,
+        Securable::Relation(id) if catalog.sequences().get(&id).is_some_and(|s| s.owned_by.is_some()) => return None,
         Securable::Relation(id) => ObjectId::Relation(id),
     })
 }

@@ -44,8 +44,8 @@ pub(super) fn attach(
         bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
     }
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
-    let sites = catalog.allocations.get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
-    let sites = sites.map(|site| catalog.site_name(*site)).collect();
+    let sites = catalog.allocations().get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
+    let sites = sites.map(|site| catalog.sites().name_of(*site)).collect();
     // The keys of the child must name the hidden columns of the table.
     let (mut layout, mut added) = (Table::clone(child), vec![]);
     for own in layout.columns.iter_mut().filter(|own| own.key_expression().is_some()) {
@@ -79,10 +79,10 @@ pub(super) fn attach(
         object: ObjectId::Fragment(table.id, staging.to_string()),
         name: name.to_string(),
     });
-    let text = catalog.comment_on(&object).map(str::to_owned);
+    let text = catalog.objects().comment_on(&object).map(str::to_owned);
     bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, name.to_string()), text });
     for own in child.fragments.partitions().filter(|_| is_partitioned) {
-        let text = catalog.comment_on(&ObjectId::Fragment(child.id, own.name.clone())).map(str::to_owned);
+        let text = catalog.objects().comment_on(&ObjectId::Fragment(child.id, own.name.clone())).map(str::to_owned);
         bound.object(ObjectCommand::Rename {
             object: ObjectId::Fragment(table.id, staged(own)),
             name: own.name.clone(),
@@ -94,11 +94,11 @@ pub(super) fn attach(
         let (binder, table) = preview.table_after(bound, &table.name)?;
         if !column::find(table, &own.name)?.not_null {
             let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
-            let owner = binder.catalog.owner_of(table.id);
+            let owner = binder.catalog.security().owner_of(table.id);
             alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
         }
     }
-    for trigger in catalog.triggers_of(child.id) {
+    for trigger in catalog.triggers().of(child.id) {
         copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
     }
     copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
@@ -131,8 +131,8 @@ fn subpartitions(
     let fragments = &table.fragments;
     let define = |position: usize| {
         let own = &fragments[position];
-        let sites = own.replicas.iter().filter(|site| !catalog.is_default_group(**site));
-        let sites = sites.map(|site| catalog.site_name(*site)).collect();
+        let sites = own.replicas.iter().filter(|site| !catalog.sites().is_default_group(**site));
+        let sites = sites.map(|site| catalog.sites().name_of(*site)).collect();
         NewFragment {
             parent: fragments.parent(position).filter(|at| Some(*at) != top).map(|at| name_of(&fragments[at])),
             key: declared_key(table, Some(position)),
@@ -166,12 +166,12 @@ fn check_gains_no_privileges(
     child: &Table,
     is_selected: impl Fn(&str) -> bool,
 ) -> Result<()> {
-    let owner = binder.catalog.owner_of(table.id);
-    if binder.catalog.has_privileges_of_role(binder.catalog.owner_of(child.id), owner) {
+    let owner = binder.catalog.security().owner_of(table.id);
+    if binder.catalog.security().has_privileges_of_role(binder.catalog.security().owner_of(child.id), owner) {
         return Ok(());
     }
     // The actions of foreign keys fire triggers as the table's owner.
-    if let Some(trigger) = binder.catalog.triggers_of(child.id).first() {
+    if let Some(trigger) = binder.catalog.triggers().of(child.id).first() {
         let name = trigger.declared_name();
         return Err(Error::unsupported(format!("cannot attach partition \"{}\" of another owner", child.name))
             .detail(format!("Trigger \"{name}\" could run with the privileges of role \"{owner}\"."))
@@ -179,7 +179,7 @@ fn check_gains_no_privileges(
     }
     let may_run_code = |object: &ObjectId| match object {
         ObjectId::Type(id) => {
-            !binder.catalog.types.get(id).is_some_and(|ty| matches!(ty.kind, atoll_model::TypeKind::Enum(_)))
+            !binder.catalog.types().get(id).is_some_and(|ty| matches!(ty.kind, atoll_model::TypeKind::Enum(_)))
         }
         other => matches!(other, ObjectId::Routine(_)),
     };
@@ -204,7 +204,7 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
     if child.name.schema() != table.name.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
     }
-    if !catalog.policies_of(child.id).is_empty() {
+    if !catalog.row_security().policies_of(child.id).is_empty() {
         return Err(Error::unsupported("a fragment cannot have its own policies"));
     }
     check_can_copy(catalog, table).and(check_can_copy(catalog, child))
@@ -215,7 +215,7 @@ fn check_can_copy(catalog: &Catalog, table: &Table) -> Result<()> {
         let message = format!("cannot attach or detach a partition because table \"{}\" is leaderless", table.name);
         return Err(Error::unsupported(message));
     }
-    catalog.check_can_rebuild(table)
+    atoll_model::check_can_rebuild(catalog, table)
 }
 
 fn check_columns(table: &Table, child: &Table) -> Result<()> {
@@ -289,12 +289,12 @@ pub(super) fn detach(
         let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", table.level(parent).name);
         return Err(Error::new(ErrorKind::UndefinedTable, message));
     };
-    if catalog.topics.contains_key(&table.id) {
+    if catalog.topics().contains_key(&table.id) {
         return Err(wrong_kind(&table.name, "table"));
     }
     check_can_copy(catalog, table)?;
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
-    let sites = table.fragments[position].replicas.iter().map(|site| catalog.site_name(*site)).collect();
+    let sites = table.fragments[position].replicas.iter().map(|site| catalog.sites().name_of(*site)).collect();
     let fragmentation = declared_key(table, Some(position)).unwrap_or(NewFragmentation::Replicated);
     let mut new = NewTable { fragmentation, sites, ..NewTable::new(&staging, vec![]) };
     like::copy_definition(
@@ -307,7 +307,7 @@ pub(super) fn detach(
         table.fragments.subtree(position).flat_map(|at| table.partition_key(Some(at)).columns()).collect();
     new.columns
         .extend(table.columns.iter().filter(|own| own.hidden && keys.contains(&&own.id)).map(partition_key::copy));
-    let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names.contains_key(&name.sibling(key)));
+    let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names().contains_key(&name.sibling(key)));
     new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
     cascade::drop_members(binder, object, bound).map_err(|error| with_dependents("detach", &name, error))?;
     bound.apply(CatalogCommand::CreateTable(Box::new(new)));
@@ -327,9 +327,12 @@ pub(super) fn detach(
     bound.alter(table, TableChange::DetachFragment(name.to_string()));
     check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
-    bound.cascade(CatalogCommand::SetOwner { relation: name.clone(), owner: catalog.owner_of(table.id).to_owned() });
+    bound.cascade(CatalogCommand::SetOwner {
+        relation: name.clone(),
+        owner: catalog.security().owner_of(table.id).to_owned(),
+    });
     let (_, detached) = preview.table_after(bound, &name)?;
-    for trigger in catalog.triggers_of(table.id) {
+    for trigger in catalog.triggers().of(table.id) {
         if table.is_within(trigger.fragment().and_then(|own| table.fragments.position_of(own)), &name) {
             copy_trigger(trigger, table, detached, trigger.fragment().filter(|own| *own != name.as_str()), bound)?;
         }
@@ -343,8 +346,8 @@ pub(super) fn detach(
 
 /// Appends the steps that fail if a row has lost its parent with the detached partition.
 fn check_unreferenced(catalog: &Catalog, table: &Table, partition: &str, bound: &mut BoundDdl) -> Result<()> {
-    for (child, key) in catalog.references_to(table.id) {
-        let mut step = validation::constraint(catalog, child, &key.name, catalog.owner_of(child.id))?;
+    for (child, key) in catalog.tags().references_to(table.id) {
+        let mut step = validation::constraint(catalog, child, &key.name, catalog.security().owner_of(child.id))?;
         if let Some(DdlStep::Check { error, .. }) = &mut step {
             let message =
                 format!("removing partition \"{partition}\" violates foreign key constraint \"{}\"", key.name);
@@ -397,7 +400,7 @@ fn copy_members(
         let own = source.partition_member(name).map(|member| member.fragment.as_str());
         let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
         validation::with_stored_path(&binder, |binder| {
-            let validator = is_valid.then(|| binder.catalog.owner_of(table.id));
+            let validator = is_valid.then(|| binder.catalog.security().owner_of(table.id));
             alter_constraint::add_resolved(binder, table, fragment, constraint, validator, bound)
         })
     };
@@ -407,7 +410,7 @@ fn copy_members(
         (!is_taken).then(|| name.to_owned())
     };
     for name in source.index_names().filter(|name| is_selected(name)) {
-        let free = kept(name).filter(|name| !binder.catalog.names.contains_key(&target.sibling(name)));
+        let free = kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
         let index = NewIndex::declare(free, partition_member::definition_of(source, name), source.has_constraint(name));
         add(name, TableConstraint::Unique(index))?;
     }
@@ -425,7 +428,7 @@ fn copy_members(
 fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) -> Result<NewForeignKey> {
     let ForeignKey { name, columns, parent, parent_columns, on_delete, on_update, options, deferral } = key.clone();
     let parent =
-        catalog.tables.get(&parent).ok_or_else(|| Error::unsupported("a foreign key cannot reference a fragment"))?;
+        catalog.tables().get(&parent).ok_or_else(|| Error::unsupported("a foreign key cannot reference a fragment"))?;
     let (columns, parent_columns) = (column_names(table, &columns), column_names(parent, &parent_columns));
     Ok(NewForeignKey {
         name: Some(name),

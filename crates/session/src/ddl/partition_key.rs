@@ -27,7 +27,7 @@ pub(super) fn resolve(
 /// Like [`resolve`], for a table that is being created.
 pub(super) fn resolve_new(binder: &Binder<'_>, new: &mut NewTable, clause: &PartitionBy) -> Result<PartitionBy> {
     let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
-    let table = Table::new(RelationId(binder.catalog.next_id), new.name.clone(), columns.collect());
+    let table = Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect());
     resolve(binder, &table, clause, &mut new.columns)
 }
 

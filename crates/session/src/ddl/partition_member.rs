@@ -59,7 +59,7 @@ pub(super) fn add_index(
     if count > 0 {
         definition.predicate = Some(build::and(guards.into_iter().chain(own)).to_string());
     }
-    let is_taken = |name: &str| binder.catalog.names.contains_key(&table.name.sibling(name));
+    let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
     let label = if index.constraint { "key" } else { "idx" };
     let name = index.name.unwrap_or_else(|| choose_name(fragment, &index.columns.join("_"), label, is_taken));
     let index = NewIndex::declare(Some(name.clone()), definition, index.constraint);
@@ -135,13 +135,13 @@ pub(super) fn attach_to_merged_index(
     let (catalog, missing) = (binder.catalog, || undefined_table(&parent.name));
     if binder.find_relation(child)?.is_none() {
         let schemas = binder.schemas_for(parent)?;
-        let mut nested = catalog.tables.values().filter(|table| table.has_subpartitions());
+        let mut nested = catalog.tables().values().filter(|table| table.has_subpartitions());
         return if nested.any(|table| schemas.contains(&table.name.schema())) { Ok(()) } else { Err(missing()) };
     }
     let index = object::relation(binder, child)?;
     object::check_owner(binder, &index)?;
     let ObjectId::Index(id, name) = &index else { return Err(missing()) };
-    let table = catalog.tables.get(id).filter(|table| table.has_subpartitions()).ok_or_else(missing)?;
+    let table = catalog.tables().get(id).filter(|table| table.has_subpartitions()).ok_or_else(missing)?;
     let member = table.partition_member(name).ok_or_else(missing)?;
     let inherited = inherited_index(table, &member.fragment, &definition_of(table, name)).ok_or_else(missing)?;
     attach_index(table, inherited, name, bound)

@@ -40,19 +40,20 @@ pub(super) fn apply_placement(
     if matches!(table.fragmentation, NewFragmentation::Default)
         && options.fragments.is_some_and(|n| n > 1)
         && options.sites.is_empty()
-        && catalog.sites.is_empty()
+        && catalog.sites().is_empty()
     {
         return Err(invalid("no sites exist"));
     }
     check_group_size(&options, catalog)?;
-    let sites = if options.sites.is_empty() { catalog.sites.len() } else { options.sites.len() };
+    let sites = if options.sites.is_empty() { catalog.sites().len() } else { options.sites.len() };
     if let Some(replicas) = options.replicas
         && replicas as usize > sites
     {
         return Err(invalid(format!("number of replicas ({replicas}) exceeds the number of sites ({sites})")));
     }
     let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_empty();
-    table.fragments = options.fragments.or_else(|| catalog.spread_fragment_count().filter(|_| uses_default_placement));
+    table.fragments =
+        options.fragments.or_else(|| catalog.sites().spread_fragment_count().filter(|_| uses_default_placement));
     table.sites = options.sites;
     table.replicas = options.replicas.unwrap_or(1);
     table.has_explicit_replication = options.replicas.is_some() || options.replication.is_some();
@@ -87,7 +88,8 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
             "cannot specify sites, fragments or replicas for a co-located table, which inherits them from its parent",
         ));
     }
-    let is_default = catalog.table(table.name.sibling(parent)).is_some_and(|parent| catalog.is_default_table(parent));
+    let is_default =
+        catalog.table(table.name.sibling(parent)).is_some_and(|parent| catalog.placement().is_default_table(parent));
     match (&options.replication, &catalog.table(table.name.sibling(parent)).map(|parent| replication(catalog, parent)))
     {
         // The catalog reports a more specific error for these.
@@ -142,9 +144,10 @@ fn check_group_size(options: &TableOptions, catalog: &Catalog) -> Result<()> {
 
 /// Returns true if `sites` is not empty and names only replica groups.
 pub(super) fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
-    !sites.is_empty() && sites.iter().all(|name| catalog.site(name).is_some_and(|site| catalog.is_group(site.id)))
+    !sites.is_empty()
+        && sites.iter().all(|name| catalog.sites().named(name).is_some_and(|site| catalog.sites().is_group(site.id)))
 }
 
 pub(super) fn check_sites_exist(sites: &[String], catalog: &Catalog) -> Result<()> {
-    sites.iter().try_for_each(|site| catalog.site_named(site).map(drop))
+    sites.iter().try_for_each(|site| catalog.placement().site_named(site).map(drop))
 }

@@ -31,7 +31,7 @@ pub(super) fn same_type(column: &Column) -> NewColumn {
 
 /// Returns a free name for a table that exists only during a statement.
 pub(super) fn staging_name(binder: &Binder<'_>, table: &RelationName) -> RelationName {
-    table.sibling(&choose_name(table, "", "staging", |name| binder.catalog.names.contains_key(&table.sibling(name))))
+    table.sibling(&choose_name(table, "", "staging", |name| binder.catalog.names().contains_key(&table.sibling(name))))
 }
 
 /// Appends the steps of a rebuild. `values` computes columns from the old row, and new columns get their defaults.

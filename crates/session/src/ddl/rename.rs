@@ -60,13 +60,13 @@ fn check_new_name(binder: &Binder<'_>, object: &ObjectId, name: &str) -> Result<
     let (catalog, identity) = (binder.catalog, binder.identity);
     let denied =
         |what: String| Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for {what}")));
-    let on_database = catalog.privileges_of(&identity.current_user, Securable::Database(identity.database));
+    let on_database = catalog.security().privileges_of(&identity.current_user, Securable::Database(identity.database));
     match (object, object.root()) {
         (ObjectId::Trigger(..) | ObjectId::Policy(..), _) => Ok(()),
         (_, Some(_)) if name.starts_with(SYSTEM_SCHEMA) => denied("schema atoll".to_owned()),
         (_, Some(id)) => binder.check_create(ownership::name_of(catalog, id).schema()),
         (_, None) if on_database.contains(Privileges::CREATE) => Ok(()),
-        (_, None) => denied(format!("database {}", catalog.database_name(identity.database))),
+        (_, None) => denied(format!("database {}", catalog.databases().name_of(identity.database))),
     }
 }
 
@@ -98,13 +98,13 @@ fn set_schema(binder: &Binder<'_>, object: &ObjectId, schema: &str, bound: &mut 
         (_, Some(id)) => id,
     };
     let name = ownership::name_of(catalog, id);
-    if catalog.is_temporary(schema) || catalog.is_temporary(name.schema()) {
+    if catalog.schemas().is_temporary(schema) || catalog.schemas().is_temporary(name.schema()) {
         return Err(Error::unsupported("cannot move objects into or out of temporary schemas"));
     }
-    if catalog.topics.contains_key(&id) {
+    if catalog.topics().contains_key(&id) {
         return Err(wrong_kind(&name, "table"));
     }
-    if let Some((table, _)) = catalog.sequences.get(&id).and_then(|sequence| sequence.owned_by) {
+    if let Some((table, _)) = catalog.sequences().get(&id).and_then(|sequence| sequence.owned_by) {
         return Err(Error::unsupported("cannot move an owned sequence into another schema")
             .detail(format!("Sequence \"{name}\" is linked to table \"{}\".", ownership::name_of(catalog, table))));
     }
@@ -135,14 +135,14 @@ pub(super) fn set_owner(binder: &Binder<'_>, object: &ObjectId, owner: &RoleName
     let (catalog, owner) = (binder.catalog, role_name(owner, binder.identity)?);
     let owned = match object {
         ObjectId::Schema(id) => vec![Securable::Schema(*id)],
-        ObjectId::Fragment(id, _) | ObjectId::Index(id, _) if catalog.owner_of(*id) == owner => vec![],
+        ObjectId::Fragment(id, _) | ObjectId::Index(id, _) if catalog.security().owner_of(*id) == owner => vec![],
         ObjectId::Fragment(..) => return Err(Error::unsupported("a fragment has the owner of its table")),
         ObjectId::Index(_, name) => {
             bound.warning("42809", format!("cannot change owner of index \"{name}\""));
             vec![]
         }
         // A consumer's owner is the owner of its tables.
-        ObjectId::Consumer(id) => (catalog.consumers.get(id).into_iter())
+        ObjectId::Consumer(id) => (catalog.consumers().get(id).into_iter())
             .flat_map(|consumer| [consumer.queue_table, consumer.dead_letter_table].map(Securable::Relation))
             .collect(),
         _ => object.root().map(Securable::Relation).into_iter().collect(),

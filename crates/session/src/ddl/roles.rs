@@ -76,7 +76,7 @@ fn membership(members: &[RoleName], with_option: bool) -> GrantChange {
 
 fn create_role(name: &str, if_not_exists: bool, options: &[RoleOption], binder: &Binder<'_>) -> Result<BoundDdl> {
     let attributes = role_change(options)?;
-    if if_not_exists && binder.catalog.roles.contains_key(name) {
+    if if_not_exists && binder.catalog.roles().contains_key(name) {
         return Ok(BoundDdl::skipped("CREATE ROLE", "42710", format!("role \"{name}\" already exists, skipping")));
     }
     let bound = BoundDdl::single("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes });
@@ -106,7 +106,7 @@ fn drop_roles(roles: &[RoleName], if_exists: bool, binder: &Binder<'_>) -> Resul
         let RoleName::Named(name) = role else {
             return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot use special role specifier in DROP ROLE"));
         };
-        if if_exists && binder.catalog.role(name).is_none() {
+        if if_exists && binder.catalog.roles().named(name).is_none() {
             bound.notice("00000", format!("role \"{name}\" does not exist, skipping"));
         } else {
             revoke_redundant_connect(binder.catalog, name, &mut bound);
@@ -119,7 +119,10 @@ fn drop_roles(roles: &[RoleName], if_exists: bool, binder: &Binder<'_>) -> Resul
 /// Revokes a role's CONNECT on the default database if PUBLIC has it too, so that it does not prevent DROP ROLE.
 fn revoke_redundant_connect(catalog: &Catalog, role: &str, bound: &mut BoundDdl) {
     let (database, privileges) = (Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT);
-    let list = catalog.stored_acl(database).filter(|_| catalog.privileges_of("public", database).contains(privileges));
+    let list = catalog
+        .access()
+        .stored_acl(database)
+        .filter(|_| catalog.security().privileges_of("public", database).contains(privileges));
     for entry in list.into_iter().flatten().filter(|entry| entry.grantee.as_deref() == Some(role)) {
         let (grantees, grantor) = (vec![entry.grantee.clone()], entry.grantor.clone());
         let from = Grant { object: GrantObject::Existing(database), privileges, grantees, grantor, grantable: false };
@@ -131,7 +134,7 @@ fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) 
     // As in PostgreSQL 15, no membership depends on another, so CASCADE has no effect.
     let GrantChange { revoke, ref grantees, with_option, ref options, ref granted_by, cascade: _ } = *change;
     let (catalog, identity) = (binder.catalog, binder.identity);
-    if !catalog.is_superuser(&identity.current_user) {
+    if !catalog.roles().is_superuser(&identity.current_user) {
         check_granted_by(granted_by.as_ref(), identity)?;
     }
     let grantor = role_name(granted_by.as_ref().unwrap_or(&RoleName::CurrentUser), identity)?;
@@ -142,8 +145,8 @@ fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) 
     for role in roles {
         for member in grantees {
             let (role, member) = (role.to_string(), role_name(member, identity)?);
-            let existing = catalog.access.members.get(&role).and_then(|members| members.get(&member));
-            let roles_exist = catalog.role(&role).is_some() && catalog.role(&member).is_some();
+            let existing = catalog.access().members.get(&role).and_then(|members| members.get(&member));
+            let roles_exist = catalog.roles().named(&role).is_some() && catalog.roles().named(&member).is_some();
             if roles_exist
                 && !revoke
                 && change.options.is_empty()

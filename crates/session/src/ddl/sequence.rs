@@ -17,7 +17,7 @@ pub(super) fn create_sequence(binder: &Binder<'_>, create: &CreateSequence) -> R
     // The name determines whether the sequence is temporary. An unlogged sequence is as durable as any other.
     let CreateSequence { name, persistence: _, if_not_exists, options } = create;
     let name = binder.new_relation_name(name, create.if_not_exists)?;
-    if *if_not_exists && binder.catalog.names.contains_key(&name) {
+    if *if_not_exists && binder.catalog.names().contains_key(&name) {
         return Ok(BoundDdl::skipped_existing("CREATE SEQUENCE", &name));
     }
     let traits =
@@ -79,8 +79,8 @@ pub(super) fn follow_column_type(
     ty: &SqlType,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let Some(sequence) = binder.catalog.sequence_of(column) else { return Ok(()) };
-    if binder.catalog.is_identity(column) {
+    let Some(sequence) = binder.catalog.sequences().of_column(column) else { return Ok(()) };
+    if binder.catalog.sequences().is_identity(column) {
         return redefine(sequence, ty.clone(), &[], bound);
     }
     if range_of(ty).is_none() {
@@ -151,7 +151,7 @@ pub(super) fn define_owned(
     ty: &SqlType,
     options: &[SequenceOption],
 ) -> Result<NewSequence> {
-    let mut name = choose_name(table, column, "seq", |name| binder.catalog.names.contains_key(&table.sibling(name)));
+    let mut name = choose_name(table, column, "seq", |name| binder.catalog.names().contains_key(&table.sibling(name)));
     for option in options {
         match option {
             SequenceOption::Name(given) => name = binder.relation_name(given)?.to_string(),

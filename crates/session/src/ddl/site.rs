@@ -29,7 +29,7 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 }
 
 fn has_site(catalog: &Catalog, name: &str) -> bool {
-    catalog.site(name).is_some() || catalog.services.contains_key(name)
+    catalog.sites().named(name).is_some() || catalog.services().contains_key(name)
 }
 
 fn create_site(name: &str, engine: Option<&str>, options: &[ForeignOption]) -> Result<BoundDdl> {

@@ -211,7 +211,7 @@ fn type_changes_rewrite_at_most_once() -> Result<()> {
     ] {
         let steps = run(&mut catalog, &format!("ALTER TABLE t {actions}"))?;
         assert_eq!(steps.iter().filter(|step| matches!(step, DdlStep::Copy { .. })).count(), copies, "{actions}");
-        assert_eq!((catalog.table("t").map(|table| table.id), catalog.tables.len()), (id, 1));
+        assert_eq!((catalog.table("t").map(|table| table.id), catalog.tables().len()), (id, 1));
     }
     Ok(())
 }
@@ -316,7 +316,7 @@ fn imports_foreign_schema() {
         table("e", vec![column("t", text(), true, Some("unheard_of(1)"))], Some("t"), &[]),
     ];
     let import = |catalog: &Catalog, selection: &str| {
-        let site = catalog.site("pg").expect("the site exists").clone();
+        let site = catalog.sites().named("pg").expect("the site exists").clone();
         let sql = format!("IMPORT FOREIGN SCHEMA shop {selection} FROM SERVER pg");
         let Statement::ImportForeignSchema(import) = parse(&sql)?.remove(0).statement else { panic!("{sql}") };
         with_binder(catalog, &sql, |binder| import_schema(binder, &site, &import, &tables))

@@ -30,7 +30,7 @@ pub(super) fn broker_topic_definition(
     options: &TableOptions,
 ) -> Result<Option<BrokerTopic>> {
     let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
-    let is_broker = |site| binder.catalog.service(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
+    let is_broker = |site| binder.catalog.services().named(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
     let site = match (create.kind, &options.sites[..]) {
         (ObjectKind::Topic, [site]) if is_broker(site) => site.clone(),
         (ObjectKind::Topic, _) => return Ok(None),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Looks up a user-defined type.
 pub(super) fn find<'a>(binder: &Binder<'a>, name: &QualifiedName) -> Result<Option<&'a Arc<UserType>>> {
     let catalog = binder.catalog;
-    let in_schema = |schema| catalog.user_type(&atoll_model::RelationName::new(schema, &name.name));
+    let in_schema = |schema| catalog.types().named(&atoll_model::RelationName::new(schema, &name.name));
     Ok(binder.schemas_for(name)?.into_iter().find_map(in_schema))
 }
 

@@ -48,8 +48,10 @@ fn lookup(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
 /// Resolves a type that a definition will depend on.
 pub(super) fn resolve(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
     let (ty, catalog, role) = (lookup(binder, name)?, binder.catalog, &binder.identity.current_user);
-    match ty.reference().object().and_then(|id| catalog.types.get(&id)) {
-        Some(own) if !catalog.privileges_of(role, Securable::Relation(own.id)).contains(Privileges::USAGE) => {
+    match ty.reference().object().and_then(|id| catalog.types().get(&id)) {
+        Some(own)
+            if !catalog.security().privileges_of(role, Securable::Relation(own.id)).contains(Privileges::USAGE) =>
+        {
             Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for type {}", own.name)))
         }
         _ => Ok(ty),
@@ -99,7 +101,7 @@ pub(super) fn for_new_column(ty: &SqlType, exact_types: bool) -> Result<SqlType>
 /// Gives the `jsonb` columns of a primary key their base type if the table could be stored at MySQL, which cannot sort
 /// exact `jsonb` values.
 pub(super) fn narrow_key(catalog: &Catalog, table: &mut NewTable) {
-    let has_mysql = catalog.sites.values().any(|site| site.engine == SiteEngine::Mysql);
+    let has_mysql = catalog.sites().values().any(|site| site.engine == SiteEngine::Mysql);
     let Some((_, key)) = table.primary_key.as_ref().filter(|_| has_mysql) else { return };
     for column in table.columns.iter_mut().filter(|column| key.contains(&column.name)) {
         if column.ty == SqlType::Exact(ExactType::Jsonb) {

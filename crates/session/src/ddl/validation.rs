@@ -68,7 +68,7 @@ pub(super) fn constraint(catalog: &Catalog, table: &Table, name: &str, role: &st
         return check(catalog, &rows, role, name, &found.expression).map(Some);
     }
     let key = table.foreign_keys.iter().find(|key| key.name == name);
-    Ok(key.and_then(|key| Some(foreign_key(catalog, table, &rows, catalog.tables.get(&key.parent)?, key))))
+    Ok(key.and_then(|key| Some(foreign_key(catalog, table, &rows, catalog.tables().get(&key.parent)?, key))))
 }
 
 /// `rows` is the name of `child`, or of the only fragment to which the key applies.

@@ -16,7 +16,7 @@ pub(super) fn create_view(binder: &Binder<'_>, create: &CreateView) -> Result<Bo
     if *persistence == Persistence::Unlogged {
         return Err(Error::new(ErrorKind::Syntax, "views cannot be unlogged because they do not have storage"));
     }
-    if *if_not_exists && binder.catalog.names.contains_key(&name) {
+    if *if_not_exists && binder.catalog.names().contains_key(&name) {
         return Ok(BoundDdl::skipped_existing("CREATE VIEW", &name));
     }
     let statement = Dml::from(query.clone());

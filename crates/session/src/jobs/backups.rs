@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
     let mut delay = POLL_INTERVAL;
     while let Some(engine) = next_round(&engine, delay).await {
-        let is_needed = !engine.cluster.catalog().repositories.is_empty();
+        let is_needed = !engine.cluster.catalog().repositories().is_empty();
         let result = if is_needed { Box::pin(take_due_backups(&engine)).await } else { Ok(()) };
         delay = job.record_round(result, POLL_INTERVAL);
     }
@@ -51,8 +51,8 @@ async fn awaits_restore(engine: &EngineShared, repository: &Repository) -> bool 
     let catalog = engine.cluster.catalog();
     let is_user_table = |table: &Arc<Table>| table.name.system_name().is_none() && has_backed_up_rows(&catalog, table);
     let has_large_objects =
-        catalog.databases.keys().any(|id| catalog.table(large_object_table(*id, "pages")).is_some());
-    if has_large_objects || catalog.tables.values().any(is_user_table) {
+        catalog.databases().keys().any(|id| catalog.table(large_object_table(*id, "pages")).is_some());
+    if has_large_objects || catalog.tables().values().any(is_user_table) {
         return false;
     }
     let newest = async { engine.repository(repository).await?.find(None).await }.await;
@@ -62,7 +62,7 @@ async fn awaits_restore(engine: &EngineShared, repository: &Repository) -> bool 
 /// Resolves when the repository is dropped, or no longer calls for automatic backups.
 async fn unscheduled(engine: &EngineShared, repository: &Repository) -> Error {
     let is_scheduled = |now: &Arc<Repository>| now.id == repository.id && (now.every().is_some() || now.is_logged());
-    while engine.cluster.catalog().repositories.values().any(is_scheduled) {
+    while engine.cluster.catalog().repositories().values().any(is_scheduled) {
         ticks::pause(POLL_INTERVAL).await;
     }
     Error::new(ErrorKind::QueryCanceled, "the repository or its schedule was dropped")

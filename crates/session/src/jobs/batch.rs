@@ -115,7 +115,7 @@ impl Batch<'_> {
 
     /// Opens a session with the privileges of the consumer's owner.
     pub(super) fn session(&self) -> Result<SqlSession> {
-        let owner = self.catalog.owner_of(self.consumer.queue_table);
+        let owner = self.catalog.security().owner_of(self.consumer.queue_table);
         SqlSession::internal(
             self.engine,
             owner,

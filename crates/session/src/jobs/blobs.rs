@@ -59,7 +59,7 @@ async fn sweep(engine: &Arc<EngineShared>) -> Result<()> {
 /// Returns false if a server on a copy of the data directory may be using the same object store.
 async fn may_sweep(engine: &Arc<EngineShared>) -> Result<bool> {
     let catalog = engine.cluster.catalog();
-    let site = catalog.object_store().filter(|_| catalog.table(BLOBS_TABLE).is_some());
+    let site = catalog.services().object_store().filter(|_| catalog.table(BLOBS_TABLE).is_some());
     let (Some(site), Some(directory)) = (site, engine.cluster.data_directory()) else { return Ok(true) };
     let store = engine.objects(ObjectStoreRef::Site(Some(site)))?;
     super::blob_presence::may_sweep(&*store, directory, clock::now()).await
@@ -72,7 +72,7 @@ fn session(engine: &Arc<EngineShared>, blobs: RelationId) -> Result<SqlSession> 
 /// Returns an SQL condition that is true for unreferenced blobs, or `None` if no table references blobs.
 fn unreferenced_condition(catalog: &Catalog, blobs: RelationId) -> Option<Expr> {
     let mut conditions = vec![];
-    for table in catalog.tables.values() {
+    for table in catalog.tables().values() {
         for key in table.foreign_keys.iter().filter(|key| key.parent == blobs) {
             let column = table.columns.iter().find(|column| key.columns == [column.id])?;
             let child = build::aliased_table(table_name(catalog, &table.name), "child");
@@ -168,7 +168,7 @@ async fn remove_rows(
 async fn remove_objects(engine: &Arc<EngineShared>) -> Result<()> {
     let catalog = engine.cluster.catalog();
     let Some(blobs) = catalog.table(BLOBS_TABLE).map(|table| table.id) else { return Ok(()) };
-    for site in [None].into_iter().chain(catalog.object_store().map(Some)) {
+    for site in [None].into_iter().chain(catalog.services().object_store().map(Some)) {
         if site.is_some() || engine.cluster.nodes().is_empty() {
             remove_orphaned_objects_in(engine, blobs, &*engine.objects(ObjectStoreRef::Site(site))?).await?;
         }

@@ -28,7 +28,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
         rounds.tick().await;
         let Some(engine) = engine.upgrade() else { return };
         let catalog = engine.cluster.catalog();
-        let result = match catalog.logged_repository().filter(|_| engine.cluster.is_cluster_coordinator()) {
+        let result = match catalog.repositories().logged().filter(|_| engine.cluster.is_cluster_coordinator()) {
             Some(repository) => Box::pin(archive(&engine, repository, &mut archiver)).await,
             None => Ok(false),
         };
@@ -46,7 +46,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
 async fn archive(engine: &Arc<EngineShared>, repository: &Repository, archiver: &mut Archiver) -> Result<bool> {
     let (term, capture) = (engine.cluster.term(), engine.cluster.change_log());
     let Some(mut status) = capture.status().await? else { return Ok(false) };
-    let log = engine.cluster.catalog().change_log.clone();
+    let log = engine.cluster.catalog().change_log().clone();
     let is_current = log.is_some_and(|log| (log.id, log.repository) == (status.id, repository.id));
     if !is_current || !engine.cluster.is_cluster_coordinator() || engine.cluster.term() != term {
         return Ok(false);

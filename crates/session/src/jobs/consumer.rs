@@ -83,12 +83,12 @@ impl Worker {
     /// Processes the next events. Returns true if no events are pending.
     async fn step(&mut self, engine: &Arc<EngineShared>, catalog: &Arc<Catalog>, consumer: &Consumer) -> Result<bool> {
         let subscription = self.subscription.take();
-        let program = match self.program.take().filter(|program| program.version == catalog.version) {
+        let program = match self.program.take().filter(|program| program.version == catalog.version()) {
             Some(program) => program,
             None => Program::new(&engine.definitions(catalog), consumer)?,
         };
         let batch = Batch { engine, catalog, consumer, program: self.program.insert(program), job: &self.job };
-        if catalog.broker_topic(consumer.topic).is_none() {
+        if catalog.topics().broker_topic(consumer.topic).is_none() {
             return process_next_events(&batch, &mut self.position).await;
         }
         Ok(self.subscription.insert(Subscription::step(subscription, &batch).await?).is_idle())
@@ -105,7 +105,7 @@ pub(super) async fn run_consumer(engine: Weak<EngineShared>, id: RelationId, job
         // Register before scanning, so that no notification is missed.
         let notified = events_committed.notified();
         let catalog = engine.cluster.catalog();
-        let Some(consumer) = catalog.consumers.get(&id) else { return };
+        let Some(consumer) = catalog.consumers().get(&id) else { return };
         worker.job.set_name(&consumer.definition.name);
         // A consumer that has never made progress must have metrics too.
         engine.jobs.consumers.update(consumer, |_| {});
@@ -144,7 +144,7 @@ async fn process_next_events(batch: &Batch<'_>, position: &mut ScanPosition) -> 
     if is_full_scan {
         (position.last_full_scan, position.full_scan_duration) = (Instant::now(), started.elapsed());
     }
-    let pending_count = catalog.tables.get(&consumer.queue_table).map_or(0, |table| estimated_rows(engine, table));
+    let pending_count = catalog.tables().get(&consumer.queue_table).map_or(0, |table| estimated_rows(engine, table));
     batch.record_backlog(pending_count, events.first().and_then(|event| uuids::time_of(&event.id)));
     for part in events.chunk_by(are_close_in_time) {
         batch.process(&mut PendingEvents, part).await?;
@@ -191,7 +191,7 @@ impl EventQueue<Event> for PendingEvents {
 
 /// Returns the number of events to fetch per batch, based on their average size.
 fn batch_limit(engine: &EngineShared, catalog: &Catalog, consumer: &Consumer) -> usize {
-    let Some(topic) = catalog.tables.get(&consumer.topic) else { return MAX_BATCH_EVENTS };
+    let Some(topic) = catalog.tables().get(&consumer.topic) else { return MAX_BATCH_EVENTS };
     let bytes: u64 = topic.fragments.iter().map(|f| engine.cluster.sites().statistics(topic, f.id).bytes).sum();
     let bytes_per_event = (bytes / estimated_rows(engine, topic).max(1)).max(1);
     usize::try_from(MAX_BATCH_BYTES / bytes_per_event).unwrap_or(MAX_BATCH_EVENTS).clamp(1, MAX_BATCH_EVENTS)

@@ -61,16 +61,16 @@ impl RunningJobs {
         self.ensure("backup schedule".into(), backups::run);
         self.ensure("blob cleanup".into(), blobs::run_sweeps);
         self.ensure("retention".into(), retention::run_retention);
-        for id in catalog.consumers.keys().copied() {
+        for id in catalog.consumers().keys().copied() {
             self.ensure(JobId::of(JobId::CONSUMER, id), move |engine, job| consumer::run_consumer(engine, id, job));
         }
-        for id in catalog.changefeeds.keys().copied() {
+        for id in catalog.changefeeds().keys().copied() {
             self.ensure(JobId::of(JobId::CHANGEFEED, id), move |engine, job| changefeed::run(engine, id, job));
         }
         for &(id, _) in subscribed {
             self.ensure(JobId::of(subscriptions::JOB, id), move |engine, job| replication::run(engine, id, job));
         }
-        for id in catalog.materialized.keys().copied().filter(|id| refresh::due_at(catalog, *id).is_some()) {
+        for id in catalog.materialized().keys().copied().filter(|id| refresh::due_at(catalog, *id).is_some()) {
             self.ensure(JobId::of(JobId::REFRESH, id), move |engine, job| refresh::run(engine, id, job));
         }
     }
@@ -85,7 +85,7 @@ impl Drop for RunningJobs {
 /// Logs the endpoints that have become disabled since the `previous` catalog, then sets `previous` to `current`.
 fn log_disabled_endpoints(previous: &mut Arc<Catalog>, current: &Arc<Catalog>) {
     if !Arc::ptr_eq(previous, current) {
-        for warning in current.newly_disabled_endpoints(previous) {
+        for warning in current.routes().newly_disabled(previous) {
             tracing::warn!("{warning}");
         }
         *previous = current.clone();
@@ -114,14 +114,14 @@ async fn schedule(engine: Weak<EngineShared>) {
             let catalog = engine.cluster.catalog();
             log_disabled_endpoints(&mut previous_catalog, &catalog);
             engine.statement_stats.history.tick(clock::now(), &engine.resources());
-            if catalog_version.replace(catalog.version) != Some(catalog.version) {
+            if catalog_version.replace(catalog.version()) != Some(catalog.version()) {
                 engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
                 subscribed = subscriptions::list(&catalog);
                 index_usage::synchronize(&*engine.cluster, clock::now());
             }
             if let Ok(services) = engine.external.services() {
-                services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());
+                services.retain(&catalog.services().values().map(|site| &**site).collect::<Vec<_>>());
             }
             running.start_missing(&catalog, &subscribed, engine.cluster.is_cluster_coordinator());
         }

@@ -34,7 +34,7 @@ impl Program {
         let plan = BatchPlan::of(definitions, consumer);
         let trees = plan.iter().flat_map(|plan| &plan.statements);
         let batched = statements.iter().zip(trees).map(|(statement, tree)| statement.batched(tree.clone())).collect();
-        Ok(Program { version: definitions.catalog().version, statements, plan, batched })
+        Ok(Program { version: definitions.catalog().version(), statements, plan, batched })
     }
 
     /// Returns the greatest number of events that one transaction should process.
@@ -78,11 +78,11 @@ impl Program {
     /// `SerializationFailure` if they have changed.
     fn check_current(&self, cx: &StatementContext, consumer: &Consumer) -> Result<()> {
         let catalog = cx.catalog();
-        if catalog.version == self.version {
+        if catalog.version() == self.version {
             return Ok(());
         }
         let is_same =
-            catalog.consumers.get(&consumer.id).is_some_and(|current| current.definition == consumer.definition);
+            catalog.consumers().get(&consumer.id).is_some_and(|current| current.definition == consumer.definition);
         if is_same && (self.plan.is_none() || BatchPlan::of(&cx.definitions(), consumer) == self.plan) {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl Program {
 }
 
 fn has_deferred_keys(catalog: &Catalog) -> bool {
-    catalog.tables.values().any(|table| {
+    catalog.tables().values().any(|table| {
         let indexes = table.indexes.iter().filter_map(|index| Some(index.definition.as_ref()?.deferral));
         table.foreign_keys.iter().map(|key| key.deferral).chain(indexes).any(|deferral| deferral == Deferral::Deferred)
     })

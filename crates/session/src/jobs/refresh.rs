@@ -26,7 +26,7 @@ struct RefreshInputs {
 /// Returns the time of a view's next automatic refresh. A view created WITH NO DATA has none until it has been
 /// refreshed manually, because its fragments may not have been declared yet.
 pub(super) fn due_at(catalog: &Catalog, id: RelationId) -> Option<i64> {
-    let view = catalog.materialized.get(&id)?;
+    let view = catalog.materialized().get(&id)?;
     let interval = i64::try_from(view.refresh?).unwrap_or(i64::MAX).saturating_mul(1_000_000);
     Some(view.as_of?.saturating_add(interval))
 }
@@ -36,7 +36,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHand
     let (mut delay, mut last_inputs) = (Duration::ZERO, None::<RefreshInputs>);
     while let Some(engine) = next_round(&engine, delay).await {
         let catalog = engine.cluster.catalog();
-        let (Some(table), Some(due)) = (catalog.tables.get(&id), due_at(&catalog, id)) else { return };
+        let (Some(table), Some(due)) = (catalog.tables().get(&id), due_at(&catalog, id)) else { return };
         let mut result = Ok(());
         if due <= clock::now() {
             job.set_name(table.name.as_str());
@@ -52,7 +52,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHand
 }
 
 async fn run_refresh(engine: &Arc<EngineShared>, catalog: &Catalog, id: RelationId, name: &RelationName) -> Result<()> {
-    let mut session = SqlSession::internal(engine, catalog.owner_of(id), id, &format!("refresh of {name}"))?;
+    let mut session = SqlSession::internal(engine, catalog.security().owner_of(id), id, &format!("refresh of {name}"))?;
     let statement =
         Statement::RefreshMaterializedView { name: table_name(catalog, name), concurrently: false, with_data: true };
     let result = run_statement(&mut session, statement, &[]).await;
@@ -64,16 +64,16 @@ async fn current_inputs(engine: &Arc<EngineShared>, catalog: &Arc<Catalog>, id: 
     if !engine.cluster.nodes().is_empty() {
         return None;
     }
-    let view = catalog.materialized.get(&id)?;
-    let mut session = SqlSession::internal(engine, catalog.owner_of(id), id, "").ok()?;
+    let view = catalog.materialized().get(&id)?;
+    let mut session = SqlSession::internal(engine, catalog.security().owner_of(id), id, "").ok()?;
     let cx = session.begin_statement().await.ok()?;
-    let (_, plan) = materialized::bind_view(&cx, catalog.owner_of(id), view).ok()?;
-    let views = plan.accesses().iter().filter_map(|access| catalog.views.get(&RelationId(access.table.oid)));
+    let (_, plan) = materialized::bind_view(&cx, catalog.security().owner_of(id), view).ok()?;
+    let views = plan.accesses().iter().filter_map(|access| catalog.views().get(&RelationId(access.table.oid)));
     let queries = std::iter::once(&view.query).chain(views.map(|view| &view.query)).cloned().collect();
     let mut inputs = RefreshInputs { versions: vec![], queries };
-    for table in plan.dependencies()?.iter().filter_map(|id| catalog.tables.get(id)) {
+    for table in plan.dependencies()?.iter().filter_map(|id| catalog.tables().get(id)) {
         for fragment in &table.fragments {
-            let is_embedded = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
+            let is_embedded = |site| catalog.sites().get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
             if !fragment.replicas.iter().all(is_embedded) {
                 return None;
             }

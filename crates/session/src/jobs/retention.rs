@@ -38,7 +38,7 @@ async fn delete_expired(engine: &Arc<EngineShared>) -> Result<()> {
     let mut result = Ok(());
     let catalog = engine.cluster.catalog();
     let responses_table = catalog.table(RESPONSES_TABLE).map(|table| table.id);
-    for table in catalog.topics.keys().copied().chain(responses_table) {
+    for table in catalog.topics().keys().copied().chain(responses_table) {
         // Reread the catalog for each batch, because the retention period may change.
         while let Some(expired) = ExpiredRows::of(&engine.cluster.catalog(), table) {
             match expired.delete(engine).await {
@@ -68,8 +68,8 @@ struct ExpiredRows {
 impl ExpiredRows {
     /// Describes the expired rows of a table. Returns `None` if its rows never expire.
     fn of(catalog: &Catalog, id: RelationId) -> Option<ExpiredRows> {
-        let table = catalog.tables.get(&id)?;
-        let Some(topic) = catalog.topics.get(&id) else {
+        let table = catalog.tables().get(&id)?;
+        let Some(topic) = catalog.topics().get(&id) else {
             return Some(ExpiredRows {
                 id,
                 table: table.name.to_string(),
@@ -85,7 +85,7 @@ impl ExpiredRows {
         // Generated IDs increase with time, so filter by key. Also check the event time, because clients can supply
         // their own IDs.
         let mut conditions = vec![compare(EVENT_ID, "<", 1), compare(EVENT_AT, "<", 2)];
-        for consumer in catalog.consumers_of(id) {
+        for consumer in catalog.consumers().of_topic(id) {
             for table in [consumer.definition.queue_table_name(), consumer.definition.dead_letter_table_name()] {
                 conditions.push(build::not(is_listed_in(&table)));
             }

@@ -46,9 +46,9 @@ fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
     let id = batch.consumer.topic;
     batch
         .catalog
-        .tables
+        .tables()
         .get(&id)
-        .zip(batch.catalog.broker_topic(id))
+        .zip(batch.catalog.topics().broker_topic(id))
         .ok_or_else(|| Error::internal("topic of consumer is missing from the catalog"))
 }
 
@@ -170,7 +170,7 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, broker_topic:
 async fn retry_dead_letters(batch: &Batch<'_>) -> Result<()> {
     let dead_letter_table = public_name(&batch.consumer.definition.dead_letter_table_name());
     let has_keys =
-        batch.catalog.tables.get(&batch.consumer.dead_letter_table).is_some_and(|table| has_key_column(table));
+        batch.catalog.tables().get(&batch.consumer.dead_letter_table).is_some_and(|table| has_key_column(table));
     let key = if has_keys { build::column(RECORD_KEY) } else { ExprKind::Literal(Literal::Null).into() };
     let [partition, offset, time, value] = ["partition", "record_offset", "record_at", "value"].map(build::column);
     let marked = build::select(

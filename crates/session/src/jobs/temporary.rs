@@ -25,7 +25,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
             result = engine.cluster.maintenance().purge_private(Box::new(move |number| open.contains(number))).await;
             needs_purge = result.is_err();
         }
-        for schema in catalog.schemas.values() {
+        for schema in catalog.schemas().values() {
             if schema.temporary.is_some_and(|key| is_abandoned(&engine, key)) {
                 result = Box::pin(drop_schema(&engine, schema)).await.and(result);
             }

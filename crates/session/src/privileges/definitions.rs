@@ -82,7 +82,7 @@ pub(crate) fn check_like_clauses(
 /// `InsufficientPrivilege`, or `ObjectInUse` if a step drops the current user or the session user.
 pub(crate) fn check_steps(steps: &[DdlStep], catalog: &Catalog, identity: &Identity) -> Result<()> {
     let role = &*identity.current_user;
-    if catalog.is_superuser(role) {
+    if catalog.roles().is_superuser(role) {
         return commands(steps).try_for_each(|command| roles::check_not_removing_own_role(command, identity));
     }
     for command in commands(steps) {
@@ -110,7 +110,8 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         // If the blob table exists, the statement's other commands check the privileges on it. Otherwise treat it as a
         // table that the bootstrap role owns and on which nothing is granted.
         CatalogCommand::CreateBlobs
-            if catalog.table(BLOBS_TABLE).is_some() || catalog.has_privileges_of_role(role, BOOTSTRAP_ROLE) =>
+            if catalog.table(BLOBS_TABLE).is_some()
+                || catalog.security().has_privileges_of_role(role, BOOTSTRAP_ROLE) =>
         {
             Ok(())
         }
@@ -185,8 +186,11 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
                 check_administrator(catalog, role, "create an endpoint under /data or /cluster")?;
             }
             // An overlapping endpoint could intercept requests to another role's endpoint.
-            let others = catalog.endpoints.values().filter(|other| other.definition.overlaps(definition));
-            match others.into_iter().find(|other| !catalog.has_privileges_of_role(role, catalog.owner_of(other.id))) {
+            let others = catalog.endpoints().values().filter(|other| other.definition.overlaps(definition));
+            match others
+                .into_iter()
+                .find(|other| !catalog.security().has_privileges_of_role(role, catalog.security().owner_of(other.id)))
+            {
                 Some(other) if other.definition.path != definition.path || *replace => {
                     Err(insufficient_privilege(format!(
                         "must be owner of endpoint {}, which matches some of the same requests",
@@ -198,14 +202,14 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         }
         CatalogCommand::DropEndpoint { name } => check_owner(catalog, role, &RelationName::public(name)),
         // The topic would be read and written with the site's credentials.
-        CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.is_superuser(role) => {
+        CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.roles().is_superuser(role) => {
             Err(insufficient_privilege("must be superuser to create a topic on a broker"))
         }
         CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
             check_create_table(table, catalog, role)
         }
         CatalogCommand::Refresh { name, .. }
-            if catalog.secured_relation(name).is_some_and(|id| catalog.may_maintain(role, id)) =>
+            if catalog.names().secured_relation(name).is_some_and(|id| catalog.security().may_maintain(role, id)) =>
         {
             Ok(())
         }
@@ -233,6 +237,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             roles::check_grant_membership(granted, catalog, role)
         }
         CatalogCommand::SetOwner { relation, owner } => catalog
+            .names()
             .secured_relation(relation)
             .map_or(Ok(()), |id| check_transfer(catalog, role, Securable::Relation(id), owner)),
         CatalogCommand::ChangeOwner { object, owner } => check_transfer(catalog, role, *object, owner),
@@ -249,7 +254,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::RevokeAll { .. } => Ok(()),
         CatalogCommand::ReassignOwned { from, to, .. } => {
             for other in [from, to] {
-                if !catalog.has_privileges_of_role(role, other) {
+                if !catalog.security().has_privileges_of_role(role, other) {
                     return Err(insufficient_privilege("permission denied to reassign objects"));
                 }
             }
@@ -265,14 +270,14 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
 fn check_grantor(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
     let object = match &grant.object {
         GrantObject::Existing(object) => *object,
-        GrantObject::Named(name) if let Some(id) = catalog.secured_relation(name) => Securable::Relation(id),
+        GrantObject::Named(name) if let Some(id) = catalog.names().secured_relation(name) => Securable::Relation(id),
         GrantObject::Named(_) | GrantObject::Future(..) => return Ok(()),
     };
-    let (grantor, grantable) = catalog.grantor_for(role, object, grant.privileges);
+    let (grantor, grantable) = catalog.security().grantor_for(role, object, grant.privileges);
     if grantor == grant.grantor && grantable.contains(grant.privileges) {
         return Ok(());
     }
-    Err(catalog.permission_denied(object))
+    Err(catalog.security().permission_denied(object))
 }
 
 fn check_create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<()> {
@@ -293,9 +298,12 @@ fn check_create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<(
 
 /// Checks that `role` has USAGE on a column's type.
 fn check_type(catalog: &Catalog, role: &str, column: &NewColumn) -> Result<()> {
-    let ty =
-        column.declared.as_ref().and_then(|declared| declared.ty.object()).filter(|id| catalog.types.contains_key(id));
-    ty.map_or(Ok(()), |id| catalog.check_privileges(role, Securable::Relation(id), Privileges::USAGE))
+    let ty = column
+        .declared
+        .as_ref()
+        .and_then(|declared| declared.ty.object())
+        .filter(|id| catalog.types().contains_key(id));
+    ty.map_or(Ok(()), |id| catalog.security().check_privileges(role, Securable::Relation(id), Privileges::USAGE))
 }
 
 /// Checks that `role` has REFERENCES on the parent of a foreign key, or on each referenced column.
@@ -303,30 +311,34 @@ fn check_references(catalog: &Catalog, role: &str, key: &NewForeignKey) -> Resul
     let Some(parent) = catalog.table(&key.parent) else { return Ok(()) };
     let named = key.parent_columns.iter().filter_map(|name| Some(parent.columns[parent.position_of(name)?].id));
     let mut columns = named.chain(parent.key.iter().copied().filter(|_| key.parent_columns.is_empty()));
-    columns.try_for_each(|id| catalog.check_privileges(role, Securable::Column(parent.id, id), Privileges::REFERENCES))
+    columns.try_for_each(|id| {
+        catalog.security().check_privileges(role, Securable::Column(parent.id, id), Privileges::REFERENCES)
+    })
 }
 
 /// Checks that `role` may make another role the owner of an object.
 fn check_transfer(catalog: &Catalog, role: &str, object: Securable, owner: &str) -> Result<()> {
-    if !catalog.has_privileges_of_role(role, catalog.owner(object)) {
-        let (kind, name) = catalog.kind_and_name(object);
+    if !catalog.security().has_privileges_of_role(role, catalog.security().owner(object)) {
+        let (kind, name) = catalog.objects().kind_and_name(object);
         return Err(insufficient_privilege(format!("must be owner of {kind} {name}")));
     }
-    if !catalog.roles.contains_key(owner) || catalog.owner(object) == owner {
+    if !catalog.roles().contains_key(owner) || catalog.security().owner(object) == owner {
         return Ok(());
     }
-    if !catalog.can_set_role(role, owner) {
+    if !catalog.security().can_set_role(role, owner) {
         return Err(insufficient_privilege(format!("must be member of role \"{owner}\"")));
     }
-    match catalog.location_of(object) {
+    match catalog.objects().location_of(object) {
         (_, Some(schema)) => check_schema_create(catalog, owner, schema),
-        (database, None) => catalog.check_privileges(role, Securable::Database(database), Privileges::CREATE),
+        (database, None) => {
+            catalog.security().check_privileges(role, Securable::Database(database), Privileges::CREATE)
+        }
     }
 }
 
 fn check_privileges(catalog: &Catalog, role: &str, relation: &RelationName, required: Privileges) -> Result<()> {
-    match catalog.secured_relation(relation) {
-        Some(id) if !catalog.privileges_of(role, Securable::Relation(id)).contains(required) => {
+    match catalog.names().secured_relation(relation) {
+        Some(id) if !catalog.security().privileges_of(role, Securable::Relation(id)).contains(required) => {
             Err(permission_denied(catalog, relation))
         }
         _ => Ok(()),
@@ -335,8 +347,8 @@ fn check_privileges(catalog: &Catalog, role: &str, relation: &RelationName, requ
 
 /// Checks that `role` has the privileges of the relation's owner. An index or fragment has the owner of its table.
 fn check_owner(catalog: &Catalog, role: &str, relation: &RelationName) -> Result<()> {
-    match catalog.secured_relation(relation) {
-        Some(id) if !catalog.has_privileges_of_role(role, catalog.owner_of(id)) => {
+    match catalog.names().secured_relation(relation) {
+        Some(id) if !catalog.security().has_privileges_of_role(role, catalog.security().owner_of(id)) => {
             Err(insufficient_privilege(format!("must be owner of {} {relation}", relation_kind(catalog, relation)))
                 .table(relation))
         }
@@ -346,8 +358,10 @@ fn check_owner(catalog: &Catalog, role: &str, relation: &RelationName) -> Result
 
 /// Checks that `role` has the privileges of the consumer's owner, if the consumer exists.
 fn check_consumer_owner(catalog: &Catalog, role: &str, name: &str) -> Result<()> {
-    match catalog.consumer(name) {
-        Some(consumer) if !catalog.has_privileges_of_role(role, catalog.owner_of(consumer.queue_table)) => {
+    match catalog.consumers().named(name) {
+        Some(consumer)
+            if !catalog.security().has_privileges_of_role(role, catalog.security().owner_of(consumer.queue_table)) =>
+        {
             Err(insufficient_privilege(format!("must be owner of consumer {name}")))
         }
         _ => Ok(()),
@@ -355,9 +369,9 @@ fn check_consumer_owner(catalog: &Catalog, role: &str, name: &str) -> Result<()>
 }
 
 fn owned_sequences<'c>(catalog: &'c Catalog, table: &RelationName) -> impl Iterator<Item = &'c RelationName> {
-    let table = match catalog.names.get(table) {
+    let table = match catalog.names().get(table) {
         Some(NamedObject::Table(id)) => Some(*id),
         _ => None,
     };
-    table.map(|table| catalog.owned_sequences(table)).unwrap_or_default().map(|s| &s.name)
+    table.map(|table| catalog.tags().owned_sequences(table)).unwrap_or_default().map(|s| &s.name)
 }

@@ -47,7 +47,7 @@ impl AuthorizationContext {
     /// Creates the context from the transaction's catalog and the latest committed one.
     pub(crate) fn new(snapshot: Arc<Catalog>, latest: Arc<Catalog>) -> Self {
         // `latest` lacks the transaction's own changes only if they conflict with it, or if the transaction has ended.
-        let current = if latest.version < snapshot.version { snapshot.clone() } else { latest };
+        let current = if latest.version() < snapshot.version() { snapshot.clone() } else { latest };
         AuthorizationContext { snapshot, current, keeps_snapshot: true }
     }
 
@@ -64,11 +64,11 @@ impl AuthorizationContext {
     /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, they
     /// can no longer change, so the transaction's catalog is used.
     pub(crate) fn catalog_for(&self, relation: RelationId) -> &Catalog {
-        if self.current.has_relation(relation) { &self.current } else { &self.snapshot }
+        if self.current.objects().has_relation(relation) { &self.current } else { &self.snapshot }
     }
 
     fn privileges_of(&self, role: &str, relation: RelationId) -> Privileges {
-        self.catalog_for(relation).privileges_of(role, Securable::Relation(relation))
+        self.catalog_for(relation).security().privileges_of(role, Securable::Relation(relation))
     }
 
     fn is_same(&self, other: &AuthorizationContext) -> bool {
@@ -93,8 +93,10 @@ impl SuperuserCache {
         {
             return *skips_checks;
         }
-        let is_superuser = |role: &str| context.current.is_superuser(role);
-        let owners = || context.snapshot.views.keys().all(|id| is_superuser(context.catalog_for(*id).owner_of(*id)));
+        let is_superuser = |role: &str| context.current.roles().is_superuser(role);
+        let owners = || {
+            context.snapshot.views().keys().all(|id| is_superuser(context.catalog_for(*id).security().owner_of(*id)))
+        };
         let skips_checks = is_superuser(role) && owners();
         self.0 = Some((context.clone(), role.clone(), skips_checks));
         skips_checks
@@ -128,12 +130,12 @@ impl PrivilegeCheckCache {
 
 /// Returns PostgreSQL's name for the kind of a relation, for use in messages.
 fn relation_kind(catalog: &Catalog, relation: &RelationName) -> &'static str {
-    match catalog.names.get(relation) {
+    match catalog.names().get(relation) {
         Some(NamedObject::View(_)) => "view",
         Some(NamedObject::Sequence(_)) => "sequence",
         Some(NamedObject::Index(_)) => "index",
         Some(NamedObject::Endpoint(_)) => "endpoint",
-        _ if catalog.materialized(relation).is_some() => "materialized view",
+        _ if catalog.materialized_view(relation).is_some() => "materialized view",
         _ => "table",
     }
 }
@@ -154,8 +156,8 @@ fn insufficient_privilege(message: impl Into<String>) -> Error {
 /// `InvalidCatalog`, `NotInPrerequisiteState`, `InsufficientPrivilege`.
 pub(crate) fn check_connect(catalog: &Catalog, user: &str, name: &str) -> Result<DatabaseId> {
     // Tools connect to `postgres` to create and drop other databases.
-    let default = || catalog.databases.get(&DatabaseId::DEFAULT).filter(|_| matches!(name, "" | "postgres"));
-    let Some(database) = catalog.database(name).or_else(default) else {
+    let default = || catalog.databases().get(&DatabaseId::DEFAULT).filter(|_| matches!(name, "" | "postgres"));
+    let Some(database) = catalog.databases().named(name).or_else(default) else {
         return Err(Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"))
             .hint("The default database is named \"atoll\"."));
     };
@@ -163,7 +165,7 @@ pub(crate) fn check_connect(catalog: &Catalog, user: &str, name: &str) -> Result
         let message = format!("database \"{name}\" is not currently accepting connections");
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
     }
-    if !catalog.privileges_of(user, Securable::Database(database.id)).contains(Privileges::CONNECT) {
+    if !catalog.security().privileges_of(user, Securable::Database(database.id)).contains(Privileges::CONNECT) {
         return Err(insufficient_privilege(format!("permission denied for database \"{}\"", database.name))
             .detail("User does not have CONNECT privilege."));
     }
@@ -175,7 +177,7 @@ pub(crate) fn check_connect(catalog: &Catalog, user: &str, name: &str) -> Result
 /// # Errors
 /// `InsufficientPrivilege`.
 pub(crate) fn check_administrator(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
-    if catalog.is_administrator(role) {
+    if catalog.security().is_administrator(role) {
         return Ok(());
     }
     Err(insufficient_privilege(format!("permission denied to {action}"))
@@ -184,7 +186,7 @@ pub(crate) fn check_administrator(catalog: &Catalog, role: &str, action: &str) -
 
 /// Checks that a role is a superuser.
 pub(crate) fn check_superuser(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
-    if catalog.is_superuser(role) {
+    if catalog.roles().is_superuser(role) {
         return Ok(());
     }
     Err(insufficient_privilege(format!("permission denied to {action}"))

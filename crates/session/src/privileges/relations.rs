@@ -27,16 +27,16 @@ pub(crate) fn check_accesses(
         let Some((relation, name)) = secured_relation(&access.table, definitions)? else { continue };
         let view = access.view.as_ref().map(|view| RelationId(view.oid));
         let is_allowed = |catalog: &Catalog, role: &str| {
-            let missing =
-                required_privileges(access).without(catalog.privileges_of(role, Securable::Relation(relation)));
+            let missing = required_privileges(access)
+                .without(catalog.security().privileges_of(role, Securable::Relation(relation)));
             missing.iter().all(|(privilege, ..)| has_on_columns(context, catalog, role, relation, access, privilege))
         };
-        let current_role = view.map_or(role, |view| context.catalog_for(view).owner_of(view));
+        let current_role = view.map_or(role, |view| context.catalog_for(view).security().owner_of(view));
         if !is_allowed(context.catalog_for(relation), current_role) {
             return Err(permission_denied(&context.snapshot, &name));
         }
         if !Arc::ptr_eq(&context.snapshot, &context.current) {
-            let bound_role = view.map_or(role, |view| context.snapshot.owner_of(view));
+            let bound_role = view.map_or(role, |view| context.snapshot.security().owner_of(view));
             needs_new_grant |= !is_allowed(&context.snapshot, bound_role);
             uses.push(RelationUse { relation, bound_role, current_role });
         }
@@ -59,11 +59,11 @@ fn has_on_columns(
         Privileges::UPDATE => &access.update,
         _ => return false,
     };
-    let columns = context.snapshot.securable_columns(relation);
-    let is_granted = |column| catalog.privileges_of(role, column).contains(privilege);
+    let columns = context.snapshot.objects().securable_columns(relation);
+    let is_granted = |column| catalog.security().privileges_of(role, column).contains(privilege);
     let is_allowed =
         |index: &usize| columns.get(*index).is_some_and(|(id, _)| is_granted(Securable::Column(relation, *id)));
-    catalog.granted_columns(relation).any(is_granted) && used.iter().flatten().all(is_allowed)
+    catalog.access().granted_columns(relation).any(is_granted) && used.iter().flatten().all(is_allowed)
 }
 
 /// Returns the relation whose privileges apply to `table`, and the name to report.
@@ -78,7 +78,7 @@ fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result
         Source::Fragment(stored, _) => Some(with_name(stored.id)),
         // A transition table has no schema, and is unrelated to a table of the same name.
         Source::Input if table.schema.is_empty() => None,
-        Source::Input => definitions.catalog().secured_relation(&name).map(with_name),
+        Source::Input => definitions.catalog().names().secured_relation(&name).map(with_name),
         Source::System(_) => None,
     })
 }
@@ -104,7 +104,7 @@ pub(crate) fn check_relation(
     name: &RelationName,
     any_of: Privileges,
 ) -> Result<()> {
-    match context.snapshot.secured_relation(name) {
+    match context.snapshot.names().secured_relation(name) {
         Some(relation) if context.privileges_of(role, relation).intersection(any_of).is_empty() => {
             Err(permission_denied(&context.snapshot, name))
         }

@@ -25,10 +25,10 @@ pub(super) fn check_not_removing_own_role(command: &CatalogCommand, identity: &I
 /// Checks that a session's user may switch to a role.
 pub(crate) fn check_set_role(catalog: &Catalog, user: &str, role: Option<&str>) -> Result<()> {
     match role {
-        Some(role) if catalog.role(role).is_none() => {
+        Some(role) if catalog.roles().named(role).is_none() => {
             Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")))
         }
-        Some(role) if !catalog.can_set_role(user, role) => {
+        Some(role) if !catalog.security().can_set_role(user, role) => {
             Err(insufficient_privilege(format!("permission denied to set role \"{role}\"")))
         }
         _ => Ok(()),
@@ -54,17 +54,17 @@ pub(super) fn check_create_role(name: &str, attributes: &RoleChange, catalog: &C
 
 pub(super) fn check_remove_role(action: &str, name: &str, catalog: &Catalog, role: &str) -> Result<()> {
     check_create_role_attribute(catalog, role, &format!("{action} role"))?;
-    if catalog.is_superuser(name) {
+    if catalog.roles().is_superuser(name) {
         return Err(insufficient_privilege(format!("must be superuser to {action} superusers")));
     }
-    if catalog.is_protected_role(name) {
+    if catalog.security().is_protected_role(name) {
         return Err(superuser_required(action, name));
     }
     Ok(())
 }
 
 fn check_create_role_attribute(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
-    if catalog.is_superuser(role) || catalog.roles.get(role).is_some_and(|r| r.create_role) {
+    if catalog.roles().is_superuser(role) || catalog.roles().get(role).is_some_and(|r| r.create_role) {
         return Ok(());
     }
     Err(insufficient_privilege(format!("permission denied to {action}"))
@@ -74,13 +74,13 @@ fn check_create_role_attribute(catalog: &Catalog, role: &str, action: &str) -> R
 pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role: &str) -> Result<()> {
     let changes_only_own_password =
         name == role && *attributes == RoleChange { password: attributes.password.clone(), ..RoleChange::default() };
-    if changes_only_own_password || catalog.is_superuser(role) {
+    if changes_only_own_password || catalog.roles().is_superuser(role) {
         return Ok(());
     }
-    if !catalog.roles.contains_key(name) {
+    if !catalog.roles().contains_key(name) {
         return Ok(());
     }
-    if attributes.replication == Some(true) || catalog.roles.get(name).is_some_and(|own| own.replication) {
+    if attributes.replication == Some(true) || catalog.roles().get(name).is_some_and(|own| own.replication) {
         return Err(insufficient_privilege(
             "must be superuser to alter replication roles or change replication attribute",
         ));
@@ -88,13 +88,13 @@ pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Ca
     if attributes.bypass_rls.is_some() {
         return Err(insufficient_privilege("must be superuser to change bypassrls attribute"));
     }
-    if catalog.is_superuser(name) || attributes.superuser.is_some() {
+    if catalog.roles().is_superuser(name) || attributes.superuser.is_some() {
         return Err(insufficient_privilege("must be superuser to alter superuser roles or change superuser attribute"));
     }
-    if catalog.is_protected_role(name) {
+    if catalog.security().is_protected_role(name) {
         return Err(superuser_required("alter", name));
     }
-    if catalog.roles.get(role).is_some_and(|r| r.create_role) {
+    if catalog.roles().get(role).is_some_and(|r| r.create_role) {
         return Ok(());
     }
     Err(insufficient_privilege("permission denied")
@@ -113,11 +113,13 @@ fn superuser_required(action: &str, role: &str) -> Error {
 /// Checks that `role` may grant or revoke membership in `granted`. CREATEROLE is sufficient unless `granted` is
 /// [protected](Catalog::is_protected_role), which requires ADMIN OPTION or a superuser.
 pub(super) fn check_grant_membership(granted: &str, catalog: &Catalog, role: &str) -> Result<()> {
-    if catalog.is_superuser(granted) && !catalog.is_superuser(role) {
+    if catalog.roles().is_superuser(granted) && !catalog.roles().is_superuser(role) {
         return Err(insufficient_privilege("must be superuser to alter superusers"));
     }
-    let may_manage = catalog.roles.get(role).is_some_and(|r| r.create_role) && !catalog.is_protected_role(granted);
-    if may_manage || catalog.role(granted).is_none() || catalog.can_grant_membership(role, granted) {
+    let may_manage =
+        catalog.roles().get(role).is_some_and(|r| r.create_role) && !catalog.security().is_protected_role(granted);
+    if may_manage || catalog.roles().named(granted).is_none() || catalog.security().can_grant_membership(role, granted)
+    {
         return Ok(());
     }
     Err(insufficient_privilege(format!("must have admin option on role \"{granted}\"")))

@@ -32,7 +32,7 @@ impl RelationUse<'_> {
         }
         let (id, old, new) = (self.relation, &*context.snapshot, context.catalog_for(self.relation));
         let policies = applicable_policies(old, id, self.bound_role);
-        let is_view = old.views.contains_key(&id);
+        let is_view = old.views().contains_key(&id);
         let calls_routines = || {
             definitions.text_dependencies().iter().any(|(object, used)| {
                 matches!(object, ObjectId::Relation(own) | ObjectId::Policy(own, _) if *own == id)
@@ -40,12 +40,12 @@ impl RelationUse<'_> {
             })
         };
         let has_changed = policies != applicable_policies(new, id, self.current_role)
-            || old.views.get(&id) != new.views.get(&id)
-            || old.view_options.get(&id) != new.view_options.get(&id)
+            || old.views().get(&id) != new.views().get(&id)
+            || old.view_options().get(&id) != new.view_options().get(&id)
             || ((is_view || policies.is_some()) && has_replaced_routines(old, new, id) && calls_routines())
             || has_lost_schema(old, new, self.current_role, id)
             // The grant may have followed the removal of a column or a partition.
-            || (needs_new_grant && old.tables.get(&id) != new.tables.get(&id));
+            || (needs_new_grant && old.tables().get(&id) != new.tables().get(&id));
         if has_changed { Err(rules_changed(old, id).before_any_effect()) } else { Ok(()) }
     }
 }
@@ -59,38 +59,40 @@ pub(crate) fn check_definer_current(context: &AuthorizationContext, role: &str, 
         return Ok(());
     }
     let (old, new, object) = (&*context.snapshot, context.catalog_for(id), Securable::Relation(id));
-    let has_new_access =
-        old.owner_of(id) != new.owner_of(id) || old.privileges_of(role, object) != new.privileges_of(role, object);
+    let has_new_access = old.security().owner_of(id) != new.security().owner_of(id)
+        || old.security().privileges_of(role, object) != new.security().privileges_of(role, object);
     let has_changed = if has_new_access {
         has_replaced_routines(old, new, id) || has_lost_schema(old, new, role, id)
     } else {
-        context.keeps_snapshot && old.routines.get(&id) != new.routines.get(&id)
+        context.keeps_snapshot && old.routines().get(&id) != new.routines().get(&id)
     };
     if has_changed { Err(rules_changed(old, id)) } else { Ok(()) }
 }
 
 /// Returns true if any routine in an object's database has changed. The catalog does not record what a body calls.
 fn has_replaced_routines(old: &Catalog, new: &Catalog, object: RelationId) -> bool {
-    let (database, _) = old.location_of(Securable::Relation(object));
-    old.routines.values().any(|routine| {
+    let (database, _) = old.objects().location_of(Securable::Relation(object));
+    old.routines().values().any(|routine| {
         let schema = routine.name.schema();
-        old.database_of(schema) == database
-            && !old.is_temporary(schema)
-            && new.routines.get(&routine.id) != Some(routine)
+        old.schemas().database_of(schema) == database
+            && !old.schemas().is_temporary(schema)
+            && new.routines().get(&routine.id) != Some(routine)
     })
 }
 
 /// Returns true if a role can no longer use an object's schema.
 fn has_lost_schema(old: &Catalog, new: &Catalog, role: &str, object: RelationId) -> bool {
     let has_usage = |catalog: &Catalog| {
-        let (_, schema) = catalog.location_of(Securable::Relation(object));
-        schema.is_none_or(|schema| catalog.privileges_of(role, Securable::Schema(schema)).contains(Privileges::USAGE))
+        let (_, schema) = catalog.objects().location_of(Securable::Relation(object));
+        schema.is_none_or(|schema| {
+            catalog.security().privileges_of(role, Securable::Schema(schema)).contains(Privileges::USAGE)
+        })
     };
     has_usage(old) && !has_usage(new)
 }
 
 fn rules_changed(catalog: &Catalog, object: RelationId) -> Error {
-    let (kind, name) = catalog.kind_and_name(Securable::Relation(object));
+    let (kind, name) = catalog.objects().kind_and_name(Securable::Relation(object));
     Error::new(
         ErrorKind::SerializationFailure,
         format!("the access rules of {kind} \"{name}\" were changed concurrently"),

@@ -85,8 +85,8 @@ impl<'a> Frame<'a> {
         if routine.security_definer {
             let auth = self.cx.authorization();
             crate::privileges::check_definer_current(&auth, &self.cx.identity().current_user, routine.id)?;
-            let owner = auth.catalog_for(routine.id).owner_of(routine.id);
-            settings.act_as(owner, auth.current().is_superuser(owner));
+            let owner = auth.catalog_for(routine.id).security().owner_of(routine.id);
+            settings.act_as(owner, auth.current().roles().is_superuser(owner));
         }
         routine.settings.iter().try_for_each(|(name, value)| settings.set(name, Some(value)))?;
         if settings.lock_timeout() != self.cx.settings().lock_timeout() {

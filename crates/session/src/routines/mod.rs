@@ -112,7 +112,7 @@ pub(crate) fn run_block<'a>(
 
 fn definition(cx: &StatementContext, id: RelationId) -> Result<Arc<atoll_model::Routine>> {
     let missing = || Error::new(ErrorKind::UndefinedFunction, format!("function with OID {} does not exist", id.0));
-    cx.catalog().routines.get(&id).cloned().or_else(|| built_in::definition(id.0)).ok_or_else(missing)
+    cx.catalog().routines().get(&id).cloned().or_else(|| built_in::definition(id.0)).ok_or_else(missing)
 }
 
 /// Runs a routine of the catalog, and returns one value for each row of its result.
@@ -154,7 +154,12 @@ fn invoke<'a>(
 
 fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Result<()> {
     let (auth, object) = (cx.authorization(), Securable::Relation(routine.id));
-    if auth.catalog_for(routine.id).privileges_of(&cx.identity().current_user, object).contains(Privileges::EXECUTE) {
+    if auth
+        .catalog_for(routine.id)
+        .security()
+        .privileges_of(&cx.identity().current_user, object)
+        .contains(Privileges::EXECUTE)
+    {
         return Ok(());
     }
     let message = format!("permission denied for {} {}", routine.kind.noun(), routine.name);

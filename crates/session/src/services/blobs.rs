@@ -45,7 +45,7 @@ pub(crate) async fn write(
     txn.begin_statement().await?;
     let catalog = txn.catalog();
     let table = catalog.table(BLOBS_TABLE).ok_or_else(no_table)?;
-    if blob.site.is_some() && catalog.object_store() != site {
+    if blob.site.is_some() && catalog.services().object_store() != site {
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, "blob storage site changed during the upload")
             .hint("Retry the upload."));
     }

@@ -87,7 +87,7 @@ impl ConsumerStatement {
         let plan = cx.bind(&self.tree, options)?;
         // A consumer has no parameter values, so this rejects `$1`.
         plan.parameters(&[], &[], cx.view.transaction_start)?;
-        if plan.targets.iter().any(|table| catalog.broker_topic(table.id).is_some()) {
+        if plan.targets.iter().any(|table| catalog.topics().broker_topic(table.id).is_some()) {
             return Err(Error::unsupported("consumer cannot send events to a broker")
                 .detail("The broker cannot commit together with the consumer's position."));
         }
@@ -111,7 +111,7 @@ fn input_table(catalog: &Catalog, topic: &Table) -> Result<Arc<algebra::Table>> 
 pub(crate) async fn check(cx: &StatementContext, consumer: &ConsumerDefinition) -> Result<()> {
     // CREATE CONSUMER itself reports a relation that is not a topic.
     let catalog = cx.catalog();
-    let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics.contains_key(&table.id));
+    let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics().contains_key(&table.id));
     let Some(topic) = topic else { return Ok(()) };
     let trackers = &cx.view.session.nesting.trackers;
     let savepoint = trackers.savepoint(&*cx.txn);

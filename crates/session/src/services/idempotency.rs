@@ -102,7 +102,7 @@ struct VolatileCalls<'a> {
 
 impl Visitor for VolatileCalls<'_> {
     fn name(&mut self, kind: NameKind, name: &mut QualifiedName) {
-        let mut named = self.catalog.routines.values().filter(|routine| name.name == routine.name.as_str());
+        let mut named = self.catalog.routines().values().filter(|routine| name.name == routine.name.as_str());
         self.found |= kind == NameKind::Function
             && (named.any(|routine| routine.volatility == RoutineVolatility::Volatile)
                 || functions_named(&name.name).iter().copied().any(uses_large_objects));

@@ -57,16 +57,16 @@ pub(crate) fn target(
     let error = |kind: ErrorKind, problem: &str| {
         Error::new(kind, format!("logical replication target relation \"{schema}.{name}\" {problem}"))
     };
-    let relation = catalog.schema(database, schema).map(|schema| RelationName::new(schema.id, name));
+    let relation = catalog.schemas().named(database, schema).map(|schema| RelationName::new(schema.id, name));
     let relation = relation.filter(|relation| relation.system_name().is_none());
-    let (id, is_partition) = match relation.and_then(|relation| catalog.names.get(&relation).copied()) {
+    let (id, is_partition) = match relation.and_then(|relation| catalog.names().get(&relation).copied()) {
         Some(NamedObject::Table(id)) => (id, false),
         Some(NamedObject::Fragment(id)) => (id, true),
         Some(_) => return Err(error(ErrorKind::WrongObjectType, "is not a table")),
         None => return Err(error(ErrorKind::UndefinedTable, "does not exist")),
     };
-    let is_plain = !catalog.materialized.contains_key(&id) && !catalog.topics.contains_key(&id);
-    let table = catalog.tables.get(&id).filter(|_| is_plain);
+    let is_plain = !catalog.materialized().contains_key(&id) && !catalog.topics().contains_key(&id);
+    let table = catalog.tables().get(&id).filter(|_| is_plain);
     let table = table.ok_or_else(|| error(ErrorKind::WrongObjectType, "is not a table"))?;
     // Its writes would not commit atomically with the subscription's progress.
     if table.leaderless().is_some() {

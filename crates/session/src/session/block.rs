@@ -114,7 +114,11 @@ impl TransactionBlock {
         let latest = self.latest_catalog();
         let Some(txn) = self.current.txn() else { return latest };
         let own = txn.catalog();
-        if own.version < latest.version && txn.options().isolation == Isolation::ReadCommitted { latest } else { own }
+        if own.version() < latest.version() && txn.options().isolation == Isolation::ReadCommitted {
+            latest
+        } else {
+            own
+        }
     }
 
     /// Returns the latest committed catalog, with the session's private objects and the transaction's changes.

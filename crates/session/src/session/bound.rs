@@ -24,9 +24,9 @@ pub(super) struct CachePolicy {
 impl CachePolicy {
     pub(super) fn of(plan: &RowPlan, catalog: &Catalog) -> Option<CachePolicy> {
         let ids = plan.dependencies()?;
-        let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
-        let is_external = |site: &SiteId| !catalog.is_stored_embedded(*site);
-        let fragments = ids.iter().filter_map(|id| catalog.tables.get(id)).flat_map(|table| &table.fragments);
+        let ttl = |id| catalog.cache_ttls().get(id).copied().map(Duration::from_secs);
+        let is_external = |site: &SiteId| !catalog.sites().is_stored_embedded(*site);
+        let fragments = ids.iter().filter_map(|id| catalog.tables().get(id)).flat_map(|table| &table.fragments);
         let reads_external_database = fragments.flat_map(|fragment| &fragment.replicas).any(is_external);
         let policy = CachePolicy { table_ttl: ids.iter().map(ttl).min().flatten(), reads_external_database };
         // A key lookup at an embedded site is as fast as the cache.

@@ -19,7 +19,7 @@ pub(super) fn lookup(
     plan: &RowPlan,
 ) -> Result<Option<CacheLookup>> {
     let (session_ttl, catalog) = (block.settings().cache_ttl(), plan.definitions.catalog());
-    if session_ttl.map_or(catalog.cache_ttls.is_empty(), |ttl| ttl.is_zero())
+    if session_ttl.map_or(catalog.cache_ttls().is_empty(), |ttl| ttl.is_zero())
         || plan.writes_or_locks()
         || txn.options().isolation != Isolation::ReadCommitted
         // With site-level read consistency, a committed write may not be visible at every site yet.
@@ -39,9 +39,9 @@ pub(super) fn lookup(
         sql: portal.prepared.sql.clone(),
         params: format!("{:?} {:?}", plan.parameter_types, portal.values),
         identity: block.identity().clone(),
-        catalog: catalog.version,
+        catalog: catalog.version(),
     };
-    let Some(site) = catalog.service_of(SiteEngine::Redis) else {
+    let Some(site) = catalog.services().of_engine(SiteEngine::Redis) else {
         return Ok(Some(CacheLookup { key, ttl, server: None }));
     };
     // Version numbers of fragments in external databases are reset when the process restarts, so the key includes the

@@ -91,10 +91,14 @@ impl ForwardingCheck {
     /// every node, and a default group as local to its preferred leader.
     fn remote_fragment_message(&self, fragment: FragmentId) -> Option<String> {
         let local_node = self.node?;
-        let (table, fragment_index) = self.catalog.fragment_by_id(fragment)?;
+        let (table, fragment_index) = self.catalog.placement().fragment_by_id(fragment)?;
         let fragment = &table.fragments[fragment_index];
         let remote_node = |site: &SiteId| {
-            self.catalog.sites.get(&self.catalog.preferred_site(*site))?.node().filter(|node| *node != local_node)
+            self.catalog
+                .sites()
+                .get(&self.catalog.sites().preferred_site(*site))?
+                .node()
+                .filter(|node| *node != local_node)
         };
         let nodes: Vec<String> =
             fragment.replicas.iter().map(|site| Some(remote_node(site)?.0.to_string())).collect::<Option<_>>()?;
@@ -102,7 +106,7 @@ impl ForwardingCheck {
             "node {} is not the owner of fragment \"{}\": in catalog version {} it is stored on node {}",
             local_node.0,
             fragment.name,
-            self.catalog.version.0,
+            self.catalog.version().0,
             nodes.join(" and node ")
         ))
     }

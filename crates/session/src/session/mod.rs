@@ -109,11 +109,11 @@ impl SqlSession {
         name: &str,
         configure: impl FnOnce(&mut Settings) -> Result<()>,
     ) -> Result<Self> {
-        let mut settings = shared.default_settings(role, shared.cluster.catalog().is_superuser(role));
+        let mut settings = shared.default_settings(role, shared.cluster.catalog().roles().is_superuser(role));
         settings.set("application_name", Some(name))?;
         let catalog = shared.cluster.catalog();
-        if let Some(object) = catalog.securable(relation) {
-            settings.set_database(catalog.location_of(object).0);
+        if let Some(object) = catalog.objects().securable(relation) {
+            settings.set_database(catalog.objects().location_of(object).0);
         }
         settings.use_stored_path();
         configure(&mut settings)?;

@@ -98,7 +98,7 @@ fn set_role(block: &mut TransactionBlock, role: Option<&str>, local: bool) -> Re
     let (catalog, user) = (auth.current(), &*block.identity().session_user);
     crate::privileges::check_set_role(catalog, user, role)?;
     if !local || block.is_open_or_warn("SET LOCAL") {
-        let superuser = catalog.is_superuser(role.unwrap_or(user));
+        let superuser = catalog.roles().is_superuser(role.unwrap_or(user));
         block.settings_mut().set_role(role, superuser, local);
     }
     Ok(())
@@ -109,15 +109,15 @@ fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: boo
         (block.authorization(block.catalog()), block.settings().authenticated_user().to_owned());
     let (catalog, user) = (auth.current(), user.unwrap_or(&authenticated));
     if user != authenticated {
-        if catalog.role(user).is_none() {
+        if catalog.roles().named(user).is_none() {
             return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{user}\" does not exist")));
         }
-        if !catalog.is_superuser(&authenticated) {
+        if !catalog.roles().is_superuser(&authenticated) {
             return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to set session authorization"));
         }
     }
     if !local || block.is_open_or_warn("SET LOCAL") {
-        block.settings_mut().set_session_authorization(user, catalog.is_superuser(user), local);
+        block.settings_mut().set_session_authorization(user, catalog.roles().is_superuser(user), local);
     }
     Ok(())
 }

@@ -354,7 +354,7 @@ impl Settings {
 
     /// Applies the initial settings of the session's user and database. The more specific ones take precedence.
     pub(crate) fn apply_defaults(&mut self, catalog: &Catalog) -> Result<()> {
-        let mut defaults: Vec<_> = catalog.session_defaults.iter().collect();
+        let mut defaults: Vec<_> = catalog.session_defaults().iter().collect();
         defaults.retain(|default| {
             default.database.is_none_or(|database| database == self.identity.database)
                 && default.role.as_deref().is_none_or(|role| role == &*self.identity.session_user)

@@ -80,7 +80,7 @@ impl Forecasts {
         objects: BTreeSet<RelationId>,
         may_write: bool,
     ) -> Option<Arc<Forecast>> {
-        let key: ForecastKey = (catalog.version, identity.clone(), objects, may_write);
+        let key: ForecastKey = (catalog.version(), identity.clone(), objects, may_write);
         self.0.get_with_by_ref(&key, || {
             let mut search = Search::new(catalog, identity, may_write);
             search.pending.extend(key.2.iter().map(|id| (*id, &*identity.current_user)));
@@ -110,10 +110,10 @@ impl<'a> Search<'a> {
         let mut add = |id: RelationId, name: &'a RelationName| {
             names.entry(name.as_str()).or_default().push((id, name.schema()));
         };
-        catalog.tables.iter().for_each(|(id, table)| add(*id, &table.name));
-        catalog.views.iter().for_each(|(id, view)| add(*id, &view.name));
-        catalog.sequences.iter().for_each(|(id, sequence)| add(*id, &sequence.name));
-        catalog.routines.iter().for_each(|(id, routine)| add(*id, &routine.name));
+        catalog.tables().iter().for_each(|(id, table)| add(*id, &table.name));
+        catalog.views().iter().for_each(|(id, view)| add(*id, &view.name));
+        catalog.sequences().iter().for_each(|(id, sequence)| add(*id, &sequence.name));
+        catalog.routines().iter().for_each(|(id, routine)| add(*id, &routine.name));
         Search { catalog, identity, may_write, names, pending: vec![], group: None }
     }
 
@@ -127,30 +127,31 @@ impl<'a> Search<'a> {
                 self.visit(id, role)?;
             }
         }
-        let is_readable = |id: &RelationId| catalog.tables.contains_key(id) || catalog.views.contains_key(id);
+        let is_readable = |id: &RelationId| catalog.tables().contains_key(id) || catalog.views().contains_key(id);
         let reads = visited.iter().copied().filter(is_readable).collect();
-        visited.retain(|id| self.may_write && (catalog.tables.contains_key(id) || catalog.sequences.contains_key(id)));
+        visited
+            .retain(|id| self.may_write && (catalog.tables().contains_key(id) || catalog.sequences().contains_key(id)));
         let relations = visited.into_iter().collect();
         Some(Arc::new(Forecast { group: self.group?, relations, reads, remaining_local_runs: AtomicU32::new(0) }))
     }
 
     fn visit(&mut self, id: RelationId, role: &'a str) -> Option<()> {
         let catalog = self.catalog;
-        if let Some(routine) = catalog.routines.get(&id) {
+        if let Some(routine) = catalog.routines().get(&id) {
             return self.add_routine(routine, role);
         }
-        if let Some(sequence) = catalog.sequences.get(&id) {
+        if let Some(sequence) = catalog.sequences().get(&id) {
             // Each node has its own range of such a sequence, so the session's values would not ascend.
             return sequence.traits.cache.is_none_or(|cache| cache <= 1).then_some(());
         }
-        if let Some(table) = catalog.tables.get(&id) {
+        if let Some(table) = catalog.tables().get(&id) {
             self.add_table(table)?;
         }
-        for text in catalog.texts_of(id).into_iter().flat_map(|(_, texts)| texts) {
-            self.add_text(text, catalog.owner_of(id))?;
+        for text in catalog.texts().of(id).into_iter().flat_map(|(_, texts)| texts) {
+            self.add_text(text, catalog.security().owner_of(id))?;
         }
         if self.may_write {
-            for trigger in catalog.triggers_of(id) {
+            for trigger in catalog.triggers().of(id) {
                 match &trigger.function {
                     _ if trigger.constraint == Some(Deferral::Deferred) => return None,
                     TriggerFunction::Routine(function) => self.pending.push((*function, role)),
@@ -168,41 +169,48 @@ impl<'a> Search<'a> {
         // A SET clause may name further schemas.
         let text = routine.settings.iter().fold(body.clone(), |text, (_, value)| format!("{text} {value}"));
         let catalog = self.catalog;
-        self.add_text(&text, if routine.security_definer { catalog.owner_of(routine.id) } else { caller })
+        self.add_text(&text, if routine.security_definer { catalog.security().owner_of(routine.id) } else { caller })
     }
 
     fn add_table(&mut self, table: &Table) -> Option<()> {
         let catalog = self.catalog;
         for site in table.fragments.iter().chain(table.target_fragments()).flat_map(|own| own.all_replicas()) {
-            if *self.group.get_or_insert(site) != site || !catalog.is_group(site) || !catalog.is_stored_embedded(site) {
+            if *self.group.get_or_insert(site) != site
+                || !catalog.sites().is_group(site)
+                || !catalog.sites().is_stored_embedded(site)
+            {
                 return None;
             }
         }
         if self.may_write {
-            self.pending.extend(catalog.owned_sequences(table.id).map(|own| (own.id, catalog.owner_of(own.id))));
-            for (child, key) in catalog.references_to(table.id) {
+            self.pending.extend(
+                catalog.tags().owned_sequences(table.id).map(|own| (own.id, catalog.security().owner_of(own.id))),
+            );
+            for (child, key) in catalog.tags().references_to(table.id) {
                 if [key.on_delete, key.on_update] != [ReferentialAction::NoAction; 2] {
-                    self.pending.push((child.id, catalog.owner_of(child.id)));
+                    self.pending.push((child.id, catalog.security().owner_of(child.id)));
                 }
             }
         }
-        (!catalog.topics.contains_key(&table.id)).then_some(())
+        (!catalog.topics().contains_key(&table.id)).then_some(())
     }
 
     fn add_text(&mut self, text: &str, role: &'a str) -> Option<()> {
         let (catalog, identity, folded) = (self.catalog, self.identity, text.to_lowercase());
         let all: BTreeSet<&str> = words(text).chain(words(&folded)).collect();
         let is_visible = |schema: SchemaId| {
-            let name = catalog.schemas.get(&schema).map_or("public", |own| own.name.as_str());
+            let name = catalog.schemas().get(&schema).map_or("public", |own| own.name.as_str());
             let is_in_path = name == "public" || name == role || words(&identity.search_path).any(|own| own == name);
-            catalog.database_of(schema) == identity.database && (is_in_path || all.contains(name))
+            catalog.schemas().database_of(schema) == identity.database && (is_in_path || all.contains(name))
         };
         for word in &all {
             if SESSION_FUNCTIONS.iter().any(|prefix| word.starts_with(*prefix)) {
                 return None;
             }
             for &(id, schema) in self.names.get(*word).into_iter().flatten() {
-                if is_visible(schema) && catalog.privileges_of(role, Securable::Relation(id)) != Privileges::NONE {
+                if is_visible(schema)
+                    && catalog.security().privileges_of(role, Securable::Relation(id)) != Privileges::NONE
+                {
                     self.pending.push((id, role));
                 }
             }

@@ -109,7 +109,7 @@ impl EngineShared {
     pub(crate) fn objects(&self, location: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
         let services = self.external.services()?;
         let catalog = self.cluster.catalog();
-        let object_site = catalog.object_store();
+        let object_site = catalog.services().object_store();
         match location {
             ObjectStoreRef::Site(None) if !self.cluster.nodes().is_empty() => {
                 // Blobs in local files would not be accessible to the other nodes.

@@ -66,7 +66,7 @@ pub(super) fn decode(key: &str, bytes: &[u8], catalog: &Catalog) -> Option<Cache
     let (_, created_at, fragments, values) =
         serde_json::from_slice::<EntryHeader>(head).ok().filter(|head| head.0 == key)?;
     let fragment = |(table, fragment_index, site, number)| {
-        let table = catalog.tables.get(&table).filter(|table| fragment_index < table.fragments.len())?.clone();
+        let table = catalog.tables().get(&table).filter(|table| fragment_index < table.fragments.len())?.clone();
         Some((FragmentRef { table, position: fragment_index }, FragmentVersion { site, number }))
     };
     let (fragments, versions) = fragments.into_iter().map(fragment).collect::<Option<_>>()?;

@@ -44,7 +44,12 @@ impl LargeObject {
     }
 
     pub(crate) fn check_owner(&self, cx: &StatementContext) -> Result<()> {
-        if cx.authorization().current().has_privileges_of_role(&cx.identity().current_user, &self.access.owner) {
+        if cx
+            .authorization()
+            .current()
+            .security()
+            .has_privileges_of_role(&cx.identity().current_user, &self.access.owner)
+        {
             return Ok(());
         }
         Err(Error::new(ErrorKind::InsufficientPrivilege, format!("must be owner of large object {}", self.id)))
@@ -149,7 +154,7 @@ impl<'a> LargeObjectStore<'a> {
         let sql = "INSERT INTO @objects VALUES ($1, 0, 0, $2) ON CONFLICT DO NOTHING RETURNING id";
         let rows = self.run(sql, &[key(id), encode_access(&access)?]).await?;
         // The write's table lock keeps the role from being dropped or renamed from now on.
-        self.cx.txn.latest_catalog().role_named(&access.owner)?;
+        self.cx.txn.latest_catalog().roles().require(&access.owner)?;
         Ok((!rows.is_empty()).then_some(LargeObject { id, size: 0, version: 0, access }))
     }
 

@@ -91,7 +91,7 @@ impl StatementContext {
     /// Returns the context of a security-restricted operation, in which routines run as `owner`.
     pub(crate) fn restricted_to(&self, owner: &str) -> StatementContext {
         let mut settings = Settings::clone(self.settings());
-        settings.restrict_to(owner, self.authorization().current().is_superuser(owner));
+        settings.restrict_to(owner, self.authorization().current().roles().is_superuser(owner));
         self.with_settings(Arc::new(settings))
     }
 

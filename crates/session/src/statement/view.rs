@@ -66,7 +66,7 @@ impl SessionView {
     }
 
     fn sees_database_of(&self, auth: &AuthorizationContext, relation: RelationId) -> bool {
-        let (database, _) = auth.catalog_for(relation).location_of(Securable::Relation(relation));
+        let (database, _) = auth.catalog_for(relation).objects().location_of(Securable::Relation(relation));
         atoll_query::schema::sees_database(auth.current(), self.settings.identity(), database)
     }
 
@@ -86,7 +86,7 @@ impl SessionView {
         }
         let (auth, user) = (self.authorization_context(), &*self.settings.identity().session_user);
         privileges::check_set_role(auth.current(), user, role)?;
-        let is_superuser = if auth.current().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
+        let is_superuser = if auth.current().roles().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
         let (role, mut pending) = (role.unwrap_or("none"), self.session.pending_settings.lock());
         pending.push("role", Some(role.into()), local, &self.settings);
         pending.push("is_superuser", Some(is_superuser.into()), local, &self.settings);
@@ -95,7 +95,7 @@ impl SessionView {
 
     /// Checks that the transaction may change a sequence.
     fn check_writable(&self, sequence: &Sequence, function: &str) -> Result<()> {
-        if !self.txn.options().read_only || self.txn.catalog().is_temporary(sequence.name.schema()) {
+        if !self.txn.options().read_only || self.txn.catalog().schemas().is_temporary(sequence.name.schema()) {
             return Ok(());
         }
         Err(Error::new(
@@ -168,16 +168,16 @@ impl SessionAccess for SessionView {
 
     fn may_select(&self, table: RelationId) -> bool {
         let auth = self.authorization_context();
-        let granted = auth.current().privileges_of(self.role(), Securable::Relation(table));
+        let granted = auth.current().security().privileges_of(self.role(), Securable::Relation(table));
         granted.contains(Privileges::SELECT)
-            && !auth.current().is_row_security_active(table, self.role())
+            && !auth.current().security().is_row_security_active(table, self.role())
             && self.sees_database_of(&auth, table)
     }
 
     fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess> {
         let (auth, mut view) = (self.authorization_context(), self.clone());
-        let owner = auth.catalog_for(table).owner_of(table);
-        Arc::make_mut(&mut view.settings).act_as(owner, auth.current().is_superuser(owner));
+        let owner = auth.catalog_for(table).security().owner_of(table);
+        Arc::make_mut(&mut view.settings).act_as(owner, auth.current().roles().is_superuser(owner));
         Arc::new(view)
     }
 
@@ -222,19 +222,24 @@ impl SessionAccess for SessionView {
     fn can_monitor(&self, user: &str) -> bool {
         let auth = self.authorization_context();
         let (catalog, role) = (auth.current(), self.role());
-        catalog.is_administrator(role) || catalog.has_privileges_of_role(role, user)
+        catalog.security().is_administrator(role) || catalog.security().has_privileges_of_role(role, user)
     }
 
     fn sees_activity_of(&self, user: &str) -> bool {
         self.can_monitor(user)
-            || self.authorization_context().current().has_privileges_of_role(self.role(), READ_ALL_STATS_ROLE)
+            || self
+                .authorization_context()
+                .current()
+                .security()
+                .has_privileges_of_role(self.role(), READ_ALL_STATS_ROLE)
     }
 
     fn can_signal(&self, user: &str) -> bool {
         let auth = self.authorization_context();
         let catalog = auth.current();
         self.can_monitor(user)
-            || (catalog.has_privileges_of_role(self.role(), SIGNAL_BACKEND_ROLE) && !catalog.is_superuser(user))
+            || (catalog.security().has_privileges_of_role(self.role(), SIGNAL_BACKEND_ROLE)
+                && !catalog.roles().is_superuser(user))
     }
 
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {
@@ -302,7 +307,7 @@ impl SessionAccess for SessionView {
     }
 
     fn backup_view(&self, view: atoll_query::access::BackupView) -> BoxFuture<'_, Result<Vec<Row>>> {
-        let is_superuser = self.authorization_context().current().is_superuser(self.role());
+        let is_superuser = self.authorization_context().current().roles().is_superuser(self.role());
         async move { if is_superuser { crate::backups::views::rows(self.shared(), view).await } else { Ok(vec![]) } }
             .boxed()
     }
@@ -379,7 +384,7 @@ impl SessionAccess for SessionView {
         let values = self.session.sequences.lock();
         values
             .last
-            .filter(|sequence| self.txn.catalog().sequences.contains_key(sequence))
+            .filter(|sequence| self.txn.catalog().sequences().contains_key(sequence))
             .and_then(|sequence| values.by_sequence.get(&sequence).copied())
             .ok_or_else(|| Error::new(ErrorKind::NotInPrerequisiteState, "lastval is not yet defined in this session"))
     }

@@ -128,10 +128,10 @@ impl StatementStats {
     /// Removes the statistics of replicas and endpoints that are not in `catalog`.
     pub(crate) fn retain(&self, catalog: &Catalog) {
         self.replica_counts.lock().retain(|(fragment, site), _| {
-            let found = catalog.fragment_by_id(*fragment);
+            let found = catalog.placement().fragment_by_id(*fragment);
             found.is_some_and(|(table, position)| table.fragments[position].all_replicas().any(|own| own == *site))
         });
-        self.endpoints.lock().retain(|id, _| catalog.endpoints.contains_key(id));
+        self.endpoints.lock().retain(|id, _| catalog.endpoints().contains_key(id));
     }
 
     /// Returns the statistics of all statements. The text is hidden for users that `is_visible` rejects.

@@ -69,12 +69,12 @@ impl<'a> Statement<'a> {
         if ty.array {
             return None;
         }
-        if let Some(TypeKind::Domain(domain)) = ty.object().and_then(|id| Some(&self.catalog.types.get(&id)?.kind)) {
+        if let Some(TypeKind::Domain(domain)) = ty.object().and_then(|id| Some(&self.catalog.types().get(&id)?.kind)) {
             return self.extension_type(domain.base);
         }
         let extension = self.catalog.extension(DatabaseId::DEFAULT, extension_of(ty.oid)?.name)?;
         Some((
-            quote_identifier(self.catalog.schema_name(extension.name.schema())),
+            quote_identifier(self.catalog.schemas().name_of(extension.name.schema())),
             TypeId::from_oid(ty.oid)?.info().name,
         ))
     }

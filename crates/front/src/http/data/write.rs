@@ -87,7 +87,11 @@ pub(super) async fn insert(write_request: WriteRequest<'_>, request: Request) ->
             format!("INSERT INTO {} ({}) VALUES ({})", statement.table_name(), names.join(", "), values.join(", "))
         }
     };
-    if caller.catalog.privileges_of(&caller.user, Securable::Relation(statement.table.id)).contains(Privileges::SELECT)
+    if caller
+        .catalog
+        .security()
+        .privileges_of(&caller.user, Securable::Relation(statement.table.id))
+        .contains(Privileges::SELECT)
     {
         sql += " RETURNING *";
     }

@@ -1,7 +1,6 @@
-//! Finds, drops and reports the objects that depend on a relation.
+//! Finds and reports the objects that depend on a relation.
 
-use crate::catalog::{Catalog, Consumer, Endpoint, NamedObject, View};
-use crate::{Error, ErrorKind, RelationId, RelationName, Result, Tag};
+use crate::{Catalog, Consumer, Endpoint, Error, ErrorKind, RelationId, RelationName, Tag, View};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -42,77 +41,30 @@ impl StoredStatement {
     }
 }
 
-impl Catalog {
-    /// Returns the endpoints, consumers and materialized views that depend on a relation for which `is_target` returns
-    /// true.
-    pub(super) fn dependent_statements(&self, is_target: impl Fn(&RelationId) -> bool) -> Vec<StoredStatement> {
-        let endpoints = self.endpoints.values().filter(|e| e.depends_on.iter().any(&is_target));
-        let consumers = self.consumers.values().filter(|c| c.depends_on.iter().any(&is_target));
-        let views = self.materialized.iter().filter(|(_, view)| view.depends_on.iter().any(&is_target));
-        let views = views.filter_map(|(id, _)| Some(StoredStatement::Materialized(self.tables.get(id)?.name.clone())));
-        let statements =
-            endpoints.cloned().map(StoredStatement::Endpoint).chain(consumers.cloned().map(StoredStatement::Consumer));
-        statements.chain(views).collect()
-    }
+/// Returns the endpoints, consumers and materialized views that depend on a relation for which `is_target` returns
+/// true.
+pub(super) fn dependent_statements(catalog: &Catalog, is_target: impl Fn(&RelationId) -> bool) -> Vec<StoredStatement> {
+    let endpoints = catalog.endpoints.values().filter(|e| e.depends_on.iter().any(&is_target));
+    let consumers = catalog.consumers.values().filter(|c| c.depends_on.iter().any(&is_target));
+    let views = catalog.materialized.iter().filter(|(_, view)| view.depends_on.iter().any(&is_target));
+    let views = views.filter_map(|(id, _)| Some(StoredStatement::Materialized(catalog.tables.get(id)?.name.clone())));
+    let statements =
+        endpoints.cloned().map(StoredStatement::Endpoint).chain(consumers.cloned().map(StoredStatement::Consumer));
+    statements.chain(views).collect()
+}
 
-    pub(super) fn remove_statement(&mut self, statement: &StoredStatement) -> Result<()> {
-        match statement {
-            StoredStatement::Endpoint(endpoint) => self.remove_endpoint(endpoint),
-            StoredStatement::Consumer(consumer) => self.remove_consumer(consumer, true)?,
-            // An earlier cascading drop may already have removed this materialized view.
-            StoredStatement::Materialized(name) if self.table(name).is_some() => self.drop_table(name, true)?,
-            StoredStatement::Materialized(..) => {}
-        }
-        Ok(())
-    }
-
-    /// Returns the views that read a relation, directly or through other views.
-    pub(super) fn dependent_views(&self, relation: RelationId) -> Vec<Arc<View>> {
-        let mut dependents = vec![];
-        let mut seen = BTreeSet::from([relation]);
-        let mut pending = vec![relation];
-        while let Some(relation) = pending.pop() {
-            for view in self.tagged(Tag::Reads(relation)).iter().filter_map(|id| self.views.get(id)) {
-                if seen.insert(view.id) {
-                    pending.push(view.id);
-                    dependents.push(view.clone());
-                }
+/// Returns the views that read a relation, directly or through other views.
+pub(super) fn dependent_views(catalog: &Catalog, relation: RelationId) -> Vec<Arc<View>> {
+    let mut dependents = vec![];
+    let mut seen = BTreeSet::from([relation]);
+    let mut pending = vec![relation];
+    while let Some(relation) = pending.pop() {
+        for view in catalog.tags().ids(Tag::Reads(relation)).iter().filter_map(|id| catalog.views.get(id)) {
+            if seen.insert(view.id) {
+                pending.push(view.id);
+                dependents.push(view.clone());
             }
         }
-        dependents
     }
-
-    /// Drops the views and stored statements that depend on a relation. Without `cascade`, fails if there are any.
-    pub(super) fn drop_dependents(&mut self, object: &str, relation: RelationId, cascade: bool) -> Result<()> {
-        let views = self.dependent_views(relation);
-        let is_dropped = |id: &RelationId| *id == relation || views.iter().any(|view| view.id == *id);
-        let stored = self.dependent_statements(is_dropped);
-        if !(cascade || views.is_empty() && stored.is_empty()) {
-            let views = views.iter().map(|view| format!("view {} depends on {object}", view.name));
-            let stored = stored.iter().map(|stored| format!("{} depends on {object}", stored.name()));
-            return Err(dependent_objects_error(object, &views.chain(stored).collect::<Vec<_>>()));
-        }
-        for view in views {
-            self.remove_view(&view);
-        }
-        stored.iter().try_for_each(|stored| self.remove_statement(stored))
-    }
-
-    fn remove_view(&mut self, view: &View) {
-        self.views.remove(&view.id);
-        self.names.remove(&view.name);
-    }
-
-    /// DROP VIEW
-    pub(super) fn drop_view(&mut self, name: &RelationName, cascade: bool) -> Result<()> {
-        let view = match self.names.get(name) {
-            Some(NamedObject::View(id)) => self.views.get(id).cloned(),
-            Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a view"))),
-            None => None,
-        }
-        .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("view \"{name}\" does not exist")))?;
-        self.drop_dependents(&format!("view {name}"), view.id, cascade)?;
-        self.remove_view(&view);
-        Ok(())
-    }
+    dependents
 }

@@ -9,7 +9,7 @@ use crate::{
 use std::sync::Arc;
 
 pub(super) fn create_extension(catalog: &mut Catalog, name: &RelationName) -> Result<()> {
-    if catalog.extension(catalog.database_of(name.schema()), name).is_some() {
+    if catalog.extension(catalog.schemas.database_of(name.schema()), name).is_some() {
         return Err(Error::new(ErrorKind::DuplicateObject, format!("extension \"{name}\" already exists")));
     }
     let id = RelationId(catalog.fresh_id()?);
@@ -18,7 +18,7 @@ pub(super) fn create_extension(catalog: &mut Catalog, name: &RelationName) -> Re
 }
 
 pub(super) fn create_collation(catalog: &mut Catalog, new: &Collation) -> Result<()> {
-    if catalog.collation(&new.name).is_some() {
+    if catalog.collations.named(&new.name).is_some() {
         return Err(Error::new(ErrorKind::DuplicateObject, format!("collation \"{}\" already exists", new.name)));
     }
     let id = RelationId(catalog.fresh_id()?);
@@ -29,10 +29,11 @@ pub(super) fn create_collation(catalog: &mut Catalog, new: &Collation) -> Result
 pub(super) fn check_collations(catalog: &Catalog, checked: &Catalog) -> Result<()> {
     let mut affected: Vec<_> = catalog.tables.updated_since(&checked.tables).map(|(_, table)| table).collect();
     if catalog.collations != checked.collations {
-        affected.extend(catalog.tables_tagged(Tag::Collated));
+        affected.extend(catalog.tags().tables(Tag::Collated));
     }
     for table in affected {
-        let has_icu_default = catalog.default_order(catalog.database_of(table.name.schema())).is_some();
+        let has_icu_default =
+            catalog.databases.default_order(catalog.schemas.database_of(table.name.schema())).is_some();
         for column in &table.columns {
             let collation = column.collation.as_ref();
             if matches!(collation, Some(CollationRef::Defined(id)) if !catalog.collations.contains_key(id)) {
@@ -40,8 +41,8 @@ pub(super) fn check_collations(catalog: &Catalog, checked: &Catalog) -> Result<(
                 return Err(Error::new(ErrorKind::UndefinedObject, message));
             }
             let follows_default = has_icu_default && collation.is_none() && has_strings(&column.ty);
-            if (follows_default || !catalog.is_bytewise(collation))
-                && let Some(key) = conflicting_key(table, column.id, catalog.is_deterministic(collation))
+            if (follows_default || !catalog.collations.is_bytewise(collation))
+                && let Some(key) = conflicting_key(table, column.id, catalog.collations.is_deterministic(collation))
             {
                 return Err(Error::unsupported(format!("column \"{}\" cannot be used in {key}", column.name))
                     .detail("Sites compare strings bytewise, but the column's collation does not.")

@@ -3,8 +3,9 @@
 //! Invariant: a database has all of its tables or none. The catalog records nothing about a single object.
 
 use super::privileges::{add_entry, replace_role, revoke_from_all_grantors, revoke_recursively};
-use crate::catalog::{AccessEntry, Catalog, NewColumn, NewTable, Privileges, SYSTEM_SCHEMA};
-use crate::{DatabaseId, RelationName, Result, SqlType};
+use crate::{
+    AccessEntry, Catalog, DatabaseId, NewColumn, NewTable, Privileges, RelationName, Result, SYSTEM_SCHEMA, SqlType,
+};
 use serde::{Deserialize, Serialize};
 
 /// Returns the definitions of a database's tables of large objects, their pages and their comments.
@@ -49,20 +50,20 @@ impl LargeObjectAccess {
 
     /// Returns the privileges of a role.
     pub fn privileges_of(&self, catalog: &Catalog, role: &str) -> Privileges {
-        if catalog.is_superuser(role) {
+        if catalog.roles.is_superuser(role) {
             return Self::applicable();
         }
-        let (roles, mut entries) = (catalog.inherited_roles(role), self.entries());
+        let (roles, mut entries) = (catalog.security().inherited_roles(role), self.entries());
         entries.retain(|entry| entry.grantee.as_deref().is_none_or(|grantee| roles.contains(grantee)));
         entries.iter().fold(Privileges::NONE, |sum, entry| sum.union(entry.privileges))
     }
 
     /// Returns the grantor to record when `role` grants privileges, and those of them that it can grant.
     pub fn grantor_for(&self, catalog: &Catalog, role: &str, requested: Privileges) -> (String, Privileges) {
-        if catalog.has_privileges_of_role(role, &self.owner) {
+        if catalog.security().has_privileges_of_role(role, &self.owner) {
             return (self.owner.clone(), requested);
         }
-        catalog.best_grantor(&self.entries(), role, requested)
+        catalog.security().best_grantor(&self.entries(), role, requested)
     }
 
     /// Grants the privileges of an entry.

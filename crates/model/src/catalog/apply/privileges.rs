@@ -3,147 +3,142 @@
 //! Invariants: a list has one entry per pair of grantee and grantor. Every grantor either owns the object or still
 //! holds the grant option for the privileges that it granted.
 
-use super::limits;
-use crate::catalog::{AccessEntry, Catalog, Grant, Privileges, Securable};
-use crate::{DatabaseId, DefaultKind, DefaultPrivileges, Error, ErrorKind, GrantObject, RelationId, Result, SchemaId};
+use crate::catalog::objects::limits;
+use crate::{
+    AccessControl, AccessEntry, Catalog, DatabaseId, DefaultKind, DefaultPrivileges, Error, ErrorKind, Grant,
+    GrantObject, Privileges, RelationId, Result, SchemaId, Securable,
+};
 
-impl Catalog {
-    /// Returns the owner and the access control list of a grant's object.
-    fn load_acl(&self, grant: &Grant) -> Result<(String, Vec<AccessEntry>)> {
-        let object = match grant.object {
-            GrantObject::Named(ref name) => Securable::Relation(self.ownable_relation(name)?),
-            GrantObject::Existing(object) => object,
-            GrantObject::Future(database, schema, kind) => {
-                return Ok((grant.grantor.clone(), self.default_acl(&grant.grantor, database, schema, kind)));
-            }
-        };
-        Ok((self.owner(object).to_owned(), self.effective_acl(object)))
-    }
-
-    fn save_acl(&mut self, grant: &Grant, mut entries: Vec<AccessEntry>) -> Result<()> {
-        match grant.object {
-            GrantObject::Named(ref name) => self.store_acl(Securable::Relation(self.ownable_relation(name)?), entries),
-            GrantObject::Existing(object) => self.store_acl(object, entries),
-            GrantObject::Future(database, schema, kind) => {
-                let (defaults, role) = (&mut self.access.defaults, grant.grantor.clone());
-                defaults.retain(|d| (&d.role, d.database, d.schema, d.kind) != (&role, database, schema, kind));
-                limits::check("default privileges", defaults.len(), limits::MAX_ACCESS_ENTRIES)?;
-                entries.sort_by_key(|entry| entry.grantee.is_some());
-                defaults.push(DefaultPrivileges { role, database, schema, kind, entries });
-            }
+/// Returns the owner and the access control list of a grant's object.
+fn load_acl(catalog: &Catalog, grant: &Grant) -> Result<(String, Vec<AccessEntry>)> {
+    let object = match grant.object {
+        GrantObject::Named(ref name) => Securable::Relation(catalog.names.ownable_relation(name)?),
+        GrantObject::Existing(object) => object,
+        GrantObject::Future(database, schema, kind) => {
+            return Ok((grant.grantor.clone(), default_acl(&catalog.access, &grant.grantor, database, schema, kind)));
         }
-        Ok(())
-    }
+    };
+    Ok((catalog.security().owner(object).to_owned(), catalog.security().effective_acl(object)))
+}
 
-    fn default_acl(
-        &self,
-        role: &str,
-        database: DatabaseId,
-        schema: Option<SchemaId>,
-        kind: DefaultKind,
-    ) -> Vec<AccessEntry> {
-        let mut defaults = self.access.defaults.iter();
-        let stored =
-            defaults.find(|d| (d.role.as_str(), d.database, d.schema, d.kind) == (role, database, schema, kind));
-        stored.map_or_else(|| built_in_defaults(role, schema, kind), |stored| stored.entries.clone())
-    }
-
-    /// Gives a new object the default privileges of its owner.
-    pub(super) fn apply_default_privileges(&mut self, object: Securable) {
-        let Some(kind) = self.default_kind(object) else { return };
-        let (owner, (database, schema)) = (self.owner(object), self.location_of(object));
-        let mut list = self.default_acl(owner, database, None, kind);
-        if schema.is_some() {
-            list.extend(self.default_acl(owner, database, schema, kind));
+fn save_acl(catalog: &mut Catalog, grant: &Grant, mut entries: Vec<AccessEntry>) -> Result<()> {
+    match grant.object {
+        GrantObject::Named(ref name) => {
+            catalog.access.store_acl(Securable::Relation(catalog.names.ownable_relation(name)?), entries)
         }
-        // This merges the entries for the same grantee.
-        replace_role(&mut list, owner, owner);
-        if list != built_in_defaults(owner, None, kind) {
-            self.store_acl(object, list);
+        GrantObject::Existing(object) => catalog.access.store_acl(object, entries),
+        GrantObject::Future(database, schema, kind) => {
+            let (defaults, role) = (&mut catalog.access.defaults, grant.grantor.clone());
+            defaults.retain(|d| (&d.role, d.database, d.schema, d.kind) != (&role, database, schema, kind));
+            limits::check("default privileges", defaults.len(), limits::MAX_ACCESS_ENTRIES)?;
+            entries.sort_by_key(|entry| entry.grantee.is_some());
+            defaults.push(DefaultPrivileges { role, database, schema, kind, entries });
         }
     }
+    Ok(())
+}
 
-    pub(super) fn grant(&mut self, grant: &Grant) -> Result<()> {
-        self.role_named(&grant.grantor)?;
-        let (owner, mut list) = self.load_acl(grant)?;
-        let inherited = match grant.object {
-            GrantObject::Existing(Securable::Column(relation, _)) => self.effective_acl(Securable::Relation(relation)),
-            _ => Vec::new(),
-        };
-        let grantable = if grant.grantable { grant.privileges } else { Privileges::NONE };
-        for grantee in &grant.grantees {
-            if let Some(name) = grantee {
-                self.role_named(name)?;
-            }
-            let entry = AccessEntry::new(grantee.as_deref(), &grant.grantor, grant.privileges);
-            add_entry(&mut list, &owner, AccessEntry { grantable, ..entry }, &inherited)?;
+fn default_acl(
+    access: &AccessControl,
+    role: &str,
+    database: DatabaseId,
+    schema: Option<SchemaId>,
+    kind: DefaultKind,
+) -> Vec<AccessEntry> {
+    let mut defaults = access.defaults.iter();
+    let stored = defaults.find(|d| (d.role.as_str(), d.database, d.schema, d.kind) == (role, database, schema, kind));
+    stored.map_or_else(|| built_in_defaults(role, schema, kind), |stored| stored.entries.clone())
+}
+
+/// Gives a new object the default privileges of its owner.
+pub(super) fn apply_default_privileges(catalog: &mut Catalog, object: Securable) {
+    let Some(kind) = catalog.security().default_kind(object) else { return };
+    let (owner, (database, schema)) = (catalog.security().owner(object), catalog.objects().location_of(object));
+    let mut list = default_acl(&catalog.access, owner, database, None, kind);
+    if schema.is_some() {
+        list.extend(default_acl(&catalog.access, owner, database, schema, kind));
+    }
+    // This merges the entries for the same grantee.
+    replace_role(&mut list, owner, owner);
+    if list != built_in_defaults(owner, None, kind) {
+        catalog.access.store_acl(object, list);
+    }
+}
+
+pub(super) fn grant(catalog: &mut Catalog, grant: &Grant) -> Result<()> {
+    catalog.roles.require(&grant.grantor)?;
+    let (owner, mut list) = load_acl(catalog, grant)?;
+    let inherited = match grant.object {
+        GrantObject::Existing(Securable::Column(relation, _)) => {
+            catalog.security().effective_acl(Securable::Relation(relation))
         }
-        self.save_acl(grant, list)
-    }
-
-    pub(super) fn revoke(&mut self, from: &Grant, cascade: bool) -> Result<()> {
-        self.role_named(&from.grantor)?;
-        let (owner, mut list) = self.load_acl(from)?;
-        for grantee in &from.grantees {
-            if let Some(name) = grantee {
-                self.role_named(name)?;
-            }
-            revoke_recursively(
-                &mut list,
-                &owner,
-                grantee.as_deref(),
-                &from.grantor,
-                from.privileges,
-                from.grantable,
-                cascade,
-            )?;
+        _ => Vec::new(),
+    };
+    let grantable = if grant.grantable { grant.privileges } else { Privileges::NONE };
+    for grantee in &grant.grantees {
+        if let Some(name) = grantee {
+            catalog.roles.require(name)?;
         }
-        self.save_acl(from, list)
+        let entry = AccessEntry::new(grantee.as_deref(), &grant.grantor, grant.privileges);
+        add_entry(&mut list, &owner, AccessEntry { grantable, ..entry }, &inherited)?;
     }
+    save_acl(catalog, grant, list)
+}
 
-    /// Revokes all of a role's privileges on an object, regardless of grantor, and those that the role has granted to
-    /// others. Corresponds to PostgreSQL's `RemoveRoleFromObjectACL`, which always cascades.
-    pub(super) fn revoke_all_on(&mut self, object: Securable, role: &str) -> Result<()> {
-        let Some(list) = self.stored_acl(object) else { return Ok(()) };
-        let owner = self.owner(object).to_owned();
-        let mut list = list.clone();
-        revoke_from_all_grantors(&mut list, &owner, role, self.applicable_privileges(object).nameable())?;
-        self.store_acl(object, list);
-        Ok(())
-    }
-
-    pub(super) fn store_acl(&mut self, object: Securable, list: Vec<AccessEntry>) {
-        match object {
-            Securable::Schema(SchemaId::PUBLIC) => self.access.schema.replace(list),
-            Securable::Column(relation, column) => self.access.columns.get_or_default(relation).insert(column, list),
-            _ => self.access.lists.insert(object.key(), list),
-        };
-    }
-
-    /// Removes the owners and access control lists of dropped objects, and the lists that have no effect.
-    pub(super) fn remove_orphaned_access(&mut self, checked: &Catalog) {
-        let mut changed = self.relations_changed_since(checked);
-        changed.extend(self.schemas.keys_changed_since(&checked.schemas).map(|id| RelationId(id.0)));
-        let dropped_databases = checked.databases.keys().filter(|id| !self.databases.contains_key(id));
-        changed.extend(dropped_databases.map(|id| RelationId(id.0)));
-        let mut access = std::mem::take(&mut self.access);
-        changed.extend(access.owners.keys_changed_since(&checked.access.owners));
-        changed.extend(access.lists.keys_changed_since(&checked.access.lists));
-        changed.extend(access.columns.keys_changed_since(&checked.access.columns));
-        for id in changed {
-            if self.securable(id).is_none() {
-                access.owners.remove(&id);
-                access.lists.remove(&id);
-            }
-            access.columns.retain_entry(&id, |lists| {
-                let columns = self.securable_columns(id);
-                lists.retain(|column, list| !list.is_empty() && columns.iter().any(|(other, _)| other == column));
-                !lists.is_empty()
-            });
+pub(super) fn revoke(catalog: &mut Catalog, from: &Grant, cascade: bool) -> Result<()> {
+    catalog.roles.require(&from.grantor)?;
+    let (owner, mut list) = load_acl(catalog, from)?;
+    for grantee in &from.grantees {
+        if let Some(name) = grantee {
+            catalog.roles.require(name)?;
         }
-        access.defaults.retain(|stored| stored.entries != built_in_defaults(&stored.role, stored.schema, stored.kind));
-        self.access = access;
+        revoke_recursively(
+            &mut list,
+            &owner,
+            grantee.as_deref(),
+            &from.grantor,
+            from.privileges,
+            from.grantable,
+            cascade,
+        )?;
     }
+    save_acl(catalog, from, list)
+}
+
+/// Revokes all of a role's privileges on an object, regardless of grantor, and those that the role has granted to
+/// others. Corresponds to PostgreSQL's `RemoveRoleFromObjectACL`, which always cascades.
+pub(super) fn revoke_all_on(catalog: &mut Catalog, object: Securable, role: &str) -> Result<()> {
+    let Some(list) = catalog.access.stored_acl(object) else { return Ok(()) };
+    let owner = catalog.security().owner(object).to_owned();
+    let mut list = list.clone();
+    revoke_from_all_grantors(&mut list, &owner, role, catalog.security().applicable_privileges(object).nameable())?;
+    catalog.access.store_acl(object, list);
+    Ok(())
+}
+
+/// Removes the owners and access control lists of dropped objects, and the lists that have no effect.
+pub(super) fn remove_orphaned_access(catalog: &mut Catalog, checked: &Catalog) {
+    let mut changed = catalog.relations_changed_since(checked);
+    changed.extend(catalog.schemas.keys_changed_since(&checked.schemas).map(|id| RelationId(id.0)));
+    let dropped_databases = checked.databases.keys().filter(|id| !catalog.databases.contains_key(id));
+    changed.extend(dropped_databases.map(|id| RelationId(id.0)));
+    let mut access = std::mem::take(&mut catalog.access);
+    changed.extend(access.owners.keys_changed_since(&checked.access.owners));
+    changed.extend(access.lists.keys_changed_since(&checked.access.lists));
+    changed.extend(access.columns.keys_changed_since(&checked.access.columns));
+    for id in changed {
+        if catalog.objects().securable(id).is_none() {
+            access.owners.remove(&id);
+            access.lists.remove(&id);
+        }
+        access.columns.retain_entry(&id, |lists| {
+            let columns = catalog.objects().securable_columns(id);
+            lists.retain(|column, list| !list.is_empty() && columns.iter().any(|(other, _)| other == column));
+            !lists.is_empty()
+        });
+    }
+    access.defaults.retain(|stored| stored.entries != built_in_defaults(&stored.role, stored.schema, stored.kind));
+    catalog.access = access;
 }
 
 fn built_in_defaults(role: &str, schema: Option<SchemaId>, kind: DefaultKind) -> Vec<AccessEntry> {

@@ -2,11 +2,9 @@
 //!
 //! Invariant: a repository's location and encryption never change, and at most one repository receives the change log.
 
-use super::{limits, names};
-use crate::catalog::{Catalog, OptionChange, Repository, RepositoryChange};
-use crate::{Error, ErrorKind, RelationId, Result};
+use crate::catalog::objects::{limits, names};
+use crate::{Catalog, Error, ErrorKind, OptionChange, RelationId, Repository, RepositoryChange, Result};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 const MAX_REPOSITORIES: usize = 64;
 
@@ -20,10 +18,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RepositoryChange) -> Result<
             limits::check("repositories", catalog.repositories.len(), MAX_REPOSITORIES)?;
             let empty =
                 Repository { id: RelationId(catalog.fresh_id()?), name: name.clone(), options: BTreeMap::new() };
-            insert(catalog, with_changes(empty, options)?)
+            catalog.repositories.put(with_changes(empty, options)?)
         }
         RepositoryChange::Alter { name, changes } => {
-            let old = catalog.repository(name)?;
+            let old = catalog.repositories.require(name)?;
             let new = with_changes(Repository::clone(old), changes)?;
             if new.location() != old.location() {
                 let message = format!("cannot change the location of repository \"{name}\"");
@@ -34,10 +32,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RepositoryChange) -> Result<
                 return Err(Error::new(ErrorKind::InvalidParameterValue, message)
                     .hint("Create another repository at a new location."));
             }
-            insert(catalog, new)
+            catalog.repositories.put(new)
         }
         RepositoryChange::Drop { name } => {
-            catalog.repository(name)?;
+            catalog.repositories.require(name)?;
             catalog.repositories.remove(name);
             Ok(())
         }
@@ -58,20 +56,4 @@ fn with_changes(mut repository: Repository, changes: &[OptionChange]) -> Result<
         }
     }
     repository.check().map(|()| repository)
-}
-
-fn insert(catalog: &mut Catalog, new: Repository) -> Result<()> {
-    for other in catalog.repositories.values().filter(|other| other.id != new.id) {
-        // The retention of one would remove the backups of the other.
-        if other.has_location_of(&new) && !catalog.repositories.contains_key(&new.name) {
-            let message = format!("repository \"{}\" already uses this location", other.name);
-            return Err(Error::new(ErrorKind::DuplicateObject, message));
-        }
-        if other.is_logged() && new.is_logged() {
-            return Err(Error::unsupported("only one repository can receive the change log")
-                .detail(format!("Repository \"{}\" has the option log 'on'.", other.name)));
-        }
-    }
-    catalog.repositories.insert(new.name.clone(), Arc::new(new));
-    Ok(())
 }

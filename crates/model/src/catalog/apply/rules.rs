@@ -2,10 +2,10 @@
 //!
 //! Invariant: only existing relations have rules, and no leaderless table has a trigger.
 
-use super::{limits, names};
+use crate::catalog::objects::{limits, names};
 use crate::{
     Catalog, DatabaseId, Error, ErrorKind, NamedObject, Policy, RelationId, RelationName, Result, RowSecurity,
-    RuleChange, Table, Tag, Trigger, TriggerEvent, ViewOptions,
+    RuleChange, Table, Tag, Trigger, TriggerEvent, ViewOptions, choose_name,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ fn put_trigger(catalog: &mut Catalog, relation: RelationId, relation_name: &str,
     let replaces = triggers.extract_if(.., |old| old.id == trigger.id).count() > 0;
     let is_taken = |name: &str| triggers.iter().any(|other| other.name == name);
     let name = match &trigger.partition {
-        Some(own) if !replaces => names::choose(&own.name, &own.fragment, "part", is_taken),
+        Some(own) if !replaces => choose_name(&own.name, &own.fragment, "part", is_taken),
         _ if is_taken(&trigger.name) => return Err(duplicate_trigger(&trigger.name, relation_name)),
         _ => trigger.name.clone(),
     };
@@ -80,7 +80,7 @@ fn check_partition_triggers(table: &Table, triggers: &[Arc<Trigger>]) -> Result<
 
 fn put_policy(catalog: &mut Catalog, table: RelationId, table_name: &str, policy: &Policy) -> Result<()> {
     names::check(&policy.name)?;
-    if let Some(role) = policy.roles.iter().find(|role| catalog.role(role).is_none()) {
+    if let Some(role) = policy.roles.iter().find(|role| catalog.roles.named(role).is_none()) {
         return Err(names::no_role(role));
     }
     let mut security = catalog.row_security.remove(&table).unwrap_or_default();
@@ -98,7 +98,7 @@ fn put_policy(catalog: &mut Catalog, table: RelationId, table_name: &str, policy
 
 /// Removes a role from all policies, for DROP OWNED. A policy that names no other role is dropped.
 pub(super) fn remove_role(catalog: &mut Catalog, database: DatabaseId, role: &str) {
-    let tables = catalog.tables.values().filter(|table| catalog.database_of(table.name.schema()) == database);
+    let tables = catalog.tables.values().filter(|table| catalog.schemas.database_of(table.name.schema()) == database);
     let tables: Vec<RelationId> = tables.map(|table| table.id).collect();
     for table in tables {
         let Some(security) = catalog.row_security.get_mut(&table) else { continue };
@@ -109,7 +109,7 @@ pub(super) fn remove_role(catalog: &mut Catalog, database: DatabaseId, role: &st
 
 /// Restores the invariants after any command, or rejects the command.
 pub(super) fn normalize(catalog: &mut Catalog, checked: &Catalog) -> Result<()> {
-    let affected = catalog.affected_since(checked, Tag::TriggerFrom);
+    let affected = catalog.tags().affected_since(checked, Tag::TriggerFrom);
     let Catalog { tables, views, triggers, row_security, view_options, unchecked_tables, .. } = catalog;
     let exists = |id: &RelationId| tables.contains_key(id) || views.contains_key(id);
     for id in &affected {

@@ -380,7 +380,8 @@ fn detects_co_located_foreign_keys() {
         let child = s.table(name);
         let key = |key: &ForeignKey| {
             let parent = &s.catalog.tables[&key.parent];
-            let word = if s.catalog.is_foreign_key_co_located(child, parent, key) { "beside" } else { "apart" };
+            let word =
+                if s.catalog.placement().is_foreign_key_co_located(child, parent, key) { "beside" } else { "apart" };
             format!("{} {word}", key.name)
         };
         child.foreign_keys.iter().map(key).collect()
@@ -593,7 +594,7 @@ fn alter_site_adds_sets_and_drops_options() {
     let set = |option: &str| OptionChange::Set(option.into(), "2".into());
     s.ok(change("pg", &[add("pool_size"), set("url")]));
     s.ok(change("pg", &[set("pool_size"), OptionChange::Drop("pool_size".into()), add("schema")]));
-    let options = s.catalog.site("pg").map(|site| site.options.clone()).unwrap_or_default();
+    let options = s.catalog.sites().named("pg").map(|site| site.options.clone()).unwrap_or_default();
     assert_eq!(options.into_iter().collect::<Vec<_>>(), [("schema".into(), "1".into()), ("url".into(), "2".into())]);
     assert_eq!(
         [
@@ -611,4 +612,13 @@ fn alter_site_adds_sets_and_drops_options() {
             "42704 site \"nowhere\" does not exist",
         ]
     );
+}
+
+/// An earlier build wrote these catalogs, in a delta and in a backup.
+#[test]
+fn stored_catalogs_are_written_back_unchanged() -> serde_json::Result<()> {
+    for stored in include_str!("tests/stored.jsonl").lines() {
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Catalog>(stored)?)?, stored);
+    }
+    Ok(())
 }

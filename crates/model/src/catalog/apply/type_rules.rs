@@ -6,19 +6,21 @@
 //! - Fragmentation uses a column only as far as its stored values compare like its declared type.
 
 use super::user_types::undefined;
+use crate::catalog::changes::format;
 use crate::{
-    Catalog, Column, ColumnId, Error, ErrorKind, Fragmentation, NamedObject, RelationId, Result, Table, Tag, TypeKind,
-    TypeRef,
+    Catalog, Column, ColumnId, Error, ErrorKind, Fragmentation, NamedObject, RelationId, Result, Table, Tag, Topics,
+    TypeKind, TypeRef, UserTypes,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const MAX_DEPTH: usize = 32;
+
 /// Maximum number of fields in a type, including those of the types within it.
 const MAX_NESTED_FIELDS: usize = 16_000;
 
 pub(super) fn check(catalog: &Catalog, previous: &Catalog, checked: &Catalog) -> Result<()> {
-    if !catalog.uses_declared_types() {
+    if !format::uses_declared_types(catalog) {
         return Ok(());
     }
     let is_type_name = |name: &str| catalog.types.values().any(|ty| ty.names().any(|(own, _)| own == name));
@@ -38,7 +40,7 @@ pub(super) fn check(catalog: &Catalog, previous: &Catalog, checked: &Catalog) ->
     }
     for (id, table) in catalog.tables.updated_since(&previous.tables) {
         check_components(catalog, previous, *id)?;
-        check_broker_topic(catalog, table)?;
+        check_broker_topic(&catalog.topics, table)?;
         check_fragmentation(table)?;
         check_foreign_keys(catalog, table)?;
     }
@@ -49,7 +51,7 @@ pub(super) fn check(catalog: &Catalog, previous: &Catalog, checked: &Catalog) ->
 fn with_containers(catalog: &Catalog, mut ids: BTreeSet<RelationId>) -> BTreeSet<RelationId> {
     let mut pending: Vec<RelationId> = ids.iter().copied().collect();
     while let Some(id) = pending.pop() {
-        pending.extend(catalog.tagged(Tag::UsesType(id)).into_iter().filter(|user| ids.insert(*user)));
+        pending.extend(catalog.tags().ids(Tag::UsesType(id)).into_iter().filter(|user| ids.insert(*user)));
     }
     ids
 }
@@ -75,7 +77,7 @@ fn check_names(catalog: &Catalog) -> Result<()> {
 
 /// Checks the last type of `path`, which is contained in those before it.
 fn check_nesting(catalog: &Catalog, path: &mut Vec<RelationId>, remaining: &mut usize) -> Result<()> {
-    let components = catalog.type_components(path[path.len() - 1]);
+    let components = catalog.objects().type_components(path[path.len() - 1]);
     *remaining = remaining.checked_sub(components.len()).filter(|_| path.len() <= MAX_DEPTH).ok_or_else(|| {
         Error::new(ErrorKind::ProgramLimit, "types are nested too deeply")
             .detail(format!("A type can have {MAX_DEPTH} levels and {MAX_NESTED_FIELDS} fields."))
@@ -94,7 +96,7 @@ fn check_nesting(catalog: &Catalog, path: &mut Vec<RelationId>, remaining: &mut 
 }
 
 fn check_components(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Result<()> {
-    let (old, new) = (previous.type_components(id), catalog.type_components(id));
+    let (old, new) = (previous.objects().type_components(id), catalog.objects().type_components(id));
     let mut added = new.iter().filter(|ty| ty.object().is_some() && !old.contains(ty)).filter_map(TypeRef::object);
     if let Some(missing) = added.find(|part| name_of(catalog, *part).is_none()) {
         return Err(undefined(missing));
@@ -103,7 +105,8 @@ fn check_components(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Re
     if new.starts_with(&old) && !new[old.len()..].iter().any(TypeRef::holds_object_ids) {
         return Ok(());
     }
-    let stores = |column: &&Column| column.declared.is_some_and(|declared| catalog.type_contains(declared.ty, id));
+    let stores =
+        |column: &&Column| column.declared.is_some_and(|declared| catalog.objects().type_contains(declared.ty, id));
     let mut tables = with_containers(catalog, [id].into()).into_iter().filter_map(|user| catalog.tables.get(&user));
     let user = tables.find_map(|table| Some((&table.name, &table.columns.iter().find(stores)?.name)));
     let Some((table, column)) = user else { return Ok(()) };
@@ -124,9 +127,9 @@ fn unusable(column: &Column, purpose: &str) -> Error {
     Error::unsupported(format!("column \"{}\" cannot be used in {purpose}", column.name)).detail(reason)
 }
 
-fn check_broker_topic(catalog: &Catalog, table: &Table) -> Result<()> {
+fn check_broker_topic(topics: &Topics, table: &Table) -> Result<()> {
     let declared = table.columns.iter().find(|column| column.declared.is_some_and(|own| own.is_required()));
-    let Some(column) = declared.filter(|_| catalog.broker_topic(table.id).is_some()) else { return Ok(()) };
+    let Some(column) = declared.filter(|_| topics.broker_topic(table.id).is_some()) else { return Ok(()) };
     Err(Error::unsupported(format!("the type of column \"{}\" is not supported for a topic at a broker", column.name))
         .detail("Other producers can write values that the type does not allow."))
 }
@@ -149,9 +152,9 @@ fn check_partition_key(table: &Table, key: &Fragmentation) -> Result<()> {
 }
 
 /// Returns the type, without domains, whose text a column holds. Returns `None` if it stores its values natively.
-fn printed_type(catalog: &Catalog, column: &Column) -> Option<(u32, bool)> {
+fn printed_type(types: &UserTypes, column: &Column) -> Option<(u32, bool)> {
     let mut ty = column.declared.filter(|_| !column.has_stored_order())?.ty;
-    while let Some(TypeKind::Domain(domain)) = catalog.types.get(&RelationId(ty.oid)).map(|own| &own.kind) {
+    while let Some(TypeKind::Domain(domain)) = types.get(&RelationId(ty.oid)).map(|own| &own.kind) {
         ty = TypeRef { array: ty.array || domain.base.array, ..domain.base };
     }
     Some((ty.oid, ty.array))
@@ -161,7 +164,7 @@ fn check_foreign_keys(catalog: &Catalog, table: &Table) -> Result<()> {
     for key in &table.foreign_keys {
         let Some(parent) = catalog.tables.get(&key.parent) else { continue };
         for (own, referenced) in columns(table, &key.columns).zip(columns(parent, &key.parent_columns)) {
-            if printed_type(catalog, own) != printed_type(catalog, referenced) {
+            if printed_type(&catalog.types, own) != printed_type(&catalog.types, referenced) {
                 let message = format!("foreign key constraint \"{}\" cannot be implemented", key.name);
                 let (own, referenced) = (&own.name, &referenced.name);
                 return Err(Error::new(ErrorKind::DatatypeMismatch, message)

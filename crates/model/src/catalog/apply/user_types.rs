@@ -2,7 +2,7 @@
 //!
 //! Invariant: the stored text and the rank of an enum label never change, and are unique within its type.
 
-use super::{limits, names};
+use crate::catalog::objects::{limits, names};
 use crate::{
     Catalog, DomainType, EnumLabel, Error, ErrorKind, RelationId, Result, TypeChange, TypeCommand, TypeKind, UserType,
 };
@@ -71,7 +71,7 @@ fn revise_columns(catalog: &mut Catalog, id: RelationId) {
     for table in tables.values_mut() {
         for position in 0..table.columns.len() {
             if let Some(mut declared) = table.columns[position].declared
-                && catalog.type_contains(declared.ty, id)
+                && catalog.objects().type_contains(declared.ty, id)
             {
                 declared.revision = declared.revision.wrapping_add(1);
                 Arc::make_mut(table).columns[position].declared = Some(declared);

@@ -113,12 +113,12 @@ pub(super) struct Capture<'a> {
 impl Capture<'_> {
     /// Returns the log for which the transaction captures. The first call decides that.
     pub(super) fn log(&self) -> Option<RelationId> {
-        *self.state.lock().log.get_or_insert_with(|| self.node.catalog.current.load().change_log_id())
+        *self.state.lock().log.get_or_insert_with(|| self.node.catalog.current.load().logging().id())
     }
 
     /// Returns true if the transaction must capture its changes to a table.
     pub(super) fn covers(&self, table: &Table) -> bool {
-        self.log().is_some() && self.branches.catalog.definitions().is_logged(table)
+        self.log().is_some() && self.branches.catalog.definitions().logging().is_logged(table)
     }
 
     /// Encodes changes before they are applied. Returns no entries if they need not be captured.
@@ -132,7 +132,7 @@ impl Capture<'_> {
                 .detail("The change log is on, and only the cluster's coordinator can order its commits."));
         }
         let replaced = self.state.lock().staging.iter().find(|(staging, _)| *staging == table.id).map(|(_, id)| *id);
-        if replaced.is_some_and(|id| !self.newest_catalog().tables.get(&id).is_some_and(|table| self.covers(table))) {
+        if replaced.is_some_and(|id| !self.newest_catalog().tables().get(&id).is_some_and(|table| self.covers(table))) {
             return Ok(vec![]);
         }
         entries::encode(table, replaced, placed)
@@ -166,7 +166,7 @@ impl Capture<'_> {
     fn append<'e>(&self, entries: impl Iterator<Item = (&'e [SiteId], &'e [u8])>) -> Result<Vec<Piece>> {
         let (catalog, mut complete) = (self.newest_catalog(), vec![]);
         let CaptureState { log, last_number, streams, .. } = &mut *self.state.lock();
-        if *log != Some(catalog.change_log_id()) {
+        if *log != Some(catalog.logging().id()) {
             return Ok(complete);
         }
         for (sites, bytes) in entries {
@@ -199,17 +199,19 @@ impl Capture<'_> {
         next: &Catalog,
         command: &CatalogCommand,
     ) -> Result<()> {
-        let Some(log) = next.change_log_id() else { return Ok(()) };
+        let Some(log) = next.logging().id() else { return Ok(()) };
         for outbox in Outbox::all(next) {
             if !outbox.is_in(previous) {
                 self.branches.branch_at(outbox.site()).await?.define(&outbox.replica, None).await?;
             }
         }
         let lost_site = match command {
-            CatalogCommand::DropSite { name } | CatalogCommand::MarkSiteDataLost { site: name } => previous.site(name),
+            CatalogCommand::DropSite { name } | CatalogCommand::MarkSiteDataLost { site: name } => {
+                previous.sites().named(name)
+            }
             _ => None,
         };
-        if let Some(dropped) = lost_site.filter(|site| !next.sites.contains_key(&site.id)) {
+        if let Some(dropped) = lost_site.filter(|site| !next.sites().contains_key(&site.id)) {
             records::await_archived(self.node, log, dropped.id).await?;
         }
         let mut state = self.state.lock();
@@ -218,15 +220,15 @@ impl Capture<'_> {
             && let Some((table, staging)) = next.table(table).zip(next.table(staging))
         {
             state.staging.push((staging.id, table.id));
-            if next.is_logged(table) {
+            if next.logging().is_logged(table) {
                 state.add_schema_change(table.id, LoggedAction::Rewrite);
             }
             return Ok(());
         }
         // These commands can empty a table without changing its definition.
         let tables: Vec<&Arc<Table>> = match command {
-            CatalogCommand::Truncate { .. } | CatalogCommand::Refresh { .. } => next.tables.values().collect(),
-            _ => next.tables.updated_since(&previous.tables).map(|(_, table)| table).collect(),
+            CatalogCommand::Truncate { .. } | CatalogCommand::Refresh { .. } => next.tables().values().collect(),
+            _ => next.tables().updated_since(previous.tables()).map(|(_, table)| table).collect(),
         };
         for table in tables {
             if let Some(action) = schema::effect(previous, next, table, command) {
@@ -238,7 +240,7 @@ impl Capture<'_> {
 
     /// Writes the remaining entries as short pieces, so that another transaction can write the commit records.
     pub(super) async fn write_all(&self) -> Result<Vec<(SiteId, Pieces)>> {
-        if self.log() != self.node.catalog.latest().change_log_id() {
+        if self.log() != self.node.catalog.latest().logging().id() {
             let message = "the change log was turned on or off during the transaction";
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
         }

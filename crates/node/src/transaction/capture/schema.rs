@@ -13,20 +13,20 @@ pub(super) fn effect(
     table: &Arc<Table>,
     command: &CatalogCommand,
 ) -> Option<LoggedAction> {
-    let old = previous.tables.get(&table.id);
+    let old = previous.tables().get(&table.id);
     let is_truncated = match command {
         CatalogCommand::Truncate { tables, .. } => tables.contains(&table.name),
         CatalogCommand::Refresh { name, .. } => *name == table.name,
         _ => false,
     };
     if is_truncated {
-        return next.is_logged(table).then_some(LoggedAction::Truncate);
+        return next.logging().is_logged(table).then_some(LoggedAction::Truncate);
     }
     if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
         return None;
     }
     let gap = |cause| Some(LoggedAction::Gap(cause));
-    if old.is_some_and(|old| previous.is_logged(old) != next.is_logged(table)) {
+    if old.is_some_and(|old| previous.logging().is_logged(old) != next.logging().is_logged(table)) {
         return gap(GapCause::Unlogged);
     }
     let is_rewrite = matches!(command, CatalogCommand::Object(ObjectCommand::FinishRebuild { .. }));
@@ -42,14 +42,14 @@ pub(super) fn effect(
             || table.checks.iter().any(|check| !old.checks.contains(check));
         return is_stricter.then_some(LoggedAction::Gap(GapCause::Unlogged));
     }
-    if is_rewrite || matches!(command, CatalogCommand::Repartition { .. }) || !next.is_logged(table) {
+    if is_rewrite || matches!(command, CatalogCommand::Repartition { .. }) || !next.logging().is_logged(table) {
         return None;
     }
     let find = |table: &Table, fragment: &Fragment| table.fragment_position(fragment.id);
     for fragment in &table.fragments {
         match old.and_then(|old| old.fragments.get(find(old, fragment)?)) {
             Some(earlier) if earlier.lost != fragment.lost => return gap(GapCause::DataLoss),
-            None if !fragment.adopted.is_empty() || previous.fragment_by_id(fragment.id).is_some() => {
+            None if !fragment.adopted.is_empty() || previous.placement().fragment_by_id(fragment.id).is_some() => {
                 return gap(GapCause::Unlogged);
             }
             _ => {}

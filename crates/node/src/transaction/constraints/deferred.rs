@@ -188,7 +188,7 @@ impl DeferredChecks<'_> {
             }
         }
         for ((table, index), rows) in by_index {
-            let table = &catalog.tables[&table];
+            let table = &catalog.tables()[&table];
             let index = table.index(index).filter(|index| filter(&(table.id, index.name.clone())));
             if let Some(exclusion) = index.and_then(|index| Exclusion::of(table, index)) {
                 self.check_or_defer(table, &exclusion, rows, false).await?;
@@ -240,11 +240,11 @@ impl DeferredChecks<'_> {
             };
             position += 1;
             // Skip constraints that were dropped in the meantime.
-            let Some(child) = definitions.tables.get(&child).filter(|child| filter(&(child.id, key.clone()))) else {
+            let Some(child) = definitions.tables().get(&child).filter(|child| filter(&(child.id, key.clone()))) else {
                 continue;
             };
             let Some(key) = child.foreign_keys.iter().find(|constraint| constraint.name == key) else { continue };
-            let Some(parent) = definitions.tables.get(&key.parent) else { continue };
+            let Some(parent) = definitions.tables().get(&key.parent) else { continue };
             if !self.has_parent(parent, key, &values).await? && self.has_child(child, key, &values).await? {
                 return Err(error);
             }
@@ -322,10 +322,10 @@ fn find_constraints(catalog: &Catalog, names: &[RelationName]) -> Result<Vec<(Re
     for name in names {
         let (schema, name) = (name.schema(), name.as_str());
         let triggers = |table: &Table| {
-            catalog.triggers_of(table.id).iter().filter_map(|own| Some((own.declared_name(), own.constraint?)))
+            catalog.triggers().of(table.id).iter().filter_map(|own| Some((own.declared_name(), own.constraint?)))
         };
         let has_name = |table: &Table| table.has_constraint(name) || triggers(table).any(|(own, _)| own == name);
-        for table in catalog.tables.values().filter(|table| table.name.schema() == schema && has_name(table)) {
+        for table in catalog.tables().values().filter(|table| table.name.schema() == schema && has_name(table)) {
             let indexes = table.indexes.iter().map(|index| (&index.name, index.declared().deferral));
             let mut all =
                 table.foreign_keys.iter().map(|key| (&key.name, key.deferral)).chain(indexes).chain(triggers(table));

@@ -61,9 +61,9 @@ impl NewRow {
     /// Returns the table that has the row's fragment now. A rebuilt table takes over those of its staging table.
     pub(super) fn current_table<'c>(&self, written: &Table, catalog: &'c Catalog) -> Option<&'c Arc<Table>> {
         let fragment = self.fragment?;
-        match catalog.tables.get(&written.id) {
+        match catalog.tables().get(&written.id) {
             Some(table) => table.fragment_position(fragment).map(|_| table),
-            None => catalog.fragment_by_id(fragment).map(|(table, _)| table),
+            None => catalog.placement().fragment_by_id(fragment).map(|(table, _)| table),
         }
     }
 }
@@ -105,7 +105,7 @@ impl ConflictSearch<'_> {
     async fn first_conflict(&self, rows: Vec<NewRow>) -> Result<Option<Conflict>> {
         let (table, node) = (self.table, self.row_locks.node);
         // A transaction that has altered the table has locked out all other writers.
-        let is_shared = node.catalog.current.load().tables.get(&table.id).is_some_and(|own| own == table);
+        let is_shared = node.catalog.current.load().tables().get(&table.id).is_some_and(|own| own == table);
         let groups = self.groups(rows).await?;
         for groups in groups.chunks(MAX_CONCURRENT_LOOKUPS) {
             if is_shared {

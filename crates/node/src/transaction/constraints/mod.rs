@@ -272,7 +272,7 @@ impl ForeignKeyReference {
 fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result<Vec<ForeignKeyReference>> {
     let reference = |(position, key): (usize, &atoll_model::ForeignKey)| {
         let parent = definitions
-            .tables
+            .tables()
             .get(&key.parent)
             .cloned()
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;

@@ -39,8 +39,8 @@ impl Adoption<'_> {
         if let CatalogCommand::Truncate { tables, .. } = command {
             return self.clear_adopted(next, tables).await;
         }
-        for (id, table) in next.tables.updated_since(&previous.tables) {
-            let old = previous.tables.get(id);
+        for (id, table) in next.tables().updated_since(previous.tables()) {
+            let old = previous.tables().get(id);
             for (fragment_index, fragment) in table.fragments.iter().enumerate() {
                 if old.is_some_and(|old| old.fragments.iter().any(|f| f.id == fragment.id)) {
                     continue;

@@ -17,8 +17,8 @@ pub(super) async fn test_altered_sites(
     previous: &IndexedCatalog,
     next: &Catalog,
 ) -> Result<()> {
-    for (id, site) in &next.sites {
-        if previous.sites.get(id).is_some_and(|old| old.options != site.options) && !next.is_group(*id) {
+    for (id, site) in next.sites().iter() {
+        if previous.sites().get(id).is_some_and(|old| old.options != site.options) && !next.sites().is_group(*id) {
             test_site(sites, options, site, next).await?;
         }
     }
@@ -38,7 +38,7 @@ async fn test_site(sites: &Sites, options: BranchOptions, definition: &Definitio
         limit: Some(1),
         batch_size: 1,
     };
-    for table in catalog.tables.values() {
+    for table in catalog.tables().values() {
         for (fragment_index, fragment) in
             table.fragments.iter().enumerate().filter(|(_, f)| f.replicas.contains(&definition.id))
         {

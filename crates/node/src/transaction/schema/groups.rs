@@ -28,7 +28,7 @@ impl GroupChange<'_> {
     pub(super) async fn create_missing_groups(&self, command: &CatalogCommand) -> Result<bool> {
         let missing = |catalog: &Catalog| {
             let mut command = self.node.sites.resolve_placement(command.clone(), catalog)?;
-            let groups = catalog.allocate_to_groups(&mut command)?;
+            let groups = atoll_model::allocate_to_groups(catalog, &mut command)?;
             Ok::<_, Error>((groups, command))
         };
         // The separate transaction would deadlock on this one's DDL lock, and would not see its changes.
@@ -64,16 +64,24 @@ impl GroupChange<'_> {
         else {
             return Ok(());
         };
-        let Some(site) = next.site(name).or(previous.site(name)).filter(|_| next.groups().next().is_some()) else {
+        let Some(site) = next
+            .sites()
+            .named(name)
+            .or(previous.sites().named(name))
+            .filter(|_| next.sites().groups().next().is_some())
+        else {
             return Ok(());
         };
         let home = self.node.home.branch().await?;
-        let rosters =
-            next.groups().map(|group| Ok((group, Roster::read(&*home, group.id)?))).collect::<Result<Vec<_>>>()?;
+        let rosters = next
+            .sites()
+            .groups()
+            .map(|group| Ok((group, Roster::read(&*home, group.id)?)))
+            .collect::<Result<Vec<_>>>()?;
         home.rollback();
-        let storage_sites = next.storage_sites(site.id);
+        let storage_sites = next.sites().storage_sites(site.id);
         for (group, roster) in rosters.iter().filter(|(group, _)| group.id != site.id) {
-            let (Some(roster), members) = (roster, next.storage_sites(group.id)) else { continue };
+            let (Some(roster), members) = (roster, next.sites().storage_sites(group.id)) else { continue };
             let mut in_transition = roster.sites_to_retire(&members);
             match command {
                 CatalogCommand::DropSite { .. } => {
@@ -85,10 +93,10 @@ impl GroupChange<'_> {
                 }
                 _ if site.engine != SiteEngine::Quorum => continue,
                 // Sites that are already members of this group do not conflict.
-                _ => in_transition.retain(|member| !previous.storage_sites(site.id).contains(member)),
+                _ => in_transition.retain(|member| !previous.sites().storage_sites(site.id).contains(member)),
             }
             if let Some(member) = storage_sites.iter().find(|member| in_transition.contains(member)) {
-                let (member, group) = (previous.site_name(*member), &group.name);
+                let (member, group) = (previous.sites().name_of(*member), &group.name);
                 let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ObjectInUse, message)
                     .hint("Retry when the membership change has finished. See atoll.group_members."));
@@ -102,7 +110,7 @@ impl GroupChange<'_> {
         let supports_node_log = self.node.role.all_nodes_run(Release::V0_4);
         let stored_replicas = self.stored_replicas(next);
         let draft = GroupDraft { sites, cluster, catalog: next, group, supports_node_log, stored_replicas };
-        let mut existing_members = self.node.catalog.current.load().storage_sites(group.id);
+        let mut existing_members = self.node.catalog.current.load().sites().storage_sites(group.id);
         if let Some(roster) = roster {
             draft.check_quorum(&roster.quorum_config).await?;
             existing_members.extend(roster.quorum_config.members.union(&roster.former_members));

@@ -74,7 +74,7 @@ impl SchemaChange<'_> {
             if unspread_parent(&catalog, command).is_some() {
                 return Ok(None);
             }
-            catalog = match self.evaluate(&catalog, command, None, catalog.next_id) {
+            catalog = match self.evaluate(&catalog, command, None, catalog.next_id()) {
                 Ok((_, next)) => next,
                 Err(error) if position == 0 => return Err(error),
                 // The command may need the owner that an earlier command assigns.
@@ -92,10 +92,9 @@ impl SchemaChange<'_> {
         owner: Option<&str>,
         first_id: u32,
     ) -> Result<(CatalogCommand, Catalog)> {
-        let mut base = catalog.clone();
-        base.next_id = first_id;
+        let base = catalog.clone().with_next_id(first_id);
         let mut command = self.node.sites.resolve_placement(command.clone(), &base)?;
-        if !base.allocate_to_groups(&mut command)?.is_empty() {
+        if !atoll_model::allocate_to_groups(&base, &mut command)?.is_empty() {
             return Err(groups::uncommitted_group_error());
         }
         let mut next = base.apply(&command)?;
@@ -111,7 +110,7 @@ impl SchemaChange<'_> {
         loop {
             let (mut ddl, expected_id) = (self.catalog_state.lock().overlay().clone(), self.node.catalog.next_id());
             let (mut command, mut next) = self.evaluate(&ddl.current, original, owner, expected_id)?;
-            let (footprint, count) = (Footprint::between(&ddl.current, &next), next.next_id - expected_id);
+            let (footprint, count) = (Footprint::between(&ddl.current, &next), next.next_id() - expected_id);
             let private_id = match self.groups.catalog.is_private_change(&footprint) {
                 true if count > 0 => private::allocate_ids(self.node, &self.locks, count).await?,
                 is_private => is_private.then_some(expected_id),
@@ -132,10 +131,11 @@ impl SchemaChange<'_> {
             if first_id != expected_id {
                 (command, next) = self.evaluate(&ddl.current, original, owner, first_id)?;
                 // The placement can depend on the IDs, and decides whether the change log needs another outbox.
-                if next.next_id - first_id > count {
+                if next.next_id() - first_id > count {
                     return Err(concurrent_change_error());
                 }
-                next.next_id = next.next_id.max(expected_id);
+                let next_id = next.next_id().max(expected_id);
+                next = next.with_next_id(next_id);
             }
             return Ok(PlannedChange { ddl, command, next, is_private: private_id.is_some() });
         }
@@ -157,12 +157,12 @@ impl SchemaChange<'_> {
         let PlannedChange { mut ddl, command, next, is_private } = Box::pin(self.plan(&command, owner)).await?;
         for id in changed_tables(&ddl.current, &next, &command) {
             self.locks.acquire_table_lock(id, TableLock::Exclusive).await?;
-            if let Some(table) = next.tables.get(&id) {
+            if let Some(table) = next.tables().get(&id) {
                 Box::pin(visibility::record_before_change(&self.storage.branches, table)).await?;
             }
         }
         self.replica_sync.converge_for_command(&ddl.current, &next, &command).await?;
-        for site in next.sites.values() {
+        for site in next.sites().values() {
             self.node.sites.create(site)?;
         }
         connection_test::test_altered_sites(&self.node.sites, *self.options, &ddl.current, &next).await?;
@@ -233,7 +233,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
 
 /// Returns the tables that must not be written to until a command is committed.
 fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCommand) -> BTreeSet<RelationId> {
-    let mut changed: BTreeSet<RelationId> = previous.tables.updated_since(&next.tables).map(|(id, _)| *id).collect();
+    let mut changed: BTreeSet<RelationId> = previous.tables().updated_since(next.tables()).map(|(id, _)| *id).collect();
     // Include child tables, because their writers lock parent rows on the parent's first replica.
     if matches!(
         command,
@@ -246,7 +246,7 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
     ) {
-        let references = changed.iter().flat_map(|parent| next.references_to(*parent));
+        let references = changed.iter().flat_map(|parent| next.tags().references_to(*parent));
         let children: Vec<RelationId> = references.map(|(child, _)| child.id).collect();
         changed.extend(children);
     }
@@ -254,9 +254,9 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
     if let CatalogCommand::Object(ObjectCommand::AlterSequence(new)) = command {
         changed.extend(previous.sequence(&new.name).map(|sequence| sequence.id));
     }
-    changed.extend(next.relations_with_changed_rules(previous).filter(|id| previous.tables.contains_key(id)));
+    changed.extend(next.relations_with_changed_rules(previous).filter(|id| previous.tables().contains_key(id)));
     // No events may be written until a new consumer is visible everywhere.
-    let topics = next.topics.iter().filter(|(id, topic)| previous.topics.get(id).is_some_and(|old| old != *topic));
+    let topics = next.topics().iter().filter(|(id, topic)| previous.topics().get(id).is_some_and(|old| old != *topic));
     changed.extend(topics.map(|(id, _)| *id));
     // No parent rows may be deleted until a new foreign key is visible everywhere.
     let new: &[NewForeignKey] = match command {
@@ -278,5 +278,5 @@ pub(super) fn unspread_parent(catalog: &Catalog, command: &CatalogCommand) -> Op
         return None;
     };
     let NewFragmentation::Derived { parent, .. } = &table.fragmentation else { return None };
-    Some(catalog.root_of(catalog.table(parent)?)).filter(|root| catalog.can_spread(root)).cloned()
+    Some(catalog.tables().root_of(catalog.table(parent)?)).filter(|root| catalog.placement().can_spread(root)).cloned()
 }

@@ -31,7 +31,7 @@ impl ReplicaSync<'_> {
         let is_unreachable = |fragment: &Fragment| {
             fragment.replicas.iter().all(|site| self.check_site_in_term(previous, *site).is_err())
         };
-        for (_, table) in previous.tables.updated_since(&next.tables) {
+        for (_, table) in previous.tables().updated_since(next.tables()) {
             if table.leaderless().is_none() {
                 continue;
             }
@@ -55,7 +55,7 @@ impl ReplicaSync<'_> {
                 CatalogCommand::Object(atoll_model::ObjectCommand::FinishRebuild { .. }) => {
                     self.converge_replicas(table, None).await?;
                     let committed = self.node.catalog.current.load_full();
-                    if let Some((old, new)) = committed.tables.get(&table.id).zip(next.tables.get(&table.id)) {
+                    if let Some((old, new)) = committed.tables().get(&table.id).zip(next.tables().get(&table.id)) {
                         let sources = (0..old.fragments.len()).collect();
                         self.node.replicator()?.copy_request_ids_to(old, sources, &new.fragments).await?;
                     }
@@ -78,7 +78,7 @@ impl ReplicaSync<'_> {
         }
         self.locks.acquire_table_lock(table.id, TableLock::Exclusive).await?;
         let (replicator, committed) = (self.node.replicator()?, self.node.catalog.current.load_full());
-        let Some(table) = committed.tables.get(&table.id) else { return Ok(()) };
+        let Some(table) = committed.tables().get(&table.id) else { return Ok(()) };
         let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
         let replicas: Vec<(FragmentId, Vec<SiteId>)> =
             fragments.map(|f| (f.id, f.written_replicas().collect())).collect();
@@ -109,13 +109,16 @@ impl ReplicaSync<'_> {
     }
 
     fn check_site_in_term(&self, catalog: &Catalog, site: SiteId) -> Result<()> {
-        let (Some(term), Some(node)) = (&self.node.role.term, catalog.sites.get(&site).and_then(|site| site.node()))
+        let (Some(term), Some(node)) = (&self.node.role.term, catalog.sites().get(&site).and_then(|site| site.node()))
         else {
             return Ok(());
         };
         if node == term.links().me() || term.other_members().iter().any(|member| member.node == node) {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable", catalog.site_name(site))))
+        Err(Error::new(
+            ErrorKind::SiteUnavailable,
+            format!("site \"{}\" is unavailable", catalog.sites().name_of(site)),
+        ))
     }
 }

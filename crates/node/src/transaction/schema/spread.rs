@@ -21,7 +21,7 @@ pub(in crate::transaction) async fn spread_parent(
     }
     let step = LayoutStep::Begin(Box::new(LayoutRequest::spreading(SpreadCause::Statement)));
     schema.change_catalog(CatalogCommand::Layout { table: parent.name.clone(), step }).await?;
-    let tables = schema.locks.catalog_overlay().await?.current.changing_tables(parent.id);
+    let tables = schema.locks.catalog_overlay().await?.current.placement().changing_tables(parent.id);
     for table in &tables {
         visibility::check_sees_all_rows(&schema.storage.branches, table).await?;
         filler.fill_targets(table, &|_| {}).await?;

@@ -29,7 +29,7 @@ pub(crate) struct StorageChange<'a> {
 impl StorageChange<'_> {
     /// Creates the storage of new replicas, and applies definition changes to existing ones.
     pub(super) async fn define_replicas(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
-        for (id, table) in next.tables.updated_since(&previous.tables) {
+        for (id, table) in next.tables().updated_since(previous.tables()) {
             let old = earlier_definition(previous, *id, table);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
@@ -42,7 +42,7 @@ impl StorageChange<'_> {
                     if existing.is_some_and(|old| old.eq_ignoring_replicas(table)) {
                         continue;
                     }
-                    if next.is_group(site) && !self.node.catalog.current.load().is_group(site) {
+                    if next.sites().is_group(site) && !self.node.catalog.current.load().sites().is_group(site) {
                         return Err(uncommitted_group_error());
                     }
                     if existing.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
@@ -71,7 +71,7 @@ impl StorageChange<'_> {
 
     /// Returns true if the site is a replica group that needs no definition of an empty fragment.
     async fn defines_on_first_write(&self, catalog: &Catalog, site: SiteId) -> Result<bool> {
-        if !catalog.is_group(site) {
+        if !catalog.sites().is_group(site) {
             return Ok(false);
         }
         // An outdated roster only causes a needless definition.
@@ -82,9 +82,9 @@ impl StorageChange<'_> {
     /// Creates the storage for the target fragments of a split or merge that starts in `next`.
     pub(super) async fn define_targets(&self, previous: &Catalog, next: &Catalog) -> Result<()> {
         let is_new =
-            |table: &&Arc<Table>| previous.tables.get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
+            |table: &&Arc<Table>| previous.tables().get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
         let mut replicas = vec![];
-        for table in next.tables.values().filter(|table| !table.target_fragments().is_empty()).filter(is_new) {
+        for table in next.tables().values().filter(|table| !table.target_fragments().is_empty()).filter(is_new) {
             let definition = Arc::new(table.with_target_layout());
             table.target_fragments().iter().for_each(|target| replicas.extend(replicas_of(&definition, target)));
         }
@@ -96,7 +96,7 @@ impl StorageChange<'_> {
 
     /// Builds the new indexes of existing tables.
     pub(super) async fn build_new_indexes(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
-        for (id, table) in next.tables.updated_since(&previous.tables) {
+        for (id, table) in next.tables().updated_since(previous.tables()) {
             let Some(old) = earlier_definition(previous, *id, table).filter(|old| !Arc::ptr_eq(old, table)) else {
                 continue;
             };
@@ -209,14 +209,14 @@ impl StorageChange<'_> {
 
 /// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table.
 fn earlier_definition<'c>(previous: &'c Catalog, id: atoll_model::RelationId, table: &Table) -> Option<&'c Arc<Table>> {
-    let own = previous.tables.get(&id)?;
+    let own = previous.tables().get(&id)?;
     let foreign = table.fragments.first().filter(|first| own.fragment_position(first.id).is_none());
-    Some(foreign.and_then(|first| previous.fragment_by_id(first.id)).map_or(own, |(staging, _)| staging))
+    Some(foreign.and_then(|first| previous.placement().fragment_by_id(first.id)).map_or(own, |(staging, _)| staging))
 }
 
 /// Explains how to create a table although a site on another node is unavailable.
 fn hint_at_other_sites(catalog: &Catalog, site: SiteId, error: Error) -> Error {
-    let is_on_node = catalog.sites.get(&site).is_some_and(|site| site.node().is_some());
+    let is_on_node = catalog.sites().get(&site).is_some_and(|site| site.node().is_some());
     if error.kind() != ErrorKind::SiteUnavailable || !is_on_node {
         return error;
     }

@@ -30,7 +30,8 @@ pub(in crate::transaction) async fn check_sees_all_rows(branches: &Branches<'_>,
 pub(super) async fn record_before_change(branches: &Branches<'_>, next: &Table) -> Result<()> {
     let catalog = branches.node.catalog.latest();
     for replica in committed_replicas(branches, next)? {
-        let mut sites = catalog.storage_sites(replica.site).into_iter().filter_map(|site| catalog.sites.get(&site));
+        let mut sites =
+            catalog.sites().storage_sites(replica.site).into_iter().filter_map(|site| catalog.sites().get(&site));
         // PostgreSQL lets no other connection read a table that the transaction has altered.
         let excludes_readers = sites.any(|site| site.engine == SiteEngine::Postgres)
             && (replica.table.columns != next.columns || replica.table.indexes != next.indexes);
@@ -44,7 +45,7 @@ pub(super) async fn record_before_change(branches: &Branches<'_>, next: &Table) 
 /// Returns the committed replicas for which the snapshot may be too old, with their committed definition.
 fn committed_replicas(branches: &Branches<'_>, table: &Table) -> Result<Vec<Replica>> {
     let committed = branches.node.catalog.latest();
-    let old = committed.tables.get(&table.id).filter(|_| branches.options.isolation != Isolation::ReadCommitted);
+    let old = committed.tables().get(&table.id).filter(|_| branches.options.isolation != Isolation::ReadCommitted);
     let Some(old) = old else { return Ok(vec![]) };
     let kept = old.fragments.iter().enumerate().filter(|(_, own)| table.fragment_position(own.id).is_some());
     kept.flat_map(|(at, own)| own.replicas.iter().map(move |site| route::replica(old, at, *site))).collect()

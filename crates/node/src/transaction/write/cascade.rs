@@ -79,12 +79,12 @@ impl<'a> Cascades<'a> {
         };
         let mut search = ChildSearch::for_children(self.writer, &table)?;
         for child in &children.derived {
-            let Some(child) = definitions.tables.get(child) else { continue };
+            let Some(child) = definitions.tables().get(child) else { continue };
             self.move_derived_rows(&mut search, &table, child, &changes, depth).await?;
         }
         let mut references = vec![];
         for (child, key_index) in &children.references {
-            let Some(child) = definitions.tables.get(child) else { continue };
+            let Some(child) = definitions.tables().get(child) else { continue };
             let Some(key) = child.foreign_keys.get(*key_index) else { continue };
             if !self.writer.skips_foreign_keys(&table, child) {
                 let is_co_located = definitions.is_co_located_key(child, *key_index);

@@ -100,7 +100,7 @@ impl<'w> Writer<'w> {
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table)?;
         self.check_formats(table, &changes)?;
-        if self.catalog.definitions().broker_topic(table.id).is_some() {
+        if self.catalog.definitions().topics().broker_topic(table.id).is_some() {
             return self.outgoing.lock().add(table, changes);
         }
         let placement_positions = table.placement_positions();
@@ -210,7 +210,7 @@ impl<'w> Writer<'w> {
     }
 
     fn check_writes(&self, table: &Table) -> Result<()> {
-        if !self.is_read_only || self.catalog.definitions().is_temporary(table.name.schema()) {
+        if !self.is_read_only || self.catalog.definitions().schemas().is_temporary(table.name.schema()) {
             return self.leaderless.check_supports_request_id(table);
         }
         Err(Error::new(
@@ -233,7 +233,7 @@ impl<'w> Writer<'w> {
 
     /// Rejects updates of a topic's events, which consumers may already have processed.
     fn check_updates(&self, table: &Table) -> Result<()> {
-        if !self.catalog.definitions().topics.contains_key(&table.id) {
+        if !self.catalog.definitions().topics().contains_key(&table.id) {
             return Ok(());
         }
         Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change events of topic \"{}\"", table.name))
@@ -286,7 +286,7 @@ impl<'w> Writer<'w> {
             self.parent_cache.lock().evict_table(table.id);
         }
         let replaces_rows = placed.iter().any(|p| p.from.is_some());
-        let queues = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
+        let queues = definitions.topics().get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
         let captured = self.capture.encode(table, &placed)?;
@@ -344,7 +344,7 @@ impl<'w> Writer<'w> {
             events.iter().for_each(|(fragment_index, id)| locked_parents.put(topic.id, None, &[id], *fragment_index));
         }
         self.has_events.store(true, Ordering::Relaxed);
-        for queue_table in queues.iter().filter_map(|id| definitions.tables.get(id)) {
+        for queue_table in queues.iter().filter_map(|id| definitions.tables().get(id)) {
             let row = |(fragment_index, id): &(usize, Value)| PlacedChange {
                 change: RowChange::Insert(vec![id.clone()]),
                 from: None,
@@ -429,7 +429,7 @@ impl<'w> Writer<'w> {
         let may_buffer = self.node.role.term.is_some()
             && others.is_empty()
             && joining.is_empty()
-            && self.catalog.definitions().is_stored_embedded(*last);
+            && self.catalog.definitions().sites().is_stored_embedded(*last);
         let branch = self.branches.branch_at(*last).await?;
         let outcome = if may_buffer {
             branch.apply_buffered(&replica, changes).await

@@ -95,7 +95,7 @@ async fn retry_while_unavailable<T>(operation: impl AsyncFn() -> Result<T>) -> R
 impl Cluster {
     async fn new() -> Result<Cluster> {
         let catalog = Arc::new(catalog()?);
-        let sites = catalog.sites.values().filter(|site| site.node().is_some()).map(|site| site.id).collect();
+        let sites = catalog.sites().values().filter(|site| site.node().is_some()).map(|site| site.id).collect();
         let mut cluster =
             Cluster { network: Network::default(), catalog, sites, nodes: vec![], row_count: 0, directories: vec![] };
         for node_index in 0..NODES {

@@ -197,13 +197,13 @@ fn domains<'a>(cx: &Context<'a>) -> Vec<(&'a UserType, &'a DomainType, DataType<
 }
 
 fn domain<'a>(cx: &Context<'a>, column: &Attribute<'_>) -> Option<(&'a RelationName, &'a DomainType)> {
-    let ty = cx.reader.catalog.types.get(&RelationId(column.ty.oid()))?;
+    let ty = cx.reader.catalog.types().get(&RelationId(column.ty.oid()))?;
     Some((&ty.name, as_domain(ty)?))
 }
 
 fn identity<'a>(cx: &Context<'a>, column: &Attribute<'_>) -> Option<&'a Sequence> {
     column.identity(cx.catalog)?;
-    cx.reader.catalog.sequences.get(&column.sequence()?).map(|sequence| &**sequence)
+    cx.reader.catalog.sequences().get(&column.sequence()?).map(|sequence| &**sequence)
 }
 
 /// Returns the schema and the name of a collation.
@@ -211,7 +211,7 @@ fn collation<'a>(cx: &Context<'a>, collation: Option<&'a CollationRef>) -> Optio
     match collation? {
         CollationRef::BuiltIn(name) => Some(("pg_catalog", name)),
         CollationRef::Defined(id) => {
-            cx.reader.catalog.collations.get(id).map(|own| (cx.schema(&own.name), own.name.as_str()))
+            cx.reader.catalog.collations().get(id).map(|own| (cx.schema(&own.name), own.name.as_str()))
         }
     }
 }

@@ -81,7 +81,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 /// Returns the schema and the name of each collation.
 fn collation_names<'a>(cx: &Context<'a>) -> Vec<(&'a str, &'a str)> {
     let mut all: Vec<(&str, &str)> = list(Collation::built_in().map(|(_, name)| (PG_CATALOG, name)));
-    let defined = cx.reader.catalog.collations.values().filter(|own| cx.reader.contains(&own.name));
+    let defined = cx.reader.catalog.collations().values().filter(|own| cx.reader.contains(&own.name));
     all.extend(defined.map(|own| (cx.schema(&own.name), own.name.as_str())));
     all
 }

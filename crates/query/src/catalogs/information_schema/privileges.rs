@@ -36,9 +36,9 @@ pub(super) fn tables() -> Vec<Declaration> {
         routine_name: text = own.object, privilege_type: text = own.privilege, is_grantable: text = own.is_grantable,
     };
     let roles = declare! { enabled_roles(cx)
-        for role in cx.catalog.all_roles().filter(|role| {
+        for role in cx.catalog.roles().all().filter(|role| {
             let database = Securable::Database(cx.reader.path.database());
-            cx.catalog.has_privileges_of_role(cx.user, cx.catalog.resolve_role(&role.name, database))
+            cx.catalog.security().has_privileges_of_role(cx.user, cx.catalog.security().resolve_role(&role.name, database))
         }) =>
         role_name: text = &role.name,
     };
@@ -47,7 +47,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 fn relations<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName)> {
-    let tables = cx.reader.tables().filter(|table| !cx.catalog.materialized.contains_key(&table.id));
+    let tables = cx.reader.tables().filter(|table| !cx.catalog.materialized().contains_key(&table.id));
     list(tables.map(|table| (table.id, &table.name)).chain(cx.reader.views().map(|view| (view.id, &view.name))))
 }
 
@@ -58,8 +58,10 @@ fn grants<'a>(cx: &Context<'_>, objects: Vec<(RelationId, &'a RelationName)>) ->
 fn grants_on<'a>(cx: &Context<'_>, id: RelationId, object: &'a RelationName, securable: Securable) -> Vec<Grant<'a>> {
     let omits_public = omits_public(cx);
     let mut all = vec![];
-    for entry in cx.catalog.effective_acl(securable).iter().filter(|entry| entry.grantee.is_some() || !omits_public) {
-        let is_owner = entry.grantee.as_deref() == Some(cx.catalog.owner_of(id));
+    for entry in
+        cx.catalog.security().effective_acl(securable).iter().filter(|entry| entry.grantee.is_some() || !omits_public)
+    {
+        let is_owner = entry.grantee.as_deref() == Some(cx.catalog.security().owner_of(id));
         all.extend(entry.privileges.iter().map(|(bit, _, privilege)| Grant {
             id,
             object,
@@ -79,7 +81,7 @@ fn column_grants<'a>(cx: &Context<'a>) -> Vec<Grant<'a>> {
     for (id, name) in relations(cx) {
         let mut shared = grants_on(cx, id, name, Securable::Relation(id));
         shared.retain(|grant| Privileges::COLUMN.iter().any(|(.., name)| name == grant.privilege));
-        for (number, column) in cx.reader.catalog.columns_of(id) {
+        for (number, column) in cx.reader.catalog.objects().columns_of(id) {
             let own =
                 grants_on(cx, id, name, Securable::Column(id, number)).into_iter().filter(|own| !shared.contains(own));
             all.extend(shared.iter().cloned().chain(own).map(|grant| Grant { column, ..grant }));
@@ -119,13 +121,13 @@ pub(super) fn type_and_role_tables() -> Vec<Declaration> {
 /// Returns each role, its member, and whether that member has the ADMIN OPTION.
 fn memberships<'a>(cx: &Context<'a>) -> Vec<(&'a str, &'a str, bool)> {
     let all = roles::memberships(cx.reader.catalog).into_iter();
-    let applicable = all.filter(|(_, member, ..)| cx.catalog.has_privileges_of_role(cx.user, member));
+    let applicable = all.filter(|(_, member, ..)| cx.catalog.security().has_privileges_of_role(cx.user, member));
     list(applicable.map(|(role, member, _, is_admin)| (role, member, is_admin)))
 }
 
 /// Returns the USAGE of an object that has no access control list: that of PUBLIC, and optionally that of the owner.
 fn implicit_usage<'a>(cx: &Context<'_>, id: RelationId, object: &'a RelationName, lists_owner: bool) -> Vec<Grant<'a>> {
-    let owner = cx.catalog.owner_of(id);
+    let owner = cx.catalog.security().owner_of(id);
     let grantees = lists_owner.then_some(owner).into_iter().chain((!omits_public(cx)).then_some("PUBLIC"));
     list(grantees.map(|grantee| Grant {
         id,
@@ -148,7 +150,7 @@ fn composite_grants<'a>(cx: &Context<'a>) -> Vec<Grant<'a>> {
 
 /// Returns the USAGE of user-defined collations, domains and sequences, each with the kind of its object.
 fn usage_grants<'a>(cx: &Context<'a>) -> Vec<(&'static str, Grant<'a>)> {
-    let collations = cx.reader.catalog.collations.values().filter(|own| cx.reader.contains(&own.name));
+    let collations = cx.reader.catalog.collations().values().filter(|own| cx.reader.contains(&own.name));
     let domains = cx.reader.types().filter(|ty| matches!(ty.kind, TypeKind::Domain(_)));
     let kinds = [
         ("COLLATION", list(collations.flat_map(|own| implicit_usage(cx, own.id, &own.name, false)))),

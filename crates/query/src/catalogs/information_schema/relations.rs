@@ -17,7 +17,7 @@ pub(super) fn tables() -> Vec<Declaration> {
     let schemata = declare! { schemata(cx)
         for (name, oid) in schemas(cx).into_iter().filter(|(_, oid)| *oid != def::ATOLL) =>
         catalog_name: text = cx.database(), schema_name: text = name,
-        schema_owner: text = cx.catalog.owner_of(RelationId(oid)), default_character_set_catalog: text,
+        schema_owner: text = cx.catalog.security().owner_of(RelationId(oid)), default_character_set_catalog: text,
         default_character_set_schema: text, default_character_set_name: text, sql_path: text,
     };
     let tables = declare! { tables(cx) for class in relations(cx) =>
@@ -49,7 +49,7 @@ fn views() -> [Declaration; 3] {
     let views = declare! { views(cx) for view in classes_of(cx, "v") =>
         table_catalog: text = cx.database(), table_schema: text = cx.schema(&view.name), table_name: text = &view.name,
         view_definition: text = print::view(cx.reader, view.id, false),
-        check_option: text = match cx.catalog.view_options.get(&view.id).and_then(|options| options.check_option) {
+        check_option: text = match cx.catalog.view_options().get(&view.id).and_then(|options| options.check_option) {
             Some(CheckOption::Local) => "LOCAL",
             Some(CheckOption::Cascaded) => "CASCADED",
             None => "NONE",
@@ -75,7 +75,7 @@ fn views() -> [Declaration; 3] {
 pub(super) fn relations<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let own = cx.reader.path.temporary_schema();
     let mut all = classes_of(cx, "rpv");
-    all.retain(|class| !cx.catalog.is_temporary(class.name.schema()) || own == Some(class.name.schema()));
+    all.retain(|class| !cx.catalog.schemas().is_temporary(class.name.schema()) || own == Some(class.name.schema()));
     for view in crate::catalogs::atoll_views() {
         all.push(Class::new(RelationId(view.oid), &RelationName::new(SchemaId(def::ATOLL), &view.name), 'v'));
     }
@@ -93,7 +93,11 @@ fn is_updatable(cx: &Context<'_>, view: &Class<'_>) -> bool {
 }
 
 fn has_trigger(cx: &Context<'_>, view: RelationId, event: TriggerEvent) -> bool {
-    cx.catalog.triggers_of(view).iter().any(|own| own.timing == TriggerTiming::InsteadOf && own.events.contains(&event))
+    cx.catalog
+        .triggers()
+        .of(view)
+        .iter()
+        .any(|own| own.timing == TriggerTiming::InsteadOf && own.events.contains(&event))
 }
 
 /// Returns each view with the tables or the columns that it reads.
@@ -105,11 +109,11 @@ fn usage<'a>(cx: &Context<'a>, of_columns: bool) -> Vec<(&'a RelationName, &'a R
         let (view, table, column) = match edge {
             (ObjectId::Relation(view), ObjectId::Relation(table)) if !of_columns => (view, table, None),
             (ObjectId::Relation(view), ObjectId::Column(table, id)) if of_columns => {
-                (view, table, catalog.column_name(*table, *id))
+                (view, table, catalog.objects().column_name(*table, *id))
             }
             _ => return None,
         };
-        let view = catalog.views.get(view).filter(|view| cx.reader.contains(&view.name))?;
+        let view = catalog.views().get(view).filter(|view| cx.reader.contains(&view.name))?;
         Some((&view.name, catalog.relation_name(*table)?, column))
     }))
 }

@@ -77,37 +77,37 @@ fn uses<'a, A, B>(
 
 fn routine<'a>(cx: &Context<'a>, object: &ObjectId) -> Option<&'a Routine> {
     let ObjectId::Routine(id) = object else { return None };
-    let routine: &'a Routine = cx.reader.catalog.routines.get(id)?;
+    let routine: &'a Routine = cx.reader.catalog.routines().get(id)?;
     routine.kind.is_callable().then_some(routine)
 }
 
 fn view<'a>(cx: &Context<'a>, object: &ObjectId) -> Option<&'a RelationName> {
     let ObjectId::Relation(id) = object else { return None };
-    cx.reader.catalog.views.get(id).map(|view| &view.name)
+    cx.reader.catalog.views().get(id).map(|view| &view.name)
 }
 
 fn sequence<'a>(cx: &Context<'a>, object: &ObjectId) -> Option<&'a RelationName> {
     let ObjectId::Relation(id) = object else { return None };
-    cx.reader.catalog.sequences.get(id).map(|sequence| &sequence.name)
+    cx.reader.catalog.sequences().get(id).map(|sequence| &sequence.name)
 }
 
 fn table_or_view<'a>(cx: &Context<'a>, object: &ObjectId) -> Option<&'a RelationName> {
     let ObjectId::Relation(id) = object else { return None };
-    let table = cx.reader.catalog.tables.get(id).filter(|_| !cx.catalog.materialized.contains_key(id));
+    let table = cx.reader.catalog.tables().get(id).filter(|_| !cx.catalog.materialized().contains_key(id));
     table.map(|table| &table.name).or_else(|| view(cx, object))
 }
 
 /// Returns the names of a column's table or view, and of the column.
 fn column<'a>(cx: &Context<'a>, object: &ObjectId) -> Option<(&'a RelationName, &'a str)> {
     let ObjectId::Column(id, column) = object else { return None };
-    table_or_view(cx, &ObjectId::Relation(*id)).zip(cx.reader.catalog.column_name(*id, *column))
+    table_or_view(cx, &ObjectId::Relation(*id)).zip(cx.reader.catalog.objects().column_name(*id, *column))
 }
 
 /// Returns the names of a constraint's table or domain, and of the constraint.
 fn constraint<'a>(cx: &Context<'a>, object: &'a ObjectId) -> Option<(&'a RelationName, &'a str)> {
     let ObjectId::Constraint(id, name) = object else { return None };
     let catalog = cx.reader.catalog;
-    Some((catalog.relation_name(*id).or_else(|| Some(&catalog.types.get(id)?.name))?, name.as_str()))
+    Some((catalog.relation_name(*id).or_else(|| Some(&catalog.types().get(id)?.name))?, name.as_str()))
 }
 
 /// Returns the names of the relation, the trigger and the column for each column after UPDATE OF.
@@ -115,7 +115,7 @@ fn update_columns<'a>(cx: &Context<'a>) -> Vec<(RelationName, &'a str, &'a str)>
     let catalog = cx.reader.catalog;
     list(triggers(cx).into_iter().flat_map(|entry| {
         let (id, parent, trigger) = (entry.table, entry.relation_name, entry.trigger);
-        let names = trigger.columns.iter().filter_map(move |column| catalog.column_name(id, *column));
+        let names = trigger.columns.iter().filter_map(move |column| catalog.objects().column_name(id, *column));
         names.map(move |name| (parent.clone(), trigger.declared_name().as_str(), name))
     }))
 }

@@ -13,22 +13,22 @@ use atoll_sql::syntax::{build, quote_identifier};
 
 pub(super) fn statements(cx: &Context<'_>) -> Vec<String> {
     let catalog = cx.catalog;
-    let relations = catalog.tables.keys().chain(catalog.views.keys()).chain(catalog.sequences.keys());
-    let mut objects = list(catalog.schemas.keys().copied().map(ObjectId::Schema));
-    objects.extend(catalog.collations.keys().copied().map(ObjectId::Collation));
-    objects.extend(catalog.types.keys().copied().map(ObjectId::Type));
+    let relations = catalog.tables().keys().chain(catalog.views().keys()).chain(catalog.sequences().keys());
+    let mut objects = list(catalog.schemas().keys().copied().map(ObjectId::Schema));
+    objects.extend(catalog.collations().keys().copied().map(ObjectId::Collation));
+    objects.extend(catalog.types().keys().copied().map(ObjectId::Type));
     objects.extend(
         catalog
-            .routines
+            .routines()
             .values()
             .filter(|own| own.kind != atoll_model::RoutineKind::Cast)
             .map(|own| ObjectId::Routine(own.id)),
     );
-    objects.extend(relations.chain(catalog.endpoints.keys()).copied().map(ObjectId::Relation));
-    objects.extend(catalog.consumers.keys().copied().map(ObjectId::Consumer));
+    objects.extend(relations.chain(catalog.endpoints().keys()).copied().map(ObjectId::Relation));
+    objects.extend(catalog.consumers().keys().copied().map(ObjectId::Consumer));
     let mut all = list(objects.iter().filter_map(|object| owner_and_grants(cx, object)).flatten());
     all.extend(default_privileges(cx));
-    all.extend(catalog.all_comments().filter_map(|(object, text)| {
+    all.extend(catalog.objects().all_comments().filter_map(|(object, text)| {
         let (kind, name) = describe(cx, &object)?;
         Some(format!("COMMENT ON {kind} {name} IS {}", build::string(text)))
     }));
@@ -39,20 +39,20 @@ fn owner_and_grants(cx: &Context<'_>, object: &ObjectId) -> Option<Vec<String>> 
     let (catalog, (kind, name)) = (cx.catalog, describe(cx, object)?);
     let (id, securable) = match object {
         ObjectId::Schema(id) => (RelationId(id.0), Securable::Schema(*id)),
-        ObjectId::Consumer(id) => (catalog.consumers.get(id)?.queue_table, Securable::Relation(*id)),
+        ObjectId::Consumer(id) => (catalog.consumers().get(id)?.queue_table, Securable::Relation(*id)),
         _ => (object.root()?, Securable::Relation(object.root()?)),
     };
-    let (owner, mut all) = (quote_identifier(catalog.owner_of(id)), vec![]);
-    if owner != BOOTSTRAP_ROLE && catalog.sequences.get(&id).is_none_or(|sequence| sequence.owned_by.is_none()) {
+    let (owner, mut all) = (quote_identifier(catalog.security().owner_of(id)), vec![]);
+    if owner != BOOTSTRAP_ROLE && catalog.sequences().get(&id).is_none_or(|sequence| sequence.owned_by.is_none()) {
         all.push(format!("ALTER {kind} {name} OWNER TO {owner}"));
     }
     let target = if kind.ends_with("VIEW") { name } else { format!("{kind} {name}") };
-    if let Some(entries) = catalog.stored_acl(securable) {
+    if let Some(entries) = catalog.access().stored_acl(securable) {
         all.push(format!("REVOKE ALL ON {target} FROM PUBLIC, {owner}"));
         all.extend(grants(entries, "", &target));
     }
-    for (number, column) in catalog.columns_of(id) {
-        if let Some(entries) = catalog.stored_acl(Securable::Column(id, number)) {
+    for (number, column) in catalog.objects().columns_of(id) {
+        if let Some(entries) = catalog.access().stored_acl(Securable::Column(id, number)) {
             all.extend(grants(entries, &format!(" ({})", quote_identifier(column)), &target));
         }
     }
@@ -74,7 +74,7 @@ fn grants(entries: &[AccessEntry], columns: &str, target: &str) -> Vec<String> {
 
 fn default_privileges(cx: &Context<'_>) -> Vec<String> {
     let mut all = vec![];
-    for defaults in cx.catalog.access.defaults.iter().filter(|own| own.database == cx.reader.path.database()) {
+    for defaults in cx.catalog.access().defaults.iter().filter(|own| own.database == cx.reader.path.database()) {
         let target = match defaults.kind {
             DefaultKind::Tables => "TABLES",
             DefaultKind::Sequences => "SEQUENCES",
@@ -83,7 +83,8 @@ fn default_privileges(cx: &Context<'_>) -> Vec<String> {
             DefaultKind::Schemas => "SCHEMAS",
         };
         let role = quote_identifier(&defaults.role);
-        let schema = clause(" IN SCHEMA ", defaults.schema.map(|id| quote_identifier(cx.catalog.schema_name(id))), "");
+        let schema =
+            clause(" IN SCHEMA ", defaults.schema.map(|id| quote_identifier(cx.catalog.schemas().name_of(id))), "");
         let revoke = defaults.schema.is_none().then(|| format!("REVOKE ALL ON {target} FROM PUBLIC, {role}"));
         let changes = revoke.into_iter().chain(grants(&defaults.entries, "", target));
         all.extend(changes.map(|change| format!("ALTER DEFAULT PRIVILEGES FOR ROLE {role}{schema} {change}")));
@@ -95,28 +96,28 @@ fn default_privileges(cx: &Context<'_>) -> Vec<String> {
 fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String)> {
     let catalog = cx.reader.catalog;
     let named = |name: &RelationName| {
-        (cx.reader.contains(name) && !catalog.is_temporary(name.schema()))
+        (cx.reader.contains(name) && !catalog.schemas().is_temporary(name.schema()))
             .then(|| cx.reader.qualified(name).to_string())
     };
-    let parent = |id: &RelationId| named(catalog.relation_name(*id).or_else(|| Some(&catalog.types.get(id)?.name))?);
+    let parent = |id: &RelationId| named(catalog.relation_name(*id).or_else(|| Some(&catalog.types().get(id)?.name))?);
     let member = |name: &str, parent: String| format!("{} ON {parent}", quote_identifier(name));
     Some(match object {
         _ if !is_local(cx, object) => return None,
-        ObjectId::Schema(id) if !catalog.is_temporary(*id) => {
-            ("SCHEMA", quote_identifier(catalog.schema_name(*id)).into())
+        ObjectId::Schema(id) if !catalog.schemas().is_temporary(*id) => {
+            ("SCHEMA", quote_identifier(catalog.schemas().name_of(*id)).into())
         }
-        ObjectId::Relation(id) if let Some(endpoint) = catalog.endpoints.get(id) => {
+        ObjectId::Relation(id) if let Some(endpoint) = catalog.endpoints().get(id) => {
             ("ENDPOINT", format!("{} {}", endpoint.definition.method.name(), build::string(&endpoint.definition.path)))
         }
-        ObjectId::Relation(id) if catalog.views.contains_key(id) => ("VIEW", parent(id)?),
-        ObjectId::Relation(id) if catalog.materialized.contains_key(id) => ("MATERIALIZED VIEW", parent(id)?),
-        ObjectId::Relation(id) if catalog.sequences.contains_key(id) => ("SEQUENCE", parent(id)?),
+        ObjectId::Relation(id) if catalog.views().contains_key(id) => ("VIEW", parent(id)?),
+        ObjectId::Relation(id) if catalog.materialized().contains_key(id) => ("MATERIALIZED VIEW", parent(id)?),
+        ObjectId::Relation(id) if catalog.sequences().contains_key(id) => ("SEQUENCE", parent(id)?),
         ObjectId::Relation(id) => ("TABLE", parent(id)?),
-        ObjectId::Consumer(id) => ("CONSUMER", quote_identifier(&catalog.consumers.get(id)?.definition.name).into()),
+        ObjectId::Consumer(id) => ("CONSUMER", quote_identifier(&catalog.consumers().get(id)?.definition.name).into()),
         ObjectId::Fragment(id, name) => ("TABLE", named(&catalog.relation_name(*id)?.sibling(name))?),
         ObjectId::Index(id, name) => ("INDEX", named(&catalog.relation_name(*id)?.sibling(name))?),
         ObjectId::Column(id, column) => {
-            ("COLUMN", format!("{}.{}", parent(id)?, quote_identifier(catalog.column_name(*id, *column)?)))
+            ("COLUMN", format!("{}.{}", parent(id)?, quote_identifier(catalog.objects().column_name(*id, *column)?)))
         }
         ObjectId::Constraint(id, name) => match TableEntry::declaring(catalog, *id, name) {
             Some(table) => ("CONSTRAINT", member(name, named(&table.name())?)),
@@ -124,20 +125,20 @@ fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String
         },
         ObjectId::Trigger(id, name) => {
             let (table, own) =
-                (catalog.relation_name(*id)?, catalog.triggers_of(*id).iter().find(|t| t.name == *name)?);
+                (catalog.relation_name(*id)?, catalog.triggers().of(*id).iter().find(|t| t.name == *name)?);
             ("TRIGGER", member(own.declared_name(), named(&table.sibling(own.fragment().unwrap_or(table.as_str())))?))
         }
         ObjectId::Policy(id, name) => ("POLICY", member(name, parent(id)?)),
         ObjectId::Type(id) => ("TYPE", parent(id)?),
         ObjectId::Routine(id) => {
-            let routine = catalog.routines.get(id)?;
+            let routine = catalog.routines().get(id)?;
             if !routine.kind.is_callable() {
                 return named(&routine.name).map(|_| crate::catalogs::operators::kind_and_name(cx, routine));
             }
             ("ROUTINE", named(&routine.name).map(|_| objects::signature(cx, routine))?)
         }
-        ObjectId::Collation(id) => ("COLLATION", named(&catalog.collations.get(id)?.name)?),
-        ObjectId::Extension(id) => ("EXTENSION", quote_identifier(&catalog.extensions.get(id)?.name).into()),
+        ObjectId::Collation(id) => ("COLLATION", named(&catalog.collations().get(id)?.name)?),
+        ObjectId::Extension(id) => ("EXTENSION", quote_identifier(&catalog.extensions().get(id)?.name).into()),
         ObjectId::Database(_) | ObjectId::Role(_) | ObjectId::Schema(_) | ObjectId::Default(..) => return None,
     })
 }

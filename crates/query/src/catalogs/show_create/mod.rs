@@ -30,9 +30,10 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
     let (catalog, order) = (cx.catalog, creation_order(cx));
     let mut script = list(prerequisites(cx).into_iter().map(|statement| (None, statement)));
     for id in &order {
-        script
-            .extend(catalog.types.get(id).into_iter().flat_map(|ty| objects::user_type(cx, ty)).map(|own| (None, own)));
-        script.extend(catalog.routines.get(id).map(|routine| (None, objects::routine(cx, routine))));
+        script.extend(
+            catalog.types().get(id).into_iter().flat_map(|ty| objects::user_type(cx, ty)).map(|own| (None, own)),
+        );
+        script.extend(catalog.routines().get(id).map(|routine| (None, objects::routine(cx, routine))));
         script.extend(relations::create(cx, *id).into_iter().map(|statement| (Some(*id), statement)));
     }
     for id in order {
@@ -40,8 +41,8 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
     }
     let mut rest = vec![];
     if cx.reader.path.database() == DatabaseId::DEFAULT {
-        rest.extend(catalog.consumers.values().map(|consumer| super::topics::consumer_ddl(&consumer.definition)));
-        rest.extend(catalog.endpoints.values().map(|endpoint| endpoint.definition.to_string()));
+        rest.extend(catalog.consumers().values().map(|consumer| super::topics::consumer_ddl(&consumer.definition)));
+        rest.extend(catalog.endpoints().values().map(|endpoint| endpoint.definition.to_string()));
     }
     script.extend(rest.into_iter().chain(access::statements(cx)).map(|statement| (None, statement)));
     script
@@ -50,19 +51,21 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
 /// Returns the statements for sites, schemas, extensions and collations.
 fn prerequisites(cx: &Context<'_>) -> Vec<String> {
     let (catalog, reader) = (cx.catalog, cx.reader);
-    let mut sites = list(catalog.sites.values().chain(catalog.services.values()));
+    let mut sites = list(catalog.sites().values().chain(catalog.services().values()));
     sites.retain(|site| site.default_for().is_none());
-    sites.sort_by_key(|site| catalog.is_group(site.id));
+    sites.sort_by_key(|site| catalog.sites().is_group(site.id));
     let mut all = list(sites.into_iter().map(|site| placement::site(site)));
-    let schemas =
-        catalog.schemas_of(reader.path.database()).filter(|own| own.temporary.is_none() && own.name != PUBLIC_SCHEMA);
+    let schemas = catalog
+        .schemas()
+        .in_database(reader.path.database())
+        .filter(|own| own.temporary.is_none() && own.name != PUBLIC_SCHEMA);
     all.extend(schemas.map(|schema| format!("CREATE SCHEMA {}", quote_identifier(&schema.name))));
-    for extension in catalog.extensions.values().filter(|extension| reader.contains(&extension.name)) {
+    for extension in catalog.extensions().values().filter(|extension| reader.contains(&extension.name)) {
         let (name, schema) = (quote_identifier(&extension.name), quote_identifier(cx.schema(&extension.name)));
         all.push(format!("CREATE EXTENSION IF NOT EXISTS {name} SCHEMA {schema}"));
     }
     all.extend(
-        catalog.collations.values().filter(|own| reader.contains(&own.name)).map(|own| objects::collation(cx, own)),
+        catalog.collations().values().filter(|own| reader.contains(&own.name)).map(|own| objects::collation(cx, own)),
     );
     all
 }
@@ -102,7 +105,7 @@ fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
         let parent = if let Fragmentation::Derived { parent, .. } = table.fragmentation { Some(parent) } else { None };
         let types = table.columns.iter().filter_map(|column| column.declared?.ty.object());
         let referenced =
-            table.foreign_keys.iter().filter(|_| cx.catalog.topics.contains_key(&table.id)).map(|key| key.parent);
+            table.foreign_keys.iter().filter(|_| cx.catalog.topics().contains_key(&table.id)).map(|key| key.parent);
         all.push((
             table.id,
             &table.name,
@@ -110,7 +113,7 @@ fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
         ));
     }
     all.retain(|(_, name, _)| {
-        !cx.catalog.is_temporary(name.schema()) || reader.path.temporary_schema() == Some(name.schema())
+        !cx.catalog.schemas().is_temporary(name.schema()) || reader.path.temporary_schema() == Some(name.schema())
     });
     let mut needs: BTreeMap<_, _> = all.into_iter().map(|(id, _, others)| (id, others)).collect();
     for (object, used) in reader.relations.text_dependencies() {

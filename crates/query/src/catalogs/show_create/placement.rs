@@ -17,10 +17,10 @@ use atoll_sql::syntax::{build, quote_identifier};
 pub(super) fn placement(catalog: &Catalog, table: &Table, mut options: Vec<String>) -> String {
     if let Fragmentation::Derived { parent, column, .. } = &table.fragmentation {
         let (parent, column) =
-            (catalog.tables.get(parent), table.position(*column).map(|position| &table.columns[position]));
+            (catalog.tables().get(parent), table.position(*column).map(|position| &table.columns[position]));
         options.extend(parent.map(|parent| option("colocate_with", &quote_identifier(&parent.name))));
         options.extend(column.map(|column| option("colocate_on", &quote_identifier(&column.name))));
-    } else if !catalog.is_unspread(table) {
+    } else if !catalog.placement().is_unspread(table) {
         let mut uses_default = false;
         if let Some(first) = table.fragments.first().filter(|_| !def::has_declared_fragments(catalog, table)) {
             let sites = sites(catalog, table.fragments.iter().flat_map(|fragment| &fragment.replicas));
@@ -45,9 +45,12 @@ pub(super) fn placement(catalog: &Catalog, table: &Table, mut options: Vec<Strin
         ReadBalance::Nearest => Some(option("read_balance", "nearest")),
     });
     options.extend(table.repartitioning.auto.then(|| "auto_split = true".to_owned()));
-    options.extend(interval_option("cache_ttl", catalog.cache_ttls.get(&table.id).copied()));
+    options.extend(interval_option("cache_ttl", catalog.cache_ttls().get(&table.id).copied()));
     let by_hidden_key = table.has_hidden_key() && table.fragmentation.columns() == table.key;
-    clauses(def::partition_key(table, None).filter(|_| !by_hidden_key && !catalog.is_unspread(table)), &options)
+    clauses(
+        def::partition_key(table, None).filter(|_| !by_hidden_key && !catalog.placement().is_unspread(table)),
+        &options,
+    )
 }
 
 pub(super) fn clauses(key: Option<String>, options: &[String]) -> String {
@@ -98,7 +101,7 @@ fn replication(catalog: &Catalog, table: &Table) -> Vec<String> {
 
 /// Returns the value of the option `topology`.
 pub(in crate::catalogs) fn topology(catalog: &Catalog, topology: &Topology) -> String {
-    let site = |id: &SiteId| quote_identifier(&catalog.site_name(*id)).into_owned();
+    let site = |id: &SiteId| quote_identifier(&catalog.sites().name_of(*id)).into_owned();
     match topology {
         Topology::Mesh => "mesh".to_owned(),
         Topology::Ring => "ring".to_owned(),
@@ -120,10 +123,10 @@ pub(super) fn site(site: &Site) -> String {
 fn sites<'a>(catalog: &Catalog, sites: impl Iterator<Item = &'a SiteId>) -> Option<String> {
     let mut names = vec![];
     for site in sites {
-        if catalog.is_default_group(*site) {
+        if catalog.sites().is_default_group(*site) {
             return None;
         }
-        let name = quote_identifier(&catalog.site_name(*site)).into_owned();
+        let name = quote_identifier(&catalog.sites().name_of(*site)).into_owned();
         if !names.contains(&name) {
             names.push(name);
         }

@@ -21,12 +21,12 @@ use atoll_sql::syntax::quote_identifier;
 pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     let (catalog, reader) = (cx.reader.catalog, cx.reader);
     if let Some(sequence) =
-        catalog.sequences.get(&id).filter(|own| !is_identity_sequence(cx, id) && !is_serial(cx, own))
+        catalog.sequences().get(&id).filter(|own| !is_identity_sequence(cx, id) && !is_serial(cx, own))
     {
         let (name, options) = (reader.relation(&sequence.name), sequence_options(sequence));
         return vec![format!("CREATE SEQUENCE {name} AS {}{options}", sequence.data_type())];
     }
-    if let Some(view) = catalog.views.get(&id) {
+    if let Some(view) = catalog.views().get(&id) {
         let (class, name) = (Class::new(id, &view.name, 'v'), reader.relation(&view.name));
         let options = clause(" WITH (", class.options(catalog).iter().map(print::parameter), ")");
         let query = print::view(reader, id, true).unwrap_or_default();
@@ -38,8 +38,8 @@ pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
             [format!("CREATE VIEW {name}{options} AS\n{}", query.trim_end_matches(';'))].into_iter().chain(defaults),
         );
     }
-    let Some(table) = catalog.tables.get(&id) else { return vec![] };
-    let mut all = match (catalog.topics.get(&id), catalog.materialized.get(&id)) {
+    let Some(table) = catalog.tables().get(&id) else { return vec![] };
+    let mut all = match (catalog.topics().get(&id), catalog.materialized().get(&id)) {
         (Some(topic), _) => vec![topic_ddl(cx, table, topic)],
         (_, Some(view)) => vec![materialized_view_ddl(cx, table, view)],
         _ => [vec![create_table(cx, table)], placement::fragments(cx, table)].concat(),
@@ -56,12 +56,17 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
     let (catalog, reader, mut all) = (cx.reader.catalog, cx.reader, vec![]);
     let Some(name) = catalog.relation_name(id).map(|name| reader.relation(name)) else { return all };
     let owning_column = || {
-        let sequence = catalog.sequences.get(&id).filter(|own| !is_identity_sequence(cx, id) && !is_serial(cx, own))?;
+        let sequence =
+            catalog.sequences().get(&id).filter(|own| !is_identity_sequence(cx, id) && !is_serial(cx, own))?;
         let (table, column) = sequence.owned_by?;
-        Some(format!("{}.{}", reader.relation_by_oid(table.0)?, quote_identifier(catalog.column_name(table, column)?)))
+        Some(format!(
+            "{}.{}",
+            reader.relation_by_oid(table.0)?,
+            quote_identifier(catalog.objects().column_name(table, column)?)
+        ))
     };
     all.extend(owning_column().map(|column| format!("ALTER SEQUENCE {name} OWNED BY {column}")));
-    if let Some(table) = catalog.tables.get(&id).filter(|_| !catalog.topics.contains_key(&id)) {
+    if let Some(table) = catalog.tables().get(&id).filter(|_| !catalog.topics().contains_key(&id)) {
         let constraints =
             TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(TableEntry::constraints);
         for own in constraints.filter(|own| own.parent.is_none() && !is_inline(own)) {
@@ -84,7 +89,7 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
 }
 
 fn policies(cx: &Context<'_>, table: &Table) -> Vec<String> {
-    let Some(security) = cx.catalog.row_security.get(&table.id) else { return vec![] };
+    let Some(security) = cx.catalog.row_security().get(&table.id) else { return vec![] };
     let name = cx.reader.relation(&table.name);
     let switches = [(security.enabled, "ENABLE"), (security.forced, "FORCE")].into_iter().filter(|(is_on, _)| *is_on);
     let policies = security.policies.iter().map(|policy| {
@@ -116,11 +121,15 @@ fn create_table(cx: &Context<'_>, table: &Table) -> String {
     items.extend(entry.constraints().iter().filter(|own| is_inline(own)).map(|own| constraint(cx, own)));
     format!(
         "CREATE {}{}TABLE {} (\n    {}\n){}{}",
-        when(catalog.is_temporary(table.name.schema()), "TEMPORARY "),
-        when(catalog.unlogged.contains(&table.id), "UNLOGGED "),
+        when(catalog.schemas().is_temporary(table.name.schema()), "TEMPORARY "),
+        when(catalog.unlogged().contains(&table.id), "UNLOGGED "),
         cx.reader.relation(&table.name),
         items.join(",\n    "),
-        placement(catalog, table, list(catalog.storage_parameters(table.id).iter().map(print::parameter))),
+        placement(
+            catalog,
+            table,
+            list(catalog.annotations().storage_parameters(table.id).iter().map(print::parameter))
+        ),
         table.fragments.first().filter(|_| !entry.is_partitioned()).map(placement::adoption).unwrap_or_default(),
     )
 }
@@ -135,7 +144,7 @@ fn columns(cx: &Context<'_>, table: &Table, omitted: &[&str]) -> Vec<String> {
 }
 
 fn column_clauses(cx: &Context<'_>, table: &Table, class: &Class<'_>, column: &Attribute<'_>) -> String {
-    let sequence = column.sequence().and_then(|id| cx.catalog.sequences.get(&id));
+    let sequence = column.sequence().and_then(|id| cx.catalog.sequences().get(&id));
     let value = match (column.identity(cx.catalog), sequence) {
         (Some((_, kind)), Some(sequence)) => {
             let name = (!has_default_name(cx, sequence)).then(|| cx.reader.qualified(&sequence.name));
@@ -148,7 +157,7 @@ fn column_clauses(cx: &Context<'_>, table: &Table, class: &Class<'_>, column: &A
         _ if column.is_generated() => {
             clause(" GENERATED ALWAYS AS (", column.default_expression(cx, class), ") STORED")
         }
-        (_, None) if cx.catalog.topics.contains_key(&table.id) => {
+        (_, None) if cx.catalog.topics().contains_key(&table.id) => {
             clause(" DEFAULT ", column.stored.and_then(|stored| stored.default.as_ref()), "")
         }
         _ => clause(" DEFAULT ", column.default_expression(cx, class), ""),
@@ -182,8 +191,9 @@ fn sequence_options(sequence: &Sequence) -> String {
 }
 
 fn has_default_name(cx: &Context<'_>, sequence: &Sequence) -> bool {
-    let owner =
-        sequence.owned_by.and_then(|(id, column)| cx.catalog.relation_name(id).zip(cx.catalog.column_name(id, column)));
+    let owner = sequence
+        .owned_by
+        .and_then(|(id, column)| cx.catalog.relation_name(id).zip(cx.catalog.objects().column_name(id, column)));
     owner.is_some_and(|(table, column)| sequence.name == table.sibling(&format!("{table}_{column}_seq")))
 }
 
@@ -191,7 +201,7 @@ fn has_default_name(cx: &Context<'_>, sequence: &Sequence) -> bool {
 pub(super) fn is_serial(cx: &Context<'_>, sequence: &Sequence) -> bool {
     let column = sequence
         .owned_by
-        .and_then(|(table, id)| cx.catalog.tables.get(&table)?.columns.iter().find(|own| own.id == id));
+        .and_then(|(table, id)| cx.catalog.tables().get(&table)?.columns.iter().find(|own| own.id == id));
     column.is_some_and(|own| {
         own.not_null && own.ty == sequence.data_type() && own.generated == Some(Generated::ByDefault(sequence.id))
     }) && has_default_name(cx, sequence)
@@ -201,7 +211,7 @@ pub(super) fn is_serial(cx: &Context<'_>, sequence: &Sequence) -> bool {
 /// Returns the sequences of a table's serial columns that need a statement of their own.
 pub(super) fn sequences(cx: &Context<'_>, table: &Table) -> Vec<RelationId> {
     let columns = Attribute::of(cx, &Class::of_table(TableEntry::of(cx.catalog, table)));
-    let sequences = columns.iter().filter_map(|column| cx.catalog.sequences.get(&column.sequence()?));
+    let sequences = columns.iter().filter_map(|column| cx.catalog.sequences().get(&column.sequence()?));
     list(sequences.filter(|own| !is_identity_sequence(cx, own.id) && !is_serial(cx, own)).map(|own| own.id))
 }
 
@@ -231,7 +241,7 @@ pub(in crate::catalogs) fn topic_ddl(cx: &Context<'_>, table: &Table, topic: &To
 /// Returns CREATE MATERIALIZED VIEW and the statements for the view's declared fragments.
 pub(in crate::catalogs) fn materialized_view_ddl(cx: &Context<'_>, table: &Table, view: &MaterializedView) -> String {
     let name = cx.reader.relation(&table.name);
-    let columns = commas(cx.catalog.columns_of(table.id).into_iter().map(|(_, name)| quote_identifier(name)));
+    let columns = commas(cx.catalog.objects().columns_of(table.id).into_iter().map(|(_, name)| quote_identifier(name)));
     let clauses = placement(cx.catalog, table, list(interval_option("refresh", view.refresh)));
     let head = format!("CREATE MATERIALIZED VIEW {name} ({columns}){clauses} AS {}", view.query);
     let fragments = placement::fragments(cx, table);

@@ -35,7 +35,7 @@ pub(in crate::read) fn has_only_shareable_scans(plan: &LogicalPlan, catalog: &Ca
     match plan {
         LogicalPlan::TableScan(scan) => table_of(scan).is_none_or(|stored| {
             let mut sites = stored.table.fragments.iter().flat_map(|fragment| &fragment.replicas);
-            stored.table.leaderless().is_none() && sites.all(|site| catalog.is_stored_embedded(*site))
+            stored.table.leaderless().is_none() && sites.all(|site| catalog.sites().is_stored_embedded(*site))
         }),
         _ => plan.inputs().into_iter().all(|input| has_only_shareable_scans(input, catalog)),
     }

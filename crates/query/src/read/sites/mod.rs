@@ -75,11 +75,11 @@ pub(crate) fn push_down_to_sites(
     let catalog = txn.catalog();
     // A replica group uses the engine of its members.
     let engine = |site: &Site| {
-        let member = site.group().and_then(|group| Some(catalog.site(group.members.first()?)?.engine));
+        let member = site.group().and_then(|group| Some(catalog.sites().named(group.members.first()?)?.engine));
         member.unwrap_or(site.engine)
     };
     let pushdown_sites: HashMap<SiteId, (String, SiteEngine)> = catalog
-        .sites
+        .sites()
         .values()
         .filter(|site| cluster.sites().supports_query_pushdown(site.id))
         .map(|site| (site.id, (site.name.clone(), engine(site))))

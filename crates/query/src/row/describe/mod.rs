@@ -149,7 +149,7 @@ async fn describe(
         tree,
         parts: described,
         actuals: options.analyze.then_some(&actuals),
-        shipped: shipped.map(|(relation, group)| (address(relation), plan.catalog.site_name(group))),
+        shipped: shipped.map(|(relation, group)| (address(relation), plan.catalog.sites().name_of(group))),
         lists_outputs: options.verbose,
         ..Describer::new(statement)
     };

@@ -116,7 +116,7 @@ impl Frame {
 
     /// Returns true if the statement or its STABLE functions may read a table, which DDL has not changed since.
     fn may_read(&self, table: &Table) -> bool {
-        let own = self.summary.rules.catalog().tables.get(&table.id);
+        let own = self.summary.rules.catalog().tables().get(&table.id);
         (self.summary.calls_stable_routines || self.summary.scanned.contains(&table.id))
             && own.is_some_and(|own| own.columns == table.columns && own.key == table.key)
     }

@@ -90,8 +90,8 @@ impl Nesting {
     /// 55006, which names the command by its `tag`.
     pub fn check_unused(&self, before: &Catalog, after: &Catalog, tag: &str) -> Result<()> {
         let used: Vec<_> = self.frames.lock().iter().flat_map(|frame| frame.tables()).collect();
-        let mut tables = used.iter().filter_map(|id| before.tables.get(id));
-        let Some(table) = tables.find(|table| after.tables.get(&table.id) != Some(*table)) else { return Ok(()) };
+        let mut tables = used.iter().filter_map(|id| before.tables().get(id));
+        let Some(table) = tables.find(|table| after.tables().get(&table.id) != Some(*table)) else { return Ok(()) };
         let message =
             format!("cannot {tag} \"{}\" because it is being used by active queries in this session", table.name);
         Err(Error::new(ErrorKind::ObjectInUse, message))
@@ -196,9 +196,9 @@ pub fn run_nested<'a>(
 ) -> BoxFuture<'a, Result<NestedResult>> {
     Box::pin(async move {
         let nesting = &*cx.nesting;
-        let waited_with = plan.lock_for_reading(&*cx.txn).await?.then(|| cx.txn.catalog().version);
+        let waited_with = plan.lock_for_reading(&*cx.txn).await?.then(|| cx.txn.catalog().version());
         nesting.begin(plan, cx, options.is_volatile).await?;
-        if waited_with.is_some_and(|version| version != cx.txn.catalog().version) {
+        if waited_with.is_some_and(|version| version != cx.txn.catalog().version()) {
             let message = "the catalog has changed while the statement waited for a table lock";
             return Err(Error::new(ErrorKind::SerializationFailure, message).before_any_effect());
         }
@@ -233,7 +233,7 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
     let mut backend = TransactionBackend::new(plan, cx, false);
     let is_shipped = backend.ship(parameters, max_rows).await?;
     // The batch executor cannot hide writes.
-    let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables.get(id));
+    let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables().get(id));
     let is_current = |table: &Arc<Table>| matches!(cx.nesting.hidden_writes(None, table), Ok(None));
     if !is_shipped && plan.may_be_large && cx.allows_batches && !plan.has_effects && scanned.all(is_current) {
         environment = environment.with_budget(ROW_EXECUTOR_CHECKS);

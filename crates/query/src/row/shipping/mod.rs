@@ -76,7 +76,7 @@ impl<'a> Shipper<'a> {
     /// Returns `None` if the statement must run on the session's node.
     pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, parameters: &'a [Datum]) -> Option<Self> {
         let group = *plan.sources.sites.first().filter(|_| plan.sources.sites.len() == 1 && cx.small_plans)?;
-        if !plan.catalog.is_group(group)
+        if !plan.catalog.sites().is_group(group)
             || !plan.reads_remote_site(&*cx.cluster)
             || matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle)
             || !plan.algebra.system_times.is_empty()

@@ -73,7 +73,7 @@ impl Shipment {
         if needs_session
             || plan.is_point()
             || !plan.sources.versioned.is_empty()
-            || !plan.catalog.is_stored_embedded(group)
+            || !plan.catalog.sites().is_stored_embedded(group)
         {
             return None;
         }

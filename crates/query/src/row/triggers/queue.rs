@@ -167,7 +167,7 @@ pub async fn fire_deferred_triggers(cx: &RunContext, is_commit: bool) -> Result<
         for DeferredTrigger { table, event, .. } in due {
             let row = event.downcast::<QueuedRow>().map_err(|_| Error::internal("a trigger event has another type"))?;
             let id = row.rules.triggers[row.trigger].definition.id;
-            if cx.txn.catalog().triggers_of(table).iter().any(|trigger| trigger.id == id) {
+            if cx.txn.catalog().triggers().of(table).iter().any(|trigger| trigger.id == id) {
                 row.fire(cx, None).await.map_err(Error::after_effects)?;
             }
         }

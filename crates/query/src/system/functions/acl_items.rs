@@ -123,5 +123,5 @@ fn role_oid(cx: &CallContext<'_>, written: &str) -> Result<u32> {
         return Ok(0);
     }
     let name = written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(written);
-    Ok(definitions::role_oid(cx.catalog, &cx.catalog.role_named(&name.replace("\"\"", "\""))?.name))
+    Ok(definitions::role_oid(cx.catalog, &cx.catalog.roles().require(&name.replace("\"\"", "\""))?.name))
 }

@@ -52,7 +52,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
 
 fn comment(catalog: &Catalog, address: Address) -> Option<&str> {
     let object = address.object(catalog)?;
-    catalog.comment_on(&object).or_else(|| addresses::initial_comment(catalog, &object))
+    catalog.objects().comment_on(&object).or_else(|| addresses::initial_comment(catalog, &object))
 }
 
 fn column_comment(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
@@ -119,7 +119,7 @@ fn routine(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn partitioned_table(catalog: &Catalog, oid: u32) -> Option<&Table> {
-    let table: &Table = catalog.tables.get(&RelationId(oid))?;
+    let table: &Table = catalog.tables().get(&RelationId(oid))?;
     TableEntry::of(catalog, table).is_partitioned().then_some(table)
 }
 
@@ -176,10 +176,10 @@ fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 fn serial_sequence(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let (id, name) = (RelationId(objects::relation(cx, call.argument(0)?)?), call.argument::<&str>(1)?);
-    let Some((column, _)) = cx.catalog.columns_of(id).into_iter().find(|(_, own)| *own == name) else {
+    let Some((column, _)) = cx.catalog.objects().columns_of(id).into_iter().find(|(_, own)| *own == name) else {
         return Ok(Datum::Null);
     };
-    let sequence = cx.catalog.sequences.values().find(|sequence| sequence.owned_by == Some((id, column)));
+    let sequence = cx.catalog.sequences().values().find(|sequence| sequence.owned_by == Some((id, column)));
     Ok(sequence.map(|sequence| reader(cx).qualified(&sequence.name).to_string()).into())
 }
 

@@ -96,7 +96,7 @@ pub(super) fn relation(cx: &CallContext<'_>, argument: &Datum) -> Result<u32> {
 /// Returns the sequence that a `regclass` value refers to.
 pub(super) fn sequence<'a>(cx: &CallContext<'a>, relation: &Datum) -> Result<&'a Sequence> {
     let oid = relation.get()?;
-    let sequence = cx.catalog.sequences.get(&RelationId(oid)).map(|sequence| &**sequence);
+    let sequence = cx.catalog.sequences().get(&RelationId(oid)).map(|sequence| &**sequence);
     sequence.ok_or_else(|| match reader(cx).relation_by_oid(oid) {
         Some(name) => Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not a sequence", name.name)),
         None => Error::new(ErrorKind::UndefinedTable, format!("relation with OID {oid} does not exist")),

@@ -59,8 +59,8 @@ impl<'a> Inquiry<'a> {
         }
         // A fragment has the privileges of its table.
         let id = Some(RelationId(oid))
-            .filter(|id| cx.catalog.has_relation(*id))
-            .or_else(|| cx.catalog.fragment_by_oid(oid).map(|(table, _)| table.id));
+            .filter(|id| cx.catalog.objects().has_relation(*id))
+            .or_else(|| cx.catalog.placement().fragment_by_oid(oid).map(|(table, _)| table.id));
         let Some(id) = id else { return Ok(Datum::Null) };
         acl::has_any(cx.catalog, self.role, Securable::Relation(id), valid, self.privileges).map(Datum::Bool)
     }
@@ -68,7 +68,7 @@ impl<'a> Inquiry<'a> {
     /// Checks one column, which is given by name or number, or else any column. Returns NULL for an unknown number.
     fn on_columns(&self, cx: &CallContext<'_>, column: Option<&Datum>) -> Result<Datum> {
         let id = RelationId(objects::relation(cx, self.object)?);
-        let mut columns = cx.catalog.securable_columns(id);
+        let mut columns = cx.catalog.objects().securable_columns(id);
         match column {
             _ if columns.is_empty() => return self.on_relation(cx, Privileges::COLUMN),
             Some(Datum::Text(name)) => columns.retain(|(_, other)| *other == name.as_str()),
@@ -77,7 +77,7 @@ impl<'a> Inquiry<'a> {
         }
         if columns.is_empty() {
             let Some(Datum::Text(name)) = column else { return Ok(Datum::Null) };
-            let (_, relation) = cx.catalog.kind_and_name(Securable::Relation(id));
+            let (_, relation) = cx.catalog.objects().kind_and_name(Securable::Relation(id));
             let message = format!("column \"{}\" of relation \"{relation}\" does not exist", name.as_str());
             return Err(Error::new(ErrorKind::UndefinedColumn, message));
         }
@@ -106,7 +106,11 @@ impl<'a> Inquiry<'a> {
             TypeId::REGTYPE => Privileges::USAGE,
             _ => Privileges::EXECUTE,
         };
-        match cx.catalog.securable(RelationId(oid)).filter(|object| cx.catalog.applicable_privileges(*object) == valid)
+        match cx
+            .catalog
+            .objects()
+            .securable(RelationId(oid))
+            .filter(|object| cx.catalog.security().applicable_privileges(*object) == valid)
         {
             Some(object) => acl::has_any(cx.catalog, self.role, object, valid, self.privileges).map(Datum::Bool),
             None => self.on_system_object(cx.catalog, valid, valid.without(Privileges::CREATE)),
@@ -116,8 +120,8 @@ impl<'a> Inquiry<'a> {
     fn on_database(&self, catalog: &Catalog) -> Result<Datum> {
         let missing = |name: &str| Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"));
         let database = match self.object {
-            Datum::Text(name) => Some(catalog.database(name).ok_or_else(|| missing(name))?),
-            oid => catalog.databases.get(&DatabaseId(oid.get()?)),
+            Datum::Text(name) => Some(catalog.databases().named(name).ok_or_else(|| missing(name))?),
+            oid => catalog.databases().get(&DatabaseId(oid.get()?)),
         };
         let Some(object) = database.map(|database| Securable::Database(database.id)) else { return Ok(Datum::Null) };
         acl::has_any(catalog, self.role, object, Privileges::DATABASE, self.privileges).map(Datum::Bool)
@@ -127,23 +131,24 @@ impl<'a> Inquiry<'a> {
     fn on_system_object(&self, catalog: &Catalog, valid: Privileges, public: Privileges) -> Result<Datum> {
         let requested = acl::parse_privileges(valid, self.privileges)?;
         Ok(Datum::Bool(
-            requested.contains(&(public, false)) || self.role.is_some_and(|role| catalog.is_superuser(role)),
+            requested.contains(&(public, false)) || self.role.is_some_and(|role| catalog.roles().is_superuser(role)),
         ))
     }
 
     fn on_role(&self, catalog: &Catalog, database: DatabaseId) -> Result<Datum> {
         let (member, role) = (self.role.unwrap_or_default(), role_name(catalog, self.object)?);
-        let resolved = if member == role { role } else { catalog.resolve_role(role, Securable::Database(database)) };
+        let resolved =
+            if member == role { role } else { catalog.security().resolve_role(role, Securable::Database(database)) };
         let mut any = false;
         for word in self.privileges.split(',').map(str::trim) {
             any |= match word.to_ascii_uppercase().as_str() {
-                "MEMBER" => catalog.is_member(member, resolved),
-                "SET" => catalog.can_set_role(member, role),
-                "USAGE" => catalog.has_privileges_of_role(member, resolved),
+                "MEMBER" => catalog.security().is_member(member, resolved),
+                "SET" => catalog.security().can_set_role(member, role),
+                "USAGE" => catalog.security().has_privileges_of_role(member, resolved),
                 "MEMBER WITH GRANT OPTION"
                 | "MEMBER WITH ADMIN OPTION"
                 | "USAGE WITH GRANT OPTION"
-                | "USAGE WITH ADMIN OPTION" => catalog.can_grant_membership(member, role),
+                | "USAGE WITH ADMIN OPTION" => catalog.security().can_grant_membership(member, role),
                 _ => {
                     let message = format!("unrecognized privilege type: \"{word}\"");
                     return Err(Error::new(ErrorKind::InvalidParameterValue, message));
@@ -157,7 +162,7 @@ impl<'a> Inquiry<'a> {
 /// Returns the name of a role that an argument gives by name or by OID.
 fn role_name<'c>(catalog: &'c Catalog, argument: &Datum) -> Result<&'c str> {
     if let Datum::Text(name) = argument {
-        return catalog.role_named(name).map(|role| role.name.as_str());
+        return catalog.roles().require(name).map(|role| role.name.as_str());
     }
     let oid: u32 = argument.get()?;
     definitions::role_by_oid(catalog, oid)

@@ -17,11 +17,11 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
             |cx, call| Ok(Array::from_elements(TypeId::NAME, current_schemas(cx, call.flag(0))).into())
         }
         "current_schema" => |cx, _| Ok(current_schemas(cx, false).into_iter().next().unwrap_or(Datum::Null)),
-        "current_database" => |cx, _| Ok(cx.catalog.database_name(cx.identity.database).into()),
+        "current_database" => |cx, _| Ok(cx.catalog.databases().name_of(cx.identity.database).into()),
         "pg_my_temp_schema" => |cx, _| Ok(Datum::Oid(temporary_schema(cx).map_or(0, |schema| schema.0))),
         "pg_is_other_temp_schema" => |cx, call| {
             let schema = SchemaId(call.argument(0)?);
-            Ok(Datum::Bool(cx.catalog.is_temporary(schema) && temporary_schema(cx) != Some(schema)))
+            Ok(Datum::Bool(cx.catalog.schemas().is_temporary(schema) && temporary_schema(cx) != Some(schema)))
         },
         "row_address" => |_, call| crate::row_address::of(call.argument(0)?).map(Datum::from),
         "cursor_address" => {
@@ -30,7 +30,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_trigger_depth" => |cx, _| Ok(Datum::Int4(cx.session.trigger_depth() as i32)),
         "row_security_active" => |cx, call| {
             let table = atoll_model::RelationId(objects::relation(cx, call.argument(0)?)?);
-            Ok(cx.catalog.is_row_security_active(table, &cx.identity.current_user).into())
+            Ok(cx.catalog.security().is_row_security_active(table, &cx.identity.current_user).into())
         },
         "pg_backend_pid" => |cx, _| Ok(cx.session.process_id().into()),
         "txid_current" | "pg_current_xact_id" => |cx, _| Ok(cx.session.transaction_id().cast_signed().into()),

@@ -40,25 +40,29 @@ fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let database = match argument {
         // A connection to `postgres` reaches the default database.
         Datum::Text(name) if name.as_str() == "postgres" => {
-            cx.catalog.database(name).or(cx.catalog.databases.get(&DatabaseId::DEFAULT))
+            cx.catalog.databases().named(name).or(cx.catalog.databases().get(&DatabaseId::DEFAULT))
         }
-        Datum::Text(name) => Some(cx.catalog.database(name).ok_or_else(|| missing(name))?),
-        oid => cx.catalog.databases.get(&DatabaseId(oid.get()?)),
+        Datum::Text(name) => Some(cx.catalog.databases().named(name).ok_or_else(|| missing(name))?),
+        oid => cx.catalog.databases().get(&DatabaseId(oid.get()?)),
     };
     let Some(database) = database else { return Ok(Datum::Null) };
-    cx.catalog.check_privileges(&cx.identity.current_user, Securable::Database(database.id), Privileges::CONNECT)?;
-    Ok(total_size(cx, |table, _| cx.catalog.database_of(table.name.schema()) == database.id))
+    cx.catalog.security().check_privileges(
+        &cx.identity.current_user,
+        Securable::Database(database.id),
+        Privileges::CONNECT,
+    )?;
+    Ok(total_size(cx, |table, _| cx.catalog.schemas().database_of(table.name.schema()) == database.id))
 }
 
 fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let argument: &Datum = call.argument(0)?;
-    let site = cx.catalog.sites.values().find(|site| match argument {
+    let site = cx.catalog.sites().values().find(|site| match argument {
         Datum::Text(name) => site.name == name.as_str(),
         oid => *oid == Datum::Oid(site.id.0),
     });
     let Some(site) = site else { return Ok(Datum::Int8(0)) };
     // Data allocated to a replica group is stored on its members.
-    let is_on_site = |replica| replica == site.id || cx.catalog.storage_sites(replica).contains(&site.id);
+    let is_on_site = |replica| replica == site.id || cx.catalog.sites().storage_sites(replica).contains(&site.id);
     Ok(total_size(cx, |_, fragment| fragment.replicas.iter().copied().any(is_on_site)))
 }
 
@@ -66,7 +70,7 @@ fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 /// clients divide its size by that of a page.
 fn total_size(cx: &CallContext<'_>, includes: impl Fn(&Table, &Fragment) -> bool) -> Datum {
     let mut bytes = 0;
-    for table in cx.catalog.tables.values() {
+    for table in cx.catalog.tables().values() {
         let fragments = table.fragments.iter().filter(|fragment| includes(table, fragment));
         bytes += fragments
             .map(|fragment| cx.session.fragment_bytes(table, fragment.id))

@@ -28,8 +28,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
 /// Returns the mask of the changes that a relation allows, if they assign the given column or else any column.
 fn events(cx: &CallContext<'_>, oid: u32, column: Option<usize>, includes_triggers: bool) -> i32 {
     let (catalog, id) = (cx.catalog, RelationId(oid));
-    let Some(view) = catalog.views.get(&id).and_then(|view| cx.relations.table(&view.name)) else {
-        let is_table = catalog.tables.contains_key(&id) && !catalog.materialized.contains_key(&id);
+    let Some(view) = catalog.views().get(&id).and_then(|view| cx.relations.table(&view.name)) else {
+        let is_table = catalog.tables().contains_key(&id) && !catalog.materialized().contains_key(&id);
         return if is_table { INSERT | UPDATE | DELETE } else { 0 };
     };
     let path = SearchPath::stored(catalog, cx.identity.database);
@@ -40,7 +40,8 @@ fn events(cx: &CallContext<'_>, oid: u32, column: Option<usize>, includes_trigge
         Ok(Some(_)) => DELETE,
         _ => 0,
     };
-    let triggers = catalog.triggers_of(id).iter().filter(|t| includes_triggers && t.timing == TriggerTiming::InsteadOf);
+    let triggers =
+        catalog.triggers().of(id).iter().filter(|t| includes_triggers && t.timing == TriggerTiming::InsteadOf);
     triggers.flat_map(|trigger| &trigger.events).fold(automatic, |mask, event| match event {
         TriggerEvent::Insert => mask | INSERT,
         TriggerEvent::Update => mask | UPDATE,

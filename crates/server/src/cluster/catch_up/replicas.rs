@@ -28,7 +28,7 @@ impl ReplicaTracker {
             }
         }
         let (catalog, sites) = (node.catalog(), node.sites());
-        let is_local = |id: SiteId| catalog.sites.get(&id).is_some_and(|site| site.node() == Some(me));
+        let is_local = |id: SiteId| catalog.sites().get(&id).is_some_and(|site| site.node() == Some(me));
         let is_stale = |fragment: &Fragment| {
             let mut pending = fragment.stale_replicas.iter().chain(&fragment.joining);
             pending.any(|(site, replica)| is_local(*site) && replica.replaces.is_none())
@@ -36,7 +36,7 @@ impl ReplicaTracker {
                 && fragment.replicas.iter().any(|site| !sites.is_down(*site))
         };
         let mut lagging = None;
-        for fragment in catalog.tables.values().flat_map(|table| &table.fragments) {
+        for fragment in catalog.tables().values().flat_map(|table| &table.fragments) {
             let replicas = leaderless.get(&fragment.id).into_iter().flatten();
             let (local, remote): (Vec<_>, Vec<_>) = replicas.partition(|replica| is_local(replica.site));
             let lacks_writes = local.iter().any(|local| remote.iter().any(|source| self.is_behind(local, source)));

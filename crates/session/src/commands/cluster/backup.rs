@@ -78,7 +78,9 @@ struct Request {
 impl Request {
     fn bind(cx: &ClusterContext<'_>, mut action: BackupAction, location: &BackupLocation) -> Result<Request> {
         let repository = match location {
-            BackupLocation::Repository(name) => Repository::clone(cx.shared.cluster.catalog().repository(name)?),
+            BackupLocation::Repository(name) => {
+                Repository::clone(cx.shared.cluster.catalog().repositories().require(name)?)
+            }
             BackupLocation::Url(url, options) => {
                 let options = options.iter().map(|option| (option.name.to_string(), option.value.0.to_string()));
                 Repository::at(&url.0, options.collect())?

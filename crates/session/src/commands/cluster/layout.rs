@@ -36,7 +36,8 @@ pub(super) async fn change(
         CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request.clone())) };
     privileges::check_steps(&[DdlStep::Apply(command)], catalog, cx.identity)?;
     if let Some(NewFragmentation::Derived { parent, .. }) = &request.fragmentation
-        && let Some(parent) = catalog.table(parent).filter(|parent| parent.id != table.id && catalog.can_spread(parent))
+        && let Some(parent) =
+            catalog.table(parent).filter(|parent| parent.id != table.id && catalog.placement().can_spread(parent))
     {
         super::spread::run(cx, parent.id, notices).await?;
     }
@@ -44,7 +45,7 @@ pub(super) async fn change(
     if wait {
         cx.shared.cluster.splitter().await_layout_change(&started).await?;
     }
-    let description = cx.shared.cluster.catalog().describe_layout(&started.with_target_layout());
+    let description = cx.shared.cluster.catalog().placement().describe_layout(&started.with_target_layout());
     notices.push(notice(format!("table \"{}\" {} {description}", table.name, if wait { "has" } else { "will have" })));
     if !started.target_fragments().is_empty() {
         for adopted in table.fragments.iter().flat_map(|fragment| fragment.adopted.values()) {
@@ -58,7 +59,7 @@ pub(super) async fn change(
 pub(super) async fn cancel(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &QualifiedName) -> Result<()> {
     let definitions = cx.shared.definitions(catalog);
     let table = layout::owned_table(&Binder::new(&definitions, cx.identity, ""), ObjectKind::Table, table)?;
-    let head = catalog.changing_tables(table.id).first().unwrap_or(&table).name.clone();
+    let head = catalog.placement().changing_tables(table.id).first().unwrap_or(&table).name.clone();
     let command = CatalogCommand::Layout { table: head.clone(), step: LayoutStep::Cancel };
     privileges::check_steps(&[DdlStep::Apply(command)], catalog, cx.identity)?;
     cx.shared.cluster.splitter().cancel_layout_change(&head).await

@@ -167,8 +167,9 @@ fn resolve_fragment(
     catalog: &Catalog,
     fragment: &FragmentName,
 ) -> Result<(RelationName, String)> {
-    let (table, index) =
-        catalog.fragment_named(fragment.table.as_ref().map(|table| cx.table_name(table)).as_ref(), &fragment.name)?;
+    let (table, index) = catalog
+        .placement()
+        .fragment_named(fragment.table.as_ref().map(|table| cx.table_name(table)).as_ref(), &fragment.name)?;
     Ok((table.name.clone(), table.fragments[index].name.clone()))
 }
 

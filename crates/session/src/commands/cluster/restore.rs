@@ -8,9 +8,8 @@ use atoll_backup::log::LogEnd;
 use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions};
 use atoll_backup::{Progress, RepositoryStore};
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, CatalogCommand, ClusterId, Column, DatabaseId, Error, ErrorKind, NamedObject, ObjectId,
-    RelationId, RelationName, RestorePlan, RestoreScope, Result, Schema, SchemaId, SiteMapping, SqlType, Table, Value,
-    text,
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, ClusterId, Column, DatabaseId, Error, ErrorKind, ObjectId, RelationId,
+    RestorePlan, RestoreScope, Result, Schema, SchemaId, SiteMapping, SqlType, Table, Value, text,
 };
 use atoll_ports::session::{Execution, Notice, ObjectStoreRef, ResultColumn};
 use atoll_query::access::Identity;
@@ -127,7 +126,7 @@ fn log_end(cx: &ClusterContext<'_>, time: &str) -> Result<LogEnd> {
 
 fn target(cx: &ClusterContext<'_>, progress: &Arc<Progress>) -> RestoreTarget {
     let catalog = cx.shared.cluster.catalog();
-    let site = catalog.object_store();
+    let site = catalog.services().object_store();
     RestoreTarget {
         cluster: cx.shared.cluster.clone(),
         blobs: cx.shared.objects(ObjectStoreRef::Site(site)).map(|store| (store, site.map(|site| site.name.clone()))),
@@ -146,7 +145,7 @@ fn superuser_in(database: DatabaseId) -> Identity {
 
 /// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would.
 fn without_temporary_objects(mut catalog: Catalog) -> Result<Catalog> {
-    for schema in catalog.schemas.clone().values().filter(|schema| schema.temporary.is_some()) {
+    for schema in catalog.schemas().clone().values().filter(|schema| schema.temporary.is_some()) {
         let (definitions, identity) = (definitions_of(&catalog), superuser_in(schema.database));
         let binder = Binder::new(&definitions, &identity, "");
         let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
@@ -167,13 +166,13 @@ fn table_scope(
     let target = cx.shared.cluster.catalog();
     let database = match name.qualifiers.as_slice() {
         [database, _] => database.as_str(),
-        _ => target.database_name(cx.identity.database),
+        _ => target.databases().name_of(cx.identity.database),
     };
     let missing = || {
         Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist in the backup"))
             .hint("Choose an earlier state with AS OF or WITH (backup = '…'), or write database.schema.table.")
     };
-    let identity = superuser_in(source.database(database).ok_or_else(missing)?.id);
+    let identity = superuser_in(source.databases().named(database).ok_or_else(missing)?.id);
     let user = atoll_sql::syntax::quote_identifier(&cx.identity.current_user).to_string();
     let identity = Identity { search_path: cx.identity.search_path.replace("\"$user\"", &user).into(), ..identity };
     let found = Binder::new(&definitions_of(source), &identity, "").find_relation(name)?;
@@ -187,14 +186,14 @@ fn table_scope(
 /// Returns the backup's definitions, with the restored sequences under the names that they have in `after`.
 fn with_new_sequence_names(source: &Catalog, plan: &RestorePlan, before: &Catalog, after: &Catalog) -> Definitions {
     let mut renamed = source.clone();
-    let created = after.sequences.values().filter(|new| !before.sequences.contains_key(&new.id));
+    let created = after.sequences().values().filter(|new| !before.sequences().contains_key(&new.id));
     for (old, new) in plan.sequences().into_iter().zip(created) {
-        let Some(sequence) = renamed.sequences.get_mut(&old).map(Arc::make_mut) else { continue };
-        let (database, name) = (source.database_of(sequence.name.schema()), after.schema_name(new.name.schema()));
-        let id = source.schema(database, name).map_or(SchemaId(source.next_id), |schema| schema.id);
-        renamed.schemas.insert(id, Arc::new(Schema { id, database, name: name.to_owned(), temporary: None }));
-        sequence.name = RelationName::new(id, &new.name);
-        renamed.names.insert(sequence.name.clone(), NamedObject::Sequence(old));
+        let Some(sequence) = source.sequences().get(&old) else { continue };
+        let (database, name) =
+            (source.schemas().database_of(sequence.name.schema()), after.schemas().name_of(new.name.schema()));
+        let id = source.schemas().named(database, name).map_or(SchemaId(source.next_id()), |schema| schema.id);
+        let schema = Schema { id, database, name: name.to_owned(), temporary: None };
+        renamed = renamed.with_sequence_name(old, schema, &new.name);
     }
     Definitions::new(Arc::new(renamed))
 }
@@ -219,8 +218,8 @@ fn translate_defaults(
 /// Checks the defaults, constraints and index expressions of the objects that `after` adds.
 fn check_new_texts(before: &Catalog, after: Arc<Catalog>) -> Result<()> {
     let (old, definitions): (BTreeSet<_>, _) =
-        (before.stored_texts().into_iter().collect(), Definitions::new(after.clone()));
-    for (object, texts) in after.stored_texts().into_iter().filter(|stored| !old.contains(stored)) {
+        (before.texts().all().into_iter().collect(), Definitions::new(after.clone()));
+    for (object, texts) in after.texts().all().into_iter().filter(|stored| !old.contains(stored)) {
         for (index, text) in texts.into_iter().enumerate() {
             references::translate(&definitions, &definitions, &object, index, text).map_err(|error| {
                 error

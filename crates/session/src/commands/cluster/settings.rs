@@ -28,7 +28,7 @@ pub(super) async fn change(
     }
     let txn = cluster.begin(BranchOptions::default());
     txn.lock_definitions(&[]).await?;
-    let mut settings = txn.catalog().cluster_settings.clone();
+    let mut settings = txn.catalog().cluster_settings().clone();
     let previous_default = settings.default_replication;
     match setting {
         Some(setting) => {
@@ -51,7 +51,7 @@ pub(super) async fn change(
 pub(super) async fn await_default_groups(cluster: &dyn Cluster, notices: &mut Vec<Notice>) {
     let are_complete = || {
         let running = cluster.nodes().into_iter().filter(|node| node.state == NodeInfo::ALIVE);
-        cluster.catalog().default_groups_are_complete(&Vec::from_iter(running.map(|node| node.node)))
+        cluster.catalog().placement().default_groups_are_complete(&Vec::from_iter(running.map(|node| node.node)))
     };
     let completion = async {
         while !are_complete() {

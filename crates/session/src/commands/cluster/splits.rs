@@ -100,8 +100,9 @@ fn root_fragment<'a>(
     table: Option<&str>,
     fragment: &str,
 ) -> Result<(&'a Arc<Table>, String)> {
-    let (table, fragment_index) = catalog.fragment_named(table.map(|table| cx.table_name(table)).as_ref(), fragment)?;
-    let root = catalog.root_of(table);
+    let (table, fragment_index) =
+        catalog.placement().fragment_named(table.map(|table| cx.table_name(table)).as_ref(), fragment)?;
+    let root = catalog.tables().root_of(table);
     Ok((root, root.fragments[fragment_index].name.clone()))
 }
 
@@ -115,8 +116,8 @@ fn root_by_key<'a>(catalog: &'a Catalog, name: &RelationName) -> Result<&'a Arc<
         ))
         .hint(format!(
             "Salt a key of table \"{}\" instead, and the colocated rows will follow.",
-            catalog.root_of(table).name
+            catalog.tables().root_of(table).name
         )));
     }
-    Ok(catalog.root_of(table))
+    Ok(catalog.tables().root_of(table))
 }

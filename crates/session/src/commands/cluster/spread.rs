@@ -19,18 +19,21 @@ pub(super) fn needed_table(
 ) -> Result<Option<RelationId>> {
     use ClusterOperation as Op;
     let owner_of = |table: Option<&str>, fragment: &str| {
-        catalog.unspread_table_of(table.map(|table| cx.table_name(table)).as_ref(), fragment).map(|table| table.id)
+        catalog
+            .placement()
+            .unspread_table_of(table.map(|table| cx.table_name(table)).as_ref(), fragment)
+            .map(|table| table.id)
     };
     Ok(match operation {
         Op::MoveFragment { fragment, to, .. } => match owner_of(fragment.table.as_deref(), &fragment.name) {
-            Some(table) => catalog.site_named(to).map(|_| Some(table))?,
+            Some(table) => catalog.placement().site_named(to).map(|_| Some(table))?,
             None => None,
         },
         Op::SplitFragment { fragment, .. } => owner_of(fragment.table.as_deref(), &fragment.name),
         Op::MergeFragments { first, table, .. } => owner_of(table.as_deref(), first),
         Op::SaltKey { table, .. } | Op::SplitHotFragments(Some(table)) => {
-            let root = catalog.table(cx.relation_name(table)?).map(|table| catalog.root_of(table));
-            root.filter(|root| catalog.is_unspread(root)).map(|root| root.id)
+            let root = catalog.table(cx.relation_name(table)?).map(|table| catalog.tables().root_of(table));
+            root.filter(|root| catalog.placement().is_unspread(root)).map(|root| root.id)
         }
         _ => None,
     })
@@ -41,15 +44,17 @@ pub(super) async fn run(cx: &ClusterContext<'_>, id: RelationId, notices: &mut V
     let mut outcome = Ok(());
     for _ in 0..MAX_ATTEMPTS {
         let before = cx.shared.cluster.catalog();
-        let Some(table) = before.tables.get(&id).filter(|table| before.is_unspread(table)) else { return Ok(()) };
+        let Some(table) = before.tables().get(&id).filter(|table| before.placement().is_unspread(table)) else {
+            return Ok(());
+        };
         outcome = attempt(cx, table).await;
         let after = cx.shared.cluster.catalog();
-        if let Some(table) = after.tables.get(&id).filter(|table| !after.is_unspread(table)) {
-            let message = format!("table \"{}\" now has {}", table.name, after.describe_layout(table));
+        if let Some(table) = after.tables().get(&id).filter(|table| !after.placement().is_unspread(table)) {
+            let message = format!("table \"{}\" now has {}", table.name, after.placement().describe_layout(table));
             notices.push(Notice::new("NOTICE", "00000", message));
             return Ok(());
         }
-        if after.tables.get(&id) == Some(table) {
+        if after.tables().get(&id) == Some(table) {
             break;
         }
     }

@@ -38,7 +38,7 @@ pub(super) fn start(cx: &ClusterContext<'_>, catalog: &Catalog, names: &[Qualifi
     let tables: Vec<RelationName> = names.iter().map(|name| cx.relation_name(name)).collect::<Result<_>>()?;
     for name in &tables {
         if catalog.table(name).is_none() {
-            let relation_exists = catalog.names.contains_key(name);
+            let relation_exists = catalog.names().contains_key(name);
             let (kind, problem) = match relation_exists {
                 true => (ErrorKind::WrongObjectType, "is not a table"),
                 false => (ErrorKind::UndefinedTable, "does not exist"),

@@ -21,7 +21,8 @@ pub(super) struct Target {
 
 impl Target {
     fn resolve(self, catalog: &Catalog) -> Result<(Arc<Table>, Index)> {
-        let found = catalog.tables.get(&self.table).and_then(|own| Some((own.clone(), own.index(self.index)?.clone())));
+        let found =
+            catalog.tables().get(&self.table).and_then(|own| Some((own.clone(), own.index(self.index)?.clone())));
         found.ok_or_else(|| {
             Error::new(ErrorKind::UndefinedObject, "the index was dropped or rebuilt by another statement")
                 .hint("Check whether it exists.")

@@ -94,8 +94,10 @@ async fn create_index(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Resu
 /// Warns and returns false if a table's index can only be built at once.
 fn can_build_concurrently(cx: &StatementContext, name: &RelationName) -> bool {
     let catalog = cx.catalog();
-    let Some(table) = catalog.table(name).filter(|_| !catalog.is_temporary(name.schema())) else { return false };
-    let circumstance = if table.leaderless().is_some() || catalog.topics.contains_key(&table.id) {
+    let Some(table) = catalog.table(name).filter(|_| !catalog.schemas().is_temporary(name.schema())) else {
+        return false;
+    };
+    let circumstance = if table.leaderless().is_some() || catalog.topics().contains_key(&table.id) {
         "on a leaderless table or a topic"
     } else if has_external_member(&catalog, table) {
         "in a replica group of external databases"
@@ -108,8 +110,9 @@ fn can_build_concurrently(cx: &StatementContext, name: &RelationName) -> bool {
 
 fn has_external_member(catalog: &Catalog, table: &Table) -> bool {
     let sites = table.fragments.iter().flat_map(|fragment| fragment.all_replicas());
-    let mut members = sites.filter(|site| catalog.is_group(*site)).flat_map(|group| catalog.storage_sites(group));
-    members.any(|site| catalog.sites.get(&site).is_some_and(|site| site.engine != SiteEngine::Embedded))
+    let mut members =
+        sites.filter(|site| catalog.sites().is_group(*site)).flat_map(|group| catalog.sites().storage_sites(group));
+    members.any(|site| catalog.sites().get(&site).is_some_and(|site| site.engine != SiteEngine::Embedded))
 }
 
 async fn reindex(cx: &StatementContext, statement: &Reindex) -> Result<()> {

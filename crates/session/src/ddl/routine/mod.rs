@@ -48,14 +48,14 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         }
         _ => return Ok(None),
     };
-    if let Some(old) = binder.catalog.routines.values().find(|old| replace && old.has_signature_of(&routine)) {
+    if let Some(old) = binder.catalog.routines().values().find(|old| replace && old.has_signature_of(&routine)) {
         binder.check_owner(old.id, old.kind.noun(), &old.name)?;
         check_replacement(binder, old, &routine)?;
     }
     let command = CatalogCommand::DefineRoutine { routine: Box::new(routine.clone()), replace };
     let after = binder.catalog.apply(&command)?;
     let mut bound = BoundDdl::single(tag, command);
-    let id = after.routines.values().find(|new| new.has_signature_of(&routine)).map(|new| new.id);
+    let id = after.routines().values().find(|new| new.has_signature_of(&routine)).map(|new| new.id);
     if let Some(id) = id
         && let Some(command) = references::keep_resolutions(binder.definitions, after, &ObjectId::Routine(id))?
     {

@@ -69,7 +69,7 @@ pub(super) fn create_cast(binder: &Binder<'_>, create: &CreateCast) -> Result<Ro
     let (source, target) = (&types[0], &types[1]);
     let mut defined = types.iter().filter_map(|ty| ty.reference().object());
     let owned = defined.find(|id| ownership::owns(binder, Securable::Relation(*id)));
-    if owned.is_none() && !binder.catalog.is_superuser(&binder.identity.current_user) {
+    if owned.is_none() && !binder.catalog.roles().is_superuser(&binder.identity.current_user) {
         let message = format!("must be owner of type {} or type {}", source.name(), target.name());
         return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
     }
@@ -141,13 +141,13 @@ fn describe_cast(types: &[Type]) -> String {
 }
 
 fn lookup(binder: &Binder<'_>, types: &[Type], matches: impl Fn(&Routine) -> bool) -> Option<RelationId> {
-    let mut all = binder.catalog.routines.values().filter(|own| !own.kind.is_callable() && matches(own));
+    let mut all = binder.catalog.routines().values().filter(|own| !own.kind.is_callable() && matches(own));
     all.find(|own| own.inputs().map(|input| input.ty).eq(types.iter().map(Type::reference))).map(|own| own.id)
 }
 
 pub(in crate::ddl) fn find_cast(binder: &Binder<'_>, types: &[TypeName; 2]) -> Result<RelationId> {
     let types = resolve_types(binder, types)?;
-    let is_local = |own: &Routine| binder.catalog.database_of(own.name.schema()) == binder.identity.database;
+    let is_local = |own: &Routine| binder.catalog.schemas().database_of(own.name.schema()) == binder.identity.database;
     lookup(binder, &types, |own| own.kind == RoutineKind::Cast && is_local(own))
         .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("{} does not exist", describe_cast(&types))))
 }

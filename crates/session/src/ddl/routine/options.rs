@@ -32,7 +32,7 @@ pub(super) fn apply(binder: &Binder<'_>, routine: &mut Routine, options: &[Funct
             O::Volatility(FunctionVolatility::Stable) => routine.volatility = RoutineVolatility::Stable,
             O::Volatility(FunctionVolatility::Volatile) => routine.volatility = RoutineVolatility::Volatile,
             O::Strict(is_strict) => routine.strict = *is_strict,
-            O::Leakproof(true) if !binder.catalog.is_superuser(&binder.identity.current_user) => {
+            O::Leakproof(true) if !binder.catalog.roles().is_superuser(&binder.identity.current_user) => {
                 return Err(Error::new(
                     ErrorKind::InsufficientPrivilege,
                     "only superuser can define a leakproof function",
@@ -83,7 +83,7 @@ fn change_setting(binder: &Binder<'_>, routine: &mut Routine, change: &SettingCh
         return Err(Error::unsupported("a SET clause for the role is not supported").hint("Use SECURITY DEFINER."));
     }
     let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
-    probe.set_session_user(user, binder.catalog.is_superuser(user));
+    probe.set_session_user(user, binder.catalog.roles().is_superuser(user));
     probe.set(name, value.as_deref())?;
     routine.settings.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
     routine.settings.extend(value.map(|value| (Settings::display_name(name), value)));

@@ -160,7 +160,7 @@ pub(in crate::ddl) fn find(
     let name = [signature.name.qualifiers.as_slice(), std::slice::from_ref(&signature.name.name)].concat().join(".");
     let schemas = binder.schemas_for(&signature.name)?.into_iter();
     let mut all =
-        schemas.flat_map(|schema| binder.catalog.routines_named(&RelationName::new(schema, &signature.name.name)));
+        schemas.flat_map(|schema| binder.catalog.routines().named(&RelationName::new(schema, &signature.name.name)));
     let inputs = |routine: &Routine| routine.inputs().map(|input| input.ty).collect::<Vec<_>>();
 
     let Some(parameters) = &signature.parameters else {

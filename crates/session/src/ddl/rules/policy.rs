@@ -27,7 +27,7 @@ pub(super) fn create(
 
 pub(super) fn alter(binder: &Binder<'_>, clauses: &tree::Policy) -> Result<CatalogCommand> {
     let table = table(binder, clauses)?;
-    let policy = binder.catalog.policies_of(table.id).iter().find(|policy| policy.name == clauses.name);
+    let policy = binder.catalog.row_security().policies_of(table.id).iter().find(|policy| policy.name == clauses.name);
     let policy = policy.ok_or_else(|| {
         let message = format!("policy \"{}\" for table \"{}\" does not exist", clauses.name, table.name);
         Error::new(ErrorKind::UndefinedObject, message)

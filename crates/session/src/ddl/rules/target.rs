@@ -17,15 +17,15 @@ impl Target {
     pub(super) fn open(binder: &Binder<'_>, name: &RelationName, feature: &str) -> Result<Target> {
         let catalog = binder.catalog;
         let reject = |kind, what: &str| Error::new(kind, format!("{what} \"{name}\" cannot have {feature}"));
-        let id = match catalog.names.get(name).ok_or_else(|| undefined_table(name))? {
-            NamedObject::Table(id) if catalog.topics.contains_key(id) => {
+        let id = match catalog.names().get(name).ok_or_else(|| undefined_table(name))? {
+            NamedObject::Table(id) if catalog.topics().contains_key(id) => {
                 return Err(reject(ErrorKind::NotSupported, "topic").detail("Its consumers process all its events."));
             }
             NamedObject::Fragment(_) => {
                 return Err(reject(ErrorKind::NotSupported, "partition").hint("Use the partitioned table instead."));
             }
             NamedObject::Table(id) | NamedObject::View(id)
-                if name.system_name().is_none() && !catalog.materialized.contains_key(id) =>
+                if name.system_name().is_none() && !catalog.materialized().contains_key(id) =>
             {
                 *id
             }

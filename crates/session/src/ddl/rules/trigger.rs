@@ -79,7 +79,12 @@ fn event(event: tree::TriggerEvent) -> TriggerEvent {
 }
 
 fn check_privilege(binder: &Binder<'_>, id: RelationId, privilege: Privileges, kind: &str, name: &str) -> Result<()> {
-    if binder.catalog.privileges_of(&binder.identity.current_user, Securable::Relation(id)).contains(privilege) {
+    if binder
+        .catalog
+        .security()
+        .privileges_of(&binder.identity.current_user, Securable::Relation(id))
+        .contains(privilege)
+    {
         return Ok(());
     }
     Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for {kind} {name}")))
@@ -124,7 +129,7 @@ fn identity(
     create: &CreateTrigger,
 ) -> Result<(RelationId, String)> {
     let name = create.name.as_str();
-    let mut own = binder.catalog.triggers_of(target.id).iter().filter(|old| old.fragment() == fragment);
+    let mut own = binder.catalog.triggers().of(target.id).iter().filter(|old| old.fragment() == fragment);
     match own.find(|old| create.or_replace && old.declared_name() == name) {
         Some(old) if old.constraint.is_some() => {
             let message = format!("trigger \"{name}\" for relation \"{}\" is a constraint trigger", target.name);
@@ -139,7 +144,7 @@ fn columns(binder: &Binder<'_>, target: &Target, names: &[Name]) -> Result<Vec<C
     let mut ids = Vec::new();
     for name in names {
         let index = target.column_index(name)?;
-        let mut stored = binder.catalog.tables.get(&target.id).into_iter().flat_map(|table| &table.columns);
+        let mut stored = binder.catalog.tables().get(&target.id).into_iter().flat_map(|table| &table.columns);
         let id = stored.find(|column| column.name == *name).map_or(ColumnId(index as u16 + 1), |column| column.id);
         if ids.contains(&id) {
             return Err(duplicate_column(name));
@@ -242,9 +247,9 @@ pub(super) fn set_firing(
     };
     let is_selected = |own: &&Arc<Trigger>| !matches!(selection, TriggerSelection::Named(name) if own.declared_name() != name.as_str());
     let put = |trigger: &Arc<Trigger>| RuleChange::PutTrigger(Box::new(Trigger { firing, ..Trigger::clone(trigger) }));
-    let selected: Vec<_> = catalog.triggers_of(id).iter().filter(is_selected).collect();
+    let selected: Vec<_> = catalog.triggers().of(id).iter().filter(is_selected).collect();
     let mut changes: Vec<_> = selected.iter().copied().filter(|own| own.fragment() == fragment).map(put).collect();
-    let partition = catalog.tables.get(&id).zip(fragment);
+    let partition = catalog.tables().get(&id).zip(fragment);
     let is_inherited = |own: &&Arc<Trigger>| partition.is_some_and(|(table, name)| own.is_inherited_by(table, name));
     let inherited: Vec<_> = selected.into_iter().filter(is_inherited).collect();
     let shared = || {
@@ -256,19 +261,19 @@ pub(super) fn set_firing(
         return Err(shared());
     }
     let has_foreign_keys =
-        catalog.tables.values().any(|child| child.foreign_keys.iter().any(|key| child.id == id || key.parent == id));
+        catalog.tables().values().any(|child| child.foreign_keys.iter().any(|key| child.id == id || key.parent == id));
     match selection {
         TriggerSelection::Named(name) if changes.is_empty() && inherited.is_empty() => {
             let message = format!("trigger \"{name}\" for table \"{relation}\" does not exist");
             return Err(Error::new(ErrorKind::UndefinedObject, message));
         }
-        TriggerSelection::All if has_foreign_keys && !catalog.is_superuser(&binder.identity.current_user) => {
+        TriggerSelection::All if has_foreign_keys && !catalog.roles().is_superuser(&binder.identity.current_user) => {
             let message = format!("must be superuser to enable or disable the foreign keys of table \"{table}\"");
             return Err(Error::new(ErrorKind::InsufficientPrivilege, message).hint("Use USER instead of ALL."));
         }
         TriggerSelection::All => {
             let are_enforced = !has_foreign_keys || firing != TriggerFiring::Disabled;
-            if fragment.is_some() && are_enforced == catalog.unchecked_tables.contains(&id) {
+            if fragment.is_some() && are_enforced == catalog.unchecked_tables().contains(&id) {
                 return Err(shared());
             }
             changes.push(RuleChange::EnableForeignKeys(are_enforced));

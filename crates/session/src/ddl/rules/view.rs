@@ -92,7 +92,7 @@ pub(super) fn alter(binder: &Binder<'_>, name: &RelationName, action: &TableActi
 }
 
 fn current_options(binder: &Binder<'_>, name: &RelationName) -> ViewOptions {
-    binder.catalog.view(name).and_then(|view| binder.catalog.view_options.get(&view.id)).cloned().unwrap_or_default()
+    binder.catalog.view(name).and_then(|view| binder.catalog.view_options().get(&view.id)).cloned().unwrap_or_default()
 }
 
 /// Sets an option, or resets it if there is no value.

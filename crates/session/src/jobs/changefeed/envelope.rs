@@ -42,7 +42,7 @@ impl Envelope {
 pub(super) fn encode(feed: &str, events: Vec<ChangeEvent>) -> Result<Vec<Envelope>> {
     let (mut formats, mut envelopes) = (HashMap::new(), Vec::with_capacity(events.len()));
     for event in events {
-        let format = match formats.entry((event.catalog.version.0, event.table.id)) {
+        let format = match formats.entry((event.catalog.version().0, event.table.id)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(slot) => slot.insert(TableFormat::new(feed, &event.catalog, &event.table)?),
         };
@@ -81,8 +81,11 @@ impl TableFormat {
             ("version", env!("CARGO_PKG_VERSION")),
             ("connector", "atoll"),
             ("name", feed),
-            ("db", catalog.databases.get(&catalog.database_of(schema)).map_or("", |database| &database.name)),
-            ("schema", catalog.schema_name(schema)),
+            (
+                "db",
+                catalog.databases().get(&catalog.schemas().database_of(schema)).map_or("", |database| &database.name),
+            ),
+            ("schema", catalog.schemas().name_of(schema)),
             ("table", table.name.as_str()),
         ];
         Ok(TableFormat {

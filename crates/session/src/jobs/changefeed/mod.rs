@@ -36,7 +36,7 @@ struct Worker {
 pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHandle) {
     let (mut worker, mut delay) = (Worker { job, reader: None, progress: None, retry_at: None }, Duration::ZERO);
     while let Some(engine) = next_round(&engine, delay).await {
-        let Some(feed) = engine.cluster.catalog().changefeeds.get(&id).cloned() else { return };
+        let Some(feed) = engine.cluster.catalog().changefeeds().get(&id).cloned() else { return };
         worker.job.set_name(&feed.name);
         let has_advanced = Box::pin(worker.step(&engine, &feed)).await;
         delay = match has_advanced {
@@ -89,7 +89,7 @@ impl Worker {
             Error::new(ErrorKind::NotInPrerequisiteState, "the change log was started anew")
                 .hint("Run ALTER CHANGEFEED ... RESTART.")
         };
-        let repository = engine.cluster.catalog().logged_repository().cloned().ok_or_else(replaced)?;
+        let repository = engine.cluster.catalog().repositories().logged().cloned().ok_or_else(replaced)?;
         let (position, events) = if let FeedPhase::Snapshot { backup: None, truncates } = old.position.phase {
             let job = Job::start(&engine.cluster, "backup", &repository.name, None).await;
             let result =

@@ -34,13 +34,13 @@ pub(super) fn publish<'a>(
     async move {
         let catalog = engine.cluster.catalog();
         let name = format!("changefeed {}", feed.name);
-        let mut session = SqlSession::internal(engine, catalog.owner_of(feed.topic), feed.id, &name)?;
+        let mut session = SqlSession::internal(engine, catalog.security().owner_of(feed.topic), feed.id, &name)?;
         let work = async {
             let txn = session.begin_statement().await?.txn;
             if feeds::lock(&*txn, feed.id).await? != *old {
                 return Err(concurrent_worker_error());
             }
-            match catalog.broker_topic(feed.topic) {
+            match catalog.topics().broker_topic(feed.topic) {
                 _ if events.is_empty() => feeds::write(&*txn, feed.id, &new).await,
                 Some(_) => {
                     feeds::write(&*txn, feed.id, &new).await?;

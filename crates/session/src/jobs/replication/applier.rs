@@ -187,7 +187,7 @@ fn tuples(change: &SourceChange) -> [Option<&Tuple>; 2] {
 /// Returns the statements that empty exactly these tables. TRUNCATE is rejected if another table refers to one.
 fn truncation(catalog: &Catalog, targets: &[Target]) -> Vec<String> {
     let can_truncate = targets.iter().all(|target| {
-        let mut referring = catalog.tables_tagged(Tag::References(target.table));
+        let mut referring = catalog.tags().tables(Tag::References(target.table));
         !target.is_partition && referring.all(|other| targets.iter().any(|target| target.table == other.id))
     });
     let names = targets.iter().map(|target| target.name.as_str());

@@ -49,7 +49,7 @@ async fn replicate(weak: &Weak<EngineShared>, id: RelationId, job: &JobHandle) {
     let mut delay = Duration::ZERO;
     while let Some(engine) = next_round(weak, delay).await {
         let catalog = engine.cluster.catalog();
-        let Some(name) = catalog.tables.get(&id).and_then(|table| subscriptions::name_of(table)) else { return };
+        let Some(name) = catalog.tables().get(&id).and_then(|table| subscriptions::name_of(table)) else { return };
         let name = name.to_owned();
         job.set_name(&name);
         let stored = subscriptions::read::<Subscription>(&*engine.cluster, id).await;
@@ -87,7 +87,7 @@ impl Worker {
         while let Some(engine) = next_round(&self.engine, WATCH_INTERVAL).await {
             let stored = subscriptions::read::<Subscription>(&*engine.cluster, self.id).await;
             let is_altered = stored.is_ok_and(|stored| stored.version != self.subscription.version);
-            if is_altered || !engine.cluster.catalog().tables.contains_key(&self.id) {
+            if is_altered || !engine.cluster.catalog().tables().contains_key(&self.id) {
                 return;
             }
         }
@@ -98,7 +98,7 @@ impl Worker {
         let engine = self.engine()?;
         // The owner can write the records, which determine the slot and the position to which it advances.
         let catalog = engine.cluster.catalog();
-        check_superuser(&catalog, catalog.owner_of(self.id), "run a subscription")?;
+        check_superuser(&catalog, catalog.security().owner_of(self.id), "run a subscription")?;
         drop(catalog);
         let mut progress = subscriptions::read::<Progress>(&*engine.cluster, self.id).await?;
         let publisher = connect(&engine, &self.subscription).await?;

@@ -60,7 +60,7 @@ impl Target {
             name: quoted_table(schema, name),
             table: table.id,
             is_partition,
-            has_triggers: catalog.triggers_of(table.id).iter().any(|trigger| trigger.is_enabled(true)),
+            has_triggers: catalog.triggers().of(table.id).iter().any(|trigger| trigger.is_enabled(true)),
             columns: quoted_columns(columns),
             needs_old_row: source.key.is_empty(),
             identities: (0..table.columns.len()).filter(is_identity).filter_map(published).collect(),

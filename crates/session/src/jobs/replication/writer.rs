@@ -52,13 +52,14 @@ impl Writer {
     pub(super) fn new(worker: &Worker, relation: RelationId) -> Result<Writer> {
         let engine = worker.engine()?;
         let (catalog, name) = (engine.cluster.catalog(), format!("subscription {}", worker.name));
-        let session = SqlSession::internal_with(&engine, catalog.owner_of(worker.id), relation, &name, |settings| {
-            settings.set_database(worker.subscription.database);
-            // The slot advances after a commit, which therefore must be durable.
-            settings.set("synchronous_commit", Some("on"))?;
-            // This fails unless the owner is still a superuser.
-            settings.set("session_replication_role", Some("replica"))
-        })?;
+        let session =
+            SqlSession::internal_with(&engine, catalog.security().owner_of(worker.id), relation, &name, |settings| {
+                settings.set_database(worker.subscription.database);
+                // The slot advances after a commit, which therefore must be durable.
+                settings.set("synchronous_commit", Some("on"))?;
+                // This fails unless the owner is still a superuser.
+                settings.set("session_replication_role", Some("replica"))
+            })?;
         Ok(Writer { session, statements: HashMap::new() })
     }
 

@@ -11,7 +11,7 @@ use atoll_sql::syntax::tree::QualifiedName;
 
 /// Returns the named table, or that of the named fragment.
 fn table_id(i: &Interpreter<'_>, name: &QualifiedName) -> Option<RelationId> {
-    i.frame.cx.with_binder(|binder| binder.catalog.secured_relation(binder.relation_name(name).ok()?))
+    i.frame.cx.with_binder(|binder| binder.catalog.names().secured_relation(binder.relation_name(name).ok()?))
 }
 
 /// Sets the variable that holds the address of the cursor's current row.

@@ -3,8 +3,12 @@
 //! Invariant: the objects keep their IDs, so stored OIDs stay valid. The target keeps its sites, repositories and
 //! cluster settings. It also keeps its roles, so a restore locks no operator out.
 
-use super::SiteMapping;
-use crate::{Catalog, DatabaseId, Error, ErrorKind, Result, SchemaId, Securable, SessionDefault, SiteEngine, Table};
+use super::sites;
+use crate::catalog::apply::services::changefeeds;
+use crate::{
+    Catalog, DatabaseId, Error, ErrorKind, PersistentMap, Result, SchemaId, Securable, SessionDefault, SiteEngine,
+    SiteMapping, Table,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -18,14 +22,14 @@ pub(super) fn prepare(
     check_empty(target, None)?;
     if !source.changefeeds.is_empty() {
         warnings.insert("changefeeds are not restored".to_owned());
-        source.remove_changefeeds();
+        changefeeds::remove_changefeeds(source);
     }
     for topic in source.topics.values_mut().filter_map(|topic| topic.broker.as_mut()) {
         let name = mapping.target_of(&topic.site).unwrap_or(&topic.site);
-        let site = target.service(name).filter(|site| site.engine == SiteEngine::Kafka);
-        topic.site = site.ok_or_else(|| super::sites::missing_site(&topic.site, SiteEngine::Kafka))?.name.clone();
+        let site = target.services.named(name).filter(|site| site.engine == SiteEngine::Kafka);
+        topic.site = site.ok_or_else(|| sites::missing_site(&topic.site, SiteEngine::Kafka))?.name.clone();
     }
-    for (name, role) in &source.roles {
+    for (name, role) in source.roles.iter() {
         if target.roles.get(name).is_some_and(|existing| existing != role) {
             warnings.insert(format!("role \"{name}\" already exists, and keeps its attributes and password"));
         }
@@ -44,9 +48,9 @@ pub(super) fn check_empty(catalog: &Catalog, staging: Option<SchemaId>) -> Resul
         .chain(schemas.map(Securable::Schema))
         .chain(members.copied().map(Securable::Relation));
     let Some(object) = objects.next() else { return Ok(()) };
-    let (kind, name) = catalog.kind_and_name(object);
+    let (kind, name) = catalog.objects().kind_and_name(object);
     let hint = match object {
-        Securable::Schema(id) if catalog.is_temporary(id) => {
+        Securable::Schema(id) if catalog.schemas.is_temporary(id) => {
             "The schema belongs to a session or to another restore. Retry when that has ended."
         }
         _ => "Restore into a new cluster, or use RESTORE TABLE … AS … to restore one table under a new name.",
@@ -62,14 +66,14 @@ pub(super) fn install(catalog: &mut Catalog, source: &Catalog, tables: Vec<Table
         version, next_id, sites, services, repositories, change_log, roles, access, session_defaults, ..
     } = catalog.clone();
     let cluster_settings = catalog.cluster_settings.clone();
-    let tables = tables.into_iter().map(|table| (table.id, Arc::new(table))).collect();
+    let tables = tables.into_iter().map(|table| (table.id, Arc::new(table))).collect::<PersistentMap<_, _>>().into();
     *catalog = Catalog { version, next_id, sites, services, repositories, change_log, tables, ..source.clone() };
     catalog.cluster_settings = cluster_settings;
-    catalog.roles.extend(roles);
+    catalog.roles.extend(roles.iter().map(|(name, role)| (name.clone(), role.clone())));
     for (role, members) in access.members {
         for (member, membership) in members {
             // The backup has no membership in a role that it does not know, so these cannot form a cycle.
-            if source.role(&member).is_none() {
+            if source.roles.named(&member).is_none() {
                 catalog.access.members.entry(role.clone()).or_default().insert(member, membership);
             }
         }

@@ -10,44 +10,9 @@ mod table;
 
 pub use sites::SiteMapping;
 
-use crate::{Catalog, CatalogCommand, RelationId, RelationName, Result, SchemaId, Table};
-use serde::{Deserialize, Serialize};
+use crate::{Catalog, RelationId, RelationName, RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, Table};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// The objects that a restore brings back.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum RestoreScope {
-    /// All objects, with their IDs. The target must be empty.
-    Cluster,
-    /// The table with this ID in the backup. It gets a new ID and this name.
-    Table(RelationId, RelationName),
-}
-
-/// A step of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestoreStep {
-    /// Skips the IDs that the backup uses, so that the temporary schema gets none of them.
-    ReserveIds,
-    /// Creates the staging tables in this schema.
-    Stage(SchemaId),
-    /// Replaces this schema and its staging tables with the restored objects.
-    Publish(SchemaId),
-    /// Drops this schema and its staging tables.
-    Discard(SchemaId),
-}
-
-/// The definitions of a backup, adapted to the sites of the target.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RestorePlan {
-    /// The backup's catalog. The tables in scope refer to the target's sites.
-    source: Catalog,
-    scope: RestoreScope,
-    /// The commands that create missing replica groups. After they are committed, the plan must be made again.
-    pub new_groups: Vec<CatalogCommand>,
-    /// The ways in which the restored objects differ from the original ones.
-    pub warnings: BTreeSet<String>,
-}
 
 impl RestorePlan {
     /// Plans to restore objects of `source`, which must have no temporary schemas.

@@ -3,10 +3,10 @@
 //! Invariant: each site of the backup maps to one site of the target, so co-located tables stay co-located. A table
 //! keeps its fragments, and loses replicas only with a warning.
 
-use super::super::groups::GroupAllocator;
+use crate::catalog::apply::placement::groups::GroupAllocator;
 use crate::{
     Allocation, Catalog, CatalogCommand, Error, ErrorKind, GroupOptions, Replication, Result, Site, SiteEngine, SiteId,
-    Table, Topology, name_in_option,
+    Sites, Table, Topology, name_in_option,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +53,9 @@ pub(super) struct Placer<'a> {
 
 impl<'a> Placer<'a> {
     pub(super) fn new(source: &'a Catalog, target: &Catalog, mapping: &SiteMapping) -> Result<Self> {
-        let is_known =
-            |name: &str| name == OTHER_SITES || source.site(name).is_some() || source.service(name).is_some();
+        let is_known = |name: &str| {
+            name == OTHER_SITES || source.sites.named(name).is_some() || source.services.named(name).is_some()
+        };
         if let Some(name) = mapping.0.keys().find(|name| !is_known(name)) {
             let names: Vec<&str> = source.sites.values().map(|site| site.name.as_str()).collect();
             return Err(Error::new(
@@ -63,17 +64,17 @@ impl<'a> Placer<'a> {
             )
             .detail(format!("The sites of the backup are: {}.", names.join(", "))));
         }
-        let named = |name: &str| mapping.target_of(name).map(|to| target.site_named(to)).transpose();
+        let named = |name: &str| mapping.target_of(name).map(|to| target.placement().site_named(to)).transpose();
         let mut mapped = BTreeMap::new();
         for site in source.sites.values() {
-            let same = target.site(&site.name).filter(|_| site.default_for().is_none());
+            let same = target.sites.named(&site.name).filter(|_| site.default_for().is_none());
             let to = named(&site.name)?.or(same.map(|same| same.id));
             mapped.extend(to.map(|to| (site.id, to)));
         }
         let fallback = named(OTHER_SITES)?;
         // The backup's default groups are assigned to the target's in turn, whatever their members are.
-        let groups = target.groups_for_new_fragments().unwrap_or_default();
-        let mut old_groups: Vec<&Site> = source.default_groups().collect();
+        let groups = target.placement().groups_for_new_fragments().unwrap_or_default();
+        let mut old_groups: Vec<&Site> = source.sites.default_groups().collect();
         old_groups.sort_by_key(|group| group.default_for());
         for (old, new) in old_groups.into_iter().zip(groups.into_iter().cycle()) {
             mapped.entry(old.id).or_insert(new);
@@ -94,7 +95,9 @@ impl<'a> Placer<'a> {
             let additional = pending.filter(|(_, replica)| replica.replaces.is_none()).map(|(site, _)| site);
             let old: Vec<SiteId> = fragment.replicas.iter().chain(additional).copied().collect();
             fragment.replicas = self.map_all(&old)?;
-            if failure_domains(&self.target.catalog, &fragment.replicas) < failure_domains(self.source, &old) {
+            if failure_domains(&self.target.catalog.sites, &fragment.replicas)
+                < failure_domains(&self.source.sites, &old)
+            {
                 warnings.insert(format!("table \"{name}\" has fewer independent replicas than in the backup"));
             }
             if !fragment.adopted.is_empty() {
@@ -104,13 +107,13 @@ impl<'a> Placer<'a> {
         }
         let allocation = self.allocation(source);
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).chain(&allocation.sites);
-        let loses_default_groups =
-            self.source.is_default_table(source) && self.target.catalog.default_groups().next().is_none();
+        let loses_default_groups = self.source.placement().is_default_table(source)
+            && self.target.catalog.sites.default_groups().next().is_none();
         if loses_default_groups {
             // Later partitions will be placed on embedded sites.
             table.replication = Replication::All;
         }
-        if table.replication == Replication::Quorum && !sites.all(|site| self.target.catalog.is_group(*site)) {
+        if table.replication == Replication::Quorum && !sites.all(|site| self.target.catalog.sites.is_group(*site)) {
             warnings.insert(format!("table \"{name}\" has replication = 'all' because it has no replica group"));
             table.replication = Replication::All;
         }
@@ -121,12 +124,12 @@ impl<'a> Placer<'a> {
     fn allocation(&mut self, table: &Table) -> Allocation {
         let source = self.source;
         let Some(old) = source.allocations.get(&table.id) else { return Allocation::new(vec![], 1) };
-        if old.on_default_groups && self.target.catalog.default_groups().next().is_some() {
+        if old.on_default_groups && self.target.catalog.sites.default_groups().next().is_some() {
             return Allocation { may_spread: old.may_spread, ..Allocation::DEFAULT_GROUPS };
         }
         // A site that stores no rows need not exist.
         let sites = distinct(old.sites.iter().filter_map(|site| self.map(*site).ok()).collect());
-        let available = if sites.is_empty() { self.target.catalog.embedded_sites().len() } else { sites.len() };
+        let available = if sites.is_empty() { self.target.catalog.sites.embedded().len() } else { sites.len() };
         Allocation::new(sites, old.replicas.min(available as u32).max(1))
     }
 
@@ -151,7 +154,9 @@ impl<'a> Placer<'a> {
     fn map_all(&mut self, sites: &[SiteId]) -> Result<Vec<SiteId>> {
         let mut mapped = sites.iter().map(|site| self.map(*site)).collect::<Result<Vec<_>>>()?;
         let mut stores = BTreeSet::new();
-        mapped.retain(|site| self.target.catalog.storage_sites(*site).into_iter().all(|store| stores.insert(store)));
+        mapped.retain(|site| {
+            self.target.catalog.sites.storage_sites(*site).into_iter().all(|store| stores.insert(store))
+        });
         Ok(mapped)
     }
 
@@ -182,9 +187,9 @@ impl<'a> Placer<'a> {
 
     /// Returns a group of the mapped members, or the first of them if they are too few for a group.
     fn map_group(&mut self, group: &Site) -> Result<Option<SiteId>> {
-        let old = self.source.storage_sites(group.id);
+        let old = self.source.sites.storage_sites(group.id);
         let members = self.map_all(&old)?;
-        let members = self.target.catalog.one_site_per_node(members);
+        let members = self.target.catalog.sites.one_site_per_node(members);
         if !GroupOptions::SIZES.contains(&members.len()) {
             return Ok(members.first().copied());
         }
@@ -198,14 +203,14 @@ impl<'a> Placer<'a> {
 
 /// Returns one embedded site of each node, in the order of the nodes.
 fn hosts(catalog: &Catalog) -> Vec<SiteId> {
-    let mut sites = catalog.one_site_per_node(catalog.embedded_sites());
+    let mut sites = catalog.sites.one_site_per_node(catalog.sites.embedded());
     sites.sort_by_key(|site| catalog.sites[site].node());
     sites
 }
 
 /// Counts the stores of these replicas. The sites of one cluster node count once.
-fn failure_domains(catalog: &Catalog, replicas: &[SiteId]) -> usize {
-    catalog.one_site_per_node(replicas.iter().flat_map(|site| catalog.storage_sites(*site)).collect()).len()
+fn failure_domains(sites: &Sites, replicas: &[SiteId]) -> usize {
+    sites.one_site_per_node(replicas.iter().flat_map(|site| sites.storage_sites(*site)).collect()).len()
 }
 
 fn distinct(mut sites: Vec<SiteId>) -> Vec<SiteId> {

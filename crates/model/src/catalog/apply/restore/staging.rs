@@ -3,12 +3,12 @@
 //! Invariant: a staging table has the ID, stored columns and indexes of the table that it becomes, and new fragments.
 //! It depends on no object outside its schema.
 
-use super::super::limits;
-use super::{RestorePlan, RestoreScope};
-use crate::catalog::apply::partition_oids;
+use crate::catalog::apply::remove;
+use crate::catalog::apply::tables::partition_oids;
+use crate::catalog::objects::limits;
 use crate::{
-    Catalog, Column, Error, ErrorKind, FragmentBounds, FragmentId, NamedObject, RelationId, RelationName, Result,
-    SchemaId, Table,
+    Catalog, Column, Error, ErrorKind, FragmentBounds, FragmentId, NamedObject, RelationId, RelationName, RestorePlan,
+    RestoreScope, Result, SchemaId, Table,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) fn create(catalog: &mut Catalog, plan: &RestorePlan, schema: SchemaId
         }
         new_ids.insert(fragment.id, FragmentId(catalog.fresh_id()?));
     }
-    let keeps_oids = plan.scope == RestoreScope::Cluster && partition_oids::are_needed(&plan.source);
+    let keeps_oids = plan.scope == RestoreScope::Cluster && partition_oids::are_needed(&plan.source.tables);
     let renumber = |id: &mut FragmentId| *id = new_ids.get(id).copied().unwrap_or(*id);
     for source in plan.tables() {
         limits::check("tables", catalog.tables.len(), limits::MAX_RELATIONS)?;
@@ -76,6 +76,6 @@ pub(super) fn with_loaded_fragments(catalog: &Catalog, schema: SchemaId, source:
 
 pub(super) fn discard(catalog: &mut Catalog, schema: SchemaId) {
     let tables: Vec<_> = catalog.tables.values().filter(|table| table.name.schema() == schema).cloned().collect();
-    tables.iter().for_each(|table| catalog.remove_table_entries(table));
+    tables.iter().for_each(|table| remove::remove_table_entries(catalog, table));
     catalog.schemas.remove(&schema);
 }

@@ -3,7 +3,8 @@
 //! Invariant: no existing object changes. The table uses an existing type or collation only if that reads the stored
 //! values and index keys as the original did.
 
-use super::super::{names, user_types};
+use crate::catalog::apply::user_types;
+use crate::catalog::objects::names;
 use crate::{
     Catalog, Collation, CollationRef, DatabaseId, Error, ErrorKind, FragmentBounds, Fragmentation, Generated,
     NamedObject, RelationId, RelationName, Result, Sequence, Table, TypeCommand, TypeKind, TypeRef, multirange_oid,
@@ -15,7 +16,7 @@ use std::sync::Arc;
 pub(super) fn detach(source: &mut Catalog, id: RelationId, warnings: &mut BTreeSet<String>) -> Result<()> {
     let table = source.tables.get(&id).ok_or_else(|| Error::internal(format!("the backup has no table {id}")))?;
     let mut table = Table::clone(table);
-    if table.name.system_name().is_some() || source.broker_topic(id).is_some() {
+    if table.name.system_name().is_some() || source.topics.broker_topic(id).is_some() {
         return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot restore \"{}\" by itself", table.name))
             .detail("It is a system table, or a topic whose events are stored on a broker."));
     }
@@ -24,7 +25,7 @@ pub(super) fn detach(source: &mut Catalog, id: RelationId, warnings: &mut BTreeS
         ("foreign keys", !table.foreign_keys.is_empty()),
         ("co-location", is_derived),
         ("triggers", source.triggers.contains_key(&id)),
-        ("policies", !source.policies_of(id).is_empty()),
+        ("policies", !source.row_security.policies_of(id).is_empty()),
         ("grants", source.access.lists.contains_key(&id) || source.access.columns.contains_key(&id)),
         ("topic settings", source.topics.contains_key(&id)),
         ("defining query", source.materialized.contains_key(&id)),
@@ -52,7 +53,7 @@ pub(super) fn sequences(source: &Catalog, table: RelationId) -> impl Iterator<It
     source.sequences.values().filter(move |sequence| {
         let mut columns = source.tables.get(&table).into_iter().flat_map(|table| &table.columns);
         sequence.owned_by.is_some_and(|(owner, _)| owner == table)
-            || columns.any(|column| source.sequence_of(column).is_some_and(|used| used.id == sequence.id))
+            || columns.any(|column| source.sequences.of_column(column).is_some_and(|used| used.id == sequence.id))
     })
 }
 
@@ -65,12 +66,12 @@ pub(super) fn install(
     name: &RelationName,
 ) -> Result<()> {
     names::check(name)?;
-    catalog.check_name_unused(name).map_err(|error| error.hint("Choose another name with RESTORE TABLE … AS …."))?;
+    catalog.names.check_unused(name).map_err(|error| error.hint("Choose another name with RESTORE TABLE … AS …."))?;
     let (id, old_name) = (table.id, std::mem::replace(&mut table.name, name.clone()));
     catalog.names.insert(name.clone(), NamedObject::Table(id));
-    let database = catalog.database_of(name.schema());
-    let original = source.tables.get(&old_id).map_or(database, |old| source.database_of(old.name.schema()));
-    if catalog.default_order(database) != source.default_order(original) {
+    let database = catalog.schemas.database_of(name.schema());
+    let original = source.tables.get(&old_id).map_or(database, |old| source.schemas.database_of(old.name.schema()));
+    if catalog.databases.default_order(database) != source.databases.default_order(original) {
         let message = format!("cannot restore table \"{name}\" into a database with another default collation");
         return Err(Error::new(ErrorKind::CollationMismatch, message)
             .detail("Its constraints and indexes can depend on the collation.")
@@ -119,7 +120,7 @@ impl Importer<'_> {
     fn register(&mut self, old: &str, object: NamedObject) -> String {
         let mut name = self.name.sibling(&self.part_name(old));
         if names::check(&name).is_err() || self.catalog.names.contains_key(&name) {
-            name = name.sibling(&self.catalog.choose_name(&name, "", "restored"));
+            name = name.sibling(&self.catalog.names.choose(&name, "", "restored"));
         }
         self.catalog.names.insert(name.clone(), object);
         name.to_string()
@@ -169,7 +170,7 @@ impl Importer<'_> {
 
     /// Translates a name of the backup. If its schema does not exist, the table's schema stands for it.
     fn local_name(&self, old: &RelationName) -> RelationName {
-        let schema = self.catalog.schema(self.database, self.source.schema_name(old.schema()));
+        let schema = self.catalog.schemas.named(self.database, self.source.schemas.name_of(old.schema()));
         RelationName::new(schema.map_or(self.name.schema(), |schema| schema.id), old)
     }
 
@@ -195,11 +196,11 @@ impl Importer<'_> {
             TypeKind::Composite(fields) => fields.iter_mut().try_for_each(|field| self.import_type(&mut field.ty))?,
             TypeKind::Range { subtype, .. } => self.import_type(subtype)?,
         }
-        let is_new = self.catalog.user_type(&name).is_none();
+        let is_new = self.catalog.types.named(&name).is_none();
         if is_new {
             user_types::apply(self.catalog, &TypeCommand::Create { name: name.clone(), kind: kind.clone() })?;
         }
-        let existing = self.catalog.user_type(&name).filter(|existing| accepts_values_of(&existing.kind, &kind));
+        let existing = self.catalog.types.named(&name).filter(|existing| accepts_values_of(&existing.kind, &kind));
         let id = existing.ok_or_else(|| self.mismatch("type", &name))?.id;
         if is_new {
             self.copy_owner(old_id, id);
@@ -211,9 +212,13 @@ impl Importer<'_> {
         let old = self.source.relation_name(old_id).ok_or_else(|| user_types::undefined(old_id))?;
         let name = self.local_name(old);
         let id = self.catalog.table_named(&name).map_err(|error| error.hint("Restore that table first."))?.id;
-        let mut fields = self.source.type_components(old_id);
+        let mut fields = self.source.objects().type_components(old_id);
         fields.iter_mut().try_for_each(|field| self.import_type(field))?;
-        if self.catalog.type_components(id).starts_with(&fields) { Ok(id) } else { Err(self.mismatch("type", &name)) }
+        if self.catalog.objects().type_components(id).starts_with(&fields) {
+            Ok(id)
+        } else {
+            Err(self.mismatch("type", &name))
+        }
     }
 
     fn import_collation(&mut self, old_id: RelationId) -> Result<RelationId> {
@@ -221,7 +226,7 @@ impl Importer<'_> {
         let old =
             Collation::clone(old.ok_or_else(|| Error::internal(format!("the backup has no collation {old_id}")))?);
         let name = self.local_name(&old.name);
-        let id = match self.catalog.collation(&name) {
+        let id = match self.catalog.collations.named(&name) {
             Some(existing) => existing.id,
             None => RelationId(self.catalog.fresh_id()?),
         };

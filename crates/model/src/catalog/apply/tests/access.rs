@@ -53,8 +53,14 @@ impl Script {
     }
 
     fn acl_letters(&self, role: &str, relation: &str) -> String {
-        let id = self.catalog.secured_relation(RelationName::public(relation)).expect("the relation should exist");
-        self.catalog.privileges_of(role, Securable::Relation(id)).iter().map(|(_, letter, _)| letter).collect()
+        let id =
+            self.catalog.names().secured_relation(RelationName::public(relation)).expect("the relation should exist");
+        self.catalog
+            .security()
+            .privileges_of(role, Securable::Relation(id))
+            .iter()
+            .map(|(_, letter, _)| letter)
+            .collect()
     }
 }
 
@@ -103,35 +109,44 @@ fn members_inherit_role_privileges() {
         ("".into(), "".into()),
         "NOINHERIT requires SET ROLE"
     );
-    assert!(s.catalog.is_member("cem", "staff") && !s.catalog.has_privileges_of_role("cem", "staff"));
-    assert!(!s.catalog.is_administrator("cem"));
+    assert!(
+        s.catalog.security().is_member("cem", "staff") && !s.catalog.security().has_privileges_of_role("cem", "staff")
+    );
+    assert!(!s.catalog.security().is_administrator("cem"));
     s.ok(role(ADMIN_ROLE));
     s.ok(member(ADMIN_ROLE, "cem"));
-    assert!(s.catalog.is_administrator("cem") && !s.catalog.is_administrator("bob"));
+    assert!(s.catalog.security().is_administrator("cem") && !s.catalog.security().is_administrator("bob"));
     // SET ROLE also reaches roles whose privileges are not inherited.
-    assert!(s.catalog.may_become_administrator(ADMIN_ROLE) && !s.catalog.may_become_administrator("bob"));
+    assert!(
+        s.catalog.security().may_become_administrator(ADMIN_ROLE)
+            && !s.catalog.security().may_become_administrator("bob")
+    );
     s.ok(member(ADMIN_ROLE, "staff"));
-    assert!(!s.catalog.is_administrator("bob") && s.catalog.may_become_administrator("bob"));
-    assert!(!s.catalog.may_become_administrator("ann"));
+    assert!(!s.catalog.security().is_administrator("bob") && s.catalog.security().may_become_administrator("bob"));
+    assert!(!s.catalog.security().may_become_administrator("ann"));
     s.ok(member(BOOTSTRAP_ROLE, "ann"));
-    assert!(!s.catalog.is_superuser("ann") && s.catalog.may_become_administrator("ann"));
+    assert!(!s.catalog.roles().is_superuser("ann") && s.catalog.security().may_become_administrator("ann"));
     s.ok(CatalogCommand::RevokeRole {
         role: "staff".into(),
         member: "bob".into(),
         admin_only: false,
         options: Default::default(),
     });
-    assert!(!s.catalog.is_member("cem", "staff"));
+    assert!(!s.catalog.security().is_member("cem", "staff"));
 }
 
 #[test]
 fn revoke_cascades_to_dependent_grants() {
     let mut s = Script::with_roles();
-    let id = Securable::Relation(s.catalog.secured_relation("t").expect("t"));
+    let id = Securable::Relation(s.catalog.names().secured_relation("t").expect("t"));
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "ann", Some("bob"), true)));
-    assert_eq!(s.catalog.grantor_for("bob", id, Privileges::TABLE), ("bob".into(), Privileges::SELECT));
-    assert_eq!(s.catalog.grantor_for("cem", id, Privileges::TABLE).1, Privileges::NONE);
-    assert_eq!(s.catalog.grantor_for("atoll", id, Privileges::SELECT).0, "ann", "a superuser grants as the owner");
+    assert_eq!(s.catalog.security().grantor_for("bob", id, Privileges::TABLE), ("bob".into(), Privileges::SELECT));
+    assert_eq!(s.catalog.security().grantor_for("cem", id, Privileges::TABLE).1, Privileges::NONE);
+    assert_eq!(
+        s.catalog.security().grantor_for("atoll", id, Privileges::SELECT).0,
+        "ann",
+        "a superuser grants as the owner"
+    );
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "bob", Some("cem"), true)));
     let circular = CatalogCommand::Grant(grant("t", Privileges::SELECT, "cem", Some("bob"), true));
     assert_eq!(s.error_of(circular), "0LP01 grant options cannot be granted back to your own grantor");
@@ -141,7 +156,7 @@ fn revoke_cascades_to_dependent_grants() {
     assert_eq!(s.error_of(revoke_command(from_bob(), false)), "2BP01 dependent privileges exist");
     s.ok(revoke_command(from_bob(), true));
     assert_eq!((s.acl_letters("bob", "t"), s.acl_letters("cem", "t")), ("".into(), "".into()));
-    assert_eq!(s.catalog.stored_acl(id).map(Vec::len), Some(1), "only the owner's entry remains");
+    assert_eq!(s.catalog.access().stored_acl(id).map(Vec::len), Some(1), "only the owner's entry remains");
     // DROP OWNED always cascades.
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "ann", Some("bob"), true)));
     s.ok(grant_command("t", Privileges::SELECT, "bob", Some("cem")));
@@ -167,7 +182,10 @@ fn referenced_roles_cannot_be_dropped() {
         "2BP01 cannot drop objects owned by role atoll because they are required by the database system"
     );
     s.ok(CatalogCommand::ReassignOwned { database: DatabaseId::DEFAULT, from: "ann".into(), to: "atoll".into() });
-    assert_eq!(s.catalog.effective_acl(Securable::Relation(s.table("t").id))[0].grantee.as_deref(), Some("atoll"));
+    assert_eq!(
+        s.catalog.security().effective_acl(Securable::Relation(s.table("t").id))[0].grantee.as_deref(),
+        Some("atoll")
+    );
     s.ok(drop("ann"));
     assert_eq!(s.error_of(role("pg_x")), "42939 role name \"pg_x\" is reserved");
 }
@@ -180,7 +198,7 @@ fn privileges_follow_their_objects() {
     assert_eq!(s.acl_letters("bob", "t_n_seq"), "U", "the grant must survive the change of sequence ID");
     s.create(on_sites(table("u", "id integer key"), &["bj"]));
     s.ok(set_owner_command("u", "ann"));
-    assert_eq!(s.catalog.owner_of(s.table("u").id), "ann");
+    assert_eq!(s.catalog.security().owner_of(s.table("u").id), "ann");
     s.ok(CatalogCommand::DropTable { name: "t".into(), cascade: false });
     s.ok(CatalogCommand::DropTable { name: "u".into(), cascade: false });
     assert!(s.catalog.access.is_empty());
@@ -197,8 +215,8 @@ fn reads_catalog_without_owners() {
     let atoll = serde_json::json!({ "name": "atoll", "login": true, "superuser": true, "password": null });
     object.insert("roles".into(), serde_json::json!({ "atoll": atoll }));
     let read: Catalog = serde_json::from_value(stored).expect("the catalog should deserialize");
-    assert_eq!(read.owner_of(s.table("t").id), BOOTSTRAP_ROLE);
-    assert!(read.is_superuser("atoll") && read.roles["atoll"].inherit);
+    assert_eq!(read.security().owner_of(s.table("t").id), BOOTSTRAP_ROLE);
+    assert!(read.roles().is_superuser("atoll") && read.roles["atoll"].inherit);
     s.ok(role("ann"));
     s.ok(set_owner_command("t", "ann"));
     let round_tripped: Catalog =
@@ -210,10 +228,10 @@ fn reads_catalog_without_owners() {
 fn predefined_roles_imply_privileges_and_need_format_11() {
     let with_member = |role: &str| {
         let mut s = Script::with_roles();
-        assert!(s.catalog.written_format() < 11 && !s.catalog.is_protected_role("bob"));
+        assert!(s.catalog.written_format() < 11 && !s.catalog.security().is_protected_role("bob"));
         s.ok(member(role, "staff"));
         s.ok(member("staff", "bob"));
-        assert!(s.catalog.written_format() == 11 && s.catalog.is_protected_role("bob"));
+        assert!(s.catalog.written_format() == 11 && s.catalog.security().is_protected_role("bob"));
         s
     };
     for (role, on_table, on_sequence) in [
@@ -227,7 +245,7 @@ fn predefined_roles_imply_privileges_and_need_format_11() {
         assert_eq!(s.acl_letters("cem", "t"), "");
     }
     let s = with_member("pg_monitor");
-    assert!(s.catalog.has_privileges_of_role("bob", "pg_read_all_stats"));
+    assert!(s.catalog.security().has_privileges_of_role("bob", "pg_read_all_stats"));
     assert!(s.error_of(member("bob", "pg_read_all_stats")).starts_with("0LP01"));
     assert!(s.error_of(set_owner_command("t", "pg_monitor")).starts_with("0A000"));
 

@@ -13,7 +13,7 @@ pub(super) fn cluster(nodes: u16) -> Script {
     script.ok(CatalogCommand::SetClusterSettings(ClusterSettings::NEW_CLUSTER));
     let mut members: Vec<SiteId> = script.catalog.sites.keys().copied().collect();
     for node in 1..=nodes {
-        script.ok(script.catalog.create_default_group(NodeId(node), &members));
+        script.ok(script.catalog.placement().create_default_group(NodeId(node), &members));
         members.rotate_left(1);
     }
     script
@@ -24,7 +24,8 @@ fn plain(name: &str) -> NewTable {
 }
 
 fn sites(catalog: &Catalog, table: &Table) -> String {
-    let names = |fragment: &Fragment| Vec::from_iter(fragment.replicas.iter().map(|site| catalog.site_name(*site)));
+    let names =
+        |fragment: &Fragment| Vec::from_iter(fragment.replicas.iter().map(|site| catalog.sites().name_of(*site)));
     Vec::from_iter(table.fragments.iter().map(|fragment| names(fragment).join("+"))).join(" ")
 }
 
@@ -42,7 +43,7 @@ fn only_tables_without_placement_options_use_default_groups() {
     assert_eq!(placed(script, NewTable { replicas: 2, ..plain("c") }), "n1+n2 n2+n3 n3+n1");
     assert_eq!(placed(script, NewTable { sites: vec!["n2".into()], ..plain("d") }), "n2 n2 n2");
     let quorum = NewTable { replication: Replication::Quorum, replicas: 3, ..plain("q") };
-    assert!(!cluster(2).catalog.places_on_default_groups(&quorum));
+    assert!(!cluster(2).catalog.placement().places_on_default_groups(&quorum));
     assert_eq!(placed(script, quorum), "default_1 default_2 default_3");
     script.ok(CatalogCommand::CreateResponseTable);
     script.ok(CatalogCommand::CreateBlobs);
@@ -68,7 +69,7 @@ fn partitions_follow_the_default_that_their_table_was_created_with() {
 #[test]
 fn table_is_rejected_rather_than_unreplicated_without_default_groups() {
     let mut script = cluster(1);
-    let second = script.catalog.create_default_group(NodeId(1), &script.catalog.embedded_sites());
+    let second = script.catalog.placement().create_default_group(NodeId(1), &script.catalog.sites().embedded());
     assert_eq!(script.error_of(second), "42710 node 1 already has default replica group \"default_1\"");
     script.ok(CatalogCommand::DropSite { name: "default_1".into() });
     assert_eq!(script.create_error(plain("t")), "55000 there is no default replica group");
@@ -97,7 +98,7 @@ fn layout_changes_keep_the_default_unless_they_contradict_it() -> Result<()> {
         script.create(plain("t"));
         script.create(NewTable { sites: vec!["n1".into()], ..plain("pinned") });
         let mut command = CatalogCommand::Layout { table: name.into(), step: LayoutStep::Begin(Box::new(request)) };
-        let groups = script.catalog.allocate_to_groups(&mut command)?;
+        let groups = allocate_to_groups(&script.catalog, &mut command)?;
         groups.into_iter().chain([command]).for_each(|command| script.ok(command));
         let table = script.table(name);
         assert_eq!(sites(&script.catalog, &table.with_target_layout()), expected);
@@ -120,7 +121,7 @@ fn new_tables_join_the_unspread_tables_of_their_database() {
     script.ok(CatalogCommand::SetClusterSettings(ClusterSettings::NEW_CLUSTER));
     assert_eq!(placed(script, without_options("b")), "default_2");
     for (fragment, expected) in [("a_0", true), ("a_11", true), ("a_12", false), ("a_01", false), ("a", false)] {
-        assert_eq!(script.catalog.unspread_table_of(None, fragment).is_some(), expected, "{fragment}");
+        assert_eq!(script.catalog.placement().unspread_table_of(None, fragment).is_some(), expected, "{fragment}");
     }
 }
 

@@ -63,14 +63,14 @@ fn a_replica_group_has_one_member_per_node() -> Result<()> {
     for new in [unfragmented("w", Replication::Quorum), NewTable { replication: Replication::Quorum, ..hashed("h", 3) }]
     {
         let mut command = CatalogCommand::CreateTable(Box::new(new));
-        let groups = script.catalog.allocate_to_groups(&mut command)?;
+        let groups = allocate_to_groups(&script.catalog, &mut command)?;
         groups.into_iter().chain([command]).for_each(|command| script.ok(command));
     }
     assert_eq!(script.fragments("w"), ["w [all] @ a1_c2_d3_group"]);
     assert_eq!(script.fragments("h"), ["h_0 [0/2] @ a1_c2_d3_group", "h_1 [1/2] @ a1_c2_d3_group"]);
 
     let mut command = CatalogCommand::CreateTable(Box::new(unfragmented("w", Replication::Quorum)));
-    let error = cluster(&["a1", "b1", "c2"]).catalog.allocate_to_groups(&mut command).expect_err("only two nodes");
+    let error = allocate_to_groups(&cluster(&["a1", "b1", "c2"]).catalog, &mut command).expect_err("only two nodes");
     assert_eq!(error.message(), "replication = 'quorum' requires 3 sites for this table, but found 2");
     Ok(())
 }

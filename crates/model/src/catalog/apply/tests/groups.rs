@@ -52,7 +52,7 @@ impl Script {
     /// created.
     #[track_caller]
     fn with_groups(&mut self, mut command: CatalogCommand) -> usize {
-        let groups = self.catalog.allocate_to_groups(&mut command).unwrap_or_else(|e| panic!("{e}"));
+        let groups = allocate_to_groups(&self.catalog, &mut command).unwrap_or_else(|e| panic!("{e}"));
         let created = groups.len();
         groups.into_iter().chain([command]).for_each(|command| self.ok(command));
         created
@@ -65,7 +65,7 @@ impl Script {
 
     #[track_caller]
     fn group_allocation_error(&self, table: NewTable) -> String {
-        match self.catalog.allocate_to_groups(&mut CatalogCommand::CreateTable(Box::new(table))) {
+        match allocate_to_groups(&self.catalog, &mut CatalogCommand::CreateTable(Box::new(table))) {
             Ok(groups) => panic!("accepted: {groups:?}"),
             Err(e) => format!("{} {}", e.kind().sqlstate(), e.message()),
         }
@@ -170,7 +170,7 @@ fn move_between_overlapping_groups_replaces_fragment_id() {
     script.ok(step(RepartitionStep::Switch));
     let new = script.table("t").fragments[0].clone();
     assert!(new.id != old.id && new.name == old.name && new.bounds == old.bounds);
-    assert_eq!(script.catalog.site_name(new.replicas[0]), "h");
+    assert_eq!(script.catalog.sites().name_of(new.replicas[0]), "h");
 
     script.ok(begin("g"));
     script.ok(drop_site("g"));

@@ -1,22 +1,23 @@
 //! Tests that a command visits only what it changes, and has the same result as if it checked everything.
 
 use super::*;
+use crate::catalog::apply::apply_and_check;
 use crate::persistent_map::tests::{random, take_visits};
 
 /// Applies a command, and compares the outcome and the index with those that are computed from scratch.
 #[track_caller]
 pub(super) fn apply_and_compare(catalog: &Catalog, command: &CatalogCommand) -> Result<Catalog> {
     let without_index = |catalog: &Catalog| Catalog { lookups: LookupCache::default(), ..catalog.clone() };
-    let expected = without_index(catalog).apply_and_check(command, &Catalog::initial());
+    let expected = apply_and_check(&without_index(catalog), command, &Catalog::initial());
     let outcome = catalog.apply(command);
     assert_eq!(outcome.as_ref().map_err(Error::message), expected.as_ref().map_err(Error::message), "{command:?}");
     let next = outcome?;
-    let (updated, rebuilt) = (next.lookups(), without_index(&next).lookups());
+    let (updated, rebuilt) = (next.tags().lookups(), without_index(&next).tags().lookups());
     assert_eq!(updated.tagged, rebuilt.tagged, "{command:?}");
     for id in catalog.tables.keys().chain(next.tables.keys()) {
         assert_eq!(updated.dependents(*id), rebuilt.dependents(*id), "{command:?}");
         let keys = next.tables.values().flat_map(|child| &child.foreign_keys).filter(|key| key.parent == *id);
-        assert!(next.references_to(*id).map(|(_, key)| key).eq(keys), "{command:?}");
+        assert!(next.tags().references_to(*id).map(|(_, key)| key).eq(keys), "{command:?}");
     }
     Ok(next)
 }
@@ -122,7 +123,7 @@ fn commands_do_not_visit_unrelated_objects() -> Result<()> {
             let visits = take_visits();
             assert!(visits < 1000, "{visits} visits for {command:?}");
         }
-        assert_eq!(catalog.texts_mentioning(&["T12".into()]).len(), 1);
+        assert_eq!(catalog.tags().texts_mentioning(&["T12".into()]).len(), 1);
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ fn rebuild(site: &str) -> CatalogCommand {
 }
 
 fn tables_with_lost_fragments(script: &Script) -> Vec<String> {
-    script.catalog.lost_fragments().map(|(table, _)| table.name.to_string()).collect()
+    script.catalog.placement().lost_fragments().map(|(table, _)| table.name.to_string()).collect()
 }
 
 #[test]

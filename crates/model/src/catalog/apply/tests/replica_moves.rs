@@ -113,8 +113,8 @@ fn rejects_invalid_moves() {
 #[test]
 fn stale_replica_rejoins_and_is_promoted() {
     let mut script = replicated_table(OnReplicaDown::CatchUp);
-    let serving = script.catalog.site("hk").expect("hk").id;
-    assert!(script.catalog.can_mark_site_stale(serving, false));
+    let serving = script.catalog.sites().named("hk").expect("hk").id;
+    assert!(script.catalog.placement().can_mark_site_stale(serving, false));
     script.ok(mark_stale_command("hk"));
     assert_eq!(replicas_of(&script, "be_read", 0), "bj |  | hk");
     // The last serving replica cannot be marked stale.

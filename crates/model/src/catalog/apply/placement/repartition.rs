@@ -1,0 +1,130 @@
+//! Applies the steps of a repartition (a split or merge) to all co-located tables.
+//!
+//! Invariant: the target fragments (the new fragments that will replace the source fragments) are built from the table
+//! definitions as of the start of the repartition. Any other change to one of these tables aborts the repartition.
+
+use super::repartition_plan::RepartitionPlan;
+use super::{layout, repartition_plan};
+use crate::catalog::apply::errors;
+use crate::catalog::apply::errors::prerequisite_error;
+use crate::catalog::objects::limits;
+use crate::{
+    Catalog, Error, Fragment, FragmentBounds, FragmentId, Fragmentation, NamedObject, RelationId, RelationName,
+    Repartition, RepartitionOp, RepartitionStep, Result, Tag,
+};
+use std::sync::Arc;
+
+pub(crate) fn apply_repartition_step(
+    catalog: &mut Catalog,
+    table: &RelationName,
+    step: &RepartitionStep,
+) -> Result<()> {
+    let named_table = catalog.table_named(table)?;
+    let root = catalog.tables.root_of(&named_table).clone();
+    let changing = catalog.placement().changing_tables(root.id);
+    match (step, changing.first().and_then(|head| head.repartitioning.in_progress.as_ref())) {
+        (RepartitionStep::Begin { operation, by_load, down_sites }, _) => {
+            errors::check_idle(catalog, &root)?;
+            if !matches!(operation, RepartitionOp::Move { .. }) {
+                catalog.placement().check_may_be_split(&root)?;
+            }
+            errors::check_all_serve(&root)?;
+            let plan = repartition_plan::plan_repartition(catalog, &root, operation, down_sites)?;
+            begin_repartition(catalog, root.id, &plan, *by_load)
+        }
+        (_, None) => Err(prerequisite_error(format!("no fragment of table \"{table}\" is being split or merged"))),
+        (RepartitionStep::Switch, Some(_)) => changing.iter().try_for_each(|table| match table.target_layout() {
+            Some(target) => layout::switch(catalog, table, target),
+            None => switch_to_targets(catalog, table.id),
+        }),
+        (RepartitionStep::Abort, Some(_)) => {
+            repartition_plan::abort_repartition(catalog, &catalog.placement().co_located(root.id));
+            Ok(())
+        }
+    }
+}
+
+fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &RepartitionPlan, by_load: bool) -> Result<()> {
+    for table in catalog.placement().co_located_tables(root) {
+        let parents: Vec<FragmentId> = match table.fragmentation {
+            Fragmentation::Derived { parent, direct: false, .. } => catalog
+                .tables
+                .get(&parent)
+                .iter()
+                .flat_map(|parent| parent.target_fragments())
+                .map(|target| target.id)
+                .collect(),
+            _ => vec![],
+        };
+        let (mut targets, mut names) = (vec![], vec![]);
+        for (position, target) in plan.targets.iter().enumerate() {
+            let name = repartition_plan::choose_target_name(&catalog.names, &table, &plan.sources, target.name, &names);
+            names.push(name.clone());
+            targets.push(Fragment {
+                id: FragmentId(catalog.fresh_id()?),
+                name,
+                bounds: parents.get(position).map_or_else(|| target.bounds.clone(), |id| FragmentBounds::Derived(*id)),
+                replicas: target.sites.clone(),
+                adopted: Default::default(),
+                joining: Default::default(),
+                stale_replicas: Default::default(),
+                lost: false,
+                original_id: None,
+            });
+        }
+        let sources = plan.sources.iter().map(|position| table.fragments[*position].id).collect();
+        let mut table = Arc::unwrap_or_clone(table);
+        table.repartitioning.in_progress =
+            Some(Repartition { sources, targets: targets.into(), by_load, layout: None });
+        catalog.tables.insert(table.id, Arc::new(table));
+    }
+    Ok(())
+}
+
+fn switch_to_targets(catalog: &mut Catalog, id: RelationId) -> Result<()> {
+    let Some(old) = catalog.tables.get(&id).cloned() else { return Ok(()) };
+    let mut table = (*old).clone();
+    let (Some(Repartition { sources, targets, by_load, .. }), Some(&first)) =
+        (table.repartitioning.in_progress.take(), old.source_positions().first())
+    else {
+        return Err(Error::internal(format!(
+            "table \"{}\" has no target fragments although its parent is being repartitioned",
+            table.name
+        )));
+    };
+    if repartition_plan::is_declared_fragment(catalog, &old, &old.fragments[first].name) {
+        for source in old.fragments.partitions().filter(|f| sources.contains(&f.id)) {
+            catalog.names.remove(&old.name.sibling(&source.name));
+        }
+        for target in targets.partitions() {
+            catalog.names.check_unused(&old.name.sibling(&target.name))?;
+            catalog.names.insert(old.name.sibling(&target.name), NamedObject::Fragment(id));
+        }
+    }
+    table.fragments[first] = targets[0].clone();
+    table.fragments.retain(|f| !sources.contains(&f.id));
+    table.fragments.extend_from_slice(&targets[1..]);
+    table.repartitioning.generation += 1;
+    let undoable = &mut table.repartitioning.by_load;
+    undoable.retain(|bounds| targets.iter().all(|target| target.bounds != *bounds));
+    if by_load && sources.len() == 1 && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
+        undoable.push(old.fragments[first].bounds.clone());
+        undoable.drain(..undoable.len().saturating_sub(limits::MAX_FRAGMENTS));
+    }
+    catalog.tables.insert(id, Arc::new(table));
+    Ok(())
+}
+
+/// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`, and
+/// every move whose target site was dropped.
+pub(crate) fn abort_invalidated_repartitions(catalog: &mut Catalog, before: &Catalog) {
+    for table in before.tags().tables(Tag::Changing).filter(|table| table.repartitioning.in_progress.is_some()) {
+        let co_located = before.placement().co_located(table.id);
+        let is_same = |id| catalog.tables.get(id).zip(before.tables.get(id)).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        let mut sites = table.target_fragments().iter().flat_map(|target| &target.replicas);
+        let lacks_site = table.is_moving_by_repartition() && sites.any(|site| !catalog.sites.contains_key(site));
+        if lacks_site || !co_located.iter().all(is_same) || catalog.placement().co_located(table.id) != co_located {
+            repartition_plan::abort_repartition(catalog, &co_located);
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! The commands that define tables and their parts.
+
+mod adopt;
+pub(super) mod alter;
+pub(super) mod columns;
+pub(super) mod create;
+mod foreign_keys;
+pub(super) mod fragments;
+pub(super) mod indexes;
+pub(super) mod key_comparison;
+pub(super) mod leaderless;
+pub(super) mod materialized;
+pub(super) mod partition_oids;
+pub(super) mod rebuild;
+
+pub use leaderless::check_mergeable;
+pub use rebuild::check_can_rebuild;

@@ -1,0 +1,15 @@
+//! The objects that describe the cluster itself: sites, replica groups, settings and repositories.
+
+mod change_log;
+mod group;
+mod repository;
+mod settings;
+mod site;
+mod sites;
+
+pub use change_log::ChangeLog;
+pub use group::{GroupOptions, Quorum, name_in_option};
+pub use repository::{Repositories, Repository, RepositoryChange, normalize_prefix};
+pub use settings::{ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings};
+pub use site::{OptionChange, Site, SiteEngine};
+pub use sites::{DEFAULT_SITE, Services, Sites};

@@ -1,0 +1,171 @@
+//! References to objects of any kind, and the commands that apply to many kinds.
+//!
+//! Invariant: an object has one [`ObjectId`], except that a key is both a constraint and an index. The parts of a
+//! relation are identified by name, so renaming a part changes its ID.
+
+use crate::{ColumnId, DatabaseId, NewColumn, NewIndex, NewSequence, RelationId, RelationName, SchemaId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Identifies an object of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ObjectId {
+    /// A database.
+    Database(DatabaseId),
+    /// A role.
+    Role(String),
+    /// A schema.
+    Schema(SchemaId),
+    /// An installed extension.
+    Extension(RelationId),
+    /// A table, topic, materialized view, view, sequence or endpoint.
+    Relation(RelationId),
+    /// A declared fragment of a table.
+    Fragment(RelationId, String),
+    /// A consumer.
+    Consumer(RelationId),
+    /// A column. The columns of views and composite types are numbered by position, starting at 1.
+    Column(RelationId, ColumnId),
+    /// The default of a column.
+    Default(RelationId, ColumnId),
+    /// An index of a table.
+    Index(RelationId, String),
+    /// A constraint of a table or domain.
+    Constraint(RelationId, String),
+    /// A trigger of a table or view.
+    Trigger(RelationId, String),
+    /// A policy of a table.
+    Policy(RelationId, String),
+    /// A user-defined type.
+    Type(RelationId),
+    /// A function, procedure or aggregate.
+    Routine(RelationId),
+    /// A collation.
+    Collation(RelationId),
+}
+
+impl ObjectId {
+    /// Returns the relation or type of which this object is a part.
+    pub fn parent(&self) -> Option<RelationId> {
+        match self {
+            ObjectId::Fragment(id, _)
+            | ObjectId::Column(id, _)
+            | ObjectId::Default(id, _)
+            | ObjectId::Index(id, _)
+            | ObjectId::Constraint(id, _)
+            | ObjectId::Trigger(id, _)
+            | ObjectId::Policy(id, _) => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// Returns the ID of a member of a schema, or that of the parent for a part.
+    pub fn root(&self) -> Option<RelationId> {
+        match self {
+            ObjectId::Extension(id)
+            | ObjectId::Relation(id)
+            | ObjectId::Consumer(id)
+            | ObjectId::Type(id)
+            | ObjectId::Routine(id)
+            | ObjectId::Collation(id) => Some(*id),
+            _ => self.parent(),
+        }
+    }
+}
+
+/// A change to an existing object. The caller checks privileges, and updates the SQL texts that name the object.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ObjectCommand {
+    /// Removes a routine, collation, extension, trigger or policy, or the default of a view's column.
+    Remove(ObjectId),
+    /// Renames an object other than a database, role, schema or type.
+    Rename {
+        /// The object.
+        object: ObjectId,
+        /// The new name.
+        name: String,
+    },
+    /// Moves a relation, routine, collation or extension. A table takes its indexes, fragments and sequences along.
+    SetSchema {
+        /// The object.
+        object: ObjectId,
+        /// The new schema.
+        schema: SchemaId,
+    },
+    /// COMMENT ON
+    Comment {
+        /// The object.
+        object: ObjectId,
+        /// The comment, or `None` to remove it.
+        text: Option<String>,
+    },
+    /// Copies the comments on columns and CHECK constraints to those of the same name in another table.
+    CopyComments {
+        /// The source.
+        from: RelationName,
+        /// The target.
+        to: RelationName,
+    },
+    /// Replaces the options of the sequence with the same name. The caller restarts it if its steps or limits change.
+    AlterSequence(NewSequence),
+    /// ALTER SEQUENCE … OWNED BY NONE
+    DisownSequence(RelationName),
+    /// Creates an empty staging table with the new layout of a table, to which the caller copies the rows.
+    BeginRebuild {
+        /// The table.
+        table: RelationName,
+        /// The name of the staging table.
+        staging: RelationName,
+        /// The changes.
+        layout: Box<NewLayout>,
+    },
+    /// Gives a table the layout and the fragments of its staging table, which ceases to exist.
+    FinishRebuild {
+        /// The table.
+        table: RelationName,
+        /// The staging table.
+        staging: RelationName,
+    },
+}
+
+/// The layout of a table after a rebuild.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewLayout {
+    /// New columns, and the new types of existing columns whose values change.
+    pub columns: Vec<NewColumn>,
+    /// The name and the columns of the primary key.
+    pub primary_key: Option<(Option<String>, Vec<String>)>,
+    /// All secondary indexes.
+    pub indexes: Vec<NewIndex>,
+}
+
+/// Descriptions that have no effect on statements.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Annotations {
+    /// The comments that are not in [`Catalog::comments`](crate::Catalog::comments).
+    pub comments: Vec<(ObjectId, String)>,
+    /// PostgreSQL's storage parameters, by table.
+    pub parameters: BTreeMap<RelationId, Vec<(String, String)>>,
+}
+
+impl Annotations {
+    /// Returns the storage parameters of a table.
+    pub fn storage_parameters(&self, table: RelationId) -> &[(String, String)] {
+        self.parameters.get(&table).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns true if there are no annotations.
+    pub fn is_empty(&self) -> bool {
+        self.comments.is_empty() && self.parameters.is_empty()
+    }
+}
+
+/// Returns the keys of an object in [`Catalog::comments`](crate::Catalog::comments).
+pub(crate) fn comment_keys(object: &ObjectId) -> Option<(RelationId, u32)> {
+    match object {
+        ObjectId::Relation(id) => Some((*id, 0)),
+        ObjectId::Column(id, column) => Some((*id, column.0.into())),
+        _ => None,
+    }
+}

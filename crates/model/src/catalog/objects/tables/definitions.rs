@@ -1,0 +1,426 @@
+//! Definitions of tables and their parts in catalog commands. They refer to objects by name because IDs have not been
+//! assigned yet.
+
+use crate::{
+    CollationRef, DeclaredType, Deferral, ForeignKeyOptions, IndexDefinition, IndexKey, LeaderlessChange, Merge,
+    OnReplicaDown, PartitionMember, ReadBalance, ReferentialAction, RelationName, Replication, SYSTEM_SCHEMA,
+    SequenceTraits, SqlType, Value,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The definition of a new table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewTable {
+    /// The table's name.
+    pub name: RelationName,
+    /// The table's columns.
+    pub columns: Vec<NewColumn>,
+    /// Primary key: constraint name (default `<table>_pkey`) and columns.
+    pub primary_key: Option<(Option<String>, Vec<String>)>,
+    /// The secondary indexes, which are usually those of UNIQUE constraints.
+    pub uniques: Vec<NewIndex>,
+    /// CHECK constraints: name (default `<table>_<column>_check`, chosen by the binder) and SQL.
+    pub checks: Vec<(String, String)>,
+    /// Foreign keys.
+    pub foreign_keys: Vec<NewForeignKey>,
+    /// The fragmentation scheme.
+    pub fragmentation: NewFragmentation,
+    /// The sites across which implicit fragments are distributed, or that each hold a replica of an unfragmented table.
+    /// Empty means all embedded sites, or the default groups.
+    pub sites: Vec<String>,
+    /// The number of implicit hash fragments. `None` means one per site in `sites`.
+    pub fragments: Option<u32>,
+    /// True if the statement leaves the layout to the cluster, so that the table may start unspread instead.
+    #[serde(default)]
+    pub may_start_unspread: bool,
+    /// The number of replicas of each implicit fragment.
+    pub replicas: u32,
+    /// The replication protocol.
+    pub replication: Replication,
+    /// True if the statement specifies `replicas` or `replication`, which overrides the cluster's default.
+    #[serde(default)]
+    pub has_explicit_replication: bool,
+    /// Options for the replica groups that are created for the table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub group: BTreeMap<String, String>,
+    /// The policy that selects a replica for reads.
+    pub read_balance: ReadBalance,
+    /// The behavior of writes while a replica's site is down.
+    #[serde(default)]
+    pub on_replica_down: OnReplicaDown,
+    /// True if fragments are split and merged automatically based on load.
+    #[serde(default)]
+    pub auto_split: bool,
+    /// The result cache TTL in seconds. `None` disables caching for results that read the table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_ttl: Option<u64>,
+    /// The existing external table (`schema.name`) to adopt as the only replica of the only fragment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted: Option<String>,
+}
+
+/// The fragmentation scheme of a new table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum NewFragmentation {
+    /// No clause. The table is hash-fragmented on its primary key (or hidden key) across the sites.
+    Default,
+    /// A single fragment with a replica on every site in `sites` (`WITH (sites = …, replication = 'all')`).
+    #[serde(rename = "Copies")]
+    Replicated,
+    /// PARTITION BY LIST (column). Fragments are declared with PARTITION OF.
+    List(String),
+    /// PARTITION BY RANGE (columns). Fragments are declared with PARTITION OF.
+    Range(Vec<String>),
+    /// PARTITION BY HASH (columns). Fragments are created implicitly by `WITH (fragments = n)`, or else declared with
+    /// PARTITION OF.
+    Hash(Vec<String>),
+    /// `colocate_with = parent, colocate_on = column`. The column refers to the parent's fragmentation column or
+    /// primary key.
+    Derived {
+        /// The parent.
+        parent: RelationName,
+        /// The child's column.
+        column: String,
+    },
+}
+
+/// The definition of a new column.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewColumn {
+    /// The collation, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collation: Option<CollationRef>,
+    /// The column's name.
+    pub name: String,
+    /// The type in which sites store the column.
+    pub ty: SqlType,
+    /// The type in SQL, unless it is `ty`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<DeclaredType>,
+    /// NOT NULL.
+    pub not_null: bool,
+    /// DEFAULT, as SQL.
+    pub default: Option<String>,
+    /// GENERATED ALWAYS AS (…) STORED, as SQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expression: Option<String>,
+    /// The value for existing rows in ADD COLUMN, which is the evaluated default.
+    pub missing: Value,
+    /// For an identity or serial column, whether it is GENERATED ALWAYS, and the sequence that it owns.
+    pub identity: Option<(bool, NewSequence)>,
+    /// How concurrent values are merged, in a leaderless table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merge: Option<Merge>,
+    /// True for the column that holds an expression of a partition key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hidden: bool,
+}
+
+impl NewColumn {
+    /// Creates a nullable column without a default.
+    pub fn new(name: impl Into<String>, ty: SqlType) -> Self {
+        NewColumn {
+            name: name.into(),
+            ty,
+            not_null: false,
+            default: None,
+            expression: None,
+            missing: Value::Null,
+            declared: None,
+            collation: None,
+            identity: None,
+            merge: None,
+            hidden: false,
+        }
+    }
+
+    /// Creates a NOT NULL column for a system table.
+    pub(in crate::catalog) fn required(name: &str, ty: SqlType) -> Self {
+        NewColumn { not_null: true, ..NewColumn::new(name, ty) }
+    }
+}
+
+impl NewTable {
+    /// Creates a table definition with the given columns and default settings.
+    pub fn new(name: impl Into<RelationName>, columns: Vec<NewColumn>) -> Self {
+        NewTable {
+            name: name.into(),
+            columns,
+            primary_key: None,
+            uniques: vec![],
+            checks: vec![],
+            foreign_keys: vec![],
+            fragmentation: NewFragmentation::Default,
+            sites: vec![],
+            fragments: None,
+            may_start_unspread: false,
+            replicas: 1,
+            replication: Replication::All,
+            has_explicit_replication: false,
+            group: BTreeMap::new(),
+            read_balance: ReadBalance::RoundRobin,
+            on_replica_down: OnReplicaDown::default(),
+            auto_split: false,
+            cache_ttl: None,
+            adopted: None,
+        }
+    }
+
+    /// Creates the definition of a system table.
+    pub(in crate::catalog) fn system_table(name: RelationName, columns: Vec<NewColumn>, key: &[&str]) -> Self {
+        // The prefix keeps the constraint name from colliding with a table name.
+        let key_name = name.replacen(SYSTEM_SCHEMA, &format!("{SYSTEM_SCHEMA}key_"), 1);
+        let key = key.iter().map(|&name| name.to_owned()).collect();
+        NewTable { primary_key: Some((Some(key_name), key)), ..NewTable::new(name, columns) }
+    }
+}
+
+/// The definition of a new index.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewIndex {
+    /// The index's name. Defaults to `<table>_<columns>_idx` (or `_key`), with a number appended if that is taken.
+    pub name: Option<String>,
+    /// The indexed columns.
+    pub columns: Vec<String>,
+    /// UNIQUE.
+    pub unique: bool,
+    /// True if the index implements a constraint.
+    pub constraint: bool,
+    /// The declaration, unless `columns` and `unique` say it all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Box<IndexDefinition<String>>>,
+    /// True if the index starts out [invalid](crate::Index::invalid), and later transactions build it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub concurrently: bool,
+}
+
+impl NewIndex {
+    /// Creates a non-unique index with a generated name.
+    pub fn new(columns: Vec<String>) -> Self {
+        NewIndex { name: None, columns, unique: false, constraint: false, definition: None, concurrently: false }
+    }
+
+    /// Creates the command's form of a declaration.
+    pub fn declare(name: Option<String>, definition: IndexDefinition<String>, constraint: bool) -> Self {
+        let columns: Vec<String> = definition.keys.iter().filter_map(IndexKey::column).cloned().collect();
+        let unique = definition.unique;
+        let definition = (definition != IndexDefinition::plain(&columns, unique)).then(|| Box::new(definition));
+        NewIndex { name, columns, unique, constraint, definition, concurrently: false }
+    }
+
+    /// Returns the declaration.
+    pub fn declared(&self) -> IndexDefinition<String> {
+        self.definition.as_deref().cloned().unwrap_or_else(|| IndexDefinition::plain(&self.columns, self.unique))
+    }
+}
+
+/// The definition of a new foreign key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewForeignKey {
+    /// The constraint's name. Defaults to `<table>_<columns>_fkey`.
+    pub name: Option<String>,
+    /// The child's columns.
+    pub columns: Vec<String>,
+    /// The parent's name.
+    pub parent: RelationName,
+    /// The parent's columns. Empty means its primary key.
+    pub parent_columns: Vec<String>,
+    /// Further clauses.
+    pub options: ForeignKeyOptions,
+    /// ON DELETE
+    pub on_delete: ReferentialAction,
+    /// ON UPDATE
+    pub on_update: ReferentialAction,
+    /// DEFERRABLE
+    pub deferral: Deferral,
+}
+
+impl NewForeignKey {
+    /// Creates a foreign key that references the parent's primary key, with a generated name and no actions.
+    pub fn new(columns: Vec<String>, parent: RelationName) -> Self {
+        NewForeignKey {
+            name: None,
+            columns,
+            parent,
+            parent_columns: vec![],
+            options: ForeignKeyOptions::default(),
+            on_delete: ReferentialAction::NoAction,
+            on_update: ReferentialAction::NoAction,
+            deferral: Deferral::Never,
+        }
+    }
+}
+
+/// The definition of a new sequence.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewSequence {
+    /// The sequence's name.
+    pub name: RelationName,
+    /// First value.
+    pub start: i64,
+    /// The step between consecutive values.
+    pub increment: i64,
+    /// Minimum value.
+    pub min: i64,
+    /// Maximum value.
+    pub max: i64,
+    /// True if the sequence wraps around when it reaches its limit.
+    pub cycle: bool,
+    /// Further declared properties.
+    pub traits: SequenceTraits,
+}
+
+/// The definition of a declared fragment.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewFragment {
+    /// The fragment's name.
+    pub name: String,
+    /// The fragment's bounds. List and range values have the type of the fragmentation column.
+    pub bounds: crate::FragmentBounds,
+    /// The sites of its replicas. If empty, they are chosen round-robin from the table's `sites`.
+    pub sites: Vec<String>,
+    /// The existing external table (`schema.name`) to adopt as the fragment's only replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted: Option<String>,
+    /// The fragment of which this is a partition, unless it is one of the table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// The key by which the fragment is partitioned itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<NewFragmentation>,
+}
+
+impl NewFragment {
+    /// Defines a direct partition of a table, without subpartitions.
+    pub fn new(name: &str, bounds: crate::FragmentBounds, sites: Vec<String>) -> Self {
+        NewFragment { name: name.to_owned(), bounds, sites, adopted: None, parent: None, key: None }
+    }
+}
+
+/// An ALTER TABLE action.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum TableChange {
+    /// ADD COLUMN
+    AddColumn(NewColumn),
+    /// DROP COLUMN. Fails for primary key and fragmentation columns.
+    DropColumn {
+        /// The column's name.
+        name: String,
+        /// True if the foreign keys that reference the column are dropped too.
+        cascade: bool,
+    },
+
+    /// Gives the column with the same name a type that has the same stored values.
+    SetType(NewColumn),
+    /// ALTER COLUMN DROP EXPRESSION
+    DropExpression(String),
+    /// ALTER COLUMN SET GENERATED
+    SetIdentity {
+        /// The identity column.
+        column: String,
+        /// ALWAYS, rather than BY DEFAULT.
+        always: bool,
+    },
+    /// Records whether all rows are known to satisfy a CHECK constraint or foreign key.
+    SetValid {
+        /// The constraint's name.
+        name: String,
+        /// False for NOT VALID.
+        valid: bool,
+    },
+    /// ADD UNIQUE USING INDEX. The named index becomes a constraint.
+    PromoteIndex(String),
+    /// Ends the current phase of an index's concurrent build.
+    AdvanceIndex(crate::IndexId),
+    /// ALTER CONSTRAINT
+    SetDeferral {
+        /// The foreign key's name.
+        name: String,
+        /// The time at which it is checked.
+        deferral: Deferral,
+    },
+    /// Replaces the table's storage parameters.
+    SetParameters(Vec<(String, String)>),
+    /// Replaces the storage parameters of an index.
+    SetIndexParameters {
+        /// The index's name.
+        index: String,
+        /// The names and values.
+        parameters: Vec<(String, String)>,
+    },
+    /// Assigns an index or constraint to one declared fragment.
+    AddPartitionMember(PartitionMember),
+    /// RENAME TO
+    Rename(String),
+    /// ALTER COLUMN SET/DROP DEFAULT
+    SetDefault {
+        /// The column.
+        column: String,
+        /// The default expression as SQL, or `None` to drop it.
+        default: Option<String>,
+    },
+    /// ALTER COLUMN SET/DROP NOT NULL. For SET, the caller must have validated the existing rows.
+    SetNotNull {
+        /// The column.
+        column: String,
+        /// True for SET, false for DROP.
+        not_null: bool,
+    },
+    /// SET (on_replica_down = …)
+    SetOnReplicaDown(OnReplicaDown),
+    /// SET (auto_split = …)
+    SetAutoSplit(bool),
+    /// SET (cache_ttl = …), in seconds
+    SetCacheTtl(Option<u64>),
+    /// Sets leaderless options, such as `SET (write_quorum = …)`.
+    SetLeaderless(LeaderlessChange),
+    /// ADD CONSTRAINT … CHECK. The caller must have validated the existing rows.
+    AddCheck {
+        /// The constraint's name.
+        name: String,
+        /// The expression, as SQL.
+        expression: String,
+    },
+    /// ADD CONSTRAINT … FOREIGN KEY. The caller must have validated the existing rows.
+    AddForeignKey(NewForeignKey),
+    /// DROP CONSTRAINT (check, unique, foreign key).
+    DropConstraint {
+        /// The constraint's name.
+        name: String,
+    },
+    /// ALTER SEQUENCE … OWNED BY. Dropping the column then drops the sequence.
+    OwnSequence {
+        /// The column.
+        column: String,
+        /// The sequence.
+        sequence: RelationName,
+    },
+    /// ALTER COLUMN ADD GENERATED … AS IDENTITY
+    AddIdentity {
+        /// The column.
+        column: String,
+        /// ALWAYS, rather than BY DEFAULT.
+        always: bool,
+        /// The column's sequence.
+        sequence: NewSequence,
+    },
+    /// Names the NOT NULL constraint of a column.
+    NameNotNull {
+        /// The column.
+        column: String,
+        /// The name of the constraint.
+        name: String,
+    },
+    /// ALTER COLUMN SET EXPRESSION, after the rows have been rewritten.
+    SetExpression {
+        /// The generated column.
+        column: String,
+        /// The expression, as SQL.
+        expression: String,
+    },
+    /// Adds the hidden column that stores `xmin`. The existing rows have this value.
+    AddRowVersion(u32),
+    /// Drops a declared fragment. The caller must validate the foreign keys that reference the table.
+    DetachFragment(String),
+}

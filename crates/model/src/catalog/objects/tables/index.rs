@@ -1,0 +1,119 @@
+//! Relates the stored indexes of a table to their declarations.
+
+use crate::{
+    ColumnId, Deferral, HiddenValue, Index, IndexDefinition, IndexKey, KeyEncoding, KeySource, NewIndex, Table, Value,
+};
+use std::borrow::Cow;
+
+impl Index {
+    /// Returns the declaration.
+    pub fn declared(&self) -> Cow<'_, IndexDefinition> {
+        let plain = || Cow::Owned(IndexDefinition::plain(&self.columns, self.unique));
+        self.definition.as_deref().map_or_else(plain, Cow::Borrowed)
+    }
+
+    /// Returns the SQL of the key expressions, and then that of the predicate.
+    pub fn expressions(&self) -> impl Iterator<Item = &String> {
+        self.definition.as_deref().into_iter().flat_map(|definition| {
+            let keys = definition.keys.iter().filter_map(|key| match &key.source {
+                KeySource::Expression { text, .. } => Some(text),
+                KeySource::Column(_) => None,
+            });
+            keys.chain(&definition.predicate)
+        })
+    }
+
+    /// Like [`Index::expressions`], with mutable access.
+    pub fn expressions_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.definition.as_deref_mut().into_iter().flat_map(|definition| {
+            let keys = definition.keys.iter_mut().filter_map(|key| match &mut key.source {
+                KeySource::Expression { text, .. } => Some(text),
+                KeySource::Column(_) => None,
+            });
+            keys.chain(&mut definition.predicate)
+        })
+    }
+
+    /// Returns the hidden column with the given content.
+    pub fn hidden_column(&self, content: HiddenValue) -> Option<ColumnId> {
+        self.hidden.iter().find(|(_, own)| *own == content).map(|(column, _)| *column)
+    }
+
+    /// Returns true if every site stores a B-tree for the index.
+    pub fn is_btree(&self) -> bool {
+        !self.columns.is_empty()
+    }
+
+    /// Returns true if writers add their rows to the index. They do not in the first phase of a concurrent build.
+    pub fn is_ready(&self) -> bool {
+        !self.invalid || self.hidden_column(HiddenValue::Pending).is_some()
+    }
+
+    /// Returns true if a concurrent build has yet to index a row of `table`.
+    pub fn is_pending(&self, table: &Table, row: &[Value]) -> bool {
+        let flag = || table.position(self.hidden_column(HiddenValue::Pending)?);
+        self.invalid && flag().is_none_or(|position| !row[position].is_null())
+    }
+
+    fn is_primary(&self) -> bool {
+        self.definition.as_ref().is_some_and(|definition| definition.primary)
+    }
+
+    pub(crate) fn needs_format_9(&self) -> bool {
+        self.invalid || self.covering || self.is_primary()
+    }
+}
+
+impl Table {
+    /// Returns the secondary indexes that have all their rows.
+    pub fn valid_indexes(&self) -> impl Iterator<Item = &Index> {
+        self.indexes.iter().filter(|index| !index.invalid)
+    }
+
+    /// Returns the columns of the declared primary key, which may be deferrable.
+    pub fn primary_key_columns(&self) -> Vec<ColumnId> {
+        match self.indexes.iter().find(|index| index.is_primary()) {
+            Some(index) => index.declared().keys.iter().filter_map(IndexKey::column).copied().collect(),
+            None if self.has_hidden_key() => vec![],
+            None => self.key.clone(),
+        }
+    }
+
+    /// Returns the secondary indexes that statements can name. If storage does not compare the values of the primary
+    /// key as SQL does, one more index enforces that key, and has its name.
+    pub fn declared_indexes(&self) -> impl Iterator<Item = &Index> {
+        self.indexes.iter().filter(|index| self.primary_key.as_ref() != Some(&index.name))
+    }
+
+    /// Returns the columns of a unique constraint that has hidden columns only because it is DEFERRABLE INITIALLY
+    /// IMMEDIATE.
+    pub(crate) fn immediate_key(&self, index: &Index) -> Option<Vec<ColumnId>> {
+        let definition = index.definition.as_ref().filter(|own| own.unique && own.deferral == Deferral::Immediate)?;
+        let is_plain = !definition.nulls_not_distinct && definition.predicate.is_none();
+        let column = |key: &IndexKey| {
+            let column = &self.columns[self.position(*key.column()?)?];
+            (is_plain && column.has_stored_equality() && key.encoding != KeyEncoding::CollationKey).then_some(column.id)
+        };
+        definition.keys.iter().map(column).collect()
+    }
+
+    /// Removes an index and its hidden columns.
+    pub fn take_index(&mut self, name: &str) -> Option<Index> {
+        let position = self.indexes.iter().position(|index| index.name == name)?;
+        let index = self.indexes.remove(position);
+        self.columns.retain(|column| index.hidden.iter().all(|(id, _)| *id != column.id));
+        Some(index)
+    }
+
+    /// Returns the definition that creates one of the table's indexes again.
+    pub fn new_index(&self, index: &Index) -> NewIndex {
+        let name = |id: &ColumnId| self.position(*id).map(|at| self.columns[at].name.clone()).unwrap_or_default();
+        NewIndex::declare(Some(index.name.clone()), index.declared().map_columns(name), index.constraint)
+    }
+
+    /// Returns true if the table has generated columns, or indexes with hidden columns.
+    pub fn has_computed_columns(&self) -> bool {
+        self.indexes.iter().any(|index| !index.hidden.is_empty())
+            || self.columns.iter().any(|column| column.expression.is_some())
+    }
+}

@@ -1,0 +1,22 @@
+//! Tables and their parts.
+
+mod constraint;
+mod definitions;
+mod exclusion;
+mod fragment;
+mod index;
+mod index_definition;
+pub(crate) mod layout;
+mod leaderless;
+mod repartition;
+pub(crate) mod table;
+
+pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMember, ReferentialAction};
+pub use definitions::*;
+pub use exclusion::Exclusion;
+pub use fragment::*;
+pub use index_definition::{HiddenValue, IndexDefinition, IndexKey, KeyEncoding, KeySource};
+pub use layout::{LayoutRequest, LayoutStep, SpreadCause};
+pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLINGS_COLUMN, Topology};
+pub use repartition::{RepartitionOp, RepartitionStep};
+pub use table::{Column, Generated, Index, ROW_ID_COLUMN, Table};

@@ -1,0 +1,318 @@
+//! Table definitions: columns, keys, constraints, and the three independent settings of fragmentation, allocation and
+//! replication.
+
+use crate::{
+    Check, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments, HiddenValue,
+    IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance, RelationId, RelationName,
+    RepartitionState, Replication, SqlType, StoredComparison, Value,
+};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// Name of the hidden key column of a table without a primary key.
+pub const ROW_ID_COLUMN: &str = "atoll_row_id";
+
+/// The start of the name of the hidden column that stores `xmin`.
+pub(crate) const ROW_VERSION_COLUMN: &str = "atoll_row_version";
+
+/// A table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Table {
+    /// The table's ID.
+    pub id: RelationId,
+    /// The table's name.
+    pub name: RelationName,
+    /// Live columns in order. A row holds one value for each.
+    pub columns: Vec<Column>,
+    /// The next column ID.
+    pub next_column: u16,
+    /// The next index ID.
+    pub next_index: u16,
+    /// The columns that determine the storage order of rows: the primary key, or the hidden column [`ROW_ID_COLUMN`].
+    pub key: Vec<ColumnId>,
+    /// The name of the primary key constraint, or `None` if the table is keyed by the hidden column.
+    pub primary_key: Option<String>,
+    /// Secondary indexes, including those of unique constraints.
+    pub indexes: Vec<Index>,
+    /// CHECK constraints.
+    pub checks: Vec<Check>,
+    /// The foreign keys in which this table is the referencing table.
+    pub foreign_keys: Vec<ForeignKey>,
+    /// The indexes and constraints that apply to only one fragment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partition_members: Vec<PartitionMember>,
+    /// The fragmentation scheme.
+    pub fragmentation: Fragmentation,
+    /// The fragments, in the order of declaration.
+    pub fragments: Fragments,
+    /// The replication protocol.
+    pub replication: Replication,
+    /// The policy that selects a replica for reads.
+    pub read_balance: ReadBalance,
+    /// The behavior of writes while a replica's site is down.
+    #[serde(default)]
+    pub on_replica_down: OnReplicaDown,
+    /// The state of fragment splits and merges.
+    #[serde(default, skip_serializing_if = "RepartitionState::is_unused")]
+    #[serde(rename = "splitting")]
+    pub repartitioning: RepartitionState,
+}
+
+/// A column.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Column {
+    /// The column's ID, which is never reused within the table.
+    pub id: ColumnId,
+    /// The column's name.
+    pub name: String,
+    /// The type in which sites store the column.
+    pub ty: SqlType,
+    /// The type in SQL, unless it is `ty`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<DeclaredType>,
+    /// NOT NULL.
+    pub not_null: bool,
+    /// The name of the NOT NULL constraint, if it was given one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_null_name: Option<String>,
+    /// DEFAULT, as SQL.
+    pub default: Option<String>,
+    /// The value for rows written before the column was added. This is the default at that time, evaluated once.
+    pub missing: Value,
+    /// The collation, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collation: Option<CollationRef>,
+    /// GENERATED ALWAYS AS (…) STORED, as SQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expression: Option<String>,
+    /// Identity or serial.
+    pub generated: Option<Generated>,
+    /// True for an internal column: [`ROW_ID_COLUMN`], the row version, or [that of an index](Index::hidden).
+    pub hidden: bool,
+}
+
+impl Column {
+    /// Creates a visible, nullable column without a default.
+    pub fn new(id: ColumnId, name: impl Into<String>, ty: SqlType) -> Self {
+        Column {
+            id,
+            name: name.into(),
+            ty,
+            not_null: false,
+            not_null_name: None,
+            default: None,
+            missing: Value::Null,
+            collation: None,
+            declared: None,
+            expression: None,
+            generated: None,
+            hidden: false,
+        }
+    }
+
+    /// Returns true if the column's type [holds object IDs](crate::TypeRef::holds_object_ids).
+    pub fn holds_object_ids(&self) -> bool {
+        self.declared.is_some_and(|declared| declared.ty.holds_object_ids())
+    }
+
+    /// Returns `text` or `text[]`, whichever can hold the names for the column's object IDs.
+    pub fn type_of_names(&self) -> SqlType {
+        use SqlType::{Exact, Text};
+        let is_array = self.declared.is_some_and(|declared| declared.ty.array);
+        if is_array { Exact(crate::ExactType::Array(Box::new(Text))) } else { Text }
+    }
+
+    /// Returns false if the declared type has equal values that are stored differently.
+    pub fn has_stored_equality(&self) -> bool {
+        self.declared.is_none_or(|declared| declared.comparison != StoredComparison::Nothing)
+    }
+
+    /// Returns false if the declared type orders its values differently than the stored type.
+    pub fn has_stored_order(&self) -> bool {
+        self.declared.is_none_or(|declared| declared.comparison == StoredComparison::Order)
+    }
+}
+
+/// The sequence that generates a column's values when none is specified.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Generated {
+    /// `serial`, or `GENERATED BY DEFAULT AS IDENTITY`.
+    ByDefault(RelationId),
+    /// `GENERATED ALWAYS AS IDENTITY`.
+    Always(RelationId),
+}
+
+/// A secondary index. Its entries are stored in the same fragment as the rows that they point to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Index {
+    /// The index's ID within the table, starting at 1.
+    pub id: IndexId,
+    /// The index's name.
+    pub name: String,
+    /// The columns of the stored B-tree, if there is one. [`Index::declared`] has the keys as they were declared.
+    pub columns: Vec<ColumnId>,
+    /// True if values must be unique across the whole *table*, not just one fragment. NULLs are distinct.
+    pub unique: bool,
+    /// True if the index was created by a constraint rather than by CREATE INDEX.
+    pub constraint: bool,
+    /// The declaration, unless `columns` and `unique` say it all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Box<IndexDefinition>>,
+    /// The columns that are computed for the index.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hidden: Vec<(ColumnId, HiddenValue)>,
+    /// True until a concurrent build has finished. Such an index may lack rows, so nothing reads it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub invalid: bool,
+    /// True if the entries have the values of the indexed and included columns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub covering: bool,
+}
+
+impl Index {
+    /// Creates a non-unique index.
+    pub fn new(id: IndexId, name: impl Into<String>, columns: Vec<ColumnId>) -> Self {
+        let (unique, constraint, definition, hidden, invalid, covering) = Default::default();
+        Index { id, name: name.into(), columns, unique, constraint, definition, hidden, invalid, covering }
+    }
+}
+
+impl Table {
+    /// Creates a table that has no key, constraints or fragments yet.
+    pub fn new(id: RelationId, name: RelationName, columns: Vec<Column>) -> Self {
+        Table {
+            id,
+            name,
+            next_column: columns.iter().map(|column| column.id.0).max().unwrap_or(0).saturating_add(1),
+            columns,
+            next_index: 1,
+            key: vec![],
+            primary_key: None,
+            indexes: vec![],
+            checks: vec![],
+            foreign_keys: vec![],
+            partition_members: vec![],
+            fragmentation: Fragmentation::None,
+            fragments: Fragments::default(),
+            replication: Replication::All,
+            read_balance: ReadBalance::RoundRobin,
+            on_replica_down: OnReplicaDown::default(),
+            repartitioning: RepartitionState::default(),
+        }
+    }
+
+    /// Returns the position of a fragment.
+    pub fn fragment_position(&self, fragment: FragmentId) -> Option<usize> {
+        self.fragments.iter().position(|f| f.id == fragment)
+    }
+
+    /// Returns the position of a column among the live columns.
+    pub fn position(&self, id: ColumnId) -> Option<usize> {
+        self.columns.iter().position(|c| c.id == id)
+    }
+
+    /// Returns the position of the column with this name.
+    pub fn position_of(&self, name: &str) -> Option<usize> {
+        self.columns.iter().position(|c| c.name == name)
+    }
+
+    /// Returns the positions of the key columns, in key order.
+    pub fn key_positions(&self) -> Vec<usize> {
+        self.key.iter().filter_map(|id| self.position(*id)).collect()
+    }
+
+    /// Extracts the key of a row.
+    pub fn key_of(&self, row: &[Value]) -> Vec<Value> {
+        self.key_positions().into_iter().map(|p| row[p].clone()).collect()
+    }
+
+    /// Returns the position of the hidden column that stores `xmin`. A table gets it when a statement first reads that.
+    pub fn row_version_position(&self) -> Option<usize> {
+        self.columns.iter().position(|column| column.hidden && column.name.starts_with(ROW_VERSION_COLUMN))
+    }
+
+    /// Returns true if the table has no primary key and is keyed by the hidden column.
+    pub fn has_hidden_key(&self) -> bool {
+        self.primary_key.is_none()
+    }
+
+    /// Looks up an index by ID.
+    pub fn index(&self, id: IndexId) -> Option<&Index> {
+        self.indexes.iter().find(|i| i.id == id)
+    }
+
+    /// Returns true if the two definitions differ only in the placement and handling of replicas.
+    pub fn eq_ignoring_replicas(&self, other: &Table) -> bool {
+        let ids = |t: &Table| t.fragments.iter().map(|f| f.id).collect::<Vec<_>>();
+        let without_replicas = |t: &Table| Table {
+            fragments: Fragments::default(),
+            repartitioning: RepartitionState::default(),
+            on_replica_down: OnReplicaDown::default(),
+            ..t.clone()
+        };
+        ids(self) == ids(other) && without_replicas(self) == without_replicas(other)
+    }
+
+    /// Returns true if rows with equal values in `columns` are always in the same fragment, so that uniqueness can be
+    /// checked locally.
+    pub fn is_fragment_local(&self, columns: &[ColumnId]) -> bool {
+        if self.fragments.are_salted() && !self.key.iter().all(|c| columns.contains(c)) {
+            return false;
+        }
+        self.fragments.len() == 1 || self.fragmentation.columns().iter().all(|column| columns.contains(column))
+    }
+
+    /// Looks up an index or constraint that applies to only one fragment.
+    pub fn partition_member(&self, name: &str) -> Option<&PartitionMember> {
+        self.partition_members.iter().find(|member| member.name == name)
+    }
+
+    /// Returns the positions of the only fragments to which a constraint applies, or `None` if it applies to all.
+    pub fn constrained_fragments(&self, constraint: &str) -> Option<Range<usize>> {
+        let member = self.partition_member(constraint)?;
+        Some(self.fragments.subtree(self.fragments.position_of(&member.fragment)?))
+    }
+
+    /// Returns true if an index or constraint applies to all rows of a fragment, or else of the table.
+    pub fn applies_to(&self, member: &str, fragment: Option<usize>) -> bool {
+        self.partition_member(member).is_none_or(|member| self.is_within(fragment, &member.fragment))
+    }
+
+    /// Returns true if a fragment has the name `ancestor`, or is under the one that has it.
+    pub fn is_within(&self, fragment: Option<usize>, ancestor: &str) -> bool {
+        fragment.is_some_and(|own| self.fragments.ancestors(own).any(|at| self.fragments[at].name == ancestor))
+    }
+
+    /// Returns the names of the primary key and the secondary indexes.
+    pub fn index_names(&self) -> impl Iterator<Item = &String> {
+        self.primary_key.iter().chain(self.declared_indexes().map(|index| &index.name))
+    }
+
+    /// Returns the names of the unique keys that a foreign key to these columns can use.
+    pub fn keys_on<'a>(&'a self, columns: &'a [ColumnId]) -> impl Iterator<Item = &'a String> {
+        let unique = self.valid_indexes().filter(|index| index.unique).map(|index| {
+            let declared =
+                |id: &ColumnId| *columns.iter().find(|own| index.sort_key_of(**own) == Some(*id)).unwrap_or(id);
+            (&index.name, index.columns.iter().map(declared).collect())
+        });
+        let deferrable = self.indexes.iter().filter_map(|index| Some((&index.name, self.immediate_key(index)?)));
+        let keys = self.primary_key.iter().map(|name| (name, self.key.clone())).chain(unique).chain(deferrable);
+        keys.filter(|(_, key)| key.len() == columns.len() && key.iter().all(|column| columns.contains(column)))
+            .map(|(name, _)| name)
+    }
+
+    /// Returns the table's leaderless options, or `None` if it is not leaderless.
+    pub fn leaderless(&self) -> Option<&LeaderlessOptions> {
+        match &self.replication {
+            Replication::Leaderless(options) => Some(options),
+            Replication::All | Replication::Quorum => None,
+        }
+    }
+
+    pub(crate) fn leaderless_mut(&mut self) -> Option<&mut LeaderlessOptions> {
+        match &mut self.replication {
+            Replication::Leaderless(options) => Some(options),
+            Replication::All | Replication::Quorum => None,
+        }
+    }
+}

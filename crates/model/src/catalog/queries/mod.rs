@@ -1,0 +1,36 @@
+//! Read-only queries that need several collections, grouped by subject.
+
+/// Declares a group of queries, and the method of the catalog that returns it.
+macro_rules! queries {
+    ($(#[$doc:meta])* $method:ident: $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy)]
+        pub struct $name<'a> {
+            catalog: &'a $crate::Catalog,
+        }
+
+        impl $crate::Catalog {
+            $(#[$doc])*
+            pub fn $method(&self) -> $name<'_> {
+                $name { catalog: self }
+            }
+        }
+    };
+}
+
+mod logging;
+mod lookups;
+mod objects;
+mod placement;
+mod routes;
+mod security;
+pub(super) mod tags;
+mod texts;
+
+pub use logging::Logging;
+pub use lookups::Tags;
+pub use objects::Objects;
+pub use placement::Placement;
+pub use routes::Routes;
+pub use security::Security;
+pub use texts::{StoredTexts, Texts};
