@@ -228,3 +228,23 @@ fn default_tables_of_a_cluster_use_segments() {
     change_rows(&mut reference, 67);
     check_results(&mut client, reference_results(&mut reference));
 }
+
+#[test]
+fn row_executor_reads_segments_unless_an_index_gives_the_order() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int)");
+    run(&mut client, "INSERT INTO t SELECT i, -i FROM generate_series(1, 12000) i; ANALYZE");
+    run(
+        &mut client,
+        "CREATE FUNCTION odd(n int) RETURNS bool STABLE LANGUAGE plpgsql AS 'BEGIN RETURN n % 2 <> 0; END'",
+    );
+    for (rest, reads_segments, id) in
+        [("AND n + 7 = 0", true, "7"), ("ORDER BY n LIMIT 1", true, "11999"), ("ORDER BY id LIMIT 1", false, "1")]
+    {
+        let query = format!("SELECT id FROM t WHERE odd(n) {rest}");
+        let plan = rows(&mut client, &format!("EXPLAIN (INTERNAL) {query}")).join("\n");
+        assert_eq!(plan.contains("FragmentScan"), reads_segments, "{plan}");
+        assert_eq!(rows(&mut client, &query), [id]);
+    }
+}
