@@ -4,81 +4,36 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | entry point | `node`: opens all components and implements [`atoll_ports::cluster`] |
-//! | background work | `allocator`, `replicas`, `splits`, `purge`, `verify`, `cluster_coordinator` |
-//! | transactions | `transaction` |
-//! | snapshots | `snapshots`, with `snapshot_registry` below the shared components |
-//! | change log | `change_log`, with `commit_order` and `outbox` below the shared components |
-//! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `table_locks`, `deadlocks`, `sequences` |
+//! | entry points | `node`, which implements [`atoll_ports::cluster`]; [`salvage`]; [`membership`] |
+//! | background work | `background` |
+//! | transactions | `transaction`, `snapshots` |
+//! | shared components | `shared` |
+//! | concurrency control | `concurrency` |
 //! | atomic commit | `coordinator` |
-//! | sites and replication | `sites`, `hosts`, `groups`, `leaderless`, `ownership` |
-//! | cluster protocol | `term`, [`minority`] |
+//! | sites and replication | `sites` |
+//! | cluster protocol | [`cluster`] |
+//! | stored data | `metadata`, `rows` |
 //!
 //! Invariants: sites are accessed only through [`atoll_ports::site`]. The commit point of a transaction is a single
 //! durable write. It is either the one-phase commit of the only participant with changes, or the decision record of
 //! two-phase commit.
 
-mod active_transactions;
-mod admission;
-mod advisory;
-mod allocator;
-mod backup;
-mod catalog;
-mod change_log;
-mod chunking;
-mod cluster_coordinator;
-mod commit_order;
-mod context;
+mod background;
+pub mod cluster;
+mod concurrency;
 mod coordinator;
-mod deadlocks;
-mod dropped_indexes;
-mod dropped_sites;
-mod fragment_versions;
-mod groups;
-mod home;
-mod hosts;
-mod indexed_catalog;
-mod job_store;
-mod leaderless;
 pub mod membership;
-mod meter;
-pub mod minority;
-mod misplaced;
+mod metadata;
 mod node;
-mod notifications;
-mod outbox;
-mod ownership;
-mod persist;
-mod prepared_lookup;
-mod prepared_registry;
-mod private_storage;
-mod publish;
-mod purge;
-mod reader_gates;
-mod references;
-mod replicas;
-mod role;
-mod route;
 mod rows;
 pub mod salvage;
-mod sequence_ranges;
-mod sequences;
-mod serving;
+mod shared;
 mod sites;
-mod snapshot_registry;
 mod snapshots;
-mod splits;
-mod start;
-mod statistics;
-mod table_locks;
-mod term;
 mod transaction;
-mod verify;
-mod write_metrics;
-mod writer_gate;
 
+pub use cluster::term::{ElectedCoordinator, Links};
 pub use coordinator::TransactionOptions;
-pub use leaderless::{Peers, Replicator};
 pub use node::Node;
-pub use sites::Environment;
-pub use term::{ElectedCoordinator, Links};
+pub use sites::leaderless::{Peers, Replicator};
+pub use sites::registry::Environment;

@@ -8,8 +8,9 @@
 //! [`crate::Node::open`] does not serve a marked directory as a standalone server, because its local catalog dates from
 //! the creation of the cluster.
 
-use crate::groups::Roster;
-use crate::persist::{self, CATALOG, CLUSTER, MEMBER};
+use crate::metadata::persist::{self, CATALOG, CLUSTER, MEMBER};
+use crate::metadata::prepared_registry;
+use crate::sites::groups::Roster;
 use atoll_model::{
     Catalog, ClusterId, DefaultReplication, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
 };
@@ -36,7 +37,7 @@ pub struct BootstrapState {
 /// `NotInPrerequisiteState` if a client's transaction is prepared, or any error from reading the metadata.
 pub async fn bootstrap_state(home: &dyn Site, node: NodeId, default: DefaultReplication) -> Result<BootstrapState> {
     let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
-    if crate::prepared_registry::count(&*branch)? > 0 {
+    if prepared_registry::count(&*branch)? > 0 {
         let message = "cannot create a cluster from a server that has prepared transactions";
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .hint("Start it as a standalone server, and end the transactions in pg_prepared_xacts."));

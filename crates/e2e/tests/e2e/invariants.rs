@@ -16,7 +16,7 @@ type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 type Sources = BTreeMap<PathBuf, String>;
 
 /// The directories whose headers are checked.
-const CHECKED: &[&str] = &["protocol/src", "node/src/groups", "storage/src/kv"];
+const CHECKED: &[&str] = &["protocol/src", "node/src/sites/groups", "storage/src/kv"];
 
 fn read_sources(path: &Path, sources: &mut Sources) -> io::Result<()> {
     if path.is_dir() {

@@ -10,10 +10,10 @@
 //! its decisions accounted for.
 
 use super::log;
-use crate::groups::decisions::{self, Lookup};
-use crate::groups::request_status;
-use crate::sites::Sites;
-use crate::term::Term;
+use crate::cluster::term::Term;
+use crate::sites::groups::decisions::{self, Lookup};
+use crate::sites::groups::request_status;
+use crate::sites::registry::Sites;
 use atoll_model::{
     Catalog, ClusterId, CommitOutcome, CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp,
     VoteStatus,

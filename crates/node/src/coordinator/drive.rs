@@ -12,8 +12,8 @@
 use super::abandon::{self, DecisionWrite, unknown_outcome_error};
 use super::recover::{finish_branch, prepared_name};
 use super::{Coordinator, TransactionOptions, log};
-use crate::groups::decisions;
-use crate::term::{NodeRequest, Term};
+use crate::cluster::term::{NodeRequest, Term};
+use crate::sites::groups::decisions;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};

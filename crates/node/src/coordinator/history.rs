@@ -7,7 +7,7 @@
 //!
 //! Invariant: memory and the store each hold at most [`MAX_ENTRIES`] entries.
 
-use crate::persist;
+use crate::metadata::persist;
 use atoll_model::{ParticipantId, Result, Timestamp};
 use atoll_ports::site::Branch;
 use atoll_protocol::TransactionId;

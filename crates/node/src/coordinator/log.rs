@@ -4,7 +4,7 @@
 //! branch at the home site. Deletions need not be durable, so they are batched.
 
 use super::history::{Entry, History};
-use crate::persist;
+use crate::metadata::persist;
 use atoll_model::{ErrorKind, Result};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::supervisor::{self, JobHandle};

@@ -39,8 +39,8 @@ pub(crate) use ledger::LedgerTime;
 pub(crate) use log::read as decisions;
 pub(crate) use reads::torn_read_error;
 
-use crate::sites::Sites;
-use crate::term::Term;
+use crate::cluster::term::Term;
+use crate::sites::registry::Sites;
 use agents::Agents;
 use atoll_model::{ClusterId, ParticipantId, Result, Timestamp};
 use atoll_ports::cluster::TransactionState;

@@ -12,7 +12,7 @@
 
 use super::Coordinator;
 use super::ledger::LedgerTime;
-use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch, term_ended};
+use crate::cluster::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch, term_ended};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
 use atoll_protocol::snapshot::{Input, ReaderId};
 use atoll_protocol::{Incarnation, TransactionId};

@@ -7,11 +7,11 @@ use super::agents::Agents;
 use super::{
     Coordinator, RecoveredState, TransactionOptions, log, non_home_participants, participant_names, snapshot_driver,
 };
-use crate::groups::decisions::{Lookup, commit_time};
-use crate::groups::request_status;
-use crate::prepared_registry;
-use crate::sites::Sites;
-use crate::term::{Term, View};
+use crate::cluster::term::{Term, View};
+use crate::metadata::prepared_registry;
+use crate::sites::groups::decisions::{Lookup, commit_time};
+use crate::sites::groups::request_status;
+use crate::sites::registry::Sites;
 use atoll_model::{Catalog, CommitTime, ErrorKind, ParticipantId, Result, Timestamp, VoteStatus};
 use atoll_ports::group::ResolveRequest;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};

@@ -6,7 +6,8 @@
 use super::history::Entry;
 use super::recover::{finish_branch, recover_in_group};
 use super::{Coordinator, RunningCommit};
-use crate::groups::decisions::Lookup;
+use crate::metadata::prepared_registry;
+use crate::sites::groups::decisions::Lookup;
 use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus, clock};
 use atoll_ports::cluster::{EndedTransaction, InDoubt, TransactionInfo, TransactionState};
 use atoll_ports::site::{PreparedBranch, Site};
@@ -212,7 +213,7 @@ impl Coordinator {
     fn describe_branch(&self, site: String, branch: PreparedBranch) -> InDoubt {
         let gid: Option<Gid> = branch.name.as_str().parse().ok();
         let (owner, decision) = match gid {
-            None if crate::prepared_registry::lock_of(&branch.name).is_some() => ("a client", None),
+            None if prepared_registry::lock_of(&branch.name).is_some() => ("a client", None),
             None => ("unknown", None),
             Some(gid) => (self.owner(gid.transaction), self.verdict(gid)),
         };

@@ -8,7 +8,7 @@ use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordin
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::ledger::CommitLedger;
-use crate::term::ReadInstruction;
+use crate::cluster::term::ReadInstruction;
 
 /// The snapshot state machine, and the channels of the commits and readers that wait on it.
 pub(super) struct SnapshotDriver {

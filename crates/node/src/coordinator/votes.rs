@@ -7,8 +7,8 @@
 use super::Coordinator;
 use super::agents::is_rejection;
 use super::recover::prepared_name;
-use crate::groups::{Inquiry, run_to_completion};
-use crate::term::{Term, term_ended};
+use crate::cluster::term::{Term, term_ended};
+use crate::sites::groups::{Inquiry, run_to_completion};
 use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus};
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;

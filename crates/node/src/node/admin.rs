@@ -1,13 +1,14 @@
 //! Administrative commands. Those that need the cluster's coordinator are forwarded to it.
 
-use crate::allocator::{self, Allocator};
-use crate::change_log::ChangeLog;
-use crate::context::NodeContext;
-use crate::prepared_registry;
-use crate::replicas::{self, ReplicaManager};
-use crate::term::NodeRequest;
+use crate::background::allocator::{self, Allocator};
+use crate::background::replicas::{self, ReplicaManager};
+use crate::background::verify;
+use crate::cluster::term::NodeRequest;
+use crate::metadata::prepared_registry;
+use crate::shared::change_log::ChangeLog;
+use crate::shared::context::NodeContext;
+use crate::shared::private_storage;
 use crate::transaction::prepared;
-use crate::verify;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, Error, ErrorKind, RelationName, Result, SiteId};
 use atoll_ports::cluster::{Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release};
@@ -46,7 +47,7 @@ impl Maintenance for Admin {
     }
 
     async fn purge_private(&self, is_open: Box<dyn Fn(u64) -> bool + Send + Sync>) -> Result<()> {
-        crate::private_storage::purge(&self.node, &*is_open).await
+        private_storage::purge(&self.node, &*is_open).await
     }
 
     async fn cancel_move(&self, table: &RelationName, fragment: &str) -> Result<()> {

@@ -6,42 +6,43 @@ mod admin;
 mod monitor;
 mod rpc;
 mod sequences;
+mod start;
 mod views;
 
-use crate::active_transactions::ActiveTransactions;
-use crate::admission::Admission;
-use crate::advisory::AdvisoryService;
-use crate::allocator::Allocator;
-use crate::backup::BackupService;
-use crate::catalog::CatalogManager;
-use crate::change_log::ChangeLog;
-use crate::cluster_coordinator::{CoordinatorService, end_previous_term};
-use crate::commit_order::CommitOrder;
-use crate::context::{CatalogObserver, NodeContext};
+use crate::background::allocator::Allocator;
+use crate::background::backup::BackupService;
+use crate::background::cluster_coordinator::{CoordinatorService, end_previous_term};
+use crate::background::job_store::HomeJobStore;
+use crate::background::replicas::{self, ReplicaManager};
+use crate::background::splits::SplitManager;
+use crate::background::{dropped_indexes, dropped_sites, purge};
+use crate::cluster::minority::MinorityState;
+use crate::cluster::role::ClusterRole;
+use crate::cluster::term::{Resource, member};
+use crate::concurrency::active_transactions::ActiveTransactions;
+use crate::concurrency::admission::Admission;
+use crate::concurrency::advisory::AdvisoryService;
+use crate::concurrency::reader_gates::ReaderGates;
+use crate::concurrency::table_locks::TableLockManager;
+use crate::concurrency::writer_gate::WriterGate;
 use crate::coordinator::{Coordinator, TransactionOptions};
-use crate::fragment_versions::FragmentVersions;
-use crate::home::Home;
-use crate::job_store::HomeJobStore;
-use crate::meter::Meters;
-use crate::minority::MinorityState;
-use crate::notifications::NotificationHub;
-use crate::persist;
-use crate::prepared_lookup::PreparedLookup;
-use crate::publish;
-use crate::purge;
-use crate::reader_gates::ReaderGates;
-use crate::replicas::{self, ReplicaManager};
-use crate::role::ClusterRole;
-use crate::sequences::Sequences;
-use crate::serving::ServingReplicas;
-use crate::sites::{Environment, Sites};
+use crate::metadata::persist;
+use crate::shared::catalog::CatalogManager;
+use crate::shared::change_log::ChangeLog;
+use crate::shared::commit_order::CommitOrder;
+use crate::shared::context::{CatalogObserver, NodeContext};
+use crate::shared::fragment_versions::FragmentVersions;
+use crate::shared::home::Home;
+use crate::shared::meter::Meters;
+use crate::shared::notifications::NotificationHub;
+use crate::shared::prepared_lookup::PreparedLookup;
+use crate::shared::publish;
+use crate::shared::sequences::Sequences;
+use crate::shared::serving::ServingReplicas;
+use crate::sites::groups;
+use crate::sites::registry::{Environment, Sites};
 use crate::snapshots;
-use crate::splits::SplitManager;
-use crate::start::StartupState;
-use crate::table_locks::TableLockManager;
-use crate::term::{Resource, member};
 use crate::transaction::{Txn, prepared};
-use crate::writer_gate::WriterGate;
 use admin::Admin;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, FragmentId, NodeId, Result, SiteId};
@@ -63,6 +64,7 @@ use atoll_protocol::locks::Mode;
 use futures::future::BoxFuture;
 use monitor::ClusterMonitor;
 use sequences::SequenceService;
+use start::StartupState;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::AtomicI64;
@@ -210,10 +212,10 @@ impl Node {
         let weak_context = Arc::downgrade(&context);
         supervisor::spawn("catalog lock", move |_| hold_catalog_lock(weak_context.clone()));
         let weak_context = Arc::downgrade(&context);
-        supervisor::spawn("dropped sites", move |_| crate::dropped_sites::run(weak_context.clone()));
+        supervisor::spawn("dropped sites", move |_| dropped_sites::run(weak_context.clone()));
         snapshots::start(&context);
         let weak_context = Arc::downgrade(&context);
-        supervisor::spawn("dropped indexes", move |job| crate::dropped_indexes::run(weak_context.clone(), job));
+        supervisor::spawn("dropped indexes", move |job| dropped_indexes::run(weak_context.clone(), job));
         if context.role.minority.is_none() {
             let weak_context = Arc::downgrade(&context);
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));
@@ -364,7 +366,7 @@ impl Node {
     /// # Errors
     /// `CoordinatorChanged` if this node is not the group's host.
     pub fn group(&self, id: SiteId) -> Result<Arc<dyn Site>> {
-        Ok(self.context.sites.hosts.local(id).ok_or_else(crate::groups::not_hosted)?)
+        Ok(self.context.sites.hosts.local(id).ok_or_else(groups::not_hosted)?)
     }
 }
 

@@ -2,9 +2,10 @@
 //!
 //! Invariant: a node answers a [`MonitorRequest`] from its own state, without waiting.
 
-use crate::context::NodeContext;
-use crate::term::wire::{self, MonitorRequest};
-use crate::term::{NodeRequest, Resource};
+use crate::cluster::term::wire::{self, MonitorRequest};
+use crate::cluster::term::{NodeRequest, Resource};
+use crate::concurrency::table_locks;
+use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::monitor::{
@@ -81,7 +82,7 @@ impl ClusterMonitor {
                 is_granted: true,
             });
             if let (_, Some((Resource::Table(table), mode))) = txn.cluster_locks()
-                && !crate::table_locks::is_ddl_lock(table)
+                && !table_locks::is_ddl_lock(table)
             {
                 let is_exclusive = mode == Mode::Exclusive;
                 locks.push(LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false });

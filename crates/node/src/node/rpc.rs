@@ -1,13 +1,14 @@
 //! Handles requests from the other nodes of a term.
 
 use super::Node;
-use crate::change_log;
-use crate::cluster_coordinator::reload_catalog;
-use crate::publish;
-use crate::replicas;
+use crate::background::cluster_coordinator::reload_catalog;
+use crate::background::{replicas, splits};
+use crate::cluster::term::wire::{self, StreamRequest};
+use crate::cluster::term::{NodeRequest, RemoteReader, routing, term_ended};
+use crate::shared::change_log;
+use crate::shared::publish;
+use crate::sites::hosts;
 use crate::snapshots;
-use crate::term::wire::{self, StreamRequest};
-use crate::term::{NodeRequest, RemoteReader, routing, term_ended};
 use atoll_macros::dyn_async;
 use atoll_model::{CATALOG_FORMAT, Error, NodeId, Result};
 use atoll_ports::cluster::{Maintenance as _, RebalanceRequest};
@@ -68,7 +69,7 @@ impl RpcHandler for Node {
             NodeRequest::Stamp => wire::encode(epoch, &node.commits.stamp().await?),
             NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),
             NodeRequest::UncapturedWriters(log) => wire::encode(epoch, &change_log::has_uncaptured_writers(node, log)),
-            NodeRequest::Hosts(request) => Box::pin(crate::hosts::respond(&node.sites.hosts, epoch, request)).await,
+            NodeRequest::Hosts(request) => Box::pin(hosts::respond(&node.sites.hosts, epoch, request)).await,
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
             NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
                 wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)
@@ -100,7 +101,7 @@ impl RpcHandler for Node {
                 node.writer_gate.close_for(tables);
                 wire::encode(epoch, &())
             }
-            NodeRequest::CpuCounters => wire::encode(epoch, &crate::splits::cpu_counters(node)),
+            NodeRequest::CpuCounters => wire::encode(epoch, &splits::cpu_counters(node)),
             NodeRequest::DrainUntimedCommits => wire::encode(epoch, &snapshots::switch::drain_local(node).await?),
             NodeRequest::HoldSnapshot(oldest) => {
                 node.snapshots.hold_for(from, oldest);

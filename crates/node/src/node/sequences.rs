@@ -3,9 +3,9 @@
 //! Invariant: only the cluster coordinator allocates values of a committed sequence, and it confirms afterwards that it
 //! still was the coordinator. When `setval` returns, no node has a range of earlier values.
 
-use crate::context::NodeContext;
-use crate::sequence_ranges::range_size;
-use crate::term::{NodeRequest, Term, term_ended};
+use crate::cluster::term::{NodeRequest, Term, term_ended};
+use crate::shared::context::NodeContext;
+use crate::shared::sequence_ranges::range_size;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_ports::cluster::SequenceAllocator;

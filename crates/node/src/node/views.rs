@@ -1,9 +1,10 @@
 //! The data behind the system views. Nodes that do not respond are omitted.
 
-use crate::context::NodeContext;
-use crate::replicas::{self, ReplicaManager};
-use crate::splits::SplitManager;
-use crate::term::NodeRequest;
+use crate::background::replicas::{self, ReplicaManager};
+use crate::background::splits::SplitManager;
+use crate::cluster::term::NodeRequest;
+use crate::concurrency::deadlocks;
+use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
 use atoll_model::{RelationId, Timestamp};
 use atoll_ports::cluster::{ClusterViews, EndedTransaction, InDoubt, MoveInfo, NodeTransactionId, TransactionInfo};
@@ -47,7 +48,7 @@ impl ClusterViews for Views {
     }
 
     async fn waits(&self) -> Vec<(NodeTransactionId, NodeTransactionId)> {
-        let to_view_id = |(incarnation, number): crate::deadlocks::ClusterTxnId| {
+        let to_view_id = |(incarnation, number): deadlocks::ClusterTxnId| {
             ((incarnation != self.node.coordinator.me()).then_some(incarnation.node), number)
         };
         self.node

@@ -3,8 +3,10 @@
 //! Invariant: all values come from the survivor with the newest Raft log.
 
 use super::survivor::Survivor;
-use crate::groups::Roster;
-use crate::{membership, persist, prepared_registry, sequences};
+use crate::membership;
+use crate::metadata::{persist, prepared_registry};
+use crate::shared::sequences;
+use crate::sites::groups::Roster;
 use atoll_model::{Catalog, ClusterId, Error, ErrorKind, RelationId, Result, SiteId};
 use atoll_ports::site::PreparedName;
 use atoll_protocol::{Gid, TransactionId};

@@ -5,7 +5,7 @@
 
 use super::Metadata;
 use super::survivor::Survivor;
-use crate::groups::{FragmentImage, LoggedVotes, MemberImage, decisions};
+use crate::sites::groups::{FragmentImage, LoggedVotes, MemberImage, decisions};
 use atoll_model::leaderless::{ReplicaRole, TransferRequest};
 use atoll_model::{
     Catalog, CommitId, Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table,

@@ -6,9 +6,9 @@
 //! Invariant: the stored time of a changed table is not before the timestamp of the change.
 
 use super::layouts;
-use crate::context::NodeContext;
-use crate::persist;
-use crate::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
+use crate::concurrency::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
+use crate::metadata::persist;
+use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogVersion, Column, CommitTime, Error, ErrorKind, Fragment, RelationId, Result, Table};
 use atoll_ports::site::{Branch, BranchOptions};
 use serde::{Deserialize, Serialize};

@@ -2,11 +2,11 @@
 //!
 //! Invariant: the exporter is open during the import, so the snapshot's replicas and row versions are still stored.
 
-use crate::context::NodeContext;
-use crate::indexed_catalog::IndexedCatalog;
-use crate::persist;
-use crate::snapshot_registry::{ExportedSnapshot, Origin, Snapshot, TablePart};
-use crate::term::NodeRequest;
+use crate::cluster::term::NodeRequest;
+use crate::concurrency::snapshot_registry::{ExportedSnapshot, Origin, Snapshot, TablePart};
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::metadata::persist;
+use crate::shared::context::NodeContext;
 use atoll_model::{CATALOG_FORMAT, CatalogVersion, CommitTime, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::SnapshotId;
 use serde::{Deserialize, Serialize};

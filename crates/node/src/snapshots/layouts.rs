@@ -7,9 +7,9 @@
 //! - Layouts are written and deleted under the catalog lock, so a deleted one never returns.
 
 use super::retention;
-use crate::context::NodeContext;
-use crate::persist::{self, Purge};
-use crate::snapshot_registry::{Origin, Snapshot, TablePart};
+use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
+use crate::metadata::persist::{self, Purge};
+use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogVersion, CommitTime, Fragment, RelationId, Result, SiteId, Table};
 use atoll_ports::cluster::SiteInfo as _;
 use atoll_ports::site::Branch;

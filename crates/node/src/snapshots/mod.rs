@@ -17,7 +17,7 @@ mod retention;
 pub(crate) mod switch;
 mod take;
 
-use crate::context::NodeContext;
+use crate::shared::context::NodeContext;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 pub(crate) use switch::start;
 pub(crate) use take::{take, take_at};

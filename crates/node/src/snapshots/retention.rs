@@ -3,9 +3,9 @@
 //! Invariant: a snapshot is reported within two rounds, which is less than the time for which a store keeps every
 //! version. Short transactions therefore cause no messages. A lost report can fail a read, but not falsify it.
 
-use crate::context::NodeContext;
-use crate::private_storage;
-use crate::term::NodeRequest;
+use crate::cluster::term::NodeRequest;
+use crate::shared::context::NodeContext;
+use crate::shared::private_storage;
 use atoll_model::CommitTime;
 use atoll_ports::ticks;
 use futures::future::join_all;

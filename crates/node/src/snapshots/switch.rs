@@ -4,10 +4,10 @@
 //! and the catalog lock. If it fails, all nodes reload the stored metadata before those locks are released.
 
 use super::{are_available, retention};
-use crate::context::NodeContext;
-use crate::groups::Roster;
-use crate::persist;
-use crate::term::{Links, NodeRequest, term_ended};
+use crate::cluster::term::{Links, NodeRequest, term_ended};
+use crate::metadata::persist;
+use crate::shared::context::NodeContext;
+use crate::sites::groups::Roster;
 use atoll_model::{Catalog, CommitTime, Error, ErrorKind, Result};
 use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Site};

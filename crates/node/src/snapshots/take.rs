@@ -3,8 +3,8 @@
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 
 use super::{definitions, now, retention};
-use crate::context::NodeContext;
-use crate::snapshot_registry::{Origin, Snapshot};
+use crate::concurrency::snapshot_registry::{Origin, Snapshot};
+use crate::shared::context::NodeContext;
 
 /// Takes a snapshot that has all acknowledged commits.
 pub(crate) async fn take(node: &NodeContext) -> Result<Snapshot> {

@@ -7,7 +7,7 @@
 
 use super::Txn;
 use super::guest::Guest;
-use crate::context::NodeContext;
+use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
 use atoll_ports::cluster::{Release, TableLock, Transaction};

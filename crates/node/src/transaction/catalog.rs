@@ -5,11 +5,11 @@
 use super::lock_set::LockSet;
 use super::pending_catalog::CatalogOverlay;
 use super::snapshot_state::SnapshotState;
-use crate::context::NodeContext;
-use crate::indexed_catalog::{Dependents, IndexedCatalog};
-use crate::private_storage;
-use crate::route::{self, Route};
-use crate::snapshot_registry::{Origin, Snapshot, TablePart};
+use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
+use crate::metadata::indexed_catalog::{Dependents, IndexedCatalog};
+use crate::shared::context::NodeContext;
+use crate::shared::private_storage;
+use crate::sites::route::{self, Route};
 use crate::snapshots::definitions::{check_readable, with_layout_of};
 use atoll_model::{Catalog, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::PrivateObjects;

@@ -10,10 +10,10 @@
 
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
-use crate::admission::BYPASS_TIMEOUT;
-use crate::catalog::CatalogLockGuard;
-use crate::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id, log_switch_lock_id};
-use crate::term::Resource;
+use crate::cluster::term::Resource;
+use crate::concurrency::admission::BYPASS_TIMEOUT;
+use crate::concurrency::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id, log_switch_lock_id};
+use crate::shared::catalog::CatalogLockGuard;
 use atoll_model::{Catalog, DdlScope, Footprint, Result, SiteId};
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::site::Isolation;

@@ -5,7 +5,7 @@ use atoll_ports::index_usage;
 use atoll_ports::site::{Branch, KeyRange, Replica, ScanRequest};
 use futures::TryStreamExt;
 
-use crate::references;
+use crate::rows::references;
 use crate::rows::{self, Describe};
 
 pub(super) const SCAN_BATCH_ROWS: usize = 1024;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: until all nodes run that release, a transaction stores nothing that 0.3.0 would misread or discard.
 
-use crate::role::ClusterRole;
+use crate::cluster::role::ClusterRole;
 use atoll_model::{CLUSTER_SETTINGS_FORMAT, Catalog, Column, Error, Result, Table, TypeRef, Value};
 use atoll_ports::cluster::Release;
 use std::sync::Arc;

@@ -6,9 +6,9 @@
 
 use super::branches::Branches;
 use super::usage::Usage;
-use crate::context::NodeContext;
-use crate::leaderless::LeaderlessReplicaId;
-use crate::route::{self, Route};
+use crate::shared::context::NodeContext;
+use crate::sites::leaderless::LeaderlessReplicaId;
+use crate::sites::route::{self, Route};
 use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
 use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::leaderless::{AckCount, SessionClock};

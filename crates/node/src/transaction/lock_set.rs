@@ -10,11 +10,11 @@ use atoll_ports::site::LockTimeout;
 use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
 
-use crate::context::NodeContext;
-use crate::reader_gates::{GateGuard, Ticket};
-use crate::table_locks::{TableLockGuard, TableLockManager, is_ddl_lock};
-use crate::term::wire::Access;
-use crate::term::{self, Resource};
+use crate::cluster::term::wire::Access;
+use crate::cluster::term::{self, Resource};
+use crate::concurrency::reader_gates::{GateGuard, Ticket};
+use crate::concurrency::table_locks::{TableLockGuard, TableLockManager, is_ddl_lock};
+use crate::shared::context::NodeContext;
 
 /// The accesses of a transaction, and those from which it excludes others.
 #[derive(Default)]

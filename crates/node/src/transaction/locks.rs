@@ -6,11 +6,11 @@
 use super::branches::Branches;
 use super::catalog::CatalogState;
 use super::lock_set::{self, LockSet};
-use crate::context::NodeContext;
-use crate::prepared_registry::PreparedRecord;
-use crate::table_locks::{TableLockRequest, is_ddl_lock};
-use crate::term::Resource;
-use crate::term::wire::Access;
+use crate::cluster::term::Resource;
+use crate::cluster::term::wire::Access;
+use crate::concurrency::table_locks::{TableLockRequest, is_ddl_lock};
+use crate::metadata::prepared_registry::PreparedRecord;
+use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;

@@ -55,8 +55,9 @@ mod write;
 pub(crate) use calls::host_call;
 pub(crate) use read_locks::close_gate;
 
-use crate::context::NodeContext;
-use crate::notifications::PendingCommands;
+use crate::shared::context::NodeContext;
+use crate::shared::notifications::PendingCommands;
+use crate::shared::serving;
 use atoll_ports::cluster::{PrivateObjects, Transaction as _};
 use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
@@ -127,7 +128,7 @@ impl Txn {
     /// Begins a maintenance transaction that leaves a deadlock through its short lock timeout. No transaction becomes
     /// a deadlock victim because of the table locks or the catalog lock that this one holds.
     pub(crate) fn begin_yielding(node: &Arc<NodeContext>) -> Arc<Txn> {
-        let txn = Txn::begin(node, crate::serving::maintenance_options());
+        let txn = Txn::begin(node, serving::maintenance_options());
         txn.is_yielding.store(true, Ordering::Relaxed);
         txn
     }

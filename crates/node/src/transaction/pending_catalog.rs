@@ -3,12 +3,12 @@
 //! Invariant: an overlay commits only under the catalog lock, and on top of the latest committed catalog. The session's
 //! private objects form a second layer, which is neither stored nor published.
 
-use crate::catalog::CatalogLockGuard;
-use crate::context::NodeContext;
-use crate::groups::{decisions, log_fragment};
-use crate::indexed_catalog::IndexedCatalog;
-use crate::persist::{self, PURGES, Purge};
-use crate::publish;
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::metadata::persist::{self, PURGES, Purge};
+use crate::shared::catalog::CatalogLockGuard;
+use crate::shared::context::NodeContext;
+use crate::shared::publish;
+use crate::sites::groups::{decisions, log_fragment};
 use crate::snapshots::definitions;
 use atoll_model::{
     Catalog, CatalogVersion, DdlLock, DdlScope, Error, ErrorKind, Footprint, Fragment, RelationId, Result, SiteId,

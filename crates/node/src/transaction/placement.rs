@@ -8,9 +8,9 @@
 use super::branches::Branches;
 use super::catalog::CatalogView;
 use super::foreign_keys::missing_parent_error;
-use crate::references;
-use crate::route;
 use crate::rows::Describe;
+use crate::rows::references;
+use crate::sites::route;
 use atoll_model::{
     ColumnId, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value, hash_values,
 };

@@ -8,11 +8,11 @@ use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::{self, spread};
 use super::{Savepoint, Txn, timestamp, views};
-use crate::active_transactions::ActiveTransaction;
-use crate::reader_gates::Ticket;
-use crate::snapshot_registry::ExportedSnapshot;
-use crate::term::wire::Access;
-use crate::term::{self, Resource};
+use crate::cluster::term::wire::Access;
+use crate::cluster::term::{self, Resource};
+use crate::concurrency::active_transactions::ActiveTransaction;
+use crate::concurrency::reader_gates::Ticket;
+use crate::concurrency::snapshot_registry::ExportedSnapshot;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, CommitTime, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row,

@@ -1,4 +1,5 @@
-//! PREPARE TRANSACTION, COMMIT PREPARED and ROLLBACK PREPARED. [`crate::prepared_registry`] defines the terms.
+//! PREPARE TRANSACTION, COMMIT PREPARED and ROLLBACK PREPARED.
+//! [`crate::metadata::prepared_registry`] defines the terms.
 //!
 //! Invariants:
 //! - A record changes, and its branches are prepared, only under the cluster-wide lock of its identifier. The lock's
@@ -10,12 +11,12 @@
 use super::Txn;
 use super::branches::{BranchList, transaction_ended_error};
 use super::pending_catalog::CatalogOverlay;
-use crate::change_log::CommitTicket;
-use crate::context::NodeContext;
-use crate::groups::decisions::commit_time;
-use crate::outbox::{CommitRecord, Outbox};
-use crate::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
-use crate::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
+use crate::concurrency::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
+use crate::metadata::outbox::{CommitRecord, Outbox};
+use crate::metadata::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
+use crate::shared::change_log::CommitTicket;
+use crate::shared::context::NodeContext;
+use crate::sites::groups::decisions::commit_time;
 use atoll_model::{
     CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock,
 };

@@ -1,15 +1,15 @@
 //! The locks with which `LOCK` excludes a table's readers (ACCESS EXCLUSIVE) or its writers (SHARE).
 //!
-//! Invariant: a reader or writer checks the [gates](crate::reader_gates) while it holds the mutex of its
+//! Invariant: a reader or writer checks the [gates](crate::concurrency::reader_gates) while it holds the mutex of its
 //! `AccessLocks`. A locker closes its gate before it inspects them, so at least one of the two sees the other.
 
 use super::lock_set::LockSet;
 use super::locks::{Locker, POLL_INTERVAL};
-use crate::context::NodeContext;
-use crate::reader_gates::Ticket;
-use crate::table_locks::{TableLockRequest, access_lock_id, ddl_lock_id, share_update_lock_id};
-use crate::term::wire::{Access, Gate};
-use crate::term::{ClusterLock, NodeRequest, Resource, term_ended};
+use crate::cluster::term::wire::{Access, Gate};
+use crate::cluster::term::{ClusterLock, NodeRequest, Resource, term_ended};
+use crate::concurrency::reader_gates::Ticket;
+use crate::concurrency::table_locks::{TableLockRequest, access_lock_id, ddl_lock_id, share_update_lock_id};
+use crate::shared::context::NodeContext;
 use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::{Release, SharedLock, TableLock};
 use atoll_protocol::locks::Mode;

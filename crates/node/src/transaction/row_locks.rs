@@ -1,14 +1,14 @@
 //! Row locks.
 //!
-//! Invariant: a row is locked at every participant that stores a replica, always in the order of its [`Route`].
+//! Invariant: a row is locked at every participant that stores a replica, always in the order of its route.
 
 use super::branches::Branches;
 use super::leaderless::LeaderlessAccess;
 use super::placement::Placement;
 use super::snapshots::Snapshots;
 use super::usage::Usage;
-use crate::context::NodeContext;
-use crate::route::{self, missing_fragment_error};
+use crate::shared::context::NodeContext;
+use crate::sites::route::{self, missing_fragment_error};
 use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica};
 use futures::future::try_join_all;

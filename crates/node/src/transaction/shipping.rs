@@ -4,7 +4,7 @@
 
 use super::Txn;
 use super::catalog::UsedIndexes;
-use crate::route::{self, missing_fragment_error};
+use crate::sites::route::{self, missing_fragment_error};
 use atoll_model::{Error, Result, SiteId};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::shipping::{ReadAccess, ShippedQuery, ShippedRead, ShippedResult, ShippedTable};

@@ -6,8 +6,8 @@ use atoll_model::{CatalogVersion, CommitTime};
 use atoll_ports::site::ParticipantId;
 use parking_lot::Mutex;
 
+use crate::concurrency::snapshot_registry::{ExportedSnapshot, Snapshot};
 use crate::coordinator::LedgerTime;
-use crate::snapshot_registry::{ExportedSnapshot, Snapshot};
 
 /// A transaction's snapshots of embedded data.
 #[derive(Default)]

@@ -15,8 +15,8 @@
 use super::branches::{BranchSet, Branches};
 use super::leaderless::LeaderlessAccess;
 use super::snapshot_state::SnapshotState;
-use crate::context::NodeContext;
 use crate::coordinator::torn_read_error;
+use crate::shared::context::NodeContext;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
 use futures::future::try_join_all;

@@ -7,7 +7,7 @@ use super::catalog::CatalogState;
 use super::leaderless::LeaderlessState;
 use super::snapshot_state::SnapshotState;
 use super::usage::Usage;
-use crate::context::NodeContext;
+use crate::shared::context::NodeContext;
 use atoll_model::{FragmentId, Result, SiteId};
 use atoll_ports::site::{BranchOptions, Isolation};
 use parking_lot::Mutex;

@@ -5,8 +5,8 @@
 use super::Txn;
 use super::branches::Branches;
 use super::catalog::CatalogState;
-use crate::indexed_catalog::IndexedCatalog;
-use crate::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
+use crate::concurrency::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
+use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::snapshots;
 use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, Tag};
 use atoll_ports::cluster::{SnapshotAt, SnapshotId, Transaction as _};

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a fragment in an external database has no version while this transaction may still change it.
 
-use crate::context::NodeContext;
+use crate::shared::context::NodeContext;
 use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
 use atoll_ports::cluster::{FragmentRef, ReplicaAccess};
 use parking_lot::Mutex;

@@ -1,5 +1,5 @@
 //! Minority mode: a node that cannot reach a majority keeps serving the data that is stored only on that node
-//! ([`atoll_node::minority`]).
+//! ([`atoll_node::cluster::minority`]).
 //!
 //! Invariant: in minority mode the node has exclusive use of its sites. The mode ends before the node joins another
 //! term.
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use atoll_front::Availability;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Result, Site as Definition, SiteEngine, Timestamp};
-use atoll_node::minority::{self, MinorityState};
+use atoll_node::cluster::minority::{self, MinorityState};
 use atoll_node::{ElectedCoordinator, Environment, Links, Node, Replicator};
 use atoll_peers::coordinator::Role;
 use atoll_ports::cluster::{NodeInfo, Release};

@@ -3,7 +3,7 @@
 //! Invariant: an entry decodes as a [`LoggedChange`](atoll_ports::change_log::LoggedChange). One write can free a key
 //! and reuse it, so its deletes come first, and an update of a key becomes a delete and an insert.
 
-use crate::outbox;
+use crate::metadata::outbox;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{ColumnId, RelationId, Result, Row, Table};
 use atoll_ports::site::RowChange;

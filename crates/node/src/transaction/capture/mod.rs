@@ -9,10 +9,10 @@ mod schema;
 
 use super::branches::{BranchList, Branches};
 use super::placement::PlacedChange;
-use crate::change_log::CommitTicket;
-use crate::change_log::records::{self, SchemaEffects};
-use crate::context::NodeContext;
-use crate::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
+use crate::metadata::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
+use crate::shared::change_log::CommitTicket;
+use crate::shared::change_log::records::{self, SchemaEffects};
+use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
 use atoll_ports::group::Blob;

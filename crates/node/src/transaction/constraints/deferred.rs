@@ -8,7 +8,7 @@
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
 
 use super::exclusion::{ConflictSearch, NewRow};
-use crate::route;
+use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::foreign_keys::{ParentIndex, matching_keys};

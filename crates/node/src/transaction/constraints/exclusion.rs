@@ -7,8 +7,8 @@
 //! therefore sees the row of the first.
 
 use super::MAX_CONCURRENT_LOOKUPS;
-use crate::route;
 use crate::rows::{self, Describe, Key};
+use crate::sites::route;
 use crate::transaction::foreign_keys::SCAN_BATCH_ROWS;
 use crate::transaction::row_locks::RowLocker;
 use atoll_model::{

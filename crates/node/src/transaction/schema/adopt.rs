@@ -5,10 +5,10 @@
 //! break this later, because the site does not lock them out.
 
 use super::storage::StorageChange;
-use crate::indexed_catalog::IndexedCatalog;
-use crate::misplaced::find_misplaced;
-use crate::route;
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::rows::misplaced::find_misplaced;
 use crate::rows::{Describe, compare_keys};
+use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::usage::Usage;
 use atoll_model::{

@@ -3,9 +3,9 @@
 //! Invariant: a site's new options refer to a reachable server that has the replicas which the catalog allocates to the
 //! site.
 
-use crate::indexed_catalog::IndexedCatalog;
-use crate::route;
-use crate::sites::Sites;
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::sites::registry::Sites;
+use crate::sites::route;
 use atoll_model::{Catalog, Error, Result, Site as Definition};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use futures::TryStreamExt as _;

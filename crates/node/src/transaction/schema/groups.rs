@@ -3,10 +3,10 @@
 //! Invariants: a group's definition is committed before any replica is placed in it, because only a committed group has
 //! a driver to run its replicated log. The definition is committed only if the group would be able to serve.
 
-use crate::context::NodeContext;
-use crate::groups::{GroupDraft, Roster};
-use crate::persist::Purge;
-use crate::table_locks::DDL_LOCK;
+use crate::concurrency::table_locks::DDL_LOCK;
+use crate::metadata::persist::Purge;
+use crate::shared::context::NodeContext;
+use crate::sites::groups::{GroupDraft, Roster};
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::{Txn, pending_catalog};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};

@@ -18,9 +18,9 @@ use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
 use super::placement::LockedParents;
 use super::{formats, private};
-use crate::context::NodeContext;
-use crate::indexed_catalog::IndexedCatalog;
-use crate::private_storage;
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::shared::context::NodeContext;
+use crate::shared::private_storage;
 use crate::snapshots::layouts;
 use adopt::Adoption;
 use atoll_model::{
@@ -196,7 +196,7 @@ impl SchemaChange<'_> {
     }
 
     /// For each truncated fragment that is stored at a single participant, checks that this participant is reachable.
-    /// Otherwise its node could keep serving the old rows while cut off from the majority ([`crate::minority`]).
+    /// Otherwise its node could keep serving the old rows while cut off from the majority ([`crate::cluster::minority`]).
     async fn check_truncated_sites_reachable(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         let tables = match command {
             CatalogCommand::Truncate { tables, .. } => tables.as_slice(),

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the table is locked exclusively and every replica's node is in the term, so no replica accepts writes.
 
-use crate::context::NodeContext;
+use crate::shared::context::NodeContext;
 use crate::transaction::locks::Locker;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, LayoutStep, RepartitionStep, Result, SiteId,

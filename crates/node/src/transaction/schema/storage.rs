@@ -5,11 +5,11 @@
 
 use super::groups::uncommitted_group_error;
 use super::visibility::check_sees_all_rows;
-use crate::context::NodeContext;
-use crate::groups::Roster;
-use crate::indexed_catalog::IndexedCatalog;
-use crate::route;
+use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows::{Chunks, Describe, scan_columns};
+use crate::shared::context::NodeContext;
+use crate::sites::groups::Roster;
+use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{

@@ -3,8 +3,8 @@
 //!
 //! Invariant: the table is locked exclusively, so a result holds until the transaction ends.
 
-use crate::route;
 use crate::rows::{self, Chunks};
+use crate::sites::route;
 use crate::transaction::branches::Branches;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, Table};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, Replica};

@@ -3,9 +3,9 @@
 //! Invariant: writers and the backfill task both lock a row at the first serving replica before they write it to the
 //! new replica, so their writes to that row are serialized.
 
-use crate::context::NodeContext;
-use crate::route;
 use crate::rows::{self, AfterImage};
+use crate::shared::context::NodeContext;
+use crate::sites::route;
 use crate::transaction::branches::Branches;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteId, Table, Value};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, Replica, RowChange};

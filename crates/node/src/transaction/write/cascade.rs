@@ -12,9 +12,9 @@
 //! the order of their creation, and the actions that follow from an action come after all earlier ones.
 
 use super::{ParentChange, Writer};
-use crate::references;
-use crate::route::{self, Route};
+use crate::rows::references;
 use crate::rows::{self, Describe};
+use crate::sites::route::{self, Route};
 use crate::transaction::foreign_keys::{self, ParentIndex};
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{

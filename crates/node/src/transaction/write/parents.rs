@@ -4,9 +4,10 @@
 //! parents in the transaction's cache.
 
 use super::Writer;
+use crate::rows::references;
+use crate::sites::route;
 use crate::transaction::constraints::PendingChecks;
 use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, PlacedChange, unique_columns};
-use crate::{references, route};
 use atoll_model::{Result, SiteId, Table, Value};
 use atoll_ports::site::ParentLookup;
 use std::sync::Arc;

@@ -5,9 +5,9 @@
 //! and a target can lack only rows that have not been written since it was created.
 
 use super::backfill::BackfillWriter;
-use crate::context::NodeContext;
-use crate::route;
 use crate::rows::{self, AfterImage};
+use crate::shared::context::NodeContext;
+use crate::sites::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value};

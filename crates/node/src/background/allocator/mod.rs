@@ -1,0 +1,104 @@
+//! Decides on which nodes replicas are stored, both automatically and for operators' statements.
+//!
+//! | Concern | Modules |
+//! |---|---|
+//! | Decisions, without I/O | [`topology`], [`group_plan`], [`move_plan`] |
+//! | Their inputs and catalog commands | [`default_groups`], [`units`] |
+//! | The coordinator's background task | [`healer`] |
+//! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`] |
+//!
+//! Invariant: every decision is an ordinary catalog command, which removes a replica only after its replacement is
+//! built. A decision that is based on outdated information therefore costs time, but never loses a commit.
+
+mod default_groups;
+mod drain;
+mod evacuate;
+mod group_plan;
+mod healer;
+mod move_plan;
+mod moves;
+mod rebalance;
+mod topology;
+mod units;
+
+pub(crate) use moves::move_fragment;
+pub(crate) use rebalance::{not_clustered_error, rebalance};
+
+use super::replicas::ReplicaManager;
+use super::splits::SplitManager;
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{Catalog, CatalogCommand, GroupOptions, NodeId, OptionChange, Result, Site, SiteId};
+use atoll_ports::cluster::{NodeInfo, Transaction as _};
+use atoll_protocol::Incarnation;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::RwLock;
+use tokio::time::Instant;
+use topology::{Liveness, NodeState, Outages, Topology};
+
+/// Interval between checks of a change's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The state that the background task and the statements share.
+pub(crate) struct Allocator {
+    node: Arc<NodeContext>,
+    replicas: Arc<ReplicaManager>,
+    splits: Arc<SplitManager>,
+    started_at: Instant,
+    outages: Mutex<Outages>,
+    /// Shared by the statements that rebalance. The background task starts a move only with exclusive access.
+    statements: RwLock<()>,
+}
+
+impl Allocator {
+    /// Observes the nodes. A node is up if its heartbeats arrive, and it is in the term and not shutting down.
+    fn topology(&self, catalog: &Catalog) -> Topology {
+        let (mut topology, settings) = (Topology::default(), catalog.cluster_settings());
+        let Some(term) = &self.node.role.term else { return topology };
+        let view = term.watch_view().borrow().clone();
+        for NodeInfo { node, state, zone, .. } in self.node.sites.nodes() {
+            let Some(site) = embedded_sites_of(catalog, node).next() else { continue };
+            let stays = |member: &Incarnation| member.node == node && !view.leaving.contains(member);
+            let is_up = state == NodeInfo::ALIVE && view.members.iter().any(stays);
+            let liveness = if is_up { Liveness::Up } else { Liveness::Down };
+            let is_drained = settings.drained_nodes.contains(&node);
+            topology.nodes.insert(node, NodeState { site: site.id, zone, liveness, is_drained });
+        }
+        self.outages.lock().observe(&mut topology, self.started_at.elapsed(), settings.replace_after);
+        topology
+    }
+}
+
+/// Commits the commands that `plan` derives from the catalog while that is locked.
+async fn change_catalog(
+    node: &Arc<NodeContext>,
+    plan: impl FnOnce(&Catalog) -> Result<Vec<CatalogCommand>> + Send,
+) -> Result<()> {
+    let txn = Txn::begin(node, maintenance_options());
+    txn.lock_definitions(&[]).await?;
+    let commands = plan(&txn.catalog())?;
+    for command in commands {
+        txn.apply(command).await?;
+    }
+    txn.commit().await.map(drop)
+}
+
+/// Returns the command that sets the members of a replica group.
+fn set_members(catalog: &Catalog, group: SiteId, members: &[SiteId]) -> CatalogCommand {
+    let names: Vec<String> = members.iter().map(|member| catalog.sites().name_of(*member)).collect();
+    let members = GroupOptions::format_members(names.iter().map(String::as_str));
+    let changes = vec![OptionChange::Set(GroupOptions::MEMBERS.to_owned(), members)];
+    CatalogCommand::AlterSite { name: catalog.sites().name_of(group), changes }
+}
+
+/// Returns a node's embedded sites, oldest first.
+fn embedded_sites_of(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
+    catalog.sites().values().filter(move |site| site.node() == Some(node))
+}
+
+fn node_of(catalog: &Catalog, site: SiteId) -> Option<NodeId> {
+    catalog.sites().get(&site)?.node()
+}

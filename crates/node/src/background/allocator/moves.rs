@@ -1,0 +1,129 @@
+//! MOVE FRAGMENT: chooses between a change of a group's leader, a repartition, and a backfill.
+//!
+//! Invariant: a move between sites whose storage overlaps, now or after a change of members, gives the fragment a new
+//! ID. No site therefore stores two replicas under the same ID.
+
+use super::move_plan::MoveStep;
+use super::{Allocator, change_catalog, node_of, set_members};
+use crate::background::replicas;
+use crate::shared::context::NodeContext;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, RepartitionOp, RepartitionStep, Result, SiteId, Table};
+use atoll_ports::cluster::{MoveRequest, SiteInfo as _};
+use std::sync::Arc;
+
+/// The way in which a move is carried out.
+enum MoveMethod {
+    /// The target already stores the fragment as a member of its group, and becomes the group's preferred leader.
+    Leader { group: SiteId, member: SiteId },
+    /// The rows are copied to a new fragment on this site.
+    Repartition(SiteId),
+    /// The fragment gets a new replica.
+    Backfill,
+}
+
+/// Starts a move, and waits for it to finish if requested.
+pub(crate) async fn move_fragment(allocator: &Allocator, request: MoveRequest) -> Result<()> {
+    let catalog = allocator.node.catalog.latest();
+    match choose_method(&catalog, &request)? {
+        MoveMethod::Leader { group, member } => move_leader(&allocator.node, group, member, request.wait).await,
+        MoveMethod::Repartition(site) => {
+            let (table, position) = catalog.placement().fragment_named(Some(&request.table), &request.fragment)?;
+            let root = catalog.tables().root_of(table);
+            let (fragment, to) = (root.fragments[position].name.clone(), catalog.sites().name_of(site));
+            Box::pin(allocator.splits.run(&root.name, RepartitionOp::Move { fragment, to }, request.wait)).await
+        }
+        MoveMethod::Backfill => Box::pin(replicas::move_fragment(&allocator.replicas, request)).await,
+    }
+}
+
+/// Runs a planned move to its end.
+pub(super) async fn run_step(allocator: &Allocator, catalog: &Catalog, step: &MoveStep) -> Result<()> {
+    let (table, fragment) = (step.unit.table.clone(), step.unit.fragment.clone());
+    let (from, to) = (catalog.sites().name_of(step.unit.replicas[&step.from]), catalog.sites().name_of(step.to));
+    tracing::info!(fragment, from, to, "moving a fragment to another node");
+    Box::pin(move_fragment(allocator, MoveRequest { table, fragment, from: Some(from), to, wait: true })).await
+}
+
+/// Returns the command that starts a planned move.
+pub(super) fn begin_command(catalog: &Catalog, step: &MoveStep) -> CatalogCommand {
+    let (table, fragment, to) = (step.unit.table.clone(), step.unit.fragment.clone(), catalog.sites().name_of(step.to));
+    if catalog.sites().is_default_group(step.to) {
+        let operation = RepartitionOp::Move { fragment, to };
+        let step = RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] };
+        return CatalogCommand::Repartition { table, step };
+    }
+    CatalogCommand::BeginMove {
+        table,
+        fragment,
+        from: Some(catalog.sites().name_of(step.unit.replicas[&step.from])),
+        to,
+    }
+}
+
+/// Returns true if a repartition is moving one of the table's fragments, and its source is available.
+pub(super) fn is_repartition_running(node: &NodeContext, table: &Table) -> bool {
+    let is_available =
+        |position: &usize| table.fragments[*position].all_replicas().all(|site| !node.sites.is_down(site));
+    table.is_moving_by_repartition() && table.source_positions().iter().all(is_available)
+}
+
+/// Chooses the method. An invalid request becomes a backfill, whose catalog command reports the error.
+fn choose_method(catalog: &Catalog, request: &MoveRequest) -> Result<MoveMethod> {
+    let (table, position) = catalog.placement().fragment_named(Some(&request.table), &request.fragment)?;
+    let fragment = &table.fragments[position];
+    let (&[source], Some(target)) = (fragment.replicas.as_slice(), catalog.sites().named(&request.to)) else {
+        return Ok(MoveMethod::Backfill);
+    };
+    let stores = catalog.sites().storage_sites(source);
+    let is_source =
+        |name: &String| catalog.sites().named(name).is_some_and(|from| from.id == source || stores.contains(&from.id));
+    if source == target.id || table.leaderless().is_some() || !request.from.as_ref().is_none_or(is_source) {
+        return Ok(MoveMethod::Backfill);
+    }
+    if stores.contains(&target.id) {
+        return Ok(MoveMethod::Leader { group: source, member: target.id });
+    }
+    let is_default = catalog.sites().is_default_group(source);
+    if let Some(node) = target.node().filter(|_| is_default) {
+        if let Some(member) = stores.iter().find(|member| node_of(catalog, **member) == Some(node)) {
+            return Ok(MoveMethod::Leader { group: source, member: *member });
+        }
+        let is_on_node = |member: &SiteId| node_of(catalog, *member) == Some(node);
+        let group = catalog
+            .sites()
+            .default_group_of(node)
+            .filter(|own| catalog.sites().storage_sites(own.id).iter().any(is_on_node));
+        return group.map(|group| MoveMethod::Repartition(group.id)).ok_or_else(|| {
+            Error::new(ErrorKind::NotInPrerequisiteState, format!("node {node} does not lead a default replica group"))
+                .detail("The node is new, or was drained or replaced.")
+                .hint("Run REBALANCE, or move the fragment to one of the groups in atoll.groups.")
+        });
+    }
+    let overlaps = catalog.sites().storage_sites(target.id).iter().any(|site| stores.contains(site));
+    let may_overlap = (is_default || catalog.sites().is_default_group(target.id))
+        && catalog.sites().is_stored_embedded(source)
+        && catalog.sites().is_stored_embedded(target.id);
+    let needs_new_id = (overlaps || may_overlap) && fragment.adopted.is_empty();
+    Ok(if needs_new_id { MoveMethod::Repartition(target.id) } else { MoveMethod::Backfill })
+}
+
+/// Makes `member` the first member of its group, and lets it take over.
+async fn move_leader(node: &Arc<NodeContext>, group: SiteId, member: SiteId, wait: bool) -> Result<()> {
+    change_catalog(node, |catalog| {
+        let mut members = catalog.sites().storage_sites(group);
+        let Some(position) = members.iter().position(|site| *site == member) else {
+            let message = format!("the members of replica group \"{}\" have changed", catalog.sites().name_of(group));
+            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
+        };
+        members[..=position].rotate_right(1);
+        Ok(Vec::from_iter((position > 0).then(|| set_members(catalog, group, &members))))
+    })
+    .await?;
+    let catalog = node.catalog.latest();
+    // Only a group of nodes' embedded sites returns to its preferred leader by itself.
+    if wait || node_of(&catalog, member).is_none() {
+        let policy = format!("member:{}", catalog.sites().name_of(member));
+        node.sites.hosts.elect(group, Some(&policy)).await?;
+    }
+    Ok(())
+}

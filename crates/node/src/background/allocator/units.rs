@@ -1,0 +1,114 @@
+//! Lists the fragments that [`MovePlanner`](super::move_plan::MovePlanner) may move.
+//!
+//! Invariant: a fragment moves automatically only if Atoll chose its sites. A leaderless fragment never does, because a
+//! replica that is down may hold writes that no other replica has.
+
+use super::move_plan::{MoveUnit, Trigger};
+use super::node_of;
+use super::topology::Topology;
+use crate::shared::context::NodeContext;
+use atoll_model::{Catalog, Fragment, Fragmentation, NodeId, RelationId, SiteId, Table};
+use atoll_ports::cluster::SiteInfo as _;
+use std::collections::BTreeMap;
+
+/// Bytes added to the size of each fragment, so that empty fragments are spread as well.
+const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
+
+/// Returns the fragments of default tables that are stored in default groups.
+pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog) -> Vec<MoveUnit> {
+    let (mut units, homes) = (vec![], catalog.placement().home_groups().unwrap_or_default());
+    for family in families(catalog).iter().filter(|family| catalog.placement().is_default_table(family.root)) {
+        let database = catalog.schemas().database_of(family.root.name.schema());
+        let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(family.root));
+        let is_serving = |fragment: &Fragment| fragment.joining.is_empty() && fragment.stale_replicas.is_empty();
+        let is_idle = family.is_idle() && family.root.fragments.iter().all(is_serving);
+        for (position, fragment) in family.root.fragments.iter().enumerate() {
+            let [group] = fragment.replicas[..] else { continue };
+            let Some(owner) = catalog.sites().get(&group).and_then(|group| group.default_for()) else { continue };
+            let unit = family.unit(node, position, [(owner, group)].into(), is_idle && !node.sites.is_down(group));
+            units.push(MoveUnit { home, ..unit });
+        }
+    }
+    units
+}
+
+/// Returns the fragments with replicas on embedded sites. Omits those that are already being moved, and those with a
+/// stale replica on a node that is not lost.
+pub(super) fn on_embedded_sites(
+    node: &NodeContext,
+    catalog: &Catalog,
+    trigger: Trigger,
+    is_lost: impl Fn(NodeId) -> bool,
+) -> Vec<MoveUnit> {
+    let is_site_lost = |site: &SiteId| node_of(catalog, *site).is_some_and(&is_lost);
+    let mut units = vec![];
+    for family in families(catalog) {
+        let root = family.root;
+        let is_automatic = family.is_idle()
+            && root.leaderless().is_none()
+            && !catalog.schemas().is_temporary(root.name.schema())
+            && catalog.allocations().get(&root.id).is_some_and(|own| own.sites.is_empty() && !own.on_default_groups);
+        for (position, fragment) in root.fragments.iter().enumerate() {
+            let replicas: BTreeMap<NodeId, SiteId> =
+                fragment.all_replicas().filter_map(|site| Some((node_of(catalog, site)?, site))).collect();
+            if replicas.is_empty() || !fragment.joining.is_empty() || !fragment.stale_replicas.keys().all(is_site_lost)
+            {
+                continue;
+            }
+            // A declared partition may have named its own sites.
+            let is_declared = catalog.fragment(root.name.sibling(&fragment.name)).is_some();
+            let has_source = !fragment.lost && !fragment.replicas.iter().all(is_site_lost);
+            let is_movable = trigger == Trigger::Statement || (is_automatic && !is_declared && has_source);
+            units.push(family.unit(node, position, replicas, is_movable));
+        }
+    }
+    units
+}
+
+/// Returns the embedded sites that may receive replicas, by node.
+pub(super) fn target_sites(topology: &Topology) -> BTreeMap<NodeId, SiteId> {
+    topology.eligible_nodes().map(|node| (node, topology.nodes[&node].site)).collect()
+}
+
+/// A set of co-located tables.
+struct TableFamily<'a> {
+    root: &'a Table,
+    tables: Vec<&'a Table>,
+}
+
+fn families(catalog: &Catalog) -> Vec<TableFamily<'_>> {
+    let mut families: BTreeMap<RelationId, TableFamily<'_>> = BTreeMap::new();
+    for table in catalog.tables().values() {
+        let root: &Table = catalog.tables().root_of(table);
+        families.entry(root.id).or_insert_with(|| TableFamily { root, tables: vec![] }).tables.push(table);
+    }
+    families.into_values().collect()
+}
+
+impl TableFamily<'_> {
+    /// Returns true unless a move would interrupt a repartition, a layout change or an index build.
+    fn is_idle(&self) -> bool {
+        self.tables.iter().all(|table| table.change_id().is_none() && table.indexes.iter().all(|index| !index.invalid))
+    }
+
+    fn unit(
+        &self,
+        node: &NodeContext,
+        position: usize,
+        replicas: BTreeMap<NodeId, SiteId>,
+        is_movable: bool,
+    ) -> MoveUnit {
+        let bytes = |table: &&Table| Some(node.sites.statistics(table, table.fragments.get(position)?.id).bytes);
+        let fragment = &self.root.fragments[position];
+        MoveUnit {
+            table: self.root.name.clone(),
+            fragment: fragment.name.clone(),
+            id: fragment.id,
+            replicas,
+            is_movable,
+            is_hashed: matches!(self.root.fragmentation, Fragmentation::Hash(_)),
+            bytes: self.tables.iter().filter_map(bytes).map(|bytes| bytes + FRAGMENT_OVERHEAD_BYTES).sum(),
+            home: None,
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Starts a [`ClusterCoordinator`] when this node begins a term, and each time that it is elected during the term.
+//!
+//! Invariants of a takeover:
+//!
+//! - The node assumes the recovery of all departed members before it sends a view.
+//! - It becomes active only after every member has reconnected or has been fenced, so no earlier coordinator is.
+//! - A member that has not reconnected may hold any lock. Shared locks are granted once the sites reject it and all
+//!   nodes have the stored catalog. Exclusive locks also wait for the recovery of its transactions.
+
+use super::state::{CoordinatorState, Phase};
+use super::streams::{self, MemberStream};
+use super::{ClusterCoordinator, allocate_number, removal};
+use crate::cluster::term::record::{MemberRecord, TermRecord};
+use crate::cluster::term::wire::Resumption;
+use crate::cluster::term::{ElectedCoordinator, NodeRequest, Resource, Term, term_ended};
+use crate::coordinator::decisions;
+use crate::shared::context::NodeContext;
+use crate::sites::registry::Sites;
+use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::site::{BranchOptions, FenceTarget};
+use atoll_ports::transport::RpcStream;
+use atoll_protocol::locks::Mode;
+use atoll_protocol::view::{Input, Options, ViewManager};
+use atoll_protocol::{Incarnation, Time};
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Maximum time that a member's request waits for this node to start its takeover.
+const START_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The silence that is attributed to a coordinator which was replaced because it had stopped responding.
+const FAILOVER_SILENCE: Duration = Duration::from_millis(800);
+
+/// The time for which a takeover waits for a member that responds but has not reconnected, and the interval of the
+/// checks. A longer stall is a hung disk.
+const MAX_STALL: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of departed incarnations beyond which a new coordinator begins a new term. The replicated state keeps the
+/// fence of each until then.
+const MAX_DEPARTED: usize = 2000;
+
+/// This node's latest [`ClusterCoordinator`], if it has had one.
+#[derive(Clone)]
+pub(crate) struct CoordinatorService(watch::Sender<Option<Arc<ClusterCoordinator>>>);
+
+impl CoordinatorService {
+    /// Starts to follow the elections. `own_stream` is the stream of this node's membership if it begins the term.
+    pub(crate) fn start(node: &Arc<NodeContext>, own_stream: Option<RpcStream>) -> CoordinatorService {
+        let service = CoordinatorService(watch::Sender::new(None));
+        if let Some(term) = &node.role.term {
+            service.0.send_replace(own_stream.map(|stream| begin(term, node, stream)));
+            tokio::spawn(service.clone().follow_elections(term.clone(), Arc::downgrade(node)));
+        }
+        service
+    }
+
+    /// Admits a node to the term, and serves it until its stream ends.
+    pub(crate) async fn admit(&self, from: NodeId, writer: u64, stream: RpcStream) -> Result<()> {
+        let coordinator = self.0.borrow().clone().ok_or_else(term_ended)?;
+        streams::admit(coordinator, from, writer, stream).await
+    }
+
+    /// Serves a member that has reconnected, until its stream ends.
+    pub(crate) async fn resume(&self, resumption: Resumption, stream: RpcStream) -> Result<()> {
+        let (mut coordinators, epoch) = (self.0.subscribe(), resumption.coordinator_epoch);
+        let started = coordinators.wait_for(|latest| latest.as_ref().is_some_and(|latest| latest.epoch == epoch));
+        let coordinator = timeout(START_TIMEOUT, started).await.ok().and_then(|latest| latest.ok()?.clone());
+        streams::resume(coordinator.ok_or_else(term_ended)?, resumption, stream).await
+    }
+
+    async fn follow_elections(self, term: Arc<Term>, node: Weak<NodeContext>) {
+        let mut epoch = term.links().epoch();
+        loop {
+            tokio::select! {
+                biased;
+                () = term.ended() => return,
+                () = term.links().wait_until_replaced(epoch) => {}
+            }
+            let elected = term.links().coordinator();
+            epoch = elected.epoch;
+            let Some(node) = node.upgrade().filter(|_| elected.node == term.me().node) else { continue };
+            match take_over(&term, node, elected).await {
+                Ok(coordinator) => drop(self.0.send_replace(Some(coordinator))),
+                Err(_) if term.links().coordinator().epoch > epoch => {}
+                Err(error) => {
+                    tracing::info!(%error, "could not continue the term as its coordinator; beginning a new one");
+                    return term.end();
+                }
+            }
+        }
+    }
+}
+
+/// Fences the members of the previous term at the external databases, and records this node as the only member.
+///
+/// # Errors
+/// Any error from writing the metadata.
+pub(crate) async fn end_previous_term(term: &Term, sites: &Sites) -> Result<()> {
+    let unfenced = sites.fence_databases(FenceTarget::AllOthers).await;
+    let (links, me) = (term.links(), term.me());
+    let branch = links.coordinator_home(links.epoch()).begin(BranchOptions::default()).await?;
+    let mut record = TermRecord::read(&*branch)?;
+    let members = vec![MemberRecord { incarnation: me, writer: links.writer_id(), is_lost: false }];
+    for previous in std::mem::replace(&mut record.members, members) {
+        record.add_unfenced(previous.incarnation, &unfenced);
+    }
+    (record.first_number, record.coordinator) = (me.number, Some(me));
+    record.write(&*branch)?;
+    branch.commit().await.map(drop)
+}
+
+/// Starts the first coordinator of a term.
+fn begin(term: &Arc<Term>, node: &Arc<NodeContext>, own_stream: RpcStream) -> Arc<ClusterCoordinator> {
+    let (links, me) = (term.links(), term.me());
+    let mut state =
+        CoordinatorState::new(ViewManager::new(Options::default(), me), Duration::ZERO, Some(Mode::Exclusive));
+    let queue = state.add(me, links.writer_id(), Phase::Active).connect(0);
+    let coordinator = ClusterCoordinator::start(term.clone(), Arc::downgrade(node), links.epoch(), state);
+    tokio::spawn(MemberStream { coordinator: coordinator.clone(), member: me, attempt: 0 }.serve(own_stream, queue));
+    coordinator
+}
+
+/// Starts a coordinator that continues the term from its record.
+async fn take_over(
+    term: &Arc<Term>,
+    node: Arc<NodeContext>,
+    elected: ElectedCoordinator,
+) -> Result<Arc<ClusterCoordinator>> {
+    let me = term.me();
+    // This node has applied its election, and therefore all commits of earlier coordinators and of fenced members.
+    let branch = term.links().coordinator_home(elected.epoch).begin(BranchOptions::default()).await?;
+    let record = TermRecord::read(&*branch)?;
+    if !record.members.iter().any(|member| member.incarnation == me && !member.is_lost) {
+        return Err(term_ended());
+    }
+    let run = allocate_number(term, elected.epoch, |record, _| record.coordinator = Some(me)).await?;
+    if (run - record.first_number) as usize > record.members.len() + MAX_DEPARTED {
+        return Err(Error::new(ErrorKind::ProgramLimit, "too many nodes have left the term"));
+    }
+    let members: Vec<Incarnation> = record.members.iter().map(|member| member.incarnation).collect();
+    node.coordinator.inherit_recovery(run, &members, decisions(&*branch)?);
+
+    let others = members.into_iter().filter(|member| *member != me).map(|member| {
+        let has_failed = elected.is_failover && record.coordinator == Some(member);
+        (member, if has_failed { Time(0) } else { Time(0) + FAILOVER_SILENCE })
+    });
+    let mut state =
+        CoordinatorState::new(ViewManager::take_over(Options::default(), me, others), FAILOVER_SILENCE, None);
+    for member in &record.members {
+        state.add(member.incarnation, member.writer, Phase::Active);
+    }
+    let coordinator = ClusterCoordinator::start(term.clone(), Arc::downgrade(&node), elected.epoch, state);
+    for member in record.members.iter().filter(|member| member.incarnation != me) {
+        if member.is_lost {
+            coordinator.step(Input::Left(member.incarnation));
+        } else {
+            coordinator.spawn(streams::remove_if_stopped(coordinator.clone(), member.incarnation, None));
+            coordinator.spawn(keep_while_responsive(coordinator.clone(), member.incarnation));
+        }
+    }
+    coordinator.spawn(complete_takeover(coordinator.clone(), node, run));
+    Ok(coordinator)
+}
+
+/// Counts the responses of a member as heartbeats until it reconnects. It learns of the election through its disk, which
+/// a large commit can occupy. Removing it would abort its transactions and move its groups.
+async fn keep_while_responsive(coordinator: Arc<ClusterCoordinator>, member: Incarnation) {
+    let is_absent = || coordinator.state.lock().members.get(&member).is_some_and(|member| member.attempt.is_none());
+    let ping = async {
+        while is_absent() && coordinator.term.call::<()>(member.node, &NodeRequest::Ping).await.is_ok() {
+            coordinator.step(Input::Heartbeat(member));
+            sleep(PING_INTERVAL).await;
+        }
+    };
+    let _ = timeout(MAX_STALL, ping).await;
+}
+
+async fn complete_takeover(coordinator: Arc<ClusterCoordinator>, node: Arc<NodeContext>, run: u32) {
+    coordinator.wait_until(|state| state.has_taken_over).await;
+    // If a member has reported the catalog lock, no absent member was changing the catalog.
+    if coordinator.state.lock().locks.holders(Resource::Catalog).is_empty() {
+        removal::distribute_stored_catalog(&coordinator, &node).await;
+    }
+    coordinator.term.role.activate(coordinator.epoch, run);
+    tracing::info!(epoch = coordinator.epoch, "this node continues the term as its coordinator");
+    coordinator.wait_until(|state| state.absent_members().all(|member| member.phase == Phase::Recovering)).await;
+    coordinator.allow_locks(Mode::Shared);
+    coordinator.wait_until(|state| state.absent_members().next().is_none()).await;
+    coordinator.allow_locks(Mode::Exclusive);
+}
+
+impl ClusterCoordinator {
+    fn start(term: Arc<Term>, node: Weak<NodeContext>, epoch: u64, state: CoordinatorState) -> Arc<Self> {
+        let (state, changed) = (Mutex::new(state), watch::Sender::new(()));
+        let record_lock = tokio::sync::Mutex::default();
+        let this = Arc::new(ClusterCoordinator { term, node, epoch, state, changed, record_lock });
+        this.spawn(this.clone().run_timers());
+        this.spawn(removal::retry_database_fences(this.clone()));
+        this
+    }
+
+    async fn run_timers(self: Arc<Self>) {
+        loop {
+            let delay = self.state.lock().time_to_next_tick();
+            sleep(delay).await;
+            self.step(Input::Tick);
+        }
+    }
+}

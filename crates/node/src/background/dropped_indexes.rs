@@ -1,0 +1,108 @@
+//! Deletes the entries of dropped indexes from this node's store. A table never reuses the number of an index, so the
+//! gaps in its numbers are the dropped ones, and no list needs to be stored.
+//!
+//! Invariant: entries are deleted only after all transactions have ended, on all nodes, that began with the index.
+
+use crate::cluster::term::NodeRequest;
+use crate::shared::context::NodeContext;
+use atoll_model::{Catalog, CatalogVersion, FragmentId, IndexId, NodeId, Result, SiteId, Table};
+use atoll_ports::cluster::TransactionInfo;
+use atoll_ports::site::Site;
+use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Interval between visits to all tables. A member of a group that was behind can receive entries after their purge.
+const FULL_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+
+type Transactions = BTreeSet<(NodeId, u64)>;
+
+/// The indexes that are missing from one catalog.
+struct Sweep {
+    catalog: Arc<Catalog>,
+    indexes: Vec<(SiteId, FragmentId, IndexId)>,
+    /// The transactions that must end first. They are listed once all nodes have the catalog.
+    readers: Option<Transactions>,
+}
+
+/// Runs the job until the node is dropped.
+pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
+    let mut sweep = Sweep { catalog: Arc::new(Catalog::initial()), indexes: vec![], readers: None };
+    let (mut delay, mut began_at) = (POLL_INTERVAL, Instant::now());
+    loop {
+        ticks::pause(delay).await;
+        let Some(node) = node.upgrade().filter(|node| node.role.minority.is_none() && !node.coordinator.has_ended())
+        else {
+            return;
+        };
+        if sweep.indexes.is_empty() {
+            if began_at.elapsed() >= FULL_SWEEP_INTERVAL {
+                (sweep.catalog, began_at) = (Arc::new(Catalog::initial()), Instant::now());
+            }
+            sweep = Sweep::after(&sweep.catalog, node.catalog.latest());
+        }
+        delay = job.record_round(sweep.step(node).await, POLL_INTERVAL);
+    }
+}
+
+fn is_dropped(table: &Table, index: IndexId) -> bool {
+    index.0 < table.next_index && table.index(index).is_none()
+}
+
+impl Sweep {
+    fn after(swept: &Catalog, catalog: Arc<Catalog>) -> Sweep {
+        let mut indexes = vec![];
+        for (id, table) in catalog.tables().updated_since(swept.tables()) {
+            let was_dropped = |index: IndexId| swept.tables().get(id).is_some_and(|old| is_dropped(old, index));
+            for index in (1..table.next_index).map(IndexId).filter(|own| is_dropped(table, *own) && !was_dropped(*own))
+            {
+                for fragment in &table.fragments {
+                    let sites = fragment.all_replicas().flat_map(|site| catalog.sites().storage_sites(site));
+                    indexes.extend(sites.map(|site| (site, fragment.id, index)));
+                }
+            }
+        }
+        Sweep { catalog, indexes, readers: None }
+    }
+
+    async fn step(&mut self, node: Arc<NodeContext>) -> Result<()> {
+        // A node that does not respond may still read, until it has left the term.
+        if self.indexes.is_empty() || self.has_readers(&node).await.unwrap_or(true) {
+            return Ok(());
+        }
+        let weak = Arc::downgrade(&node);
+        drop(node);
+        while let Some(&(site, fragment, index)) = self.indexes.last() {
+            let site: Option<Arc<dyn Site>> = weak.upgrade().and_then(|node| Some(node.sites.get(site).ok()?.site));
+            if let Some(site) = site {
+                site.purge_index(fragment, index).await?;
+            }
+            self.indexes.pop();
+        }
+        Ok(())
+    }
+
+    /// A transaction that has switched to a newer catalog counts too, because it may still run an older plan.
+    async fn has_readers(&mut self, node: &NodeContext) -> Result<bool> {
+        let (me, version) = (node.coordinator.me().node, self.catalog.version());
+        if node.active.oldest_catalog(version) < version {
+            return Ok(true);
+        }
+        let mut open: Transactions = node.active.all().iter().map(|txn| (me, txn.number())).collect();
+        if let Some(term) = &node.role.term {
+            for peer in term.other_members() {
+                if term.call::<CatalogVersion>(peer.node, &NodeRequest::OldestCatalog).await? < version {
+                    return Ok(true);
+                }
+                let theirs = term.call::<Vec<TransactionInfo>>(peer.node, &NodeRequest::Transactions).await?;
+                open.extend(theirs.iter().filter_map(|txn| Some((peer.node, txn.id?))));
+            }
+        }
+        Ok(!self.readers.get_or_insert_with(|| open.clone()).is_disjoint(&open))
+    }
+}

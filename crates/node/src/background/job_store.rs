@@ -1,0 +1,46 @@
+//! The durable state of background jobs, among the node's metadata.
+//!
+//! Invariant: the keys have a prefix of their own, so a job cannot reach other metadata.
+
+use crate::metadata::persist;
+use crate::shared::context::NodeContext;
+use atoll_macros::dyn_async;
+use atoll_model::Result;
+use atoll_ports::backup::JobStore;
+use atoll_ports::site::Branch;
+use std::sync::Arc;
+
+const PREFIX: &str = "job/";
+
+pub(crate) struct HomeJobStore(pub(crate) Arc<NodeContext>);
+
+impl HomeJobStore {
+    async fn branch(&self) -> Result<Arc<dyn Branch>> {
+        self.0.role.check_majority()?;
+        self.0.home.branch().await
+    }
+}
+
+fn stored_key(key: &str) -> Vec<u8> {
+    format!("{PREFIX}{key}").into_bytes()
+}
+
+#[dyn_async]
+impl JobStore for HomeJobStore {
+    async fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
+        let branch = self.branch().await?;
+        persist::meta(&*branch)?.get(&stored_key(key))
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>> {
+        let branch = self.branch().await?;
+        let entries = persist::meta(&*branch)?.list(&stored_key(prefix))?.into_iter();
+        Ok(entries.map(|(key, value)| (String::from_utf8_lossy(&key[PREFIX.len()..]).into_owned(), value)).collect())
+    }
+
+    async fn put(&self, key: &str, value: Option<Vec<u8>>) -> Result<()> {
+        let branch = self.branch().await?;
+        persist::meta(&*branch)?.put(&stored_key(key), value);
+        branch.commit().await.map(drop)
+    }
+}

@@ -1,0 +1,102 @@
+//! Purges the rows of replicas that are no longer in the catalog, once no transaction can read them.
+//!
+//! Invariant: a replica stays in the durable purge list from the commit that drops it until its rows are deleted, so a
+//! crash leaks nothing. IDs are never reused, so purging twice is harmless.
+
+use crate::cluster::term::NodeRequest;
+use crate::metadata::persist::{self, PURGES, Purge};
+use crate::shared::catalog::{CatalogLockGuard, PendingPurge};
+use crate::shared::context::NodeContext;
+use crate::snapshots::layouts;
+use atoll_model::{CatalogVersion, Error, Result};
+use atoll_ports::pacing::Pacer;
+use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
+use futures::future::try_join_all;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Interval between checks for whether older transactions have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval between searches for expired layouts while nothing waits to be purged.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Processes the purge list until the node is dropped.
+pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
+    let (mut delay, mut expired_at) = (POLL_INTERVAL, Instant::now());
+    loop {
+        ticks::pause(delay).await;
+        let Some(node) = node.upgrade() else { return };
+        delay = job.record_round(purge_ready(&node, &mut expired_at).await, POLL_INTERVAL);
+    }
+}
+
+/// Purges the replicas that no transaction can read any more.
+async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Result<()> {
+    let oldest = node.active.oldest().unwrap_or(u64::MAX);
+    let mut ready: Vec<PendingPurge> =
+        node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
+    if !ready.is_empty() || expired_at.elapsed() >= EXPIRY_INTERVAL {
+        *expired_at = Instant::now();
+        let kept = layouts::expire(node).await?;
+        ready.retain(|pending| !kept.contains(&pending.purge));
+    }
+    if ready.is_empty() {
+        return Ok(());
+    }
+    // A later transaction may have imported the snapshot of an earlier one, or may read an earlier layout.
+    let transactions = node.active.all();
+    ready.retain(|pending| transactions.iter().all(|txn| txn.catalog_version() >= pending.version));
+    drop(transactions);
+    if let Some(term) = &node.role.term {
+        let requests = term
+            .other_members()
+            .into_iter()
+            .map(|peer| term.call::<CatalogVersion>(peer.node, &NodeRequest::OldestCatalog));
+        let in_use = try_join_all(requests).await?;
+        ready.retain(|pending| in_use.iter().all(|oldest| *oldest >= pending.version));
+    }
+    let (mut purged_replicas, mut outcome) = (vec![], Ok(()));
+    let mut pacer = Pacer::default();
+    for (site, fragment) in ready.into_iter().map(|pending| pending.purge) {
+        let started_at = Instant::now();
+        // A site that is down does not prevent purging on the other sites.
+        let purge_replica = async { node.sites.get_or_open_dropped(site)?.purge(fragment).await };
+        match purge_replica.await {
+            Ok(()) => {
+                purged_replicas.push((site, fragment));
+                // A pause within a fragment would keep the followers of a group from applying its log.
+                pacer.pause_after(started_at.elapsed()).await;
+            }
+            Err(_) if !node.catalog.latest().sites().contains_key(&site) && node.sites.is_on_removed_node(site) => {
+                purged_replicas.push((site, fragment));
+            }
+            Err(error) => outcome = Err(error),
+        }
+    }
+    if purged_replicas.is_empty() {
+        return outcome;
+    }
+    // The catalog lock serializes writers of the list.
+    let catalog_lock = node.catalog.lock().await?;
+    // Use a separate task, so that all nodes are notified even if this node steps down as the coordinator.
+    let recorded = tokio::spawn(record_purged(node.clone(), purged_replicas, catalog_lock)).await;
+    recorded.map_err(|panic| Error::internal(panic.to_string()))?.and(outcome)
+}
+
+/// Removes replicas from the purge list, durably and on all nodes.
+async fn record_purged(node: Arc<NodeContext>, purged_replicas: Vec<Purge>, _lock: CatalogLockGuard) -> Result<()> {
+    let branch = node.home.branch().await?;
+    let mut remaining = persist::purges(&*branch)?;
+    remaining.retain(|p| !purged_replicas.contains(p));
+    persist::write(&*branch, PURGES, persist::PURGES_FORMAT, &remaining)?;
+    branch.commit().await?;
+    node.catalog.remove_completed_purges(&purged_replicas);
+    if let Some(term) = &node.role.term {
+        term.broadcast_purged(&purged_replicas).await;
+    }
+    tracing::debug!(fragments = purged_replicas.len(), "purged dropped fragments");
+    Ok(())
+}

@@ -1,0 +1,359 @@
+//! The task that backfills the replicas of one fragment and its co-located fragments on one site. It copies the rows of
+//! all these replicas, verifies them, and then atomically promotes them to serving replicas.
+//!
+//! Invariant: transient errors are retried with backoff. Any other error stops the backfill and is reported.
+
+use super::checkpoint::{self, BackfillCheckpoint, Pass};
+use super::chunk::{self, BackfillTarget, ChunkOutcome};
+use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
+use crate::background::chunking::{BatchSizer, is_transient};
+use crate::cluster::term::term_ended;
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use crate::metadata::persist;
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock};
+use atoll_ports::cluster::{MoveInfo, Transaction as _};
+use atoll_ports::pacing::Pacer;
+use atoll_ports::site::BranchOptions;
+use atoll_ports::supervisor::JobHandle;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Delay before repeating a catch-up whose verification found a difference.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Poll interval for a leaderless replica, which copies its own data.
+const LEADERLESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns the pending backfills. Co-located fragments are represented by the fragment of their root table.
+pub(super) fn pending_backfills(definitions: &IndexedCatalog) -> Vec<(ReplicaKey, PendingReplica)> {
+    let roots = definitions
+        .tags()
+        .tables(Tag::PendingReplica)
+        .filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
+    let backfills = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
+    backfills.collect()
+}
+
+/// One of the co-located replicas that are backfilled together.
+struct BackfillMember {
+    target: BackfillTarget,
+    pending: PendingReplica,
+    table: Arc<Table>,
+    position: usize,
+}
+
+fn colocated_members(definitions: &IndexedCatalog, (fragment, site): ReplicaKey) -> Vec<BackfillMember> {
+    let Some((root, position)) = definitions.placement().fragment_by_id(fragment) else { return vec![] };
+    let member = |table: &Arc<Table>| {
+        let fragment = table.fragments.get(position)?;
+        let pending = *fragment.joining.get(&site)?;
+        let target = BackfillTarget { table: table.id, fragment: fragment.id, site };
+        Some(BackfillMember { target, pending, table: table.clone(), position })
+    };
+    let group = definitions.placement().co_located(root.id);
+    group.iter().filter_map(|id| definitions.tables().get(id)).filter_map(member).collect()
+}
+
+/// Runs a backfill until its replicas serve or it is cancelled. After a permanent error, only waits for cancellation.
+pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey, job: JobHandle) {
+    job.set_name(&format!("fragment {} on site {}", replica.0, replica.1));
+    let (mut sizer, mut pacer) = (BatchSizer::default(), Pacer::default());
+    loop {
+        let (state_changed, delay) = {
+            let Some(manager) = manager.upgrade() else { return };
+            let delay = match step(&manager, replica, &mut sizer, &mut pacer).await {
+                Ok(StepOutcome::Continue) => {
+                    job.record_success();
+                    Duration::ZERO
+                }
+                Ok(StepOutcome::RetryAfter(delay)) => delay,
+                Ok(StepOutcome::End) => return finish_task(&manager, replica),
+                Err(error) if is_transient(&error) => {
+                    let delay = job.record_failure(&error);
+                    record_error(&manager, replica, error, false);
+                    sizer.shrink();
+                    delay
+                }
+                Err(error) => {
+                    tracing::error!(fragment = %replica.0, site = %replica.1, %error, "could not backfill replica");
+                    let delay = job.record_failure(&error);
+                    record_error(&manager, replica, error, true);
+                    // Notify the sessions that wait for the move. This task starts its own wait afterwards, so it does
+                    // not wake itself.
+                    manager.node.serving.step_finished.notify_waiters();
+                    // There is nothing more to do until the move is cancelled.
+                    delay.max(RETRY_DELAY)
+                }
+            };
+            (manager.node.serving.step_finished.clone(), delay)
+        };
+        if !delay.is_zero() {
+            let _ = tokio::time::timeout(delay, state_changed.notified()).await;
+        }
+    }
+}
+
+enum StepOutcome {
+    Continue,
+    RetryAfter(Duration),
+    End,
+}
+
+async fn step(
+    manager: &ReplicaManager,
+    replica: ReplicaKey,
+    sizer: &mut BatchSizer,
+    pacer: &mut Pacer,
+) -> Result<StepOutcome> {
+    let members = colocated_members(&manager.node.catalog.current.load(), replica);
+    if members.is_empty() {
+        return Ok(StepOutcome::End);
+    }
+    if manager
+        .backfill_status(replica)
+        .is_some_and(|s| s.failed && members.iter().any(|m| m.pending.since == s.checkpoint.start_version))
+    {
+        return Ok(StepOutcome::RetryAfter(RETRY_DELAY));
+    }
+    for pass in [Pass::Copy, Pass::Verify] {
+        for member in &members {
+            let mut checkpoint = load_checkpoint(manager, member).await?;
+            if checkpoint.pass != pass {
+                continue;
+            }
+            let started_at = Instant::now();
+            if let Some(replicator) = manager.node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
+                // A leaderless replica copies its data from another replica, and catches up during promotion.
+                if replicator.fetch_progress(replica).await.is_err() {
+                    return Ok(StepOutcome::RetryAfter(LEADERLESS_POLL_INTERVAL));
+                }
+                let rows = manager.node.sites.get(replica.1)?.site.statistics(replica.0).rows;
+                save_checkpoint(
+                    manager,
+                    member.target,
+                    BackfillCheckpoint { pass: Pass::Done, rows, written: rows, ..checkpoint },
+                )
+                .await?;
+                return Ok(StepOutcome::Continue);
+            }
+            let outcome = match chunk::run(&manager.node, member.target, &checkpoint, *sizer).await {
+                Err(error) if recreate::suggests_outdated_table(&error) => {
+                    return restart_with_new_table(manager, member, error).await;
+                }
+                outcome => outcome?,
+            };
+            return match outcome {
+                ChunkOutcome::Done(progress) => {
+                    sizer.record_duration(started_at.elapsed());
+                    checkpoint.advance(progress);
+                    save_checkpoint(manager, member.target, checkpoint).await?;
+                    pacer.pause_after(started_at.elapsed()).await;
+                    Ok(StepOutcome::Continue)
+                }
+                ChunkOutcome::Locked => {
+                    sizer.shrink_to_one();
+                    Ok(StepOutcome::Continue)
+                }
+                ChunkOutcome::Cancelled => Ok(StepOutcome::Continue),
+                ChunkOutcome::Differs(error) if member.pending.stale => {
+                    tracing::error!(%error, "replica still differs after catch-up; repeating the catch-up");
+                    save_checkpoint(
+                        manager,
+                        member.target,
+                        BackfillCheckpoint { started_at: checkpoint.started_at, ..initial_checkpoint(member) },
+                    )
+                    .await?;
+                    record_error(manager, replica, error, false);
+                    Ok(StepOutcome::RetryAfter(RETRY_DELAY))
+                }
+                ChunkOutcome::Differs(error) => Err(error),
+            };
+        }
+    }
+    promote(&manager.node, &members).await?;
+    Ok(StepOutcome::Continue)
+}
+
+/// Replaces a replica's missing or outdated table and restarts its catch-up. Returns `error` if the table is not the
+/// cause.
+async fn restart_with_new_table(
+    manager: &ReplicaManager,
+    member: &BackfillMember,
+    error: Error,
+) -> Result<StepOutcome> {
+    let BackfillTarget { fragment, site, .. } = member.target;
+    if !recreate::needs_new_table(&manager.node, member.target).await? {
+        return Err(error);
+    }
+    // Durably delete the checkpoint first, because it must never cover rows that the table lacks.
+    let branch = manager.node.home.branch().await?;
+    persist::remove(&*branch, &persist::checkpoint_key(site, fragment))?;
+    persist::require_durable(&*branch)?;
+    branch.commit().await?;
+    manager.backfill_status.lock().remove(&(fragment, site));
+    recreate::replace_table(&manager.node, member.target).await?;
+    Ok(StepOutcome::Continue)
+}
+
+/// Promotes the backfilled replicas, so that they serve.
+async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<()> {
+    let Some(BackfillMember { table, position, target, .. }) = members.first() else { return Ok(()) };
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() });
+    let catalog = txn.catalog();
+    let site = catalog.sites().get(&target.site).map_or_else(String::new, |s| s.name.clone());
+    let fragment = table.fragments[*position].name.clone();
+    if !is_same_attempt(&catalog, members) {
+        return Ok(());
+    }
+    txn.apply(CatalogCommand::PromoteReplica {
+        table: table.name.clone(),
+        fragment: fragment.clone(),
+        site: site.clone(),
+    })
+    .await?;
+    // Check again under the command's locks that the backfill was not restarted in the meantime.
+    if !is_same_attempt(&node.catalog.current.load(), members) {
+        return Ok(());
+    }
+    super::commit_replica_change(node, txn).await?;
+    let is_move = members.iter().any(|m| m.pending.replaces.is_some());
+    tracing::info!(fragment, site, moved = is_move, "new replica is now serving");
+    Ok(())
+}
+
+/// Returns true if the catalog still lists the same backfill attempt for every member.
+fn is_same_attempt(catalog: &Catalog, members: &[BackfillMember]) -> bool {
+    members.iter().all(|m| {
+        let table = catalog.tables().get(&m.target.table);
+        let fragment = table.and_then(|t| t.fragments.get(t.fragment_position(m.target.fragment)?));
+        fragment.and_then(|f| f.joining.get(&m.target.site)).is_some_and(|b| b.since == m.pending.since)
+    })
+}
+
+/// Unregisters a backfill task and records its outcome.
+fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
+    let definitions = manager.node.catalog.current.load_full();
+    let fragment = definitions.placement().fragment_by_id(replica.0);
+    let mut finished = vec![replica];
+    if let Some((table, position)) = fragment {
+        let group = definitions.placement().co_located(table.id);
+        finished.extend(
+            group.iter().filter_map(|id| Some((definitions.tables().get(id)?.fragments.get(position)?.id, replica.1))),
+        );
+    }
+    let is_stale = fragment.is_some_and(|(t, position)| t.fragments[position].stale_replicas.contains_key(&replica.1));
+    let is_serving = fragment.is_some_and(|(t, position)| t.fragments[position].replicas.contains(&replica.1));
+    let status = manager.backfill_status(replica);
+    if let (Some((table, position)), Some(status), false) = (fragment, status, is_stale) {
+        let mut finished_moves = manager.finished_moves.lock();
+        finished_moves.push_back(MoveInfo {
+            table: definitions.display_name(&table.name),
+            fragment: table.fragments[position].name.clone(),
+            source: None,
+            target: definitions.sites().name_of(replica.1),
+            state: if is_serving { "done" } else { "cancelled" }.into(),
+            rows: status.checkpoint.rows,
+            rows_estimated: status.checkpoint.rows,
+            rows_written: status.checkpoint.written,
+            started_at: Some(status.checkpoint.started_at),
+            last_error: status.error.map(|e| e.message().to_owned()),
+        });
+        while finished_moves.len() > super::MAX_FINISHED_MOVES {
+            finished_moves.pop_front();
+        }
+    }
+    manager.backfill_status.lock().retain(|key, _| !finished.contains(key));
+    manager.tasks.lock().remove(&replica);
+    manager.node.serving.step_finished.notify_waiters();
+    let node = manager.node.clone();
+    // Delete the checkpoints. A later attempt would ignore them, so this is only cleanup.
+    tokio::spawn(async move {
+        let cleanup = async {
+            let branch = node.home.branch().await?;
+            for (fragment, site) in finished {
+                persist::remove(&*branch, &persist::checkpoint_key(site, fragment))?;
+            }
+            branch.commit().await
+        };
+        if let Err(error) = cleanup.await {
+            tracing::debug!(%error, "could not delete backfill checkpoint");
+        }
+    });
+}
+
+/// Removes checkpoints of finished backfills that a crash left behind.
+pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Result<()> {
+    let definitions = node.catalog.current.load_full();
+    let fragments = definitions.tags().tables(Tag::PendingReplica).flat_map(|t| &t.fragments);
+    let active_keys: BTreeSet<Vec<u8>> =
+        fragments.flat_map(|f| f.joining.keys().map(|site| persist::checkpoint_key(*site, f.id))).collect();
+    let branch = node.home.branch().await?;
+    let obsolete_keys: Vec<Vec<u8>> =
+        persist::keys(&*branch, persist::CHECKPOINTS)?.into_iter().filter(|key| !active_keys.contains(key)).collect();
+    if obsolete_keys.is_empty() {
+        branch.rollback();
+        return Ok(());
+    }
+    for key in obsolete_keys {
+        persist::remove(&*branch, &key)?;
+    }
+    branch.commit().await.map(|_| ())
+}
+
+fn initial_checkpoint(member: &BackfillMember) -> BackfillCheckpoint {
+    BackfillCheckpoint::new(member.pending.since, clock::now())
+}
+
+/// Returns a replica's checkpoint from memory or from the store, or a new one.
+async fn load_checkpoint(manager: &ReplicaManager, member: &BackfillMember) -> Result<BackfillCheckpoint> {
+    let replica = (member.target.fragment, member.target.site);
+    let is_current = |checkpoint: &BackfillCheckpoint| checkpoint.start_version == member.pending.since;
+    if let Some(status) = manager.backfill_status(replica).filter(|s| is_current(&s.checkpoint)) {
+        return Ok(status.checkpoint);
+    }
+    let branch = manager.node.home.branch().await?;
+    let key = persist::checkpoint_key(replica.1, replica.0);
+    let stored = persist::read::<BackfillCheckpoint>(&*branch, "backfill checkpoint", &key, checkpoint::FORMAT)?
+        .filter(is_current);
+    branch.rollback();
+    let checkpoint = stored.unwrap_or_else(|| initial_checkpoint(member));
+    let status = BackfillStatus { checkpoint: checkpoint.clone(), error: None, failed: false };
+    manager.backfill_status.lock().insert(replica, status);
+    Ok(checkpoint)
+}
+
+/// Stores a replica's checkpoint. The write can be asynchronous, because a checkpoint may lag behind the rows as long
+/// as it is never ahead.
+async fn save_checkpoint(
+    manager: &ReplicaManager,
+    target: BackfillTarget,
+    checkpoint: BackfillCheckpoint,
+) -> Result<()> {
+    let replica = (target.fragment, target.site);
+    let (home, role) = (&manager.node.home, &manager.node.role);
+    let branch = if role.term.is_some() {
+        // The next coordinator may restart the backfill, so this write must not arrive after it has taken over.
+        home.coordinator_branch(role.coordinator_epoch().ok_or_else(term_ended)?).await?
+    } else {
+        home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?
+    };
+    persist::write(&*branch, &persist::checkpoint_key(replica.1, replica.0), checkpoint::FORMAT, &checkpoint)?;
+    branch.commit().await?;
+    if let Some(status) = manager.backfill_status.lock().get_mut(&replica) {
+        status.checkpoint = checkpoint;
+        status.failed = false;
+    }
+    Ok(())
+}
+
+fn record_error(manager: &ReplicaManager, replica: ReplicaKey, error: Error, failed: bool) {
+    if let Some(status) = manager.backfill_status.lock().get_mut(&replica) {
+        status.error = Some(error);
+        status.failed = failed;
+    }
+}

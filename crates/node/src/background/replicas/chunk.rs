@@ -1,0 +1,182 @@
+//! One chunk of a backfill: a transaction that synchronizes or verifies a key range between two replicas.
+//!
+//! Lock order: the table lock in write mode, then rows on the first serving replica, then rows on the target replica.
+//! Writers use the same order. Before reading the target replica, this transaction and writers alike wait for commits
+//! that have been applied on only one of the two replicas. While this transaction holds row locks, it never waits for a
+//! locked row on the serving replica. The chunk ends before that row instead.
+
+use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
+use super::compare::{ChunkDiff, compare};
+use crate::background::chunking::BatchSizer;
+use crate::rows::{Describe, Key, read_run, row_change};
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::sites::route;
+use crate::transaction::Txn;
+use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, Row, Table, Value};
+use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
+use std::sync::Arc;
+
+/// The replica being backfilled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BackfillTarget {
+    pub(super) table: RelationId,
+    pub(super) fragment: FragmentId,
+    pub(super) site: atoll_model::SiteId,
+}
+
+/// The result of processing a chunk.
+pub(super) enum ChunkOutcome {
+    /// The chunk was committed.
+    Done(ChunkProgress),
+    /// Another transaction holds a lock on the next row.
+    Locked,
+    /// Verification found a difference between the replicas.
+    Differs(Error),
+    /// The backfill is no longer in the catalog.
+    Cancelled,
+}
+
+/// Processes the next chunk.
+pub(super) async fn run(
+    node: &Arc<NodeContext>,
+    target: BackfillTarget,
+    checkpoint: &BackfillCheckpoint,
+    sizer: BatchSizer,
+) -> Result<ChunkOutcome> {
+    let txn = Txn::begin(node, maintenance_options());
+    let outcome = process_chunk(node, &txn, target, checkpoint, sizer).await;
+    match outcome {
+        Ok(ChunkOutcome::Done(progress)) => {
+            txn.commit().await?;
+            Ok(ChunkOutcome::Done(progress))
+        }
+        other => {
+            txn.rollback();
+            other
+        }
+    }
+}
+
+async fn process_chunk(
+    node: &Arc<NodeContext>,
+    txn: &Arc<Txn>,
+    target: BackfillTarget,
+    checkpoint: &BackfillCheckpoint,
+    sizer: BatchSizer,
+) -> Result<ChunkOutcome> {
+    let Some(table) = txn.catalog().tables().get(&target.table).cloned() else { return Ok(ChunkOutcome::Cancelled) };
+    txn.lock_table(&table, TableLock::Write).await?;
+    let Some(fragment_index) = table.fragment_position(target.fragment) else { return Ok(ChunkOutcome::Cancelled) };
+    let Some(pending) = table.fragments[fragment_index].joining.get(&target.site).copied() else {
+        return Ok(ChunkOutcome::Cancelled);
+    };
+    if pending.since != checkpoint.start_version {
+        return Ok(ChunkOutcome::Cancelled);
+    }
+    let (source, target_replica) =
+        (route::first_replica(&table, fragment_index)?, route::replica(&table, fragment_index, target.site)?);
+    let (source_branch, target_branch) =
+        (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
+    let from = checkpoint.last_key.clone();
+    let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await?;
+    let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
+    let mut chunk = compare(&table, &source_run, &target_run)?;
+    if chunk.differing.is_empty() {
+        return Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 }));
+    }
+    // The two reads may differ only because a commit is partially applied.
+    txn.backfill().wait_for_partial_commits(&target_replica).await?;
+    let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, sizer).await?;
+    if source_rows.is_empty() {
+        return Ok(ChunkOutcome::Locked);
+    }
+    let target_rows = txn.backfill().lock_backfill_rows(&target_replica, &*target_branch, &chunk.differing).await?;
+    let keyed = chunk.differing.iter().zip(target_rows.into_iter().zip(source_rows));
+    let changes: Vec<(&Key, RowChange)> =
+        keyed.filter_map(|(key, (current, desired))| Some((key, row_change(current, desired)?))).collect();
+    check_still_absent(txn, &*source_branch, (&source, &target_replica), &changes).await?;
+    if checkpoint.pass != Pass::Copy
+        && let Some((key, change)) = changes.first()
+    {
+        return Ok(ChunkOutcome::Differs(mismatch_error(&table, fragment_index, key, change)));
+    }
+    // Check that the source site was not restored from a backup since it was last checked, because rows from a backup
+    // must not overwrite newer ones.
+    node.sites.ownership.verify(source.site).await?;
+    let written = changes.len() as u64;
+    let changes = changes.into_iter().map(|(_, change)| change).collect();
+    txn.backfill().apply_image(&target_replica, &*target_branch, pending.stale, changes).await?;
+    Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written }))
+}
+
+/// Locks the differing rows on the serving replica and returns their current values.
+///
+/// Truncates the chunk before the first row that another transaction has locked. The result is empty if that is the
+/// first row.
+async fn lock_source_rows(
+    branch: &dyn Branch,
+    source: &Replica,
+    chunk: &mut ChunkDiff,
+    sizer: BatchSizer,
+) -> Result<Vec<Option<Row>>> {
+    let wait = if sizer.may_wait_for_lock() { LockWait::Wait } else { LockWait::SkipLocked };
+    let locked = branch.lock(source, &chunk.differing, LockMode::Exclusive, wait).await?;
+    if let Some(first_locked) = locked.iter().position(|row| !row.locked) {
+        chunk.differing.truncate(first_locked);
+        chunk.end = chunk.differing.last().cloned();
+        // Later rows are counted with their own chunk.
+        chunk.rows = chunk.rows.min(first_locked as u64);
+    }
+    let mut rows = Vec::with_capacity(chunk.differing.len());
+    for (locked, key) in locked.into_iter().zip(&chunk.differing) {
+        rows.push(match locked.row {
+            // Lock the missing key, so that it cannot be inserted.
+            None => branch.find_unique(source, None, key, LockMode::Exclusive).await?,
+            row => row,
+        });
+    }
+    Ok(rows)
+}
+
+/// Checks that the rows to be deleted are still absent from the serving replica.
+///
+/// A bulk load does not lock the keys that it inserts. Once this transaction has locked the row on the target replica,
+/// no other transaction can insert that key.
+async fn check_still_absent(
+    txn: &Txn,
+    branch: &dyn Branch,
+    (source, target_replica): (&Replica, &Replica),
+    changes: &[(&Key, RowChange)],
+) -> Result<()> {
+    let deleted = changes.iter().filter(|(_, change)| matches!(change, RowChange::Delete(_)));
+    let keys: Vec<Key> = deleted.map(|(key, _)| (*key).clone()).collect();
+    if keys.is_empty() {
+        return Ok(());
+    }
+    txn.backfill().wait_for_partial_commits(target_replica).await?;
+    let locked_rows = branch.lock(source, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+    if locked_rows.iter().all(|locked| locked.row.is_none()) {
+        return Ok(());
+    }
+    Err(Error::new(
+        ErrorKind::SerializationFailure,
+        format!("rows were inserted into table \"{}\" concurrently", source.table.name),
+    ))
+}
+
+fn mismatch_error(table: &Table, fragment_index: usize, key: &[Value], change: &RowChange) -> Error {
+    let difference = match change {
+        RowChange::Insert(_) => "is missing from the new replica",
+        RowChange::Delete(_) => "exists only in the new replica",
+        RowChange::Update { .. } => "is different in the new replica",
+    };
+    Error::new(
+        ErrorKind::DataCorrupted,
+        format!("the replicas of fragment \"{}\" differ", table.fragments[fragment_index].name),
+    )
+    .detail(format!("The row with key {} {difference}.", table.describe(&table.key, key)))
+    .hint("The new replica was modified outside Atoll. Use CANCEL MOVE to drop it.")
+    .table(&table.name)
+}

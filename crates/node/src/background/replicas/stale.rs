@@ -1,0 +1,121 @@
+//! Marks replicas stale when their site is down, and starts their catch-up when it returns.
+//!
+//! Invariants: a replica is marked stale by a durable catalog change before any write skips it. The last serving
+//! replica is never marked stale. A stale replica returns to service through a backfill, like a new one.
+
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag};
+use atoll_ports::cluster::{NodeInfo, Transaction as _};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum time that a statement waits for the replicas on a failed site to be marked stale.
+const MARK_STALE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Marks the replicas on failed sites stale, and starts catch-up on sites that have returned. `warned` holds the sites
+/// for which a failure to do so was already logged.
+pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<SiteId>) {
+    let down: Vec<SiteId> = node.serving.down_sites.lock().iter().copied().collect();
+    for site in down {
+        let outcome = mark_stale_if_down(node, site).await;
+        match outcome {
+            Ok(()) => {
+                node.serving.down_sites.lock().remove(&site);
+                warned.remove(&site);
+            }
+            Err(error) if warned.insert(site) => {
+                tracing::warn!(%site, %error, "could not mark the replicas on a failed site as stale; retrying")
+            }
+            Err(_) => {}
+        }
+        node.serving.step_finished.notify_waiters();
+    }
+    let definitions = node.catalog.current.load_full();
+    let fragments = definitions.tags().tables(Tag::PendingReplica).flat_map(|t| &t.fragments);
+    let stale_sites = fragments.filter(|f| !f.lost).flat_map(|f| f.stale_replicas.keys().copied());
+    for site in stale_sites.collect::<BTreeSet<_>>() {
+        let Ok(open) = node.sites.get(site) else { continue };
+        // Check whether the site responds.
+        if open.site.in_doubt().await.is_err() {
+            continue;
+        }
+        let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { continue };
+        match apply_replica_change(node, CatalogCommand::Rejoin { site: name.clone() }).await {
+            Ok(()) => tracing::info!(site = name, "site is available again; its replicas are catching up"),
+            // The next coordinator starts the catch-up.
+            Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {}
+            Err(error) => tracing::warn!(site = name, %error, "could not start replica catch-up; retrying"),
+        }
+    }
+}
+
+async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
+    let definitions = node.catalog.current.load_full();
+    let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { return Ok(()) };
+    if !definitions.placement().can_mark_site_stale(site, false) {
+        return Ok(());
+    }
+    // The outage may already be over.
+    let Ok(open) = node.sites.get(site) else { return Ok(()) };
+    if open.site.in_doubt().await.is_ok() {
+        return Ok(());
+    }
+    apply_replica_change(node, CatalogCommand::MarkSiteStale { site: name.clone(), lost: false }).await?;
+    if has_left(node, definitions.sites().get(&site).and_then(|site| site.node())) {
+        tracing::info!(site = name, "a site's node has left; its replicas were marked stale");
+    } else {
+        tracing::warn!(site = name, "a site is down; its replicas were marked stale");
+    }
+    Ok(())
+}
+
+/// Returns true if the node was shut down cleanly.
+fn has_left(node: &Arc<NodeContext>, node_id: Option<NodeId>) -> bool {
+    node.sites.nodes().iter().any(|info| Some(info.node) == node_id && info.state == NodeInfo::LEFT)
+}
+
+/// Applies a command that changes the set of serving replicas.
+pub(crate) async fn apply_replica_change(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
+    let txn = Txn::begin(node, maintenance_options());
+    txn.apply(command).await?;
+    commit_replica_change(node, txn).await
+}
+
+/// Commits a transaction that changes the set of serving replicas. The lock on that set lasts until the outcome is
+/// known, even if the caller is cancelled.
+pub(crate) async fn commit_replica_change(node: &Arc<NodeContext>, txn: Arc<Txn>) -> Result<()> {
+    let node = node.clone();
+    let task = tokio::spawn(async move {
+        let _serving = node.serving.lock_serving_exclusive().await?;
+        txn.commit().await.map(drop)
+    });
+    task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+}
+
+/// Waits until the replicas on `site` are marked stale or the site is available again.
+pub(crate) async fn mark_replicas_stale(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
+    node.serving.queue_down_site(site);
+    let marked = async {
+        loop {
+            let state_changed = node.serving.step_finished.notified();
+            tokio::pin!(state_changed);
+            state_changed.as_mut().enable();
+            if !node.serving.down_sites.lock().contains(&site) {
+                return;
+            }
+            state_changed.await;
+        }
+    };
+    tokio::time::timeout(MARK_STALE_TIMEOUT, marked).await.map_err(|_| {
+        let name = node.catalog.current.load().sites().name_of(site);
+        Error::new(
+            ErrorKind::SiteUnavailable,
+            format!("site \"{name}\" is down, and its replicas could not be marked stale"),
+        )
+        .detail("Open transactions hold locks on the affected tables.")
+        .hint("Retry the transaction.")
+    })
+}

@@ -1,0 +1,379 @@
+//! The task that runs one split, merge or layout change. It copies the rows of the source fragments to the target
+//! fragments that will replace them, with one transaction per chunk. It then compares the digests of sources and
+//! targets, and switches to the targets.
+//!
+//! Progress is not persisted. After a crash the task starts again at the first row, and writes only the missing rows.
+//!
+//! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
+//! other error aborts the repartition.
+
+use super::drain::{self, Drain};
+use super::execute::SWITCH_LOCK_TIMEOUT;
+use super::{RepartitionId, SplitManager, execute, layout, spread};
+use crate::background::chunking::{BatchSizer, is_transient};
+use crate::rows::{self, Key};
+use crate::shared::context::NodeContext;
+use crate::shared::serving::maintenance_options;
+use crate::sites::route;
+use crate::transaction::Txn;
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock};
+use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
+use atoll_ports::pacing::Pacer;
+use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
+use atoll_ports::supervisor::JobHandle;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time for which a site that only the targets use may be down before the repartition is aborted.
+const MAX_SITE_DOWNTIME: Duration = Duration::from_secs(3);
+
+/// The same time for a site that also stores some sources of a layout change. It is long enough for a restart.
+const MAX_SOURCE_DOWNTIME: Duration = Duration::from_secs(60);
+
+/// The smallest chunk of automatic spreading. On a busy cluster a chunk of any size takes long, so chunks that were
+/// sized by their duration alone would shrink to a few rows.
+const MIN_SPREAD_CHUNK_ROWS: usize = 4096;
+
+pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
+    if root.target_layout().is_some() {
+        return layout::initial_move_info(catalog, root);
+    }
+    let sources: Vec<&str> = root
+        .source_positions()
+        .into_iter()
+        .map(|fragment_index| root.fragments[fragment_index].name.as_str())
+        .collect();
+    let sites: BTreeSet<String> =
+        root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.sites().name_of(*s)).collect();
+    let moved = root.source_positions().pop().filter(|_| root.is_moving_by_repartition());
+    let state = match moved {
+        Some(_) => "copying",
+        None if root.target_fragments().len() > sources.len() => "splitting",
+        None => "merging",
+    };
+    MoveInfo {
+        table: catalog.display_name(&root.name),
+        fragment: sources.join(", "),
+        source: moved
+            .and_then(|position| root.fragments[position].replicas.first())
+            .map(|site| catalog.sites().name_of(*site)),
+        target: Vec::from_iter(sites).join(", "),
+        state: state.into(),
+        rows: 0,
+        rows_estimated: 0,
+        rows_written: 0,
+        started_at: Some(clock::now()),
+        last_error: None,
+    }
+}
+
+/// A remaining step of a repartition.
+#[derive(Clone)]
+enum TaskStep {
+    /// Copies the rows of a source fragment in a key range to the targets.
+    Copy {
+        table: RelationId,
+        fragment_index: usize,
+        range: KeyRange,
+    },
+    /// Copies rows that were skipped because other transactions had locked them.
+    CopyLocked {
+        table: RelationId,
+        fragment_index: usize,
+        keys: Vec<Key>,
+    },
+    Verify(RelationId),
+    Switch,
+    /// Copies all rows and switches, while writers wait.
+    FillAndSwitch,
+    Abort(Error),
+}
+
+/// Returns the steps that follow the copy.
+fn final_steps(catalog: &Catalog, root: &Table) -> VecDeque<TaskStep> {
+    let verify = catalog.placement().changing_tables(root.id).into_iter().map(|table| TaskStep::Verify(table.id));
+    verify.chain([TaskStep::Switch]).collect()
+}
+
+#[derive(Clone)]
+pub(super) struct RepartitionTask {
+    /// The table from which the other changing tables are derived, as of the start of the task.
+    root: Arc<Table>,
+    id: RepartitionId,
+    steps: VecDeque<TaskStep>,
+    sizer: BatchSizer,
+    pacer: Pacer,
+    /// Time since which a site has been down.
+    down_since: Option<Instant>,
+    /// The time at which the task first waited for clients.
+    waiting_since: Option<Instant>,
+    drain: Drain,
+}
+
+impl RepartitionTask {
+    pub(super) fn new(catalog: &Catalog, root: &Arc<Table>, repartition: RepartitionId) -> RepartitionTask {
+        let tables: Vec<RelationId> =
+            catalog.placement().changing_tables(root.id).iter().map(|table| table.id).collect();
+        let copy = |table| {
+            root.source_positions().into_iter().map(move |fragment_index| TaskStep::Copy {
+                table,
+                fragment_index,
+                range: KeyRange::ALL,
+            })
+        };
+        let mut steps: VecDeque<TaskStep> = tables.iter().copied().flat_map(copy).collect();
+        steps.extend(final_steps(catalog, root));
+        if root.target_layout().is_some_and(|layout| layout.blocks_writers) {
+            steps = [TaskStep::FillAndSwitch].into();
+        }
+        RepartitionTask {
+            root: root.clone(),
+            id: repartition,
+            steps,
+            sizer: BatchSizer::default(),
+            pacer: Pacer::default(),
+            down_since: None,
+            waiting_since: None,
+            drain: Drain::default(),
+        }
+    }
+
+    pub(super) async fn run(mut self, manager: Weak<SplitManager>, job: JobHandle) {
+        job.set_name(self.root.name.as_str());
+        loop {
+            let Some(manager) = manager.upgrade() else { return };
+            let catalog = manager.node.catalog.latest();
+            if !self.is_in_progress(&catalog) {
+                return manager.end_task(&self.root, self.id, &catalog);
+            }
+            let Err(error) = self.step(&manager).await else {
+                job.record_success();
+                self.down_since = None;
+                continue;
+            };
+            let delay = job.record_failure(&error);
+            self.handle_error(&manager, error).await;
+            drop(manager);
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    fn is_in_progress(&self, catalog: &Catalog) -> bool {
+        catalog
+            .tables()
+            .get(&self.root.id)
+            .and_then(|root| root.target_fragments().first())
+            .is_some_and(|f| f.id == self.id)
+    }
+
+    async fn handle_error(&mut self, manager: &SplitManager, error: Error) {
+        manager.update_progress(self.id, |info| info.last_error = Some(error.message().to_owned()));
+        self.sizer.shrink();
+        let gives_up = match (self.steps.front(), error.kind()) {
+            (Some(TaskStep::Abort(_)), _) => false,
+            // Another attempt would block the writers again, and fail in the same way.
+            (Some(TaskStep::FillAndSwitch), ErrorKind::DiskFull | ErrorKind::OutOfMemory) => true,
+            (_, ErrorKind::SiteUnavailable) => self.is_target_down_too_long(&manager.node).await,
+            _ => !is_transient(&error),
+        };
+        if gives_up {
+            self.steps = [TaskStep::Abort(error)].into();
+        } else {
+            self.repeat_verification(&manager.node.catalog.latest());
+        }
+    }
+
+    /// Discards the completed verifications if a target is in a replica group. A group can lose commits and resume
+    /// without a catalog change, which would otherwise abort the repartition.
+    fn repeat_verification(&mut self, catalog: &Catalog) {
+        let mut sites = self.root.target_fragments().iter().flat_map(|target| &target.replicas);
+        if matches!(self.steps.front(), Some(TaskStep::Verify(_) | TaskStep::Switch))
+            && sites.any(|site| catalog.sites().is_group(*site))
+        {
+            self.steps = final_steps(catalog, &self.root);
+        }
+    }
+
+    /// Returns true if writers have failed for too long because of a site that they need only for the targets.
+    async fn is_target_down_too_long(&mut self, node: &NodeContext) -> bool {
+        let (root, downtime) = (&self.root, self.down_since.get_or_insert_with(Instant::now).elapsed());
+        let sites: BTreeSet<SiteId> = root.target_fragments().iter().flat_map(|f| &f.replicas).copied().collect();
+        let sources = root.source_positions();
+        for site in sites {
+            let stored = sources.iter().filter(|position| root.fragments[**position].replicas.contains(&site)).count();
+            let limit =
+                if stored > 0 && root.target_layout().is_some() { MAX_SOURCE_DOWNTIME } else { MAX_SITE_DOWNTIME };
+            if stored < sources.len() && downtime > limit && layout::check_reachable(node, [site].into()).await.is_err()
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Shows the phase of a move or layout change. A split or merge has only one state.
+    fn set_phase(&self, manager: &SplitManager, state: &'static str) {
+        if self.root.target_layout().is_some() || self.root.is_moving_by_repartition() {
+            manager.update_progress(self.id, |info| info.state = state.into());
+        }
+    }
+
+    /// Runs the next step. A failed step stays at the front of the queue.
+    async fn step(&mut self, manager: &SplitManager) -> Result<()> {
+        let next_steps = match self.steps.front() {
+            Some(TaskStep::Copy { table, fragment_index, range }) => {
+                let started_at = Instant::now();
+                let next_steps = self.copy(manager, *table, *fragment_index, range.clone()).await?;
+                self.sizer.record_duration(started_at.elapsed());
+                self.pacer.pause_after(started_at.elapsed()).await;
+                next_steps
+            }
+            Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
+                let (first, rest) = keys.split_at(1);
+                self.copy_keys(&manager.node, *table, *fragment_index, first.to_vec(), LockWait::Wait).await?;
+                self.copy_keys(&manager.node, *table, *fragment_index, rest.to_vec(), LockWait::SkipLocked)
+                    .await?
+                    .into_iter()
+                    .collect()
+            }
+            Some(TaskStep::Verify(table)) => {
+                self.set_phase(manager, "verifying");
+                let isolation = Isolation::RepeatableRead;
+                let txn =
+                    Txn::begin(&manager.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
+                txn.target_fill().verify_targets(&self.table(&txn, *table)?).await?;
+                vec![]
+            }
+            Some(TaskStep::Abort(error)) => return self.abort(manager, error).await,
+            Some(TaskStep::FillAndSwitch) => {
+                return Box::pin(layout::fill_and_switch(manager, &self.root, self.id)).await;
+            }
+            Some(TaskStep::Switch) | None => {
+                self.set_phase(manager, "switching");
+                if self.root.is_spreading_automatically() {
+                    return self.try_switch_between_clients(&manager.node).await;
+                }
+                return self.switch(&manager.node).await;
+            }
+        };
+        self.steps.pop_front();
+        next_steps.into_iter().rev().for_each(|step| self.steps.push_front(step));
+        Ok(())
+    }
+
+    /// Returns a table of this repartition as `txn` sees it.
+    fn table(&self, txn: &Txn, id: RelationId) -> Result<Arc<Table>> {
+        let catalog = txn.catalog();
+        catalog.tables().get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
+    }
+
+    /// Copies one chunk and returns the follow-up steps.
+    async fn copy(
+        &self,
+        manager: &SplitManager,
+        id: RelationId,
+        fragment_index: usize,
+        mut range: KeyRange,
+    ) -> Result<Vec<TaskStep>> {
+        let txn = Txn::begin(&manager.node, maintenance_options());
+        let table = self.table(&txn, id)?;
+        // This lock waits for all writers that started before the targets existed.
+        txn.lock_table(&table, TableLock::Write).await?;
+        let source = route::first_replica(&table, fragment_index)?;
+        let branch = txn.branches().branch_at(source.site).await?;
+        let min_rows = if self.root.is_spreading_automatically() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
+        let run = rows::read_run_in(&*branch, &source, &range, self.sizer.rows().max(min_rows)).await?;
+        if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
+            // Writers copy the rows that they append from now on. The task might never catch up with them.
+            range.upper = rows::last_key(&*branch, &source).await?.map_or(Bound::Unbounded, Bound::Included);
+        }
+        drop(branch);
+        txn.rollback();
+        let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
+        range.lower = keys.last().cloned().map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
+        let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
+        manager.count_copied_rows(self.id, id, run.rows.len());
+        Ok(skipped.into_iter().chain(rest).collect())
+    }
+
+    /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were
+    /// skipped.
+    async fn copy_keys(
+        &self,
+        node: &Arc<NodeContext>,
+        id: RelationId,
+        fragment_index: usize,
+        keys: Vec<Key>,
+        wait: LockWait,
+    ) -> Result<Option<TaskStep>> {
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let txn = Txn::begin(node, maintenance_options());
+        let table = self.table(&txn, id)?;
+        txn.lock_table(&table, TableLock::Write).await?;
+        let keys = txn.target_fill().copy_to_targets(&table, fragment_index, keys, wait).await?;
+        txn.commit().await?;
+        Ok((!keys.is_empty()).then_some(TaskStep::CopyLocked { table: id, fragment_index, keys }))
+    }
+
+    /// Begins a transaction that holds the catalog lock, and checks that the repartition is still in progress.
+    async fn begin_with_catalog_lock(&self, node: &Arc<NodeContext>) -> Result<Arc<Txn>> {
+        let txn = if self.root.is_spreading_automatically() {
+            Txn::begin_yielding(node)
+        } else {
+            Txn::begin(node, BranchOptions { lock_timeout: SWITCH_LOCK_TIMEOUT, ..maintenance_options() })
+        };
+        txn.lock_definitions(&[]).await?;
+        self.table(&txn, self.root.id)?;
+        Ok(txn)
+    }
+
+    /// Switches, or pauses if that would disturb clients.
+    async fn try_switch_between_clients(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+        // An outage during the wait must repeat the verification.
+        layout::check_reachable(node, layout::target_sites(&self.root)).await?;
+        let since = *self.waiting_since.get_or_insert_with(Instant::now);
+        if spread::check_snapshots(node, since).await.is_ok() {
+            let tables = spread::tables_of_switch(&node.catalog.latest(), self.root.id);
+            let mut drain = std::mem::take(&mut self.drain);
+            if drain.try_run(node, &tables, Box::pin(self.switch(node))).await? {
+                return Ok(());
+            }
+            self.drain = drain;
+        }
+        tokio::time::sleep(drain::CHECK_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn switch(&self, node: &Arc<NodeContext>) -> Result<()> {
+        if let Some(site) = self
+            .root
+            .target_fragments()
+            .iter()
+            .flat_map(|target| &target.replicas)
+            .find(|site| node.sites.is_down(**site))
+        {
+            let message = format!("site \"{}\" is down", node.catalog.latest().sites().name_of(*site));
+            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+        }
+        let txn = self.begin_with_catalog_lock(node).await?;
+        if let Some(since) = self.waiting_since {
+            spread::check_snapshots(node, since).await?;
+        }
+        execute::switch(node, &txn, &self.root.name).await
+    }
+
+    async fn abort(&self, manager: &SplitManager, error: &Error) -> Result<()> {
+        let txn = self.begin_with_catalog_lock(&manager.node).await?;
+        txn.apply(execute::step_command(&self.root.name, RepartitionStep::Abort)).await?;
+        tracing::error!(table = %self.root.name, %error, "aborting repartition");
+        // Record the error before committing, so that waiting sessions find it.
+        manager.record_outcome(self.id, "failed", Some(error.clone()));
+        txn.commit().await.map(drop)
+    }
+}

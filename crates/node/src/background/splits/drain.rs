@@ -1,0 +1,133 @@
+//! Makes a gap between the writers of some tables, in which automatic spreading can lock them.
+//!
+//! It first times the current writers, which delays nobody. It then stops new writers at the
+//! [gates](crate::concurrency::writer_gate) for about twice that time, or until the others have ended.
+//!
+//! Invariant: new writers wait for at most [`MAX_HOLD`] before the locks are requested.
+
+use crate::cluster::term::NodeRequest;
+use crate::concurrency::deadlocks::ClusterTxnId;
+use crate::concurrency::writer_gate::LEASE;
+use crate::shared::context::NodeContext;
+use crate::transaction::Txn;
+use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_ports::cluster::Transaction as _;
+use futures::future::{BoxFuture, join, join_all};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Bounds on the time that the remaining writers get to end.
+const MIN_HOLD: Duration = Duration::from_secs(2);
+const MAX_HOLD: Duration = Duration::from_secs(60);
+
+/// The pause after a failed attempt, as a multiple of the time for which it has stopped writers.
+const PAUSE_FACTOR: u32 = 4;
+
+/// Interval between checks for writers while the gates are closed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Interval between checks of the tables' sizes, and of the transactions that delay a switch.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The attempts to drain one set of tables.
+#[derive(Clone, Default)]
+pub(super) struct Drain {
+    /// The writers that are being timed, and the time at which they were first seen.
+    timed: Option<(BTreeSet<ClusterTxnId>, Instant)>,
+    paused_until: Option<Instant>,
+}
+
+impl Drain {
+    /// Runs `change` while `tables` have no writers. Returns false if clients are in the way. The caller then tries
+    /// again after [`CHECK_INTERVAL`].
+    pub(super) async fn try_run(
+        &mut self,
+        node: &Arc<NodeContext>,
+        tables: &[RelationId],
+        change: BoxFuture<'_, Result<()>>,
+    ) -> Result<bool> {
+        if self.paused_until.is_some_and(|until| Instant::now() < until) {
+            return Ok(false);
+        }
+        let Some(duration) = self.time_writers(node.deadlocks().writers(tables).await) else { return Ok(false) };
+        let Ok(_operator) = timeout(CHECK_INTERVAL, node.writer_gate.operator.lock()).await else { return Ok(false) };
+        match self.attempt(node, tables, hold_time(duration), change).await {
+            Err(error) if error.kind() == ErrorKind::LockTimeout => Ok(false),
+            outcome => outcome.map(|()| true),
+        }
+    }
+
+    /// Returns the time that the timed writers took, once none of them is among the `current` ones.
+    fn time_writers(&mut self, current: BTreeSet<ClusterTxnId>) -> Option<Duration> {
+        self.timed.get_or_insert_with(|| (current.clone(), Instant::now()));
+        self.timed.take_if(|(timed, _)| timed.is_disjoint(&current)).map(|(_, since)| since.elapsed())
+    }
+
+    async fn attempt(
+        &mut self,
+        node: &Arc<NodeContext>,
+        tables: &[RelationId],
+        hold: Duration,
+        change: BoxFuture<'_, Result<()>>,
+    ) -> Result<()> {
+        // Writers must not be stopped while `change` would only wait for other DDL.
+        let probe = Txn::begin_yielding(node);
+        probe.lock_definitions(&[]).await?;
+        probe.rollback();
+        drop(probe);
+
+        let (closed_at, done) = (Instant::now(), Notify::new());
+        close_gates(node, tables).await;
+        let work = async {
+            let outcome = match timeout(hold, await_no_writers(node, tables)).await {
+                Ok(()) => change.await,
+                Err(_) => Err(Error::new(ErrorKind::LockTimeout, "the table's writers have not ended")),
+            };
+            done.notify_one();
+            outcome
+        };
+        let renewal = async {
+            while timeout(LEASE / 4, done.notified()).await.is_err() {
+                close_gates(node, tables).await;
+            }
+        };
+        let (outcome, ()) = join(work, renewal).await;
+        close_gates(node, &[]).await;
+        self.paused_until = Some(Instant::now() + closed_at.elapsed().min(hold) * PAUSE_FACTOR);
+        outcome
+    }
+}
+
+/// Returns the time for which new writers are stopped, if earlier ones took `duration`.
+fn hold_time(duration: Duration) -> Duration {
+    if duration > MAX_HOLD { MIN_HOLD } else { (MIN_HOLD + duration * 2).min(MAX_HOLD) }
+}
+
+async fn await_no_writers(node: &NodeContext, tables: &[RelationId]) {
+    while !node.deadlocks().writers(tables).await.is_empty() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Closes the gates of all nodes that respond for exactly these tables.
+async fn close_gates(node: &NodeContext, tables: &[RelationId]) {
+    node.writer_gate.close_for(tables.to_vec());
+    let Some(term) = &node.role.term else { return };
+    let request = NodeRequest::StopWriters(tables.to_vec());
+    let calls: Vec<_> = term.other_members().into_iter().map(|peer| term.call::<()>(peer.node, &request)).collect();
+    let _ = timeout(LEASE / 2, join_all(calls)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writers_are_stopped_for_long_only_if_that_can_succeed() {
+        let holds = [0, 5, 50, 600].map(|seconds| hold_time(Duration::from_secs(seconds)).as_secs());
+        assert_eq!(holds, [2, 12, 60, 2]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Starts and cancels layout changes, and runs those whose target fragments writers cannot keep up to date.
+//!
+//! Invariant: such targets stay empty until one transaction fills them and switches to them under the table locks.
+
+use super::execute::{self, LOCK_TIMEOUT, SWITCH_LOCK_TIMEOUT};
+use super::{RepartitionId, SplitManager, ended_error};
+use crate::cluster::term::NodeRequest;
+use crate::shared::context::NodeContext;
+use crate::transaction::Txn;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, LayoutRequest, LayoutStep, RelationName, Result, SiteId,
+    Table, clock,
+};
+use atoll_ports::cluster::{MoveInfo, SiteInfo as _, TableLock, Transaction as _};
+use atoll_ports::site::BranchOptions;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval at which a cancellation asks the change to release its table locks.
+const INTERRUPT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Starts a layout change, and returns the definition that records it. It replaces automatic spreading.
+pub(super) async fn begin(node: &Arc<NodeContext>, table: &Table, request: LayoutRequest) -> Result<Table> {
+    let options = BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() };
+    let is_spreading =
+        |catalog: &Catalog| catalog.table(&table.name).is_some_and(|current| current.is_spreading_automatically());
+    loop {
+        let outcome = begin_in(node, Txn::begin(node, options), table, request.clone()).await;
+        let is_busy = outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotInPrerequisiteState);
+        if !is_busy || !is_spreading(&node.catalog.latest()) {
+            return outcome;
+        }
+        // This commits separately, because new replica groups cannot be created under the catalog lock.
+        let txn = Txn::begin(node, options);
+        txn.lock_definitions(&[]).await?;
+        if is_spreading(&txn.catalog()) {
+            txn.apply(CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Cancel }).await?;
+        }
+        txn.commit().await?;
+    }
+}
+
+/// Starts a layout change in `txn`, and commits.
+pub(super) async fn begin_in(
+    node: &NodeContext,
+    txn: Arc<Txn>,
+    table: &Table,
+    mut request: LayoutRequest,
+) -> Result<Table> {
+    request.down_sites =
+        node.catalog.latest().sites().keys().copied().filter(|site| node.sites.is_down(*site)).collect();
+    txn.apply(CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request)) }).await?;
+    let is_unchanged = |own: &&Arc<Table>| {
+        let fragments = if table.is_spreading_automatically() { &own.fragments } else { &table.fragments };
+        own.eq_ignoring_replicas(&Table { fragments: fragments.clone(), ..table.clone() })
+    };
+    let Some(started) = txn.catalog().table(&table.name).filter(is_unchanged).cloned() else {
+        let message = format!("the definition of table \"{}\" has changed since the statement began", table.name);
+        return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
+    };
+    check_reachable(node, target_sites(&started)).await?;
+    txn.commit().await?;
+    Ok(Arc::unwrap_or_clone(started))
+}
+
+pub(super) async fn cancel(manager: &SplitManager, table: &RelationName) -> Result<()> {
+    let (node, catalog) = (&manager.node, manager.node.catalog.latest());
+    let head = catalog.table(table).and_then(|table| catalog.placement().changing_tables(table.id).into_iter().next());
+    let id = head.filter(|head| head.target_layout().is_some()).and_then(|head| head.change_id());
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() });
+    let interrupt = async {
+        loop {
+            tokio::time::sleep(INTERRUPT_INTERVAL).await;
+            let Some(id) = id else { continue };
+            let Some(term) = node.role.follower_term() else {
+                manager.interrupt(id);
+                continue;
+            };
+            if let Err(error) = term.call_coordinator::<()>(&NodeRequest::InterruptLayoutChange(id)).await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        outcome = txn.apply(CatalogCommand::Layout { table: table.clone(), step: LayoutStep::Cancel }) => outcome?,
+        error = interrupt => return Err(error),
+    }
+    txn.commit().await?;
+    node.serving.step_finished.notify_waiters();
+    Ok(())
+}
+
+/// Fills the targets and switches to them. The catalog is locked only for the switch, so other DDL can run meanwhile.
+pub(super) async fn fill_and_switch(manager: &SplitManager, head: &Table, id: RepartitionId) -> Result<()> {
+    let txn =
+        Txn::begin(&manager.node, BranchOptions { lock_timeout: SWITCH_LOCK_TIMEOUT, ..BranchOptions::default() });
+    let mut interrupted = manager.interrupted.subscribe();
+    let interruption = async { while interrupted.changed().await.is_ok() && *interrupted.borrow() != Some(id) {} };
+    tokio::select! {
+        outcome = fill(manager, &txn, head, id) => outcome?,
+        () = interruption => return Err(ended_error()),
+    }
+    execute::switch(&manager.node, &txn, &head.name).await
+}
+
+/// Locks the tables, fills their targets, and locks the catalog.
+async fn fill(manager: &SplitManager, txn: &Txn, head: &Table, id: RepartitionId) -> Result<()> {
+    let catalog = txn.catalog();
+    let tables = catalog.placement().changing_tables(head.id);
+    if tables.first().and_then(|first| first.change_id()) != Some(id) {
+        return Err(ended_error());
+    }
+    // Referencing tables are locked now, because a deadlock with their writers at the switch would waste the copy.
+    let scheme = head.with_target_layout().fragmentation;
+    let is_involved = |other: &&Arc<Table>| {
+        matches!(scheme, Fragmentation::Derived { parent, .. } if parent == other.id)
+            || tables.iter().any(|own| own.id == other.id || other.foreign_keys.iter().any(|key| key.parent == own.id))
+    };
+    let involved: Vec<Arc<Table>> = catalog.tables().values().filter(is_involved).cloned().collect();
+    for table in &involved {
+        txn.lock_table(table, TableLock::Exclusive).await?;
+        txn.replica_sync().converge_replicas(table, None).await?;
+    }
+    manager.update_progress(id, |info| info.rows = 0);
+    for table in &tables {
+        txn.target_fill().fill_targets(table, &|rows| manager.count_copied_rows(id, table.id, rows)).await?;
+    }
+    // Waiting for other DDL blocks the writers for less time than a second copy would.
+    loop {
+        match txn.lock_definitions(&[]).await {
+            Err(error) if error.kind() == ErrorKind::LockTimeout => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Returns the sites that will store a table after its layout change.
+pub(super) fn target_sites(table: &Table) -> BTreeSet<SiteId> {
+    table.with_target_layout().fragments.iter().flat_map(|fragment| &fragment.replicas).copied().collect()
+}
+
+/// Checks that all `sites` respond.
+pub(super) async fn check_reachable(node: &NodeContext, sites: BTreeSet<SiteId>) -> Result<()> {
+    for site in sites {
+        node.sites.get(site)?.site.in_doubt().await?;
+    }
+    Ok(())
+}
+
+pub(super) fn initial_move_info(catalog: &Catalog, table: &Table) -> MoveInfo {
+    MoveInfo {
+        table: catalog.display_name(&table.name),
+        fragment: String::new(),
+        source: None,
+        target: catalog.placement().describe_layout(&table.with_target_layout()),
+        state: "copying".into(),
+        rows: 0,
+        rows_estimated: 0,
+        rows_written: 0,
+        started_at: Some(clock::now()),
+        last_error: None,
+    }
+}

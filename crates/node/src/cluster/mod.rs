@@ -1,0 +1,5 @@
+//! The node's part in a cluster: its term, its role, and its operation without a majority.
+
+pub mod minority;
+pub(crate) mod role;
+pub(crate) mod term;

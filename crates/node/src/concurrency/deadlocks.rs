@@ -1,0 +1,251 @@
+//! Deadlock detection across all lock types (table, catalog and row locks) and all nodes.
+//!
+//! The store detects cycles that consist only of its row locks, when a wait begins (`storage/kv/locks.rs`). Other
+//! cycles involve table locks or several participants, and may include transactions on several nodes. A transaction
+//! that has waited for a while therefore checks periodically whether it is part of a cycle. Each check builds a
+//! wait-for graph from the current lock holders and waiters. It asks only the nodes to which the transaction's waits
+//! lead, unless they lead to a cluster-wide lock.
+//!
+//! Invariant: one member of each cycle is aborted. Checks by waiters on this node's table locks run one at a time, so
+//! that later checks see that the cycle is broken. In any other cycle the victim is the member with the highest
+//! `WaitForGraph::rank`. Such a cycle must be observed twice, because nodes are sampled at slightly different times.
+
+mod directory;
+mod graph;
+
+pub(crate) use directory::WaiterDirectory;
+pub(crate) use graph::{ClusterTxnId, TxnClusterLocks, TxnWaits};
+
+use super::active_transactions::{ActiveTransaction, ActiveTransactions};
+use super::table_locks::TableLockManager;
+use crate::cluster::term::wire::DirectoryRequest;
+use crate::cluster::term::{NodeRequest, Resource, Term};
+use crate::coordinator::Coordinator;
+use crate::metadata::prepared_registry;
+use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result};
+use atoll_ports::site::Site;
+use futures::future::join_all;
+use futures::join;
+use graph::{LockOwner, WaitForGraph};
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time that a call waits before the first deadlock check.
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(100);
+
+/// Maximum interval between checks. The interval grows because many transactions may be waiting for the same one.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Wait time after which a check also queries external databases for their lock waits, which is more expensive than a
+/// local check.
+const SITE_QUERY_DELAY: Duration = Duration::from_millis(300);
+
+/// Timeout for querying the lock waits of an external database.
+const SITE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Builds the wait-for graph and finds cycles in it.
+#[derive(Clone, Copy)]
+pub(crate) struct DeadlockDetector<'a> {
+    pub(crate) coordinator: &'a Coordinator,
+    pub(crate) home: &'a dyn Site,
+    pub(crate) table_locks: &'a TableLockManager,
+    pub(crate) active: &'a ActiveTransactions,
+    pub(crate) waiters: &'a WaiterDirectory,
+    pub(crate) term: Option<&'a Term>,
+}
+
+impl DeadlockDetector<'_> {
+    /// Returns true if a transaction that waits for a table or catalog lock is deadlocked. If so, removes its wait from
+    /// the graph.
+    pub(crate) fn detect_local_deadlock(&self, start: u64) -> bool {
+        let _guard = self.table_locks.deadlock_check.lock();
+        let graph = WaitForGraph { waits: self.local_waits(), ..WaitForGraph::default() };
+        let is_deadlocked = graph.is_in_cycle((self.coordinator.me(), start), |_| true);
+        if is_deadlocked {
+            self.table_locks.cancel_wait(start);
+        }
+        is_deadlocked
+    }
+
+    /// Returns the lock waits of this node's transactions.
+    pub(crate) fn local_waits(&self) -> Vec<TxnWaits> {
+        let (me, active) = (self.coordinator.me(), self.active.all());
+        let yielding: Vec<u64> = active.iter().filter(|txn| txn.is_yielding()).map(|txn| txn.number()).collect();
+        let waits = |txn: &Arc<dyn ActiveTransaction>| {
+            let branches = txn.open_branches();
+            let blocked = branches.iter().flat_map(|(p, branch)| branch.blocked_by().into_iter().map(|by| (*p, by)));
+            let mut table_blockers = self.table_locks.blockers(txn.number());
+            table_blockers.retain(|blocker| !yielding.contains(blocker));
+            TxnWaits {
+                txn: (me, txn.number()),
+                owners: branches.iter().map(|(p, branch)| (*p, branch.lock_owner())).collect(),
+                blocked_by: blocked.collect(),
+                table_blockers,
+            }
+        };
+        active.iter().map(waits).collect()
+    }
+
+    /// Returns the cluster-wide locks that this node's transactions hold and wait for.
+    pub(crate) fn local_cluster_locks(&self) -> Vec<TxnClusterLocks> {
+        let me = self.coordinator.me();
+        let cluster_locks = |txn: &Arc<dyn ActiveTransaction>| {
+            let (held, requested) = txn.cluster_locks();
+            // A request outlives its transaction, so it counts even if that transaction yields.
+            let held = if txn.is_yielding() { vec![] } else { held };
+            TxnClusterLocks { txn: (me, txn.number()), held, requested }
+        };
+        self.active.all().iter().map(cluster_locks).collect()
+    }
+
+    /// Runs a call that may block, and aborts it if the transaction is chosen as a deadlock victim.
+    ///
+    /// # Errors
+    /// `Deadlock`, or any error from the call.
+    pub(crate) async fn with_deadlock_detection<T>(self, txn: u64, call: impl Future<Output = Result<T>>) -> Result<T> {
+        if self.coordinator.has_single_participant() {
+            return call.await;
+        }
+        let call = pin!(call);
+        tokio::select! {
+            biased;
+            result = call => result,
+            error = self.wait_until_victim(txn) => Err(error),
+        }
+    }
+
+    async fn wait_until_victim(self, txn: u64) -> Error {
+        let (mut interval, started_at) = (FIRST_CHECK_DELAY, Instant::now());
+        loop {
+            tokio::time::sleep(interval).await;
+            let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
+            let check = || Box::pin(self.is_deadlock_victim(txn, query_sites));
+            if check().await && check().await {
+                return Error::new(ErrorKind::Deadlock, "deadlock detected")
+                    .detail("This transaction and others are waiting for each other's locks on several sites or nodes.")
+                    .hint("Retry the transaction.");
+            }
+            interval = (2 * interval).min(MAX_CHECK_INTERVAL);
+        }
+    }
+
+    async fn is_deadlock_victim(&self, txn: u64, query_sites: bool) -> bool {
+        let me = (self.coordinator.me(), txn);
+        let mut graph =
+            WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
+        let mut queried = BTreeSet::new();
+        if query_sites {
+            let own_waits = graph.waits.iter().filter(|waits| waits.txn == me);
+            queried = own_waits.flat_map(TxnWaits::participants).collect();
+            graph.site_waits = self.waits_at_sites(queried.iter().copied()).await;
+        }
+        if !graph.is_waiting(me) {
+            return false;
+        }
+        let queried = query_sites.then_some(queried);
+        if let Some(term) = self.term
+            && let Some(graph) = self.follow_waits(term, me, graph.clone(), queried.clone()).await
+        {
+            return graph.is_victim(me);
+        }
+        self.add_remote_waits(&mut graph, queried.as_ref()).await;
+        graph.is_victim(me)
+    }
+
+    /// Extends the local graph along the waits that begin at `start`. Returns `None` if all nodes must be asked.
+    /// `queried` is as for [`Self::add_remote_waits`].
+    async fn follow_waits(
+        &self,
+        term: &Term,
+        start: ClusterTxnId,
+        mut graph: WaitForGraph,
+        mut queried: Option<BTreeSet<ParticipantId>>,
+    ) -> Option<WaitForGraph> {
+        let own = graph.waits.iter().find(|waits| waits.txn == start)?.owners.clone();
+        self.waiters.call(term, DirectoryRequest::Register, own).await.ok()?;
+        let (mut asked, mut looked_up) = (BTreeSet::from([term.me().node]), BTreeSet::new());
+        loop {
+            let mut frontier = graph.frontier(start);
+            if frontier.has_cluster_lock {
+                return None;
+            }
+            frontier.owners.retain(|owner| looked_up.insert(*owner));
+            frontier.participants.retain(|id| queried.as_mut().is_some_and(|queried| queried.insert(*id)));
+            if frontier.owners.is_empty() && frontier.participants.is_empty() {
+                return Some(graph);
+            }
+            graph.site_waits.extend(self.waits_at_sites(frontier.participants.into_iter()).await);
+            let owners = frontier.owners.into_iter().collect();
+            let mut nodes = self.waiters.call(term, DirectoryRequest::Find, owners).await.ok()?;
+            nodes.retain(|node| asked.insert(*node));
+            add_waits_of_nodes(term, nodes, &mut graph).await;
+        }
+    }
+
+    /// Returns the transactions on all nodes that hold a lock on any of `tables`.
+    pub(crate) async fn writers(&self, tables: &[RelationId]) -> BTreeSet<ClusterTxnId> {
+        let mut graph = WaitForGraph { cluster_locks: self.local_cluster_locks(), ..WaitForGraph::default() };
+        self.add_remote_waits(&mut graph, None).await;
+        let mut prepared = prepared_registry::list_local(self.home).await.unwrap_or_default();
+        prepared.retain(|record| record.written.iter().any(|id| tables.contains(id)));
+        let prepared = prepared.iter().map(|record| (record.node, record.info.transaction));
+        let holds = |locks: &&TxnClusterLocks| {
+            locks.held.iter().any(|(own, _)| matches!(own, Resource::Table(id) if tables.contains(id)))
+        };
+        graph.cluster_locks.iter().filter(holds).map(|locks| locks.txn).chain(prepared).collect()
+    }
+
+    /// Returns the pairs of waiter and holder across all nodes and sites.
+    pub(crate) async fn all_waits(&self) -> BTreeSet<(ClusterTxnId, ClusterTxnId)> {
+        let mut graph =
+            WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
+        self.add_remote_waits(&mut graph, Some(&BTreeSet::new())).await;
+        let blockers = graph.blockers();
+        graph.waits.iter().flat_map(|waits| blockers(waits.txn).into_iter().map(|holder| (waits.txn, holder))).collect()
+    }
+
+    /// Adds the waits on other nodes, and on the sites that are not in `queried`. If `queried` is `None`, no site is
+    /// queried.
+    async fn add_remote_waits(&self, graph: &mut WaitForGraph, queried: Option<&BTreeSet<ParticipantId>>) {
+        if let Some(term) = self.term {
+            let nodes = term.other_members().iter().map(|member| member.node).collect();
+            add_waits_of_nodes(term, nodes, graph).await;
+        }
+        if let Some(queried) = queried {
+            let others: BTreeSet<_> = graph.waits.iter().flat_map(TxnWaits::participants).collect();
+            graph.site_waits.extend(self.waits_at_sites(others.difference(queried).copied()).await);
+        }
+    }
+
+    /// Returns the pairs of waiter and holder at `participants`. Cycles through an unresponsive participant are not
+    /// detected, and end with `lock_timeout`.
+    async fn waits_at_sites(&self, participants: impl Iterator<Item = ParticipantId>) -> Vec<(LockOwner, LockOwner)> {
+        let queries = participants.filter_map(|p| Some((p, self.coordinator.site(p)?))).map(async |(p, site)| {
+            let edges = match tokio::time::timeout(SITE_QUERY_TIMEOUT, site.waits()).await {
+                Ok(Ok(edges)) => edges,
+                Ok(Err(error)) => {
+                    tracing::debug!(participant = %p, %error, "could not query the lock waits of a site");
+                    vec![]
+                }
+                Err(_) => vec![],
+            };
+            edges.into_iter().map(|(waits, holder)| ((p, waits), (p, holder))).collect::<Vec<_>>()
+        });
+        join_all(queries).await.concat()
+    }
+}
+
+/// Adds the waits on other nodes. An unresponsive node contributes no edges, so cycles through it are not detected.
+async fn add_waits_of_nodes(term: &Term, nodes: BTreeSet<NodeId>, graph: &mut WaitForGraph) {
+    let queries = nodes.into_iter().map(|node| async move {
+        let (waits, locks) = (NodeRequest::Waits, NodeRequest::ClusterLocks);
+        join!(term.call::<Vec<TxnWaits>>(node, &waits), term.call::<Vec<TxnClusterLocks>>(node, &locks))
+    });
+    for (waits, cluster_locks) in join_all(queries).await {
+        graph.waits.extend(waits.unwrap_or_default());
+        graph.cluster_locks.extend(cluster_locks.unwrap_or_default());
+    }
+}

@@ -1,0 +1,131 @@
+//! Snapshots of embedded data, and what a node remembers on their behalf.
+//!
+//! Invariant: a replica that serves both in a transaction's catalog and in [`Snapshot::later_catalog`] has every commit
+//! of the snapshot. A change of layout reaches all nodes before any writer uses it.
+
+use crate::metadata::indexed_catalog::IndexedCatalog;
+use atoll_model::{CatalogVersion, CommitTime, NodeId, RelationId, Table};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time after which another node's hold expires unless it is renewed.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A snapshot of all embedded data.
+#[derive(Clone)]
+pub(crate) struct Snapshot {
+    pub(crate) at: CommitTime,
+    /// A catalog that was current after the timestamp was issued.
+    pub(crate) later_catalog: Arc<IndexedCatalog>,
+    /// The last incarnation that had joined by then. A later one may have written to its unreplicated sites in
+    /// minority mode, without timestamps.
+    pub(crate) last_incarnation: u32,
+    pub(crate) origin: Origin,
+    /// The tables of `later_catalog` that have been moved or split since, with the layouts that they had.
+    pub(crate) earlier_tables: BTreeMap<RelationId, Arc<Table>>,
+}
+
+/// Where a snapshot comes from.
+#[derive(Clone)]
+pub(crate) enum Origin {
+    /// The transaction has requested the timestamp.
+    Own,
+    /// The branch on a standalone server's store has taken the snapshot itself.
+    Store,
+    /// Another transaction has exported it.
+    Imported,
+    /// AS OF SYSTEM TIME. The catalog is newer than the snapshot.
+    Past(Arc<DefinitionTimes>),
+}
+
+impl Snapshot {
+    pub(crate) fn new(
+        at: CommitTime,
+        later_catalog: Arc<IndexedCatalog>,
+        last_incarnation: u32,
+        origin: Origin,
+    ) -> Self {
+        Snapshot { at, later_catalog, last_incarnation, origin, earlier_tables: BTreeMap::new() }
+    }
+
+    /// Returns true if `table` is one of [`Snapshot::earlier_tables`].
+    pub(crate) fn is_earlier(&self, table: &Arc<Table>) -> bool {
+        self.earlier_tables.get(&table.id).is_some_and(|earlier| Arc::ptr_eq(earlier, table))
+    }
+
+    /// Returns true if the snapshot is older than its transaction.
+    pub(crate) fn is_adopted(&self) -> bool {
+        matches!(self.origin, Origin::Imported | Origin::Past(_))
+    }
+
+    /// Returns true if a part of a table's definition is newer than the snapshot.
+    pub(crate) fn predates(&self, table: RelationId, part: TablePart) -> bool {
+        matches!(&self.origin, Origin::Past(times) if times.get(&(table, part)).is_some_and(|since| self.at < *since))
+    }
+}
+
+/// A snapshot with the committed catalog that its transaction sees.
+#[derive(Clone)]
+pub(crate) struct ExportedSnapshot {
+    pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) catalog: Arc<IndexedCatalog>,
+}
+
+/// A part of a table that DDL can create anew.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub(crate) enum TablePart {
+    Rows,
+    Indexes,
+    /// The fragments and their replicas, if they were filled with the same rows.
+    Layout,
+}
+
+/// The timestamps from which the current definitions of tables can be read. A missing entry sets no limit.
+pub(crate) type DefinitionTimes = HashMap<(RelationId, TablePart), CommitTime>;
+
+/// The state that the snapshots on a node share.
+#[derive(Default)]
+pub(crate) struct SnapshotRegistry {
+    /// The oldest snapshot of each other node, and the time of its last report.
+    holds: Mutex<HashMap<NodeId, (CommitTime, Instant)>>,
+    /// The stored times for one version of the catalog.
+    pub(crate) definition_times: Mutex<Option<(CatalogVersion, Arc<DefinitionTimes>)>>,
+}
+
+impl SnapshotRegistry {
+    /// Records another node's oldest open snapshot.
+    pub(crate) fn hold_for(&self, node: NodeId, oldest: Option<CommitTime>) {
+        let mut holds = self.holds.lock();
+        holds.remove(&node);
+        holds.extend(oldest.map(|oldest| (node, (oldest, Instant::now()))));
+    }
+
+    /// Returns the oldest snapshot that another node has reported.
+    pub(crate) fn oldest_hold(&self) -> Option<CommitTime> {
+        let mut holds = self.holds.lock();
+        holds.retain(|_, (_, reported_at)| reported_at.elapsed() < HOLD_TIMEOUT);
+        holds.values().map(|(oldest, _)| *oldest).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hold_lasts_until_it_is_released_or_expires() {
+        let registry = SnapshotRegistry::default();
+        registry.hold_for(NodeId(1), Some(CommitTime::at(5)));
+        tokio::time::advance(HOLD_TIMEOUT / 2).await;
+        registry.hold_for(NodeId(2), Some(CommitTime::at(7)));
+        assert_eq!(registry.oldest_hold(), Some(CommitTime::at(5)));
+        tokio::time::advance(HOLD_TIMEOUT / 2).await;
+        assert_eq!(registry.oldest_hold(), Some(CommitTime::at(7)));
+        registry.hold_for(NodeId(2), None);
+        assert_eq!(registry.oldest_hold(), None);
+    }
+}

@@ -1,0 +1,138 @@
+//! Waits for the logged commits of all nodes, and pauses commits while a backup opens its snapshots.
+//!
+//! Invariant: a commit that the snapshots contain began before the pause. Everything that it has read was therefore
+//! visible before the first snapshot. With the log on, the snapshots contain exactly the commits up to one stamp.
+
+use super::records;
+use crate::cluster::term::{NodeRequest, term_ended};
+use crate::shared::context::NodeContext;
+use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
+use atoll_ports::change_log::LogPosition;
+use futures::future::{try_join, try_join_all};
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The longest pause of commits.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for the commits that are in progress on a node.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for the transactions that began to write before the log was turned on.
+const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+async fn call_others<T: DeserializeOwned>(node: &NodeContext, request: &NodeRequest) -> Result<Vec<T>> {
+    let Some(term) = &node.role.term else { return Ok(vec![]) };
+    let calls = term.other_members().into_iter().map(async |member| {
+        let departed = async {
+            while term.includes(member) {
+                sleep(WRITERS_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            response = term.call_with_timeout::<T>(member.node, request, 2 * DRAIN_TIMEOUT) => response,
+            () = departed => Err(Error::new(ErrorKind::SiteUnavailable, format!("node {} is down", member.node))),
+        }
+    });
+    try_join_all(calls).await
+}
+
+/// Waits for this node's logged commits. Returns its incarnation number, and the sites with unknown outcomes.
+pub(crate) async fn drain_local(node: &NodeContext) -> Result<(u32, Vec<SiteId>)> {
+    let sites = timeout(DRAIN_TIMEOUT, node.commits.drain()).await;
+    let sites = sites.map_err(|_| Error::new(ErrorKind::LockTimeout, "timed out waiting for commits in progress"))?;
+    // An abandoned commit returns its ticket although it is unresolved.
+    if node.coordinator.has_ended() {
+        return Err(term_ended());
+    }
+    node.role.confirm_term().await.map(|()| (node.coordinator.me().number, sites))
+}
+
+/// Waits for the logged commits that are in progress on any node. Returns the sites with unknown outcomes.
+pub(super) async fn drain(node: &NodeContext) -> Result<Vec<SiteId>> {
+    let others = call_others::<(u32, Vec<SiteId>)>(node, &NodeRequest::DrainCommits);
+    let (own, mut all) = try_join(drain_local(node), others).await?;
+    all.push(own);
+    // A restarted node knows nothing about the commits of its previous incarnation, which must first be fenced.
+    let members = node.role.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
+    if !members.iter().all(|member| all.iter().any(|(number, _)| *number == member.number)) {
+        return Err(Error::new(ErrorKind::LockTimeout, "a node entered the cluster while waiting for commits"));
+    }
+    // COMMIT PREPARED has no ticket if it has failed after its decision.
+    let prepared = node.prepared.list(&node.home).await?;
+    for record in prepared {
+        record.apply(|participant| node.coordinator.site(participant)).await?;
+    }
+    Ok(all.into_iter().flat_map(|(_, sites)| sites).collect())
+}
+
+/// Returns true if a transaction on this node may commit changes that are not captured in `log`.
+pub(crate) fn has_uncaptured_writers(node: &NodeContext, log: Option<RelationId>) -> bool {
+    log.is_some_and(|log| {
+        node.catalog.latest().logging().id() != Some(log) || node.active.all().iter().any(|txn| txn.bypasses_log(log))
+    })
+}
+
+/// Checks that all nodes take the commit lock, and that all their writers capture their changes.
+pub(super) async fn check_writers(node: &NodeContext) -> Result<()> {
+    let log = node.catalog.latest().logging().id();
+    let others = call_others::<bool>(node, &NodeRequest::UncapturedWriters(log)).await?;
+    if others.contains(&true) || has_uncaptured_writers(node, log) {
+        let message = "a transaction that began to write before the change log was turned on is still open";
+        return Err(Error::new(ErrorKind::LockTimeout, message).hint("Find it in pg_stat_activity, and end it."));
+    }
+    Ok(())
+}
+
+/// Waits until commits can be paused.
+///
+/// # Errors
+/// `LockTimeout`.
+pub(crate) async fn await_writers(node: &NodeContext) -> Result<()> {
+    let deadline = Instant::now() + WRITERS_TIMEOUT;
+    loop {
+        match check_writers(node).await {
+            Err(error) if error.kind() == ErrorKind::LockTimeout && Instant::now() < deadline => {
+                sleep(WRITERS_POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Runs `open`, which takes snapshots, while no commit can begin. Also returns their position if the log is on. The
+/// caller must hold the catalog lock.
+///
+/// # Errors
+/// `LockTimeout` if the pause would be too long, after which the call can be repeated. Any error from `open`.
+pub(crate) async fn pause_commits<T>(
+    node: &NodeContext,
+    open: impl Future<Output = Result<T>>,
+) -> Result<(T, Option<LogPosition>)> {
+    check_writers(node).await?;
+    let status = records::status(node).await?;
+    if status.is_some() {
+        // A long commit should finish before the others have to wait.
+        drain(node).await?;
+    }
+    let busy = || {
+        Error::new(ErrorKind::LockTimeout, "could not take a consistent snapshot of all sites")
+            .detail("A commit or a site did not finish in time.")
+    };
+    let paused = async {
+        let _lock = node.commits.lock_exclusive().await?;
+        let mut position = None;
+        if let Some(status) = status {
+            if !drain(node).await?.is_empty() {
+                return Err(busy());
+            }
+            position = Some(LogPosition { stamp: node.commits.stamp().await?, ..status.archived });
+        }
+        let opened = open.await?;
+        node.role.confirm_term().await?;
+        Ok((opened, position))
+    };
+    timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())?
+}

@@ -1,0 +1,315 @@
+//! Provides the captured changes to the archiver.
+//!
+//! Invariant: the stamp that limits a segment is issued first. Then the commits in progress are awaited, and only then
+//! are the outboxes and the catalog records read.
+
+use super::barrier;
+use super::merge::{Merge, OutboxCursor};
+use super::plan::{self, Coverage};
+use super::records::{self, CatalogRecord};
+use crate::cluster::term::record::TermRecord;
+use crate::cluster::term::term_ended;
+use crate::metadata::outbox::{CommitRecord, Outbox};
+use crate::shared::context::NodeContext;
+use atoll_macros::dyn_async;
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, SiteId};
+use atoll_ports::change_log::{
+    CapturedSegment, ChangeCapture, LogEvent, LogPosition, LogStatus, SequencePositions, Span, SpanKind, Stamp,
+};
+use atoll_ports::site::Site;
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Time after which a site is left out of a round.
+const SITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for a site to complete a commit that it accepted just before the committing node failed.
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum size of the catalogs that wait on the home site, which every node of a cluster holds in memory.
+const MAX_CATALOG_BYTES: u64 = 256 << 20;
+
+/// Provides a new [`CaptureService`] each time that this node becomes the coordinator or steps down.
+pub(crate) struct ChangeLog(Mutex<Arc<CaptureService>>);
+
+impl ChangeLog {
+    pub(crate) fn new(node: Arc<NodeContext>) -> ChangeLog {
+        ChangeLog(Mutex::new(CaptureService::new(node)))
+    }
+
+    pub(crate) fn current(&self) -> Arc<CaptureService> {
+        let mut service = self.0.lock();
+        if service.epoch != service.node.role.coordinator_epoch() {
+            *service = CaptureService::new(service.node.clone());
+        }
+        service.clone()
+    }
+}
+
+/// Implements [`ChangeCapture`].
+pub(crate) struct CaptureService {
+    node: Arc<NodeContext>,
+    /// This node's epoch as the coordinator. Segments are read and the status is stored only in that epoch.
+    epoch: Option<u64>,
+    started_at: Instant,
+    /// Held while a segment is planned, and while lost data is accepted.
+    planning: tokio::sync::Mutex<()>,
+    /// The stamp up to which each outbox is empty. Scans start there, because skipping deleted rows is slow.
+    trimmed: Mutex<BTreeMap<FragmentId, Stamp>>,
+    /// The bytes that each outbox holds up to a stamp, counted while archiving fails. The statistics of an external
+    /// database would include deleted rows.
+    backlog: Mutex<BTreeMap<FragmentId, (Stamp, u64)>>,
+    /// The catalog that was read last, and its chain. The next one usually takes only one delta.
+    last_catalog: Mutex<Option<(Stamp, Catalog)>>,
+}
+
+impl CaptureService {
+    fn new(node: Arc<NodeContext>) -> Arc<Self> {
+        let (planning, trimmed, backlog, last_catalog) = Default::default();
+        let epoch = node.role.coordinator_epoch();
+        Arc::new(CaptureService { node, epoch, started_at: Instant::now(), planning, trimmed, backlog, last_catalog })
+    }
+
+    fn epoch(&self) -> Result<u64> {
+        self.epoch.ok_or_else(term_ended)
+    }
+
+    /// Runs a repair that may discard committed transactions. The gap is recorded first, in case of a crash, and is
+    /// withdrawn if the repair is rejected.
+    pub(crate) async fn accept_loss<T>(&self, repair: impl Future<Output = Result<T>>) -> Result<T> {
+        let node = &*self.node;
+        let Some(log) = node.catalog.latest().logging().id().filter(|_| node.role.is_coordinator()) else {
+            return repair.await;
+        };
+        let _planning = self.planning.lock().await;
+        let earlier = records::replace_loss(node, log, node.commits.stamp().await?).await?;
+        let result = repair.await;
+        if result
+            .as_ref()
+            .is_err_and(|e| e.kind() == ErrorKind::NotInPrerequisiteState || e.sqlstate().starts_with("42"))
+        {
+            records::replace_loss(node, log, earlier).await?;
+        }
+        result
+    }
+
+    /// Returns a stamp below which all commits have ended, and the sites at which some may still take effect.
+    async fn close_stamp(&self) -> Result<(Stamp, Vec<SiteId>)> {
+        let term = self.node.role.term.as_ref();
+        sleep(FAILURE_DELAY.saturating_sub(self.started_at.elapsed())).await;
+        let recently = Instant::now().checked_sub(FAILURE_DELAY).unwrap_or(self.started_at);
+        let stamp = self.node.commits.stamp().await?;
+        let mut unknown = barrier::drain(&self.node).await?;
+        if term.is_some() {
+            let branch = self.node.home.coordinator_branch(self.epoch()?).await?;
+            unknown.extend(TermRecord::read(&*branch)?.unfenced.into_iter().map(|(_, site)| site));
+        }
+        if term.is_some_and(|term| term.has_member_left_since(recently)) {
+            sleep(FAILURE_DELAY).await;
+        }
+        Ok((stamp, unknown))
+    }
+
+    /// Returns the site of an outbox, once it has applied all decided commits.
+    async fn settled_site(&self, outbox: &Outbox) -> Result<Arc<dyn Site>> {
+        let site = self.node.sites.get(outbox.site())?.site;
+        self.node.coordinator.wait_for_acknowledged_commits(site.participant()).await?;
+        Ok(site)
+    }
+
+    /// Makes an outbox's commits up to `limit` durable, and returns the first one that is not archived.
+    async fn open(&self, outbox: &Outbox, after: Stamp, limit: Stamp) -> Result<Option<Stamp>> {
+        let open = async {
+            let site = self.settled_site(outbox).await?;
+            let first = outbox.first(&*site, after, limit).await?;
+            if first.is_some() {
+                outbox.seal(&*site, limit).await?;
+            }
+            Ok::<_, Error>(first)
+        };
+        timeout(SITE_TIMEOUT, open).await.map_err(|_| Error::new(ErrorKind::SiteUnavailable, "it did not respond"))?
+    }
+
+    async fn trim_outbox(&self, outbox: &Outbox, through: Stamp) -> Result<()> {
+        let site = self.settled_site(outbox).await?;
+        let mut after = self.trimmed.lock().get(&outbox.replica.fragment).copied().unwrap_or_default();
+        while after < through {
+            let page = outbox.page(&*site, after, through).await?;
+            if !page.is_empty() {
+                outbox.delete(&*site, &page).await?;
+            }
+            after = page.last().map_or(through, |record| record.stamp);
+            self.trimmed.lock().insert(outbox.replica.fragment, after);
+        }
+        Ok(())
+    }
+
+    /// Adds an outbox's new commit records to its backlog.
+    async fn measure(&self, outbox: &Outbox, archived: Stamp, through: Stamp) -> Result<()> {
+        let (site, fragment) = (self.node.sites.get(outbox.site())?.site, outbox.replica.fragment);
+        let (mut after, mut bytes) = self.backlog.lock().get(&fragment).copied().unwrap_or((archived, 0));
+        while after < through {
+            let page = outbox.page(&*site, after, through).await?;
+            bytes += page.iter().map(CommitRecord::bytes).sum::<u64>();
+            after = page.last().map_or(through, |record| record.stamp);
+            self.backlog.lock().insert(fragment, (after, bytes));
+        }
+        Ok(())
+    }
+
+    /// Assembles a segment. `records` begins with the one in force at the span's start.
+    fn segment(
+        &self,
+        span: Span,
+        outboxes: Vec<Outbox>,
+        mut records: Vec<CatalogRecord>,
+        mut sequences: SequencePositions,
+    ) -> Result<CapturedSegment> {
+        sequences.extend(records.iter().skip(1).flat_map(|record| &record.sequences));
+        records.retain(|record| record.stamp <= span.through);
+        let catalogs: Vec<Stamp> = records.iter().map(|record| record.stamp).collect();
+        let catalog = *catalogs.first().ok_or_else(outbox_removed_error)?;
+        records.remove(0);
+        let is_idle = outboxes.is_empty() && records.is_empty();
+        let mut cursors = vec![];
+        for outbox in outboxes {
+            let site = self.node.sites.get(outbox.site())?.site;
+            cursors.push(OutboxCursor::new(outbox, site, span));
+        }
+        let state = Box::new((self.node.clone(), self.epoch()?, Merge::new(cursors, catalog, records)));
+        Ok(CapturedSegment {
+            span,
+            is_idle,
+            catalogs,
+            sequences,
+            events: stream::try_unfold(state, next_event).boxed(),
+        })
+    }
+}
+
+type MergeState = Box<(Arc<NodeContext>, u64, Merge)>;
+
+async fn next_event(mut state: MergeState) -> Result<Option<(LogEvent<Vec<u8>>, MergeState)>> {
+    let (node, epoch, merge) = &mut *state;
+    if let Some(event) = merge.next().await? {
+        return Ok(Some((event, state)));
+    }
+    node.role.confirm_coordinator(*epoch).await?;
+    check_not_purged(node, merge.cursors.iter().map(|cursor| &cursor.outbox)).map(|()| None)
+}
+
+/// Checks, after outboxes were read, that the purge cannot have emptied them.
+fn check_not_purged<'a>(node: &NodeContext, mut outboxes: impl Iterator<Item = &'a Outbox>) -> Result<()> {
+    let catalog = node.catalog.latest();
+    if outboxes.all(|outbox| outbox.is_in(&catalog)) { Ok(()) } else { Err(outbox_removed_error()) }
+}
+
+fn outbox_removed_error() -> Error {
+    Error::new(ErrorKind::SerializationFailure, "the change log was turned off or one of its sites was dropped")
+}
+
+fn lost_segment(after: Stamp, through: Stamp) -> CapturedSegment {
+    let (span, (catalogs, sequences)) = (Span { after, through, kind: SpanKind::Lost }, Default::default());
+    CapturedSegment { span, is_idle: false, catalogs, sequences, events: stream::empty().boxed() }
+}
+
+#[dyn_async]
+impl ChangeCapture for CaptureService {
+    async fn status(&self) -> Result<Option<LogStatus>> {
+        records::status(&self.node).await
+    }
+
+    async fn position(&self) -> Result<Option<LogPosition>> {
+        let Some(status) = records::status(&self.node).await? else { return Ok(None) };
+        barrier::check_writers(&self.node).await?;
+        Ok(Some(LogPosition { stamp: self.node.commits.stamp().await?, ..status.archived }))
+    }
+
+    async fn store(&self, status: &LogStatus) -> Result<()> {
+        let branch = self.node.home.coordinator_branch(self.epoch()?).await?;
+        records::write_status(&*branch, status)?;
+        branch.commit().await.map(drop)
+    }
+
+    async fn read(&self, status: &LogStatus) -> Result<CapturedSegment> {
+        let (node, after) = (&*self.node, status.archived.stamp);
+        if let Some(Span { through, kind: SpanKind::Lost, .. }) = status.pending {
+            return Ok(lost_segment(after, through));
+        }
+        let _planning = self.planning.lock().await;
+        let (limit, unknown) = self.close_stamp().await?;
+        let catalog = node.catalog.latest();
+        let mut outboxes = Outbox::all(&catalog);
+        outboxes.retain(|outbox| !unknown.contains(&outbox.site()));
+        let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
+        let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
+        // A later coordinator may have emptied the outboxes.
+        node.role.confirm_coordinator(self.epoch()?).await?;
+        check_not_purged(node, outboxes.iter())?;
+        // A sequence that is dropped from now on has its position in a record.
+        let mut sequences = SequencePositions::new();
+        for (id, sequence) in catalog.sequences().iter() {
+            sequences.insert(*id, node.sequences.furthest_since(sequence, after.time, &node.home).await?);
+        }
+        let home = node.home.branch().await?;
+        let mut records = records::list(&*home, status.id)?;
+        records.drain(..records::in_force(&records, after));
+        if records::last_loss(&*home, status.id)? > after {
+            return Ok(lost_segment(after, limit));
+        }
+        let first = opened.values().flatten().flatten().min().copied();
+        let span = status.pending.unwrap_or_else(|| plan::next_span(&records, after, first, limit));
+        match plan::coverage(&records, span.through, |site| opened.get(&site).is_some_and(Result::is_ok)) {
+            Coverage::Lost => Ok(lost_segment(after, limit)),
+            Coverage::Needs(site) => {
+                let cause = opened.get(&site).and_then(|opened| opened.as_ref().err());
+                let cause = cause.map_or("the outcome of a commit is unknown", Error::message);
+                let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.sites().name_of(site));
+                Err(Error::new(ErrorKind::SiteUnavailable, message))
+            }
+            Coverage::Complete => {
+                outboxes.retain(|outbox| matches!(opened.get(&outbox.site()), Some(Ok(Some(_)))));
+                self.segment(span, outboxes, records, sequences)
+            }
+        }
+    }
+
+    async fn catalog(&self, status: &LogStatus, stamp: Stamp) -> Result<Catalog> {
+        let home = self.node.home.branch().await?;
+        records::catalog(&*home, status.id, stamp, &mut self.last_catalog.lock())
+    }
+
+    fn allows_catalog_deltas(&self) -> bool {
+        self.node.role.all_nodes_run(atoll_ports::cluster::Release::V0_4)
+    }
+
+    async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
+        let records = records::list(&*self.node.home.branch().await?, status.id)?;
+        let catalog_bytes: u64 = records.iter().skip(1).map(|record| record.bytes).sum();
+        let ((through, _), outboxes) = (self.close_stamp().await?, Outbox::all(&self.node.catalog.latest()));
+        let after = status.archived.stamp;
+        // A site that cannot be read receives no changes either.
+        join_all(outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.measure(outbox, after, through)))).await;
+        let is_full = |outbox: &Outbox| {
+            self.backlog.lock().get(&outbox.replica.fragment).is_some_and(|(_, bytes)| *bytes > limit)
+        };
+        Ok((outboxes.iter().any(is_full) || catalog_bytes > limit.min(MAX_CATALOG_BYTES)).then_some(through))
+    }
+
+    async fn trim(&self, status: &LogStatus, through: Stamp) -> Result<()> {
+        let outboxes = Outbox::all(&self.node.catalog.latest());
+        self.trimmed.lock().retain(|fragment, _| outboxes.iter().any(|outbox| outbox.replica.fragment == *fragment));
+        self.backlog.lock().clear();
+        records::trim(&self.node, status.id, through).await?;
+        let trimmed = outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.trim_outbox(outbox, through)));
+        for error in join_all(trimmed).await.into_iter().flatten().filter_map(Result::err) {
+            tracing::debug!(%error, "could not delete archived changes at a site");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! A logged commit in progress.
+//!
+//! Invariant: a ticket is returned only when the commit is visible, decided, or unable to take effect. If its outcome
+//! is unknown or the caller is cancelled, its stamp is first sealed in the outboxes.
+
+use crate::metadata::outbox::Outbox;
+use crate::shared::context::NodeContext;
+use atoll_model::{ErrorKind, Outcome, Result};
+use atoll_ports::change_log::Stamp;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Keeps the archiver from passing a commit's stamp.
+pub(crate) struct CommitTicket {
+    node: Arc<NodeContext>,
+    number: u64,
+    pub(crate) stamp: Stamp,
+    /// The outboxes at which the commit may take effect without this node learning of it.
+    pub(crate) outboxes: Vec<Outbox>,
+}
+
+impl CommitTicket {
+    /// Waits until commits may begin, and obtains a stamp. The transaction must hold all its locks.
+    pub(crate) async fn acquire(node: &Arc<NodeContext>) -> Result<CommitTicket> {
+        let lock = node.commits.lock_shared().await?;
+        let number = node.commits.begin();
+        drop(lock);
+        let mut ticket = CommitTicket { node: node.clone(), number, stamp: Stamp::default(), outboxes: vec![] };
+        ticket.stamp = node.commits.stamp().await?;
+        Ok(ticket)
+    }
+
+    /// Returns the ticket of a commit whose outcome is known.
+    pub(crate) fn finish(mut self) {
+        self.outboxes.clear();
+    }
+
+    /// Returns the ticket after a one-phase commit.
+    pub(crate) fn finish_with<T>(self, outcome: &Result<T>) {
+        match outcome {
+            Err(error) if error.outcome() == Outcome::Indeterminate || error.kind() == ErrorKind::SiteUnavailable => {}
+            _ => self.finish(),
+        }
+    }
+}
+
+impl Drop for CommitTicket {
+    fn drop(&mut self) {
+        let outboxes = std::mem::take(&mut self.outboxes);
+        if outboxes.is_empty() {
+            return self.node.commits.end(self.number);
+        }
+        self.node.commits.mark_unknown(self.number, outboxes.iter().map(Outbox::site).collect());
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(seal(Arc::downgrade(&self.node), self.number, self.stamp, outboxes));
+        }
+    }
+}
+
+async fn seal(node: Weak<NodeContext>, ticket: u64, stamp: Stamp, mut outboxes: Vec<Outbox>) {
+    while let Some(node) = node.upgrade().filter(|node| !node.coordinator.has_ended()) {
+        let Some(outbox) = outboxes.last().cloned() else { return node.commits.end(ticket) };
+        let sealed = async { outbox.seal(&*node.sites.get(outbox.site())?.site, stamp).await };
+        if !outbox.is_in(&node.catalog.latest()) || sealed.await.is_ok() {
+            outboxes.pop();
+        } else {
+            drop(node);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}

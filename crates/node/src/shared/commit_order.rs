@@ -1,0 +1,102 @@
+//! Orders commits for backups and the change log: the commit lock, stamps, and this node's logged commits in progress.
+//!
+//! Invariant: a logged commit gets its ticket while it holds the commit lock, and its stamp afterwards. So once a stamp
+//! has been issued and the tickets of that time have been returned, no commit with a lower stamp is in progress.
+
+use crate::cluster::role::ClusterRole;
+use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
+use atoll_model::{Result, SiteId, clock};
+use atoll_ports::change_log::Stamp;
+use atoll_protocol::locks::Mode;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A node's part in the order of commits.
+pub(crate) struct CommitOrder {
+    role: Arc<ClusterRole>,
+    incarnation: u32,
+    /// The local part of the commit lock.
+    lock: RwLock<()>,
+    state: Mutex<OrderState>,
+}
+
+#[derive(Default)]
+struct OrderState {
+    last_time: i64,
+    next_ticket: u64,
+    running: BTreeSet<u64>,
+    /// The commits whose outcome is unknown, with the sites at which they may still take effect.
+    unknown: BTreeMap<u64, Vec<SiteId>>,
+}
+
+impl CommitOrder {
+    pub(crate) fn new(role: Arc<ClusterRole>, incarnation: u32) -> Self {
+        CommitOrder { role, incarnation, lock: RwLock::default(), state: Mutex::default() }
+    }
+
+    /// Waits until commits may begin. The caller drops the guard before it commits.
+    pub(crate) async fn lock_shared(&self) -> Result<(RwLockReadGuard<'_, ()>, Option<ClusterLockGuard>)> {
+        let cluster_guard = self.lock_cluster(Mode::Shared).await?;
+        Ok((self.lock.read().await, cluster_guard))
+    }
+
+    /// Keeps commits from beginning on any node.
+    pub(crate) async fn lock_exclusive(&self) -> Result<(RwLockWriteGuard<'_, ()>, Option<ClusterLockGuard>)> {
+        let cluster_guard = self.lock_cluster(Mode::Exclusive).await?;
+        Ok((self.lock.write().await, cluster_guard))
+    }
+
+    async fn lock_cluster(&self, mode: Mode) -> Result<Option<ClusterLockGuard>> {
+        let Some(term) = &self.role.term else { return Ok(None) };
+        term.lock(Resource::COMMITS, mode, Duration::ZERO).await.map(Some)
+    }
+
+    /// Returns a stamp that is greater than all that were issued before the call.
+    pub(crate) async fn stamp(&self) -> Result<Stamp> {
+        self.role.check_majority()?;
+        self.role.at_coordinator(&NodeRequest::Stamp, |_| std::future::ready(Ok(self.next_stamp()))).await
+    }
+
+    fn next_stamp(&self) -> Stamp {
+        let run = self.role.term.as_ref().map_or(self.incarnation, |term| term.role.run());
+        let now = clock::now();
+        let mut state = self.state.lock();
+        state.last_time = now.max(state.last_time + 1);
+        Stamp { run, time: state.last_time }
+    }
+
+    /// Registers a logged commit, and returns its ticket.
+    pub(crate) fn begin(&self) -> u64 {
+        let OrderState { next_ticket, running, .. } = &mut *self.state.lock();
+        *next_ticket += 1;
+        running.insert(*next_ticket);
+        *next_ticket
+    }
+
+    /// Records that a commit has ended, but may still take effect at `sites` until [`CommitOrder::end`] is called.
+    pub(crate) fn mark_unknown(&self, ticket: u64, sites: Vec<SiteId>) {
+        let mut state = self.state.lock();
+        state.running.remove(&ticket);
+        state.unknown.insert(ticket, sites);
+    }
+
+    pub(crate) fn end(&self, ticket: u64) {
+        let mut state = self.state.lock();
+        state.running.remove(&ticket);
+        state.unknown.remove(&ticket);
+    }
+
+    /// Waits for the logged commits that are running now. Returns the sites at which some may still take effect.
+    pub(crate) async fn drain(&self) -> Vec<SiteId> {
+        let last = self.state.lock().next_ticket;
+        while self.state.lock().running.first().is_some_and(|ticket| *ticket <= last) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.state.lock().unknown.range(..=last).flat_map(|(_, sites)| sites).copied().collect()
+    }
+}

@@ -1,0 +1,495 @@
+//! A transaction's branch at a replica group in a cluster.
+//!
+//! A branch on another node begins with its first request, by which time that node may have released the group. The
+//! branch then moves to the next host, and the transaction does not notice.
+//!
+//! Invariant: a branch is *pinned* to its host before any result from there is returned, unless it has only read at a
+//! timestamp, which every leader can. A pinned branch never moves. A commit, prepare or vote is never repeated.
+
+use super::router::{Destination, HOST_TIMEOUT, Router, Wait};
+use crate::sites::groups;
+use crate::sites::groups::{WriteTime, is_leader_change};
+use atoll_macros::dyn_async;
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
+use atoll_ports::calls::{CallOutcome, ShippedCall};
+use atoll_ports::digest::Digest;
+use atoll_ports::exchange::BranchViews;
+use atoll_ports::group::VoteRequest;
+use atoll_ports::query::{SiteExpr, SiteQuery};
+use atoll_ports::session::BatchStream;
+use atoll_ports::shipping::{ShippedQuery, ShippedResult};
+use atoll_ports::site::{
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta, ParentLookup,
+    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
+};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The ID of every savepoint that is set before the branch is pinned.
+const INITIAL_SAVEPOINT: u64 = u64::MAX;
+
+/// A branch on one host.
+struct Attempt {
+    host: Arc<Destination>,
+    branch: Arc<dyn Branch>,
+}
+
+struct State {
+    attempt: Arc<Attempt>,
+    is_pinned: bool,
+    /// The host's savepoint that [`INITIAL_SAVEPOINT`] stands for.
+    initial_savepoint: Option<u64>,
+    /// Counts the writes and statements. A scan that is repeated after one of them would see the wrong rows.
+    changes: u64,
+    /// The timestamp of its reads.
+    reads_at: Option<CommitTime>,
+    /// True if it has ended, or has a read set or a savepoint that only its host knows.
+    must_stay: bool,
+}
+
+impl State {
+    /// Returns true if a new branch at any leader could take its place.
+    fn is_replaceable(&self) -> bool {
+        let branch = &self.attempt.branch;
+        self.reads_at.is_some() && !self.must_stay && !branch.has_locks() && !branch.has_writes()
+    }
+}
+
+/// The state that a branch shares with its scans.
+struct Shared {
+    router: Arc<Router>,
+    options: BranchOptions,
+    state: Mutex<State>,
+    write_time: WriteTime,
+    lock_timeout: LockTimeout,
+}
+
+async fn begin_attempt(router: &Router, options: BranchOptions) -> Result<Arc<Attempt>> {
+    let begin = |host: Arc<Destination>| async move {
+        let branch = host.site.begin(options).await?;
+        Ok(Arc::new(Attempt { host, branch }))
+    };
+    router.call(begin).await
+}
+
+impl Shared {
+    fn attempt(&self) -> Arc<Attempt> {
+        self.state.lock().attempt.clone()
+    }
+
+    fn pinned_local_attempt(&self) -> Option<Arc<Attempt>> {
+        let state = self.state.lock();
+        (state.is_pinned && state.attempt.host.is_local()).then(|| state.attempt.clone())
+    }
+
+    /// Returns true if `error` ends an attempt, but another may succeed.
+    fn is_attempt_lost(&self, attempt: &Attempt, error: &Error) -> bool {
+        attempt.host.is_host_failure(error) || (is_leader_change(error) && self.state.lock().is_replaceable())
+    }
+
+    /// Pins the branch if necessary. Returns false if a concurrent request has moved it away from `attempt`.
+    fn pin(&self, attempt: &Arc<Attempt>) -> bool {
+        let mut state = self.state.lock();
+        let is_current = Arc::ptr_eq(&state.attempt, attempt);
+        state.is_pinned = state.is_pinned || (is_current && !state.is_replaceable());
+        is_current
+    }
+
+    /// Runs a request, at the next host if necessary and possible.
+    async fn call<T, F: Future<Output = Result<T>>>(&self, request: impl Fn(Arc<Attempt>) -> F) -> Result<T> {
+        let mut wait = Wait::new(HOST_TIMEOUT);
+        loop {
+            let attempt = self.attempt();
+            let error = match attempt.host.call(request(attempt.clone())).await {
+                Err(error) if self.is_attempt_lost(&attempt, &error) => error,
+                result if self.pin(&attempt) => return result,
+                _ => continue,
+            };
+            Box::pin(self.replace(&attempt, &error, &mut wait)).await?;
+        }
+    }
+
+    /// Moves the branch away from a host that has failed, unless a concurrent request already has.
+    async fn replace(&self, failed: &Arc<Attempt>, cause: &Error, wait: &mut Wait) -> Result<()> {
+        let must_move = |state: &State| match Arc::ptr_eq(&state.attempt, failed) {
+            true if state.is_pinned => Err(self.router.host_lost(cause)),
+            is_current => Ok(is_current),
+        };
+        if !must_move(&self.state.lock())? {
+            return Ok(());
+        }
+        self.router.wait_to_retry(&failed.host, cause, wait).await?;
+        let next = begin_attempt(&self.router, self.options).await?;
+        let mut state = self.state.lock();
+        if must_move(&state)? {
+            failed.branch.rollback();
+            next.branch.set_lock_timeout(self.lock_timeout.get());
+            if let Some(at) = state.reads_at {
+                next.branch.read_at(at);
+            }
+            state.initial_savepoint = state.initial_savepoint.map(|_| next.branch.savepoint());
+            state.attempt = next;
+        }
+        Ok(())
+    }
+
+    /// Reports the failure of a pinned branch's host as a serialization failure, unless the outcome is unknown.
+    fn translate(&self, host: &Destination, error: Error) -> Error {
+        let is_rolled_back = error.outcome() == Outcome::Determinate && host.is_host_failure(&error);
+        if is_rolled_back { self.router.host_lost(&error) } else { error }
+    }
+
+    /// Sends a request that can commit the transaction.
+    async fn decide<T>(&self, host: &Destination, request: impl Future<Output = Result<T>>) -> Result<T> {
+        // Nothing is sent to a host that is known to have failed, so the outcome is then certain.
+        host.call(async { Ok(()) }).await.map_err(|error| self.translate(host, error))?;
+        match host.unless_failed(request).await {
+            Some(result) => result.map_err(|error| self.translate(host, error)),
+            None => Err(groups::unknown_outcome(&self.router.name, "its host has failed")),
+        }
+    }
+
+    /// Starts a scan or a query now, and again if the branch moves before the first batch.
+    fn stream<T: Send + 'static>(self: &Arc<Self>, start: StartScan<T>) -> Result<Batches<T>> {
+        let (first_attempt, is_pinned, changes) = {
+            let state = self.state.lock();
+            (state.attempt.clone(), state.is_pinned, state.changes)
+        };
+        let started = start(&first_attempt);
+        if is_pinned && first_attempt.host.is_local() {
+            return started;
+        }
+        let (this, started) = (self.clone(), Mutex::new(Some(started)));
+        let batches = async move {
+            let first_batch = |attempt: Arc<Attempt>| {
+                let batches = match started.lock().take().filter(|_| Arc::ptr_eq(&attempt, &first_attempt)) {
+                    Some(started) => started,
+                    None if this.state.lock().changes == changes => start(&attempt),
+                    None => Err(this.router.host_lost(&groups::not_hosted())),
+                };
+                async move {
+                    let mut batches = batches?;
+                    let first = batches.try_next().await?;
+                    Ok(first.map(|first| (first, batches)))
+                }
+            };
+            let opened = this.call(first_batch).await?;
+            let Some((first, rest)) = opened else { return Ok::<Batches<T>, Error>(stream::empty().boxed()) };
+            let rest = rest.map_err(move |error| this.translate(&this.attempt().host, error));
+            Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+        };
+        Ok(stream::once(batches).try_flatten().boxed())
+    }
+}
+
+type Batches<T> = BoxStream<'static, Result<T>>;
+type StartScan<T> = Box<dyn Fn(&Attempt) -> Result<Batches<T>> + Send + Sync>;
+
+/// A branch at whichever node hosts the group.
+pub(super) struct RoutedBranch(Arc<Shared>);
+
+impl RoutedBranch {
+    pub(super) async fn begin(router: Arc<Router>, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        let attempt = begin_attempt(&router, options).await?;
+        // These branches have already taken their snapshot.
+        let is_pinned = attempt.host.is_local() || (options.isolation == Isolation::Serializable && !options.read_only);
+        let state = Mutex::new(State {
+            attempt,
+            is_pinned,
+            initial_savepoint: None,
+            changes: 0,
+            reads_at: None,
+            must_stay: options.isolation == Isolation::Serializable,
+        });
+        Ok(Arc::new(RoutedBranch(Arc::new(Shared {
+            router,
+            options,
+            write_time: WriteTime::default(),
+            lock_timeout: LockTimeout::new(options.lock_timeout),
+            state,
+        }))))
+    }
+
+    /// Returns the shared state for a request that changes what scans see.
+    fn changing(&self) -> &Shared {
+        self.0.state.lock().changes += 1;
+        &self.0
+    }
+
+    /// Pins the branch for a request that ends it.
+    fn ending(&self) -> Arc<Attempt> {
+        let mut state = self.0.state.lock();
+        state.is_pinned = true;
+        state.must_stay = true;
+        state.attempt.clone()
+    }
+}
+
+impl Drop for RoutedBranch {
+    /// Rolls back now, because an unfinished scan may keep the host's branch alive.
+    fn drop(&mut self) {
+        self.rollback();
+    }
+}
+
+#[dyn_async]
+impl Branch for RoutedBranch {
+    fn snapshot(&self) -> Timestamp {
+        self.0.attempt().branch.snapshot()
+    }
+
+    fn begin_statement(&self) {
+        let mut state = self.0.state.lock();
+        if self.0.options.isolation == Isolation::ReadCommitted {
+            state.changes += 1;
+            state.reads_at = None;
+        }
+        state.attempt.branch.begin_statement();
+    }
+
+    fn read_at(&self, at: CommitTime) {
+        let mut state = self.0.state.lock();
+        state.attempt.branch.read_at(at);
+        if state.reads_at != Some(at) {
+            state.changes += 1;
+        }
+        state.reads_at = Some(at);
+        state.is_pinned = state.is_pinned && !state.is_replaceable();
+    }
+
+    async fn take_snapshot(&self) -> Result<()> {
+        self.0.call(|at| async move { at.branch.take_snapshot().await }).await
+    }
+
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        self.0.call(|at| async move { at.branch.get(replica, key).await }).await
+    }
+
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan(&replica, request.clone())))
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        if let Some(at) = self.0.pinned_local_attempt() {
+            return at.branch.scan_rows(replica, request);
+        }
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_rows(&replica, request.clone())))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_filtered(&replica, request.clone(), filter.clone())))
+    }
+
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        let router = self.0.router.clone();
+        self.0.stream(Box::new(move |at: &Attempt| match at.branch.query(query.clone()) {
+            // The query was planned while another node hosted the group.
+            Err(error) if error.kind() == ErrorKind::NotSupported && at.host.is_local() => {
+                router.sites()?.execute_query(at.branch.clone(), query.clone())
+            }
+            batches => batches,
+        }))
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let views = self.0.call(|at| async move { at.branch.share_views(replicas, plan_format).await }).await?;
+        let Some(BranchViews { holder, tokens, guard }) = views else { return Ok(None) };
+        let shared = self.0.clone();
+        let guard = guard.map(move |error| shared.translate(&shared.attempt().host, error)).boxed();
+        Ok(Some(BranchViews { holder, tokens, guard }))
+    }
+
+    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
+        self.0.call(|at| async move { at.branch.run_shipped(tables, query).await }).await
+    }
+
+    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
+        let _timer = self.0.write_time.start();
+        self.changing().call(|at| async move { at.branch.run_call(call).await }).await
+    }
+
+    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
+        self.0.attempt().branch.has_cached_lock(replica, key)
+    }
+
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        self.0.call(|at| async move { at.branch.lock(replica, keys, mode, wait).await }).await
+    }
+
+    async fn find_unique(
+        &self,
+        replica: &Replica,
+        index: Option<IndexId>,
+        values: &[Value],
+        mode: LockMode,
+    ) -> Result<Option<Row>> {
+        self.0.call(|at| async move { at.branch.find_unique(replica, index, values, mode).await }).await
+    }
+
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        // A pinned branch sends the changes only once, so it need not copy them.
+        let (is_pinned, changes) = (self.0.state.lock().is_pinned, Mutex::new(changes));
+        let apply = |at: Arc<Attempt>| {
+            let changes = if is_pinned { std::mem::take(&mut *changes.lock()) } else { changes.lock().clone() };
+            async move { at.branch.apply(replica, changes).await }
+        };
+        let _timer = self.0.write_time.start();
+        self.changing().call(apply).await
+    }
+
+    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        // Buffered changes could not follow the branch to another host.
+        let is_pinned = self.0.state.lock().is_pinned;
+        if !is_pinned {
+            return self.apply(replica, changes).await;
+        }
+        let Attempt { host, branch } = &*self.changing().attempt();
+        let _timer = self.0.write_time.start();
+        host.call(branch.apply_buffered(replica, changes))
+            .await
+            .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
+    }
+
+    async fn apply_and_lock_parents(
+        &self,
+        replica: &Replica,
+        changes: &[RowChange],
+        parents: &[ParentLookup],
+    ) -> Result<usize> {
+        self.changing()
+            .call(|at| async move { at.branch.apply_and_lock_parents(replica, changes, parents).await })
+            .await
+    }
+
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+        self.changing().call(|at| async move { at.branch.update_row(replica, key, set).await }).await
+    }
+
+    async fn update_returning(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        self.changing().call(|at| async move { at.branch.update_returning(replica, key, set).await }).await
+    }
+
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        let _timer = self.0.write_time.start();
+        self.changing().call(|at| async move { at.branch.build_index(replica, index).await }).await
+    }
+
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
+        self.changing().call(|at| async move { at.branch.define(replica, before).await }).await
+    }
+
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.0.call(|at| async move { at.branch.misplaced(replica).await }).await
+    }
+
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.0.call(|at| async move { at.branch.native_digest(replica, range).await }).await
+    }
+
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        self.0.call(|at| async move { at.branch.version(replica).await }).await
+    }
+
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        self.0.call(|at| async move { at.branch.drift(replica).await }).await
+    }
+
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.changing().call(|at| async move { at.branch.clear(replica).await }).await
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn lock_owner(&self) -> u64 {
+        self.0.attempt().branch.lock_owner()
+    }
+
+    fn blocked_by(&self) -> Vec<u64> {
+        self.0.attempt().branch.blocked_by()
+    }
+
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.0.lock_timeout.set(timeout);
+        self.0.attempt().branch.set_lock_timeout(timeout);
+    }
+
+    fn savepoint(&self) -> u64 {
+        let State { attempt, is_pinned, initial_savepoint, must_stay, .. } = &mut *self.0.state.lock();
+        if *is_pinned {
+            *must_stay = true;
+            return attempt.branch.savepoint();
+        }
+        initial_savepoint.get_or_insert_with(|| attempt.branch.savepoint());
+        INITIAL_SAVEPOINT
+    }
+
+    fn rollback_to(&self, savepoint: u64) {
+        let state = self.0.state.lock();
+        let initial = state.initial_savepoint.filter(|_| savepoint == INITIAL_SAVEPOINT);
+        state.attempt.branch.rollback_to(initial.unwrap_or(savepoint));
+    }
+
+    fn release(&self, savepoint: u64) {
+        if savepoint != INITIAL_SAVEPOINT {
+            self.0.attempt().branch.release(savepoint);
+        }
+    }
+
+    fn has_writes(&self) -> bool {
+        self.0.attempt().branch.has_writes()
+    }
+
+    fn has_locks(&self) -> bool {
+        self.0.attempt().branch.has_locks()
+    }
+
+    fn commit_allowance(&self) -> Duration {
+        self.0.write_time.commit_allowance()
+    }
+
+    async fn commit(&self) -> Result<Timestamp> {
+        let Attempt { host, branch } = &*self.ending();
+        let has_only_read = !branch.has_locks() && !branch.has_writes();
+        if has_only_read && self.0.options.isolation != Isolation::Serializable {
+            // The reads remain valid as of their snapshot, even if the host is gone.
+            let snapshot = branch.snapshot();
+            branch.rollback();
+            return Ok(snapshot);
+        }
+        self.0.decide(host, branch.commit()).await
+    }
+
+    async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
+        let Attempt { host, branch } = &*self.ending();
+        self.0.decide(host, branch.vote(request)).await
+    }
+
+    /// A failed host is reported as `SiteUnavailable`, because the branch may be prepared.
+    async fn prepare(&self, name: &PreparedName) -> Result<()> {
+        let Attempt { host, branch } = &*self.ending();
+        host.call(branch.prepare(name)).await
+    }
+
+    fn rollback(&self) {
+        self.ending().branch.rollback();
+    }
+}

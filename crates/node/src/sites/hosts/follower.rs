@@ -1,0 +1,264 @@
+//! Follower reads: serves a read-only branch at a timestamp from this node's own member of a group.
+//!
+//! The leader *closes* a timestamp by making all later commits exceed it, and names the batch that completes it. Once
+//! the member has applied that batch, reads up to the timestamp need no message.
+//!
+//! Invariant: a result of the member is used only if the member was complete before and after the read began. Any other
+//! read, including one that fails at the member, goes to the leader.
+
+use super::branch::RoutedBranch;
+use super::router::{Closed, Router};
+use crate::sites::groups::LocalMember;
+use atoll_macros::dyn_async;
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, clock};
+use atoll_ports::exchange::BranchViews;
+use atoll_ports::group::{ResolveRequest, ResolveResponse};
+use atoll_ports::query::SiteQuery;
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{
+    Branch, BranchOptions, Isolation, LockMode, LockWait, LockedRow, Meta, PreparedName, ReadConsistency, Replica,
+    RowChange, RowStream, ScanFilter, ScanRequest,
+};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Maximum time for closing a timestamp and applying its batch.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// A read that is this many microseconds old closes the present instead, which also serves the reads that follow it.
+const MIN_AGE_TO_CLOSE_AHEAD: u64 = 100_000;
+
+/// Begins a branch at a timestamp. It reads this node's member if the options allow that.
+pub(super) async fn begin_at(
+    router: &Arc<Router>,
+    mut options: BranchOptions,
+    at: CommitTime,
+) -> Result<Arc<dyn Branch>> {
+    let allows_member = options.read_consistency == ReadConsistency::Follower && router.external_members().is_empty();
+    if allows_member {
+        options.read_consistency = ReadConsistency::Cluster;
+    }
+    // A branch on another node sends nothing until it is used.
+    let leader = RoutedBranch::begin(router.clone(), options).await?;
+    leader.read_at(at);
+    if !allows_member || router.current().is_some_and(|host| host.is_local()) {
+        return Ok(leader);
+    }
+    let Ok(Some(closed)) = timeout(CATCH_UP_TIMEOUT, Box::pin(close(router, at))).await else { return Ok(leader) };
+    let Ok(local) = closed.member.begin_at(at).await else { return Ok(leader) };
+    let (router, isolation, is_at_timestamp) = (router.clone(), options.isolation, AtomicBool::new(true));
+    Ok(Arc::new(FollowerBranch(Arc::new(Shared { router, closed, local, leader, at, isolation, is_at_timestamp }))))
+}
+
+/// Returns a closed timestamp that is not below `at`, or `None` if this node has no complete member.
+async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
+    let known = router.closed.read().clone();
+    if let Some(closed) = known.filter(|closed| closed.time >= at) {
+        return Some(closed);
+    }
+    let hosts = router.hosts().ok()?;
+    let (node, catalog) = (&hosts.context().ok()?.driver, hosts.catalog().ok()?);
+    let member = LocalMember::open(node, &catalog, router.id)?;
+    let mut applied = member.applied().await?;
+    let is_old = clock::now().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
+    let time = if is_old { node.term.as_ref()?.now().await.ok()?.max(at) } else { at };
+    let response = router.call(|host| async move { host.site.resolve(ResolveRequest::Close(time)).await }).await;
+    let Ok(ResolveResponse::Closed(index)) = response else { return None };
+    while applied < index {
+        sleep(POLL_INTERVAL).await;
+        applied = member.applied().await?;
+    }
+    let (closed, mut known) = (Closed { member, time, index }, router.closed.write());
+    if known.as_ref().is_none_or(|known| known.time < time) {
+        *known = Some(closed.clone());
+    }
+    Some(closed)
+}
+
+/// The state that a branch shares with its scans.
+struct Shared {
+    router: Arc<Router>,
+    closed: Closed,
+    local: Arc<dyn Branch>,
+    leader: Arc<dyn Branch>,
+    at: CommitTime,
+    isolation: Isolation,
+    /// False while a later statement reads another snapshot.
+    is_at_timestamp: AtomicBool,
+}
+
+impl Shared {
+    /// Runs a read of the member. Returns `None` if the leader must serve it instead.
+    async fn try_local<T>(&self, read: impl Future<Output = Result<T>>) -> Option<T> {
+        if !self.is_at_timestamp.load(Ordering::Relaxed) || !self.closed.is_applied().await {
+            return None;
+        }
+        let result = read.await.ok()?;
+        self.closed.is_applied().await.then_some(result)
+    }
+}
+
+struct FollowerBranch(Arc<Shared>);
+
+impl FollowerBranch {
+    /// Starts a scan. Its first item fixes the rows that it sees.
+    fn stream<T: Send + 'static>(
+        &self,
+        replica: &Replica,
+        start: impl Fn(&dyn Branch, &Replica) -> Result<BoxStream<'static, Result<T>>> + Send + Sync + 'static,
+    ) -> BoxStream<'static, Result<T>> {
+        let (shared, replica) = (self.0.clone(), replica.clone());
+        let opened = async move {
+            let read_first = async {
+                let mut rest = start(&*shared.local, &shared.closed.member.replica(&replica))?.fuse();
+                let first = rest.next().await.transpose()?;
+                Ok(stream::iter(first.map(Ok)).chain(rest).boxed())
+            };
+            let local: Option<BoxStream<'static, Result<T>>> = shared.try_local(read_first).await;
+            local.map_or_else(|| start(&*shared.leader, &replica), Ok)
+        };
+        stream::once(opened).try_flatten().boxed()
+    }
+}
+
+#[dyn_async]
+impl Branch for FollowerBranch {
+    fn snapshot(&self) -> Timestamp {
+        self.0.local.snapshot()
+    }
+
+    fn begin_statement(&self) {
+        self.0.is_at_timestamp.fetch_and(self.0.isolation != Isolation::ReadCommitted, Ordering::Relaxed);
+        self.0.leader.begin_statement();
+    }
+
+    fn read_at(&self, at: CommitTime) {
+        self.0.is_at_timestamp.store(at == self.0.at, Ordering::Relaxed);
+        self.0.leader.read_at(at);
+    }
+
+    async fn take_snapshot(&self) -> Result<()> {
+        if self.0.is_at_timestamp.load(Ordering::Relaxed) { Ok(()) } else { self.0.leader.take_snapshot().await }
+    }
+
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        let own = self.0.closed.member.replica(replica);
+        let local = self.0.try_local(self.0.local.get(&own, key)).await;
+        match local {
+            Some(row) => Ok(row),
+            None => self.0.leader.get(replica, key).await,
+        }
+    }
+
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        Ok(self.stream(replica, move |branch, replica| branch.scan(replica, request.clone())))
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        Ok(self.stream(replica, move |branch, replica| branch.scan_rows(replica, request.clone())))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        Ok(self.stream(replica, move |branch, replica| branch.scan_filtered(replica, request.clone(), filter.clone())))
+    }
+
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        self.0.router.sites()?.execute_query(Arc::new(FollowerBranch(self.0.clone())), query)
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let own: Vec<Replica> = replicas.iter().map(|replica| self.0.closed.member.replica(replica)).collect();
+        let local = self.0.try_local(self.0.local.share_views(&own, plan_format)).await;
+        match local {
+            Some(views) => Ok(views),
+            None => self.0.leader.share_views(replicas, plan_format).await,
+        }
+    }
+
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        self.0.leader.version(replica).await
+    }
+
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        self.0.leader.lock(replica, keys, mode, wait).await
+    }
+
+    async fn find_unique(
+        &self,
+        replica: &Replica,
+        index: Option<IndexId>,
+        values: &[Value],
+        mode: LockMode,
+    ) -> Result<Option<Row>> {
+        self.0.leader.find_unique(replica, index, values, mode).await
+    }
+
+    async fn apply(&self, _replica: &Replica, _changes: Vec<RowChange>) -> Result<()> {
+        Err(read_only_error())
+    }
+
+    async fn build_index(&self, _replica: &Replica, _index: IndexId) -> Result<()> {
+        Err(read_only_error())
+    }
+
+    async fn define(&self, _replica: &Replica, _before: Option<&Table>) -> Result<()> {
+        Err(read_only_error())
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn lock_owner(&self) -> u64 {
+        self.0.leader.lock_owner()
+    }
+
+    fn blocked_by(&self) -> Vec<u64> {
+        self.0.leader.blocked_by()
+    }
+
+    fn savepoint(&self) -> u64 {
+        self.0.leader.savepoint()
+    }
+
+    fn rollback_to(&self, savepoint: u64) {
+        self.0.leader.rollback_to(savepoint);
+    }
+
+    fn has_writes(&self) -> bool {
+        false
+    }
+
+    fn has_locks(&self) -> bool {
+        self.0.leader.has_locks()
+    }
+
+    async fn commit(&self) -> Result<Timestamp> {
+        let snapshot = self.snapshot();
+        self.rollback();
+        Ok(snapshot)
+    }
+
+    async fn prepare(&self, _name: &PreparedName) -> Result<()> {
+        Err(read_only_error())
+    }
+
+    fn rollback(&self) {
+        self.0.local.rollback();
+        self.0.leader.rollback();
+    }
+}
+
+fn read_only_error() -> Error {
+    Error::new(ErrorKind::ReadOnlyTransaction, "cannot write in a transaction that reads from a follower")
+}

@@ -1,0 +1,93 @@
+//! Chooses the hosts and leaders of replica groups. These are pure functions.
+//!
+//! Invariant: the choices affect only performance. Any node can host any group.
+
+use crate::cluster::term::View;
+use crate::sites::groups::Leadership;
+use atoll_model::{Catalog, NodeId, Site as Definition, SiteId};
+use atoll_protocol::hosts::Nodes;
+use std::time::Duration;
+
+/// Time for which the preferred member must have followed the log before the leadership returns to it.
+const MIN_UPTIME: Duration = Duration::from_secs(1);
+
+pub(super) fn nodes(view: &View) -> Nodes<'_> {
+    Nodes { members: &view.members, leaving: &view.leaving, last_number: view.last_number }
+}
+
+/// Returns the node of an embedded member.
+pub(super) fn node_of(catalog: &Catalog, member: SiteId) -> Option<NodeId> {
+    catalog.sites().get(&member)?.node()
+}
+
+/// Returns the nodes that should host a group, best first.
+pub(super) fn preferred_hosts(catalog: &Catalog, group: &Definition, available: &[NodeId]) -> Vec<NodeId> {
+    let members = catalog.sites().storage_sites(group.id);
+    let mut hosts: Vec<NodeId> = members.into_iter().filter_map(|member| node_of(catalog, member)).collect();
+    match hosts.split_first_mut() {
+        None => return external_host(catalog, group.id, available).into_iter().collect(),
+        Some((_, others)) if group.group().is_some_and(|options| options.election == "bully") => others.reverse(),
+        Some(_) => {}
+    }
+    hosts
+}
+
+/// Returns the host for a group of external databases. Such groups are dealt out to the nodes in turn.
+pub(super) fn external_host(catalog: &Catalog, group: SiteId, available: &[NodeId]) -> Option<NodeId> {
+    let earlier = catalog
+        .sites()
+        .groups()
+        .filter(|other| other.id < group && !catalog.sites().is_stored_embedded(other.id))
+        .count();
+    available.get(earlier.checked_rem(available.len())?).copied()
+}
+
+/// Returns the member that should lead a group of embedded sites: the first of the definition, or else the current
+/// leader, or else the next that can. `is_available` tells whether a member's node accepts groups.
+pub(super) fn choose_leader(
+    state: &Leadership,
+    overruled: Option<SiteId>,
+    is_available: impl Fn(SiteId) -> bool,
+) -> Option<SiteId> {
+    let mut candidates = state.candidates.iter().filter(|(member, _)| is_available(*member));
+    let (best, uptime) = *candidates.next()?;
+    let is_preferred = state.members.first() == Some(&best) && overruled != Some(best) && uptime >= MIN_UPTIME;
+    // A leader that merely lags stays. The driver deposes one that has failed.
+    let can_stay = state.members.contains(&state.leader) && is_available(state.leader);
+    Some(if can_stay && !is_preferred { state.leader } else { best })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn choice(leader: u32, uptimes: &[(u32, u64)], overruled: Option<u32>, leaving: u32) -> Option<u32> {
+        let state = Leadership {
+            leader: SiteId(leader),
+            members: [1, 2, 3].map(SiteId).into(),
+            candidates: uptimes.iter().map(|(id, seconds)| (SiteId(*id), Duration::from_secs(*seconds))).collect(),
+            can_reopen: true,
+            is_rebuilding: false,
+        };
+        choose_leader(&state, overruled.map(SiteId), |member| member.0 != leaving).map(|member| member.0)
+    }
+
+    #[test]
+    fn leadership_returns_only_to_a_stable_first_member() {
+        let all = [(1, 9), (2, 9), (3, 9)];
+        assert_eq!(choice(3, &all, None, 0), Some(1));
+        assert_eq!(choice(3, &all[1..], None, 0), Some(3));
+        assert_eq!(choice(3, &[(1, 0), (3, 9)], None, 0), Some(3));
+        assert_eq!(choice(3, &all, None, 1), Some(3), "its node is leaving");
+        assert_eq!(choice(3, &all, Some(1), 0), Some(3), "an operator elected the leader");
+        assert_eq!(choice(3, &all, Some(2), 0), Some(1), "the order changed after that election");
+    }
+
+    #[test]
+    fn leadership_leaves_a_leaving_node_or_member() {
+        assert_eq!(choice(1, &[(1, 9), (3, 0)], None, 1), Some(3));
+        assert_eq!(choice(1, &[(1, 9)], None, 1), None);
+        assert_eq!(choice(4, &[(2, 0)], None, 0), Some(2));
+        assert_eq!(choice(1, &[(2, 9)], None, 0), Some(1), "the leader is only slow");
+    }
+}

@@ -1,0 +1,257 @@
+//! Finds a group's host, and repeats a request at the next host if the current one fails or releases the group.
+//!
+//! Invariant: an outdated route is harmless, because a node rejects requests for a group that it does not host.
+
+use super::context::{HostSites, HostView};
+use crate::cluster::term::term_ended;
+use crate::sites::groups::{GroupSite, LocalMember, is_group_outage, unavailable};
+use atoll_model::{Catalog, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_ports::site::Site;
+use atoll_protocol::group::Index;
+use parking_lot::RwLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Maximum time that a request waits for a host. Once a host has been unreachable for longer, requests fail at once.
+pub(super) const HOST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before a request is repeated although the route has not changed.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// A closed timestamp, and the member that has applied its batch.
+#[derive(Clone)]
+pub(super) struct Closed {
+    pub(super) member: LocalMember,
+    pub(super) time: CommitTime,
+    pub(super) index: Index,
+}
+
+impl Closed {
+    pub(super) async fn is_applied(&self) -> bool {
+        self.member.applied().await.is_some_and(|applied| applied >= self.index)
+    }
+}
+
+/// Where a group's requests go.
+#[derive(Clone)]
+pub(super) enum Route {
+    /// No committed catalog has listed the group yet.
+    Undefined,
+    /// The group waits for a host.
+    Unassigned,
+    Host(Arc<Destination>),
+    Dropped,
+    /// This node has left its term.
+    TermEnded,
+}
+
+/// A group at one host.
+pub(super) struct Destination {
+    pub(super) node: NodeId,
+    /// The generation of the assignment.
+    pub(super) generation: u32,
+    pub(super) site: Arc<dyn Site>,
+    /// Set if this node is the host.
+    local: Option<Arc<GroupSite>>,
+    /// Cancelled when the group has failed over, so that no request waits for a host that hangs.
+    failed: CancellationToken,
+    /// True if a request has given up waiting for this host since the last successful one.
+    has_timed_out: AtomicBool,
+}
+
+impl Destination {
+    pub(super) fn new(
+        node: NodeId,
+        generation: u32,
+        site: Arc<dyn Site>,
+        local: Option<Arc<GroupSite>>,
+    ) -> Destination {
+        let (failed, has_timed_out) = (CancellationToken::new(), AtomicBool::new(false));
+        Destination { node, generation, site, local, failed, has_timed_out }
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.local.is_some()
+    }
+
+    /// Returns true if requests should not wait for the group.
+    pub(super) fn is_down(&self) -> bool {
+        match &self.local {
+            Some(group) => group.is_down() && !group.is_stopped(),
+            None => self.has_timed_out.load(Ordering::Relaxed) && self.site.is_down(),
+        }
+    }
+
+    /// Awaits a request to the host. Returns `None` if the group fails over first.
+    pub(super) async fn unless_failed<T>(&self, request: impl Future<Output = T>) -> Option<T> {
+        if self.is_local() { Some(request.await) } else { self.failed.run_until_cancelled(request).await }
+    }
+
+    /// Like [`Destination::unless_failed`], but reports a failover as an error.
+    pub(super) async fn call<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        let failure = || Err(Error::new(ErrorKind::SiteUnavailable, format!("node {} has failed", self.node)));
+        self.unless_failed(request).await.unwrap_or_else(failure)
+    }
+
+    /// Returns true if `error` concerns the host and not the group, so that another host may succeed.
+    pub(super) fn is_host_failure(&self, error: &Error) -> bool {
+        match (&self.local, error.kind()) {
+            (Some(group), ErrorKind::CoordinatorChanged | ErrorKind::SerializationFailure) => group.is_stopped(),
+            (None, ErrorKind::CoordinatorChanged | ErrorKind::CannotConnectNow | ErrorKind::AdminShutdown) => true,
+            (None, ErrorKind::SiteUnavailable) => !is_group_outage(error),
+            _ => false,
+        }
+    }
+}
+
+/// A request's wait for a host, which begins with its first failure.
+pub(super) struct Wait {
+    limit: Duration,
+    since: Option<Instant>,
+}
+
+impl Wait {
+    pub(super) fn new(limit: Duration) -> Wait {
+        Wait { limit, since: None }
+    }
+
+    fn is_over(&mut self) -> bool {
+        self.since.get_or_insert_with(Instant::now).elapsed() >= self.limit
+    }
+}
+
+/// The route to one group.
+pub(super) struct Router {
+    pub(super) id: SiteId,
+    pub(super) name: String,
+    hosts: Weak<dyn HostView>,
+    route: watch::Sender<Route>,
+    /// The members, if they are external databases.
+    external_members: RwLock<Vec<SiteId>>,
+    /// The highest timestamp that this node's member can serve.
+    pub(super) closed: RwLock<Option<Closed>>,
+}
+
+impl Router {
+    pub(super) fn new(definition: &Definition, hosts: Weak<dyn HostView>) -> Router {
+        let (route, external_members) = (watch::Sender::new(Route::Undefined), RwLock::default());
+        let closed = RwLock::default();
+        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed }
+    }
+
+    pub(super) fn hosts(&self) -> Result<Arc<dyn HostView>> {
+        self.hosts.upgrade().ok_or_else(term_ended)
+    }
+
+    pub(super) fn sites(&self) -> Result<Arc<dyn HostSites>> {
+        self.hosts()?.context()?.sites.upgrade().ok_or_else(term_ended)
+    }
+
+    pub(super) fn set_members(&self, catalog: &Catalog) {
+        let mut members = catalog.sites().storage_sites(self.id);
+        members.retain(|member| catalog.sites().get(member).is_some_and(|site| site.engine != SiteEngine::Embedded));
+        *self.external_members.write() = members;
+    }
+
+    /// Returns the members that are external databases.
+    pub(super) fn external_members(&self) -> Vec<Arc<dyn Site>> {
+        let members = self.external_members.read().clone();
+        members.into_iter().filter_map(|member| self.sites().ok()?.open_site(member).ok()).collect()
+    }
+
+    pub(super) fn route(&self) -> Route {
+        self.route.borrow().clone()
+    }
+
+    pub(super) fn set_route(&self, route: Route, is_failover: bool) {
+        if let Route::Host(previous) = self.route.send_replace(route)
+            && is_failover
+        {
+            previous.failed.cancel();
+        }
+    }
+
+    /// Returns the current host without waiting for one.
+    pub(super) fn current(&self) -> Option<Arc<Destination>> {
+        if let Route::Host(destination) = self.route() { Some(destination) } else { None }
+    }
+
+    /// Runs a request that can safely be repeated.
+    pub(super) async fn call<T, F>(&self, request: impl Fn(Arc<Destination>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.call_within(HOST_TIMEOUT, request).await
+    }
+
+    /// Like [`Router::call`], but waits at most `limit` for a host.
+    pub(super) async fn call_within<T, F>(&self, limit: Duration, request: impl Fn(Arc<Destination>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut wait = Wait::new(limit);
+        loop {
+            let destination = match self.current() {
+                Some(destination) => destination,
+                None => Box::pin(self.wait_for_host(&mut wait)).await?,
+            };
+            let error = match destination.call(request(destination.clone())).await {
+                Err(error) if destination.is_host_failure(&error) => error,
+                result => {
+                    destination.has_timed_out.store(false, Ordering::Relaxed);
+                    return result;
+                }
+            };
+            Box::pin(self.wait_to_retry(&destination, &error, &mut wait)).await?;
+        }
+    }
+
+    async fn wait_for_host(&self, wait: &mut Wait) -> Result<Arc<Destination>> {
+        let mut routes = self.route.subscribe();
+        loop {
+            match self.route() {
+                Route::Host(destination) => return Ok(destination),
+                Route::TermEnded => return Err(term_ended()),
+                Route::Dropped => return Err(unavailable(&self.name, "it was dropped")),
+                Route::Undefined if self.hosts()?.catalog().is_ok_and(|catalog| !catalog.sites().is_group(self.id)) => {
+                    return Err(unavailable(&self.name, "it has not started"));
+                }
+                _ if wait.is_over() => return Err(unavailable(&self.name, "no node hosts it")),
+                Route::Undefined | Route::Unassigned => {}
+            }
+            let _ = timeout(RETRY_DELAY, routes.changed()).await;
+        }
+    }
+
+    /// Waits before a request that failed at a host is repeated.
+    ///
+    /// # Errors
+    /// `SiteUnavailable` if the request has waited for too long.
+    pub(super) async fn wait_to_retry(&self, failed: &Arc<Destination>, cause: &Error, wait: &mut Wait) -> Result<()> {
+        if wait.is_over() || failed.is_down() {
+            failed.has_timed_out.fetch_or(wait.limit >= HOST_TIMEOUT, Ordering::Relaxed);
+            let reason = format!("its host, node {}, does not serve it", failed.node);
+            return Err(unavailable(&self.name, reason).detail(cause.message().to_owned()));
+        }
+        let mut routes = self.route.subscribe();
+        if self.current().is_some_and(|current| Arc::ptr_eq(&current, failed)) {
+            let _ = timeout(RETRY_DELAY, routes.changed()).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a transaction that was rolled back because its branch's host is gone.
+    pub(super) fn host_lost(&self, cause: &Error) -> Error {
+        if matches!(self.route(), Route::TermEnded) {
+            return term_ended();
+        }
+        let message =
+            format!("the node that ran the transaction in replica group \"{}\" no longer serves the group", self.name);
+        Error::new(ErrorKind::SerializationFailure, message)
+            .detail(cause.message().to_owned())
+            .hint("Retry the transaction.")
+    }
+}

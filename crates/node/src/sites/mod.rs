@@ -1,0 +1,10 @@
+//! Sites and replication: the open sites, the choice among a fragment's replicas, replica groups and leaderless tables.
+
+pub(crate) mod groups;
+pub(crate) mod hosts;
+pub(crate) mod leaderless;
+pub(crate) mod ownership;
+pub(crate) mod registry;
+pub(crate) mod route;
+mod statistics;
+mod write_metrics;
