@@ -3,10 +3,14 @@
 //! Invariant: an annotated tree has a unique [label](FIRST_LABEL) in place of each position. No byte offset is that
 //! large, so the views and defaults that the binder expands leave no annotations.
 
+use super::Context;
 use super::binder::Binder;
+use super::changes::dml;
 use super::clause::{self, Clause};
+use super::expressions::column_name;
+use super::queries::from;
 use super::scope::Item;
-use super::{Context, coerce, column_name, dml, from};
+use super::typing::coerce;
 use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall, Table};
 use crate::catalog::CastContext;
 use crate::syntax::tree::{self, Name, Position};

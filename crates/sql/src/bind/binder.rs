@@ -4,6 +4,7 @@
 
 use super::Schema;
 use super::annotations::{self, Annotations};
+use super::queries::system_time;
 use super::scope::{QueryScope, Scopes};
 use crate::algebra::{ColumnId, CommonTableId, Expr, ExprKind, Table, TableAccess};
 use crate::catalog::TypeId;
@@ -29,7 +30,7 @@ pub(super) fn located(position: Position) -> impl Fn(Error) -> Error {
     move |error| if error.position_in_statement().is_some() { error } else { error.position(position.0) }
 }
 
-pub(super) struct Binder<'a> {
+pub(crate) struct Binder<'a> {
     pub schema: &'a dyn Schema,
     pub settings: &'a Settings,
     pub scopes: Scopes,
@@ -46,7 +47,7 @@ pub(super) struct Binder<'a> {
     pub policies: Vec<atoll_model::RelationId>,
     /// The collations that COLLATE clauses name.
     pub collations: Vec<crate::types::Collation>,
-    pub system_times: super::system_time::SystemTimes,
+    pub system_times: system_time::SystemTimes,
     /// The tables whose `xmin` the statement reads, each with that column.
     pub versioned: Vec<Arc<Table>>,
     common_tables: u32,
@@ -204,7 +205,7 @@ pub(super) fn size(expr: &Expr) -> usize {
 
 /// What defines a column.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     /// An item of FROM, or a computed column.
     Input,
     /// An aggregate, GROUPING or a grouping key.
@@ -214,7 +215,7 @@ pub(super) enum Role {
     Set,
 }
 
-pub(super) struct ColumnInfo {
+pub(crate) struct ColumnInfo {
     pub ty: Type,
     /// The nesting level of the query that the column belongs to.
     pub level: usize,
@@ -231,7 +232,7 @@ pub(super) struct ColumnInfo {
 
 /// The columns of a statement.
 #[derive(Default)]
-pub(super) struct Columns(Vec<ColumnInfo>);
+pub(crate) struct Columns(Vec<ColumnInfo>);
 
 impl Columns {
     pub fn add(&mut self, ty: Type, level: usize, role: Role) -> ColumnId {
@@ -262,7 +263,7 @@ impl Columns {
 }
 
 /// The types of the parameters. A type is `unknown` until a use of the parameter determines it.
-pub(super) struct Parameters {
+pub(crate) struct Parameters {
     declared: Vec<bool>,
     types: Vec<Type>,
 }

@@ -1,13 +1,14 @@
 //! The clause that an expression stands in, which decides what the expression may contain.
 
 use super::binder::Binder;
-use super::{coerce, expr};
+use super::expressions::expr;
+use super::typing::coerce;
 use crate::algebra::Expr;
 use crate::syntax::tree;
 use atoll_model::Result;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Clause {
+pub(crate) enum Clause {
     /// FROM, while no expression of this query is being bound.
     #[default]
     From,

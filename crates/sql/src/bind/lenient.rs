@@ -3,10 +3,13 @@
 //! Invariant: a rule applies only if the schema has [`Extensions`](super::Extensions), and only where PostgreSQL
 //! reports an error. A statement that is valid in PostgreSQL thus keeps its meaning, except for [`user_table`].
 
+use super::Schema;
 use super::binder::{Binder, Role};
+use super::calls::{overload, user_operators};
 use super::clause::Clause;
-use super::query::Target;
-use super::{Schema, coerce, overload, type_name, user_operators};
+use super::expressions::expr;
+use super::queries::query::Target;
+use super::typing::{coerce, type_name};
 use crate::algebra::{ColumnId, Conversion, Expr, ExprKind, Relation};
 use crate::catalog::{CastContext, CastMethod, TypeId};
 use crate::syntax::build;
@@ -221,7 +224,7 @@ pub(super) fn try_cast(b: &mut Binder<'_>, call: &tree::FunctionCall) -> Result<
         },
         _ => return Ok(None),
     };
-    let (mut value, position) = (super::expr::bind(b, operand)?, call.name.position);
+    let (mut value, position) = (expr::bind(b, operand)?, call.name.position);
     coerce::resolve_unknown(b, &mut value)?;
     let cast = coerce::explicitly(b, Expr::new(ExprKind::Operand, value.ty.clone(), position), &target, position)?;
     let body = coerce::wrap(Conversion::NullOnError, cast, target.base().clone());

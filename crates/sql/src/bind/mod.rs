@@ -5,72 +5,30 @@
 //! - A statement that binds can be evaluated: functions and types without an implementation are rejected here.
 //! - The work for a statement is bounded, also where views or shorthands multiply its size.
 
-mod aggregate;
 mod annotations;
-mod assign;
 mod binder;
-mod call;
-mod candidates;
+mod calls;
+mod changes;
 mod clause;
-mod coerce;
-mod collation;
-mod column_name;
-mod comparison;
-mod conflict_target;
-mod constructor;
-mod dml;
-mod domain;
-mod expr;
-mod extension;
-mod from;
-mod from_functions;
-mod grouping;
-mod indirection;
-mod insert;
+mod expressions;
 mod installed;
-mod join;
-mod json;
 mod lenient;
-mod locking;
-mod operator;
-mod ordering;
-mod overload;
 mod policies;
-mod polymorphic;
 pub mod procedural;
-mod query;
-mod recursion;
-mod reference;
-mod returning;
-mod routine;
-mod row_address;
+mod queries;
 mod row_expression;
 mod rules;
 mod scope;
-mod search_cycle;
-mod select;
-mod set_calls;
-mod subquery;
-mod suggestion;
-mod system_column;
-mod system_time;
-mod target_table;
-mod type_call;
-mod type_name;
-mod updatable;
-mod user_operators;
-mod variables;
-mod window;
-mod with;
+mod typing;
 
 pub(crate) use annotations::{Annotations, ColumnReference, FIRST_LABEL};
-pub use extension::{ExtensionCall, Extensions};
+pub use calls::extension::{ExtensionCall, Extensions};
+pub use calls::user_operators::{UserCast, UserOperator, UserOperators};
+pub use expressions::system_column::TableOid;
+pub use expressions::variables::{Variables, variable_field};
 pub use lenient::converts_integer_parameter;
 pub use row_expression::{RowUsage, row_expression};
 pub use rules::Rules;
-pub use system_column::TableOid;
-pub use user_operators::{UserCast, UserOperator, UserOperators};
-pub use variables::{Variables, variable_field};
 
 use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};
@@ -79,7 +37,7 @@ use crate::types::{Settings, Type};
 use atoll_model::{Error, ErrorKind, Result};
 use binder::Binder;
 use clause::Clause;
-use query::Output;
+use queries::query::Output;
 use std::sync::Arc;
 
 /// The objects that a statement can name.
@@ -204,8 +162,8 @@ impl Context<'_> {
             tree::Dml::Merge(_) => Command::Merge,
         };
         self.plan(command, parameters, |b| {
-            b.with_row_versions(parameters, |b| dml::statement(b, statement)).map_err(|error| match command {
-                Command::Insert => suggestion::with_string_quotes(error, self.text),
+            b.with_row_versions(parameters, |b| changes::dml::statement(b, statement)).map_err(|error| match command {
+                Command::Insert => expressions::suggestion::with_string_quotes(error, self.text),
                 _ => error,
             })
         })
@@ -218,7 +176,7 @@ impl Context<'_> {
     /// # Errors
     /// As for [`Context::statement`].
     pub fn copy_from(self, insert: &tree::Insert, filter: Option<&tree::Expr>, defaulted: &[usize]) -> Result<Plan> {
-        let plan = self.plan(Command::Insert, &[], |b| dml::copy_from(b, insert, filter, defaulted))?;
+        let plan = self.plan(Command::Insert, &[], |b| changes::dml::copy_from(b, insert, filter, defaulted))?;
         match plan.parameters.len() {
             0 => Ok(plan),
             number => Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"))),
@@ -233,8 +191,8 @@ impl Context<'_> {
     pub fn value(self, expr: &tree::Expr, ty: &Type) -> Result<Plan> {
         self.plan(Command::Select, &[], |b| {
             let value = b.in_query(|b| clause::bind_in(b, Clause::Default, expr))?;
-            let value = assign::to_column(b, value, "value", ty)?;
-            Ok(Output::new(Relation::Unit, vec![query::Target { name: "value".into(), expr: value }]))
+            let value = changes::assign::to_column(b, value, "value", ty)?;
+            Ok(Output::new(Relation::Unit, vec![queries::query::Target { name: "value".into(), expr: value }]))
         })
     }
 
@@ -247,8 +205,8 @@ impl Context<'_> {
             let mut targets = Vec::new();
             for (expr, ty) in exprs.iter().zip(types) {
                 let value = b.in_query(|b| clause::bind_in(b, Clause::Execute, expr))?;
-                let expr = assign::to_parameter(b, value, targets.len() + 1, ty)?;
-                targets.push(query::Target { name: "argument".into(), expr });
+                let expr = changes::assign::to_parameter(b, value, targets.len() + 1, ty)?;
+                targets.push(queries::query::Target { name: "argument".into(), expr });
             }
             Ok(Output::new(Relation::Unit, targets))
         })
@@ -264,10 +222,10 @@ impl Context<'_> {
             b.in_query(|b| {
                 let access = b.new_access(table);
                 b.accesses[access].select = Some(Default::default());
-                let (scan, item) = from::scan(b, table, access);
+                let (scan, item) = queries::from::scan(b, table, access);
                 b.scopes.current().items.push(item);
                 let condition = clause::condition(b, Clause::Check, Some(expr))?;
-                let targets = condition.into_iter().map(|expr| query::Target { name: "check".into(), expr });
+                let targets = condition.into_iter().map(|expr| queries::query::Target { name: "check".into(), expr });
                 Ok(Output::new(Relation::Scan(Box::new(scan)), targets.collect()))
             })
         })
@@ -291,7 +249,7 @@ impl Context<'_> {
 
     /// Returns whether each column of a view can be assigned, or `None` if the view is not automatically updatable.
     pub fn updatable_columns(self, view: &Arc<Table>) -> Option<Vec<bool>> {
-        updatable::columns(&mut Binder::new(self.schema, self.settings, &[]), view).ok()
+        changes::updatable::columns(&mut Binder::new(self.schema, self.settings, &[]), view).ok()
     }
 
     /// Checks that a view's own query allows updates, whatever relation it reads.
@@ -300,7 +258,7 @@ impl Context<'_> {
     /// 55000, with the reason as its detail.
     pub fn check_updatable(self, view: &Arc<Table>) -> Result<()> {
         let mut b = Binder::new(self.schema, self.settings, &[]);
-        updatable::open_alone(&mut b, view, atoll_model::TriggerEvent::Update).map(drop)
+        changes::updatable::open_alone(&mut b, view, atoll_model::TriggerEvent::Update).map(drop)
     }
 
     /// Resolves the name of a type.
@@ -308,7 +266,7 @@ impl Context<'_> {
     /// # Errors
     /// 42704 if the type does not exist, 0A000 if it is not supported, and the errors of an invalid modifier.
     pub fn type_name(self, name: &tree::TypeName) -> Result<Type> {
-        type_name::resolve(self.schema, name).map_err(|error| self.locate(error))
+        typing::type_name::resolve(self.schema, name).map_err(|error| self.locate(error))
     }
 
     /// Resolves the name of a table or view.
@@ -316,7 +274,7 @@ impl Context<'_> {
     /// # Errors
     /// 42P01 if it does not exist.
     pub fn table(self, name: &tree::QualifiedName) -> Result<Arc<Table>> {
-        type_name::table(self.schema, name).map_err(|error| self.locate(error))
+        typing::type_name::table(self.schema, name).map_err(|error| self.locate(error))
     }
 
     fn plan(
@@ -327,7 +285,7 @@ impl Context<'_> {
     ) -> Result<Plan> {
         let mut b = Binder::new(self.schema, self.settings, parameters);
         let mut result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
-        let mut collations = collation::apply(&mut b, &mut result.relation)?.into_iter();
+        let mut collations = typing::collation::apply(&mut b, &mut result.relation)?.into_iter();
         algebra::remove_unused_columns(&mut result.relation);
         result.relation.walk_exprs_mut(&mut algebra::Expr::mark_waiting);
         let output = result.columns.iter().map(|(name, column)| OutputColumn {
@@ -362,5 +320,5 @@ impl Context<'_> {
 
 /// Returns true if a value of type `source` can be assigned to a column of type `target`.
 pub fn is_assignable(source: &Type, target: &Type) -> bool {
-    coerce::converts(source, target, crate::catalog::CastContext::Assignment)
+    typing::coerce::converts(source, target, crate::catalog::CastContext::Assignment)
 }

@@ -5,7 +5,7 @@
 
 use super::binder::Binder;
 use super::clause::{self, Clause};
-use super::from;
+use super::queries::from;
 use crate::algebra::{Action, CheckedRow, ColumnId, Expr, ExprKind, Modify, Relation, RowCheck, Table};
 use crate::catalog::TypeId;
 use crate::syntax::parse_expression;
@@ -15,7 +15,7 @@ use std::mem;
 use std::sync::Arc;
 
 /// The policies that apply to one access of a table.
-pub(super) struct Policies {
+pub(crate) struct Policies {
     table: Arc<Table>,
     /// The view as whose owner the table is accessed.
     view: Option<Arc<Table>>,

@@ -2,10 +2,13 @@
 //!
 //! Invariant: each plan is a query with one row.
 
+use super::Context;
 use super::binder::{Binder, error_at};
+use super::calls::{call, candidates, overload, routine};
 use super::clause::{self, Clause};
-use super::query::{Output, Target};
-use super::{Context, call, candidates, coerce, indirection, overload, routine, type_name};
+use super::expressions::indirection;
+use super::queries::query::{Output, Target};
+use super::typing::{coerce, type_name};
 use crate::algebra::{Callee, Command, Expr, ExprKind, Plan, Relation};
 use crate::catalog::{CastContext, FunctionKind, TypeId};
 use crate::syntax::tree::{self, Name, PathStep, Position, QualifiedName};
@@ -74,7 +77,7 @@ pub fn conversion(context: Context<'_>, source: &Type, target: &Type) -> Result<
 /// # Errors
 /// 42704 if the collation does not exist, and 42804 if the type has no collations.
 pub fn collation(context: Context<'_>, name: &QualifiedName, ty: &Type) -> Result<Option<Collation>> {
-    let collation = super::collation::resolve(context.schema, name, ty.id).map_err(Error::without_position)?;
+    let collation = super::typing::collation::resolve(context.schema, name, ty.id).map_err(Error::without_position)?;
     Ok((!collation.is_default()).then_some(collation))
 }
 

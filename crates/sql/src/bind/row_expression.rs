@@ -2,9 +2,13 @@
 //!
 //! Invariant: the result reads the table's column `n` as `ColumnId(n)`, and has no subquery or parameter.
 
+use super::Context;
+use super::changes::assign;
 use super::clause::{self, Clause};
-use super::query::{Output, Target};
-use super::{Context, assign, coerce, column_name, from};
+use super::expressions::column_name;
+use super::queries::from;
+use super::queries::query::{Output, Target};
+use super::typing::coerce;
 use crate::algebra::{Command, Expr, Relation, Table};
 use crate::syntax::tree::{self, Name};
 use atoll_model::{Error, ErrorKind, Result};

@@ -4,8 +4,8 @@
 
 use super::binder::Binder;
 use super::clause::{self, Clause};
-use super::from::{self, Source};
-use super::query::{Output, Target};
+use super::queries::from::{self, Source};
+use super::queries::query::{Output, Target};
 use super::scope::Item;
 use crate::algebra::{ColumnId, Relation, Scan, Table};
 use crate::syntax::tree::{self, QualifiedName};

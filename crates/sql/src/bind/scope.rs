@@ -2,13 +2,13 @@
 //!
 //! Invariant: a name resolves in the innermost query that offers it. Within one query, two matches are an error.
 
-use super::aggregate::Aggregates;
 use super::binder::error_at;
+use super::calls::aggregate::Aggregates;
+use super::calls::set_calls::SetCalls;
+use super::calls::window::Windows;
 use super::clause::Clause;
-use super::locking::LockRequests;
-use super::set_calls::SetCalls;
-use super::window::Windows;
-use super::with::CommonTableEntry;
+use super::queries::locking::LockRequests;
+use super::queries::with::CommonTableEntry;
 use crate::algebra::{ColumnId, Expr, Table};
 use crate::syntax::tree::{Name, Position};
 
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The names that one item of FROM offers.
 #[derive(Clone)]
-pub(super) struct Item {
+pub(crate) struct Item {
     /// The name that qualifies the columns. A join or subquery without an alias has none.
     pub name: Option<Name>,
     /// The table, if it has no alias and can therefore be qualified with its schema.
@@ -42,7 +42,7 @@ pub(super) struct Item {
 
 /// Where an item can be referenced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Visibility {
+pub(crate) enum Visibility {
     Everywhere,
     /// Only in LATERAL items, because FROM is still being bound.
     Lateral,
@@ -112,7 +112,7 @@ pub(super) fn check_distinct_names(first: &[Item], second: &[Item]) -> Result<()
 
 /// The state of one query while it is bound.
 #[derive(Default)]
-pub(super) struct QueryScope {
+pub(crate) struct QueryScope {
     pub items: Vec<Item>,
     /// The names of all items so far, including those that are not visible, for errors.
     pub declared: Vec<Name>,
@@ -144,7 +144,7 @@ impl QueryScope {
 
 /// The queries that are being bound, from the outermost to the current one.
 #[derive(Default)]
-pub(super) struct Scopes(Vec<QueryScope>);
+pub(crate) struct Scopes(Vec<QueryScope>);
 
 impl Scopes {
     pub fn push(&mut self, scope: QueryScope) {
