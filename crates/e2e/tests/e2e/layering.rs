@@ -212,7 +212,7 @@ const UNRESOLVED: &[&str] = &[
     "bench",
     "model",
     "query/catalogs",
-    "session/ddl",
+    "session/ddl/relations",
     "session/statement",
     "sql/catalog",
     "sql/functions",

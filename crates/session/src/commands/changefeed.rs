@@ -4,7 +4,7 @@
 
 use super::outcome::done;
 use super::steps;
-use crate::ddl::changefeed;
+use crate::ddl::services::changefeed;
 use crate::privileges::check_superuser;
 use crate::statement::StatementContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result};

@@ -178,5 +178,5 @@ pub(super) fn check_mergeable(cx: &StatementContext, command: &CatalogCommand) -
         _ => None,
     };
     let Some(table) = table.filter(|table| table.leaderless().is_some()) else { return Ok(()) };
-    ddl::layout::check_mergeable(&cx.definitions(), table)
+    ddl::relations::layout::check_mergeable(&cx.definitions(), table)
 }

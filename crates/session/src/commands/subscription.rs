@@ -7,7 +7,8 @@
 
 use super::outcome::done;
 use super::steps;
-use crate::ddl::{BoundDdl, subscription as options};
+use crate::ddl::BoundDdl;
+use crate::ddl::services::subscription as options;
 use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, connect_to, slot_of, store_connection, target};
 use crate::statement::StatementContext;

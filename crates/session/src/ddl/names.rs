@@ -4,11 +4,11 @@
 
 use super::Binder;
 use atoll_model::{
-    Catalog, ColumnId, Error, ErrorKind, Privileges, RelationId, RelationName, Result, SYSTEM_SCHEMA, SchemaId,
+    Catalog, ColumnId, Error, ErrorKind, Method, Privileges, RelationId, RelationName, Result, SYSTEM_SCHEMA, SchemaId,
     Securable, Table,
 };
 use atoll_query::names::{self, PG_TEMP, PUBLIC, SearchPath, is_system_schema};
-use atoll_sql::syntax::tree::{Name, ObjectName, QualifiedName};
+use atoll_sql::syntax::tree::{EndpointName, HttpMethod, Name, ObjectName, QualifiedName};
 use atoll_sql::syntax::{build, quote_identifier};
 
 /// The schema of a missing relation if the search path is empty. No schema has this ID.
@@ -197,4 +197,19 @@ pub(super) fn wrong_kind(name: &str, kind: &str) -> Error {
 
 pub(super) fn duplicate_column(name: &str) -> Error {
     Error::new(ErrorKind::DuplicateColumn, format!("column \"{name}\" specified more than once"))
+}
+
+/// Returns the catalog name of an endpoint.
+pub(crate) fn endpoint_name(name: &EndpointName) -> String {
+    atoll_model::endpoint_name(endpoint_method(name.method), &name.path)
+}
+
+pub(super) fn endpoint_method(method: HttpMethod) -> Method {
+    match method {
+        HttpMethod::Get => Method::Get,
+        HttpMethod::Post => Method::Post,
+        HttpMethod::Put => Method::Put,
+        HttpMethod::Patch => Method::Patch,
+        HttpMethod::Delete => Method::Delete,
+    }
 }

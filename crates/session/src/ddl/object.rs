@@ -2,9 +2,10 @@
 //!
 //! Invariant: a missing object gives an error for which [`is_missing`] is true. An object of another kind gives 42809.
 
+use super::clauses::type_definition;
 use super::names::{split_column, wrong_kind};
 use super::ownership::{name_of, owns};
-use super::{Binder, endpoint_name, plain_name, routine, type_definition, undefined_table};
+use super::{Binder, endpoint_name, plain_name, routine, undefined_table};
 use atoll_model::{
     Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind, Securable,
     TypeKind,

@@ -132,7 +132,7 @@ impl BoundDdl {
 
 /// The catalog that the steps of a partly bound statement would produce. Its new objects may get other IDs when the
 /// steps run, so later steps must refer to them by name.
-pub(super) struct CatalogPreview<'a> {
+pub(crate) struct CatalogPreview<'a> {
     binder: &'a Binder<'a>,
     definitions: Arc<Definitions>,
     applied_steps: usize,

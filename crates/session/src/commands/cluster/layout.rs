@@ -3,7 +3,8 @@
 //! Invariant: they require the table's owner, and the privileges that creating the table with this layout would.
 
 use super::context::ClusterContext;
-use crate::ddl::{Binder, DdlStep, layout};
+use crate::ddl::relations::layout;
+use crate::ddl::{Binder, DdlStep};
 use crate::privileges;
 use atoll_model::{Catalog, CatalogCommand, LayoutStep, NewFragmentation, Result};
 use atoll_ports::session::{Execution, Notice};

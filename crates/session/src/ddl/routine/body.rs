@@ -4,7 +4,8 @@
 //! `check_function_bodies` is on, so that a dump can define functions before their tables.
 
 use super::errors::invalid;
-use crate::ddl::{Binder, stored};
+use crate::ddl::Binder;
+use crate::ddl::clauses::stored;
 use atoll_model::{CatalogCommand, Error, ErrorKind, Result, Routine, RoutineBody};
 use atoll_query::routines::{self, Code};
 use atoll_query::schema::{CatalogSchema, Definitions};

@@ -3,7 +3,8 @@
 //! Invariant: each polymorphic output type can be inferred from the input parameters.
 
 use super::errors::{invalid, with_context};
-use crate::ddl::{Binder, stored, types};
+use crate::ddl::Binder;
+use crate::ddl::clauses::{stored, types};
 use atoll_model::{
     Error, ErrorKind, ParameterMode, RelationName, Result, Routine, RoutineKind, RoutineParameter, TypeRef,
 };

@@ -3,8 +3,9 @@
 //! Invariant: a trigger's condition and transition tables refer only to rows that its events have.
 
 use super::target::{Target, reject_parameters};
+use crate::ddl::clauses::stored;
 use crate::ddl::names::{duplicate_column, strings};
-use crate::ddl::{Binder, routine, stored};
+use crate::ddl::{Binder, routine};
 use atoll_model::{
     CatalogCommand, ColumnId, Deferral, Error, ErrorKind, Privileges, RelationId, RelationName, Result, RuleChange,
     Securable, Trigger, TriggerEvent, TriggerFiring, TriggerFunction, TriggerPartition, TriggerTiming,

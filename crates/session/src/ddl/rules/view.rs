@@ -3,9 +3,10 @@
 //! Invariant: only a view whose own query is automatically updatable has a check option.
 
 use super::target::{Target, reject_parameters};
-use crate::ddl::options::{invalid, pairs, parse_boolean, unrecognized};
+use crate::ddl::clauses::options::{invalid, pairs, parse_boolean, unrecognized};
+use crate::ddl::clauses::stored;
 use crate::ddl::steps::CatalogPreview;
-use crate::ddl::{Binder, BoundDdl, stored};
+use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{CatalogCommand, CheckOption, Error, RelationName, Result, RuleChange, ViewOptions};
 use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
 use atoll_sql::bind::Context;

@@ -1,0 +1,132 @@
+//! Binds DROP and TRUNCATE.
+//!
+//! Invariant: IF EXISTS suppresses only the error for a missing object. A name that refers to another kind of object is
+//! rejected with 42809.
+
+use super::cascade;
+use crate::ddl::names::wrong_kind;
+use crate::ddl::{Binder, BoundDdl, DdlStep, object, ownership, plain_name, table_name, undefined_table};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable, Tag};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, TableReference};
+
+pub(crate) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result<BoundDdl> {
+    // FORCE applies only to databases. No DROP blocks readers, with or without CONCURRENTLY.
+    let DropObjects { kind, ref names, if_exists, cascade, concurrently, force: _ } = *objects;
+    if concurrently && (cascade || names.len() > 1) {
+        let feature = if cascade { "CASCADE" } else { "dropping multiple objects" };
+        return Err(Error::unsupported(format!("DROP INDEX CONCURRENTLY does not support {feature}")));
+    }
+    let (mut bound, mut targets) = (BoundDdl::empty(object::tags(kind)?.1), vec![]);
+    for name in names {
+        match resolve(binder, kind, name) {
+            Ok(target) if targets.contains(&target) => {}
+            Ok(target) => targets.push(target),
+            Err(error) if if_exists && object::is_missing(&error) => {
+                bound.notice(
+                    "00000",
+                    format!("{}, skipping", error.message().replace("\" for table", "\" for relation")),
+                );
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    targets.iter().try_for_each(|target| check_can_drop(binder, target))?;
+    cascade::drop_with_dependents(binder, &targets, cascade, &mut bound)?;
+    Ok(bound)
+}
+
+/// Resolves a name. Unlike other statements, DROP reports a missing relation by its kind.
+fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<ObjectId> {
+    let resolved = object::resolve(binder, kind, name);
+    let (Err(error), Ok(name)) = (&resolved, plain_name(name)) else { return resolved };
+    match error.kind() {
+        ErrorKind::UndefinedTable => {
+            let missing = if kind == ObjectKind::Index { ErrorKind::UndefinedObject } else { error.kind() };
+            Err(Error::new(missing, format!("{} \"{}\" does not exist", object::noun(kind), name.name)))
+        }
+        ErrorKind::WrongObjectType => {
+            let actual = object::kind_of(binder.catalog, &object::relation(binder, name)?);
+            let article = if actual == ObjectKind::Index { "an" } else { "a" };
+            Err(error.clone().hint(format!(
+                "Use DROP {} to remove {article} {}.",
+                actual.keywords(),
+                object::noun(actual)
+            )))
+        }
+        _ => resolved,
+    }
+}
+
+fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
+    let catalog = binder.catalog;
+    // The owner of a schema may drop its members, but not their triggers and policies.
+    let member = target.root().filter(|_| !matches!(target, ObjectId::Trigger(..) | ObjectId::Policy(..)));
+    if !member.is_some_and(|id| ownership::owns(binder, Securable::Schema(ownership::name_of(catalog, id).schema()))) {
+        object::check_owner(binder, target)?;
+    }
+    let user = match target {
+        ObjectId::Index(id, name) => (catalog.tables().get(id))
+            .filter(|table| table.declared_indexes().all(|index| index.name != *name || index.constraint))
+            .map(|_| ObjectId::Constraint(*id, name.clone())),
+        ObjectId::Relation(id) => (catalog.sequences().get(id).filter(|sequence| sequence.traits.identity))
+            .and_then(|sequence| sequence.owned_by)
+            .map(|(table, column)| ObjectId::Column(table, column)),
+        _ => None,
+    };
+    let Some(user) = user.map(|user| object::describe(binder, &user)) else { return Ok(()) };
+    let message = format!("cannot drop {} because {user} requires it", object::describe(binder, target));
+    Err(Error::new(ErrorKind::DependentObjects, message).hint(format!("You can drop {user} instead.")))
+}
+
+/// Binds TRUNCATE. It empties all fragments of each table, with or without ONLY. The rows of a single fragment are
+/// deleted instead.
+pub(crate) fn truncate(
+    binder: &Binder<'_>,
+    targets: &[TableReference],
+    restart_identity: bool,
+    cascade: bool,
+) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
+    let mut bound = BoundDdl::empty("TRUNCATE TABLE");
+    let mut tables: Vec<RelationName> = vec![];
+    for target in targets {
+        let name = binder.relation_name(&target.name)?;
+        match catalog.names().get(&name).ok_or_else(|| undefined_table(&name))? {
+            NamedObject::Table(_) if catalog.materialized_view(&name).is_none() => {}
+            NamedObject::Fragment(id) => {
+                if catalog.tags().any(Tag::References(*id)) {
+                    return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
+                        .hint("Use DELETE to remove the rows of one fragment."));
+                }
+                bound.steps.push(DdlStep::Run(build::delete(table_name(catalog, &name), None).into()));
+                continue;
+            }
+            _ => return Err(wrong_kind(&name, "table")),
+        }
+        if !tables.contains(&name) {
+            tables.push(name);
+        }
+    }
+    let mut next = 0;
+    while let Some(parent) = tables.get(next).and_then(|name| catalog.table(name)) {
+        for child in catalog.tags().tables(Tag::References(parent.id)) {
+            if tables.contains(&child.name) {
+                continue;
+            }
+            if !cascade {
+                return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
+                    .detail(format!("Table \"{}\" references \"{}\".", child.name, parent.name))
+                    .hint(format!(
+                        "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
+                        child.name
+                    )));
+            }
+            bound.notice("00000", format!("truncate cascades to table \"{}\"", child.name));
+            tables.push(child.name.clone());
+        }
+        next += 1;
+    }
+    bound.apply(CatalogCommand::Truncate { tables, restart_identity });
+    Ok(bound)
+}

@@ -1,0 +1,93 @@
+//! Builds the queries that validate existing rows before a constraint is added.
+//!
+//! Invariant: each query returns a row only if the constraint is violated, and locks the tables that it reads.
+
+use crate::ddl::names::column_names;
+use crate::ddl::{Binder, DdlStep, table_name};
+use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, Table, Zone};
+use atoll_query::access::Identity;
+use atoll_query::names::PUBLIC;
+use atoll_sql::syntax::tree::{Expr, ExprKind, FromItem, Query};
+use atoll_sql::syntax::{build, parse_expression};
+
+/// Returns `identity` with the search path of stored SQL text.
+pub(crate) fn stored_path(identity: &Identity) -> Identity {
+    Identity { search_path: PUBLIC.into(), ..identity.clone() }
+}
+
+/// Calls `bind` with a binder for stored SQL text, whose literals are in UTC.
+pub(crate) fn with_stored_path<T>(binder: &Binder<'_>, bind: impl FnOnce(&Binder<'_>) -> Result<T>) -> Result<T> {
+    let identity = &Identity { zone: Zone::UTC, ..stored_path(binder.identity) };
+    bind(&Binder { identity, text: "", ..*binder }).map_err(Error::without_position)
+}
+
+/// Returns a step that fails with `error` if a row of `table` satisfies `filter`.
+pub(crate) fn no_rows(catalog: &Catalog, table: &RelationName, filter: Option<Expr>, error: Error) -> DdlStep {
+    let query = first_row(build::table(table_name(catalog, table)), filter).into();
+    DdlStep::Check { locked_tables: vec![table.clone()], query, owner: None, error }
+}
+
+fn first_row(from: FromItem, filter: Option<Expr>) -> Query {
+    Query { limit: Some(build::integer(1)), ..build::select([build::integer(1)], from, filter) }
+}
+
+pub(crate) fn not_null(catalog: &Catalog, table: &RelationName, column: &str) -> DdlStep {
+    no_rows(catalog, table, Some(build::is_null(build::column(column))), contains_nulls(table, column))
+}
+
+pub(crate) fn contains_nulls(table: &str, column: &str) -> Error {
+    let message = format!("column \"{column}\" of relation \"{table}\" contains null values");
+    Error::new(ErrorKind::NotNullViolation, message).table(table).column(column)
+}
+
+/// Returns a step that validates a CHECK constraint, given its stored text.
+pub(crate) fn check(
+    catalog: &Catalog,
+    table: &RelationName,
+    owner: &str,
+    name: &str,
+    expression: &str,
+) -> Result<DdlStep> {
+    let message = format!("check constraint \"{name}\" of relation \"{table}\" is violated by some row");
+    let error = Error::new(ErrorKind::CheckViolation, message).table(table).constraint(name);
+    let query = first_row(build::table(table_name(catalog, table)), Some(build::not(parse_expression(expression)?)));
+    Ok(DdlStep::Check { locked_tables: vec![table.clone()], query: query.into(), owner: Some(owner.to_owned()), error })
+}
+
+/// Returns false for a constraint that is NOT VALID.
+pub(crate) fn is_valid(table: &Table, name: &str) -> bool {
+    !table.checks.iter().any(|check| check.name == name && check.not_valid)
+        && !table.foreign_keys.iter().any(|key| key.name == name && key.options.not_valid)
+}
+
+/// Returns a step that validates a CHECK constraint or foreign key of the catalog, and `None` for other constraints.
+/// The expression of a CHECK constraint runs as `role`.
+pub(crate) fn constraint(catalog: &Catalog, table: &Table, name: &str, role: &str) -> Result<Option<DdlStep>> {
+    let rows = table.name.sibling(table.partition_member(name).map_or(table.name.as_str(), |member| &member.fragment));
+    if let Some(found) = table.checks.iter().find(|check| check.name == name) {
+        return check(catalog, &rows, role, name, &found.expression).map(Some);
+    }
+    let key = table.foreign_keys.iter().find(|key| key.name == name);
+    Ok(key.and_then(|key| Some(foreign_key(catalog, table, &rows, catalog.tables().get(&key.parent)?, key))))
+}
+
+/// `rows` is the name of `child`, or of the only fragment to which the key applies.
+fn foreign_key(catalog: &Catalog, child: &Table, rows: &RelationName, parent: &Table, key: &ForeignKey) -> DdlStep {
+    let own = || column_names(child, &key.columns).into_iter().map(|name| build::qualified_column("child", &name));
+    let pairs = column_names(parent, &key.parent_columns).into_iter().zip(own());
+    let matches = pairs.map(|(name, own)| build::binary(build::qualified_column("parent", &name), "=", own));
+    let from = build::aliased_table(table_name(catalog, &parent.name), "parent");
+    let has_parent = build::exists(build::select([build::integer(1)], from, Some(build::and(matches))));
+    let present = own().map(build::is_not_null);
+    let has_key = if key.options.match_full { ExprKind::Or(present.collect()).into() } else { build::and(present) };
+    let is_orphan = build::and([has_key, build::not(has_parent)]);
+
+    let message = format!("insert or update on table \"{rows}\" violates foreign key constraint \"{}\"", key.name);
+    let error = Error::new(ErrorKind::ForeignKeyViolation, message).table(rows).constraint(&key.name);
+    DdlStep::Check {
+        locked_tables: vec![child.name.clone(), parent.name.clone()],
+        query: first_row(build::aliased_table(table_name(catalog, rows), "child"), Some(is_orphan)).into(),
+        owner: None,
+        error: error.routine("ri_ReportViolation"),
+    }
+}

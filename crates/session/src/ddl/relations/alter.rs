@@ -1,0 +1,277 @@
+//! Binds the actions of ALTER TABLE, which indexes, sequences and views share.
+//!
+//! Invariants: a change applies to all fragments of a table, with or without ONLY. As in PostgreSQL, the actions run in
+//! passes rather than in the order of the statement, and each sees the effects of the earlier ones.
+
+use super::column_type::{self, TypeChange};
+use super::{alter_column, alter_constraint, alter_options, not_null, partition, partition_member};
+use crate::ddl::admin::{cascade, rename};
+use crate::ddl::ownership;
+use crate::ddl::steps::CatalogPreview;
+use crate::ddl::table_parts::rebuild;
+use crate::ddl::{Binder, BoundDdl, object, rules};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectId, Result, Table, TableChange};
+use atoll_sql::syntax::tree::{
+    AlterTable, ColumnAction, ConstraintKind, ObjectKind, ObjectName, Phrase, TableAction, TableToggle,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Pass {
+    Drop,
+    ChangeType,
+    /// Drops the columns that a type change may read.
+    DropSource,
+    AddColumn,
+    SetNotNull,
+    AddKey,
+    AddConstraint,
+    Other,
+}
+
+impl Pass {
+    /// An action on something that the statement itself adds comes last.
+    fn of(table: &Table, action: &TableAction, all: &[TableAction]) -> Pass {
+        match action {
+            TableAction::DropColumn { name, .. } if all.iter().any(|other| may_convert_from(other, name)) => {
+                Pass::DropSource
+            }
+            TableAction::DropColumn { name, if_exists, .. } if *if_exists || table.position_of(name).is_some() => {
+                Pass::Drop
+            }
+            TableAction::DropConstraint { name, if_exists, .. }
+                if *if_exists || table.has_constraint(name) || not_null::column_of(table, name).is_some() =>
+            {
+                Pass::Drop
+            }
+            TableAction::AlterColumn { name, action, .. } => match **action {
+                ColumnAction::SetType { .. } => Pass::ChangeType,
+                ColumnAction::SetNotNull => Pass::SetNotNull,
+                ColumnAction::DropDefault
+                | ColumnAction::DropNotNull
+                | ColumnAction::DropIdentity { .. }
+                | ColumnAction::DropExpression { .. }
+                    if table.position_of(&name.name).is_some() =>
+                {
+                    Pass::Drop
+                }
+                _ => Pass::Other,
+            },
+            TableAction::AddColumn { .. } => Pass::AddColumn,
+            TableAction::AddConstraint(constraint) => match constraint.kind {
+                ConstraintKind::Check(_) | ConstraintKind::ForeignKey(_) => Pass::AddConstraint,
+                _ => Pass::AddKey,
+            },
+            _ => Pass::Other,
+        }
+    }
+}
+
+/// Returns true for a type change whose USING clause may read `column`.
+fn may_convert_from(action: &TableAction, column: &str) -> bool {
+    let TableAction::AlterColumn { action, .. } = action else { return false };
+    matches!(&**action, ColumnAction::SetType { using: Some(using), .. } if using.to_string().contains(column))
+}
+
+pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
+    let AlterTable { kind, table: target, if_exists, actions } = alter;
+    let mut bound = BoundDdl::empty(object::tags(*kind)?.0);
+    if *if_exists && binder.find_relation(&target.name)?.is_none() {
+        return Ok(BoundDdl::skipped_missing(bound.tag, &target.name.name));
+    }
+    if let [TableAction::AttachIndex(child)] = actions.as_slice()
+        && binder.find_relation(&target.name)?.is_none()
+    {
+        return partition_member::attach_to_merged_index(binder, &target.name, child, &mut bound).map(|()| bound);
+    }
+    let object = match kind {
+        ObjectKind::Table => object::relation(binder, &target.name)?,
+        _ => object::resolve(binder, *kind, &ObjectName::Plain(target.name.clone()))?,
+    };
+    object::check_owner(binder, &object)?;
+    let table = object.root().and_then(|id| binder.catalog.tables().get(&id));
+    let pass = |action: &TableAction| table.map_or(Pass::Other, |table| Pass::of(table, action, &alter.actions));
+    let mut actions: Vec<&TableAction> = actions.iter().collect();
+    actions.sort_by_key(|action| pass(action));
+    let mut preview = CatalogPreview::new(binder, &bound);
+    for group in actions.chunk_by(|a, b| pass(a) == Pass::ChangeType && pass(b) == Pass::ChangeType) {
+        bind_actions(&preview.after(&bound)?, &object, group, &mut bound)?;
+    }
+    rebuild::absorb_indexes(binder, &mut bound)?;
+    Ok(bound)
+}
+
+/// Binds one action, or all type changes.
+fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction], bound: &mut BoundDdl) -> Result<()> {
+    let (Some(id), Some(&action)) = (object.root(), actions.first()) else { return Ok(()) };
+    let (name, kind) = (ownership::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
+    let with_rules = match (object, action) {
+        (ObjectId::Fragment(_, fragment), TableAction::SetTrigger { .. }) => Some(name.sibling(fragment)),
+        _ => object.parent().is_none().then(|| name.clone()),
+    };
+    if let Some(relation) = with_rules
+        && let Some(commands) = rules::bind_action(binder, &relation, action)?
+    {
+        commands.into_iter().for_each(|command| bound.apply(command));
+        return Ok(());
+    }
+    match (action, object, binder.catalog.tables().get(&id)) {
+        (TableAction::OwnerTo(owner), ..) => rename::set_owner(binder, object, owner, bound),
+        (TableAction::SetOptions(_) | TableAction::ResetOptions(_), _, Some(table)) => {
+            alter_options::set_options(binder.catalog, table, object, action, bound)
+        }
+        (_, _, Some(table)) if alter_options::is_tuning(table, action)? => Ok(()),
+        (TableAction::Toggle(TableToggle::SetLogged | TableToggle::SetUnlogged), ..)
+            if kind == ObjectKind::Sequence =>
+        {
+            Ok(())
+        }
+        (TableAction::AttachIndex(child), ObjectId::Index(_, index), Some(table)) => {
+            partition_member::attach_index(table, index, &child.name, bound)
+        }
+        (_, ObjectId::Fragment(_, fragment), Some(table)) => alter_fragment(binder, table, fragment, action, bound),
+        (_, _, Some(table)) if matches!(kind, ObjectKind::Table | ObjectKind::Topic) => {
+            let mut changes = vec![];
+            for action in actions {
+                if let TableAction::AlterColumn { name, action, .. } = action
+                    && let ColumnAction::SetType { ty, collation, using } = &**action
+                {
+                    changes.push(TypeChange::bind(
+                        binder,
+                        table,
+                        &name.name,
+                        ty,
+                        collation.as_ref(),
+                        using.as_deref(),
+                    )?);
+                }
+            }
+            if changes.is_empty() {
+                bind_action(binder, table, action, bound)
+            } else {
+                column_type::apply(binder, table, &changes, bound)
+            }
+        }
+        _ => {
+            let name = if let ObjectId::Index(_, index) = object { index } else { name.as_str() };
+            let message = format!("ALTER action {} cannot be performed on relation \"{name}\"", action_name(action));
+            Err(Error::new(ErrorKind::WrongObjectType, message))
+        }
+    }
+}
+
+fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: &mut BoundDdl) -> Result<()> {
+    let mut skip = |sqlstate, kind: &str, name: &str, state: &str| {
+        bound.notice(sqlstate, format!("{kind} \"{name}\" of relation \"{}\" {state}, skipping", table.name));
+        Ok(())
+    };
+    match action {
+        TableAction::AddColumn { column, if_not_exists: true, .. }
+            if table.position_of(&column.name.name).is_some() =>
+        {
+            skip("42701", "column", &column.name.name, "already exists")
+        }
+        TableAction::DropColumn { name, if_exists: true, .. } if table.position_of(name).is_none() => {
+            skip("00000", "column", name, "does not exist")
+        }
+        TableAction::DropConstraint { name, .. } if let Some(column) = not_null::column_of(table, name) => {
+            alter_column::alter_column(binder, table, column, &ColumnAction::DropNotNull, bound)
+        }
+        TableAction::ValidateConstraint(name) if not_null::column_of(table, name).is_some() => Ok(()),
+        TableAction::DropConstraint { name, if_exists: true, .. } if !table.has_constraint(name) => {
+            skip("00000", "constraint", name, "does not exist")
+        }
+        TableAction::AddColumn { column, .. } => alter_column::add_column(binder, table, column, bound),
+        TableAction::DropColumn { name, cascade, .. } => {
+            let column = [object::column(binder.catalog, table.id, name)?];
+            // If CASCADE would not help, as for a partition key, report that instead of the dependents.
+            if table.position_of(name).is_some_and(|position| !table.key_positions().contains(&position)) {
+                let change = TableChange::DropColumn { name: name.to_string(), cascade: true };
+                binder.catalog.apply(&CatalogCommand::AlterTable { table: table.name.clone(), change })?;
+            }
+            cascade::drop_with_dependents(binder, &column, *cascade, bound)
+        }
+        TableAction::AlterColumn { name, action, .. } => {
+            alter_column::alter_column(binder, table, &name.name, action, bound)
+        }
+        TableAction::AddConstraint(constraint) => alter_constraint::add(binder, table, None, constraint, None, bound),
+        TableAction::DropConstraint { name, cascade, .. } => {
+            cascade::drop_with_dependents(binder, &[alter_constraint::find(table, name)?], *cascade, bound)
+        }
+        TableAction::ValidateConstraint(name) => alter_constraint::validate(binder, table, name, bound),
+        TableAction::AlterConstraint { name, attributes } => {
+            alter_constraint::set_deferral(table, name, *attributes, bound)
+        }
+        TableAction::AttachPartition(partition) => partition::attach(binder, table, None, partition, bound),
+        TableAction::DetachPartition { name, mode: _ } => partition::detach(binder, table, None, name, bound),
+        TableAction::Toggle(toggle @ (TableToggle::SetLogged | TableToggle::SetUnlogged)) => {
+            let (table, unlogged) = (table.name.clone(), *toggle == TableToggle::SetUnlogged);
+            bound.apply(CatalogCommand::Namespace(NamespaceCommand::SetUnlogged { table, unlogged }));
+            Ok(())
+        }
+        other => Err(Error::unsupported(format!("ALTER TABLE … {} is not supported", action_name(other)))),
+    }
+}
+
+fn alter_fragment(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: &str,
+    action: &TableAction,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    match action {
+        TableAction::AddConstraint(constraint) => {
+            alter_constraint::add(binder, table, Some(fragment), constraint, None, bound)
+        }
+        TableAction::DropConstraint { name, .. }
+        | TableAction::ValidateConstraint(name)
+        | TableAction::AlterConstraint { name, .. }
+            if not_null::column_of(table, name).is_none()
+                && table.partition_member(name).map_or(!table.has_constraint(name), |own| own.fragment == fragment) =>
+        {
+            bind_action(binder, table, action, bound)
+        }
+        TableAction::AttachPartition(partition) => {
+            partition::attach(binder, table, table.fragments.position_of(fragment), partition, bound)
+        }
+        TableAction::DetachPartition { name, mode: _ } => {
+            partition::detach(binder, table, table.fragments.position_of(fragment), name, bound)
+        }
+        // A dump repeats the defaults of a table for each partition.
+        TableAction::AlterColumn { action, .. } if matches!(**action, ColumnAction::SetDefault(_)) => {
+            bound.warning("01000", format!("SET DEFAULT has no effect: \"{fragment}\" has the defaults of its table"));
+            Ok(())
+        }
+        _ => Err(Error::unsupported("cannot alter a fragment separately from its table")),
+    }
+}
+
+/// Returns the keywords that identify an action.
+fn action_name(action: &TableAction) -> &'static str {
+    match action {
+        TableAction::AddColumn { .. } => "ADD COLUMN",
+        TableAction::AddConstraint(_) => "ADD CONSTRAINT",
+        TableAction::DropColumn { .. } => "DROP COLUMN",
+        TableAction::DropConstraint { .. } => "DROP CONSTRAINT",
+        TableAction::AlterColumn { .. } => "ALTER COLUMN",
+        TableAction::SetKeyStatistics { .. } => "SET STATISTICS",
+        TableAction::AlterConstraint { .. } => "ALTER CONSTRAINT",
+        TableAction::ValidateConstraint(_) => "VALIDATE CONSTRAINT",
+        TableAction::OwnerTo(_) => "OWNER TO",
+        TableAction::SetOptions(_) => "SET (…)",
+        TableAction::ResetOptions(_) => "RESET (…)",
+        TableAction::SetTablespace(_) => "SET TABLESPACE",
+        TableAction::SetAccessMethod(_) => "SET ACCESS METHOD",
+        TableAction::ClusterOn(_) => "CLUSTER ON",
+        TableAction::Toggle(toggle) => toggle.keywords(),
+        TableAction::SetTrigger { .. } => "ENABLE or DISABLE TRIGGER",
+        TableAction::SetRule { .. } => "ENABLE or DISABLE RULE",
+        TableAction::Inherit(_) => "INHERIT",
+        TableAction::NoInherit(_) => "NO INHERIT",
+        TableAction::OfType(_) => "OF",
+        TableAction::ReplicaIdentityIndex(_) => "REPLICA IDENTITY",
+        TableAction::ForeignOptions(_) => "OPTIONS",
+        TableAction::AttachPartition(_) | TableAction::AttachIndex(_) => "ATTACH PARTITION",
+        TableAction::DetachPartition { .. } => "DETACH PARTITION",
+    }
+}

@@ -1,0 +1,176 @@
+//! Adds, validates and alters the constraints of an existing table or fragment.
+//!
+//! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
+
+use super::{not_null, partition_member};
+use crate::ddl::clauses::validation;
+use crate::ddl::steps::CatalogPreview;
+use crate::ddl::table_parts::table_constraint::TableConstraint;
+use crate::ddl::table_parts::{column, index, index_constraint, rebuild};
+use crate::ddl::table_parts::{constraint, table_constraint};
+use crate::ddl::{Binder, BoundDdl};
+use atoll_model::{
+    BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
+    choose_name,
+};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{Constraint, ConstraintAttributes, ConstraintKind};
+
+/// Looks up a constraint.
+pub(super) fn find(table: &Table, name: &str) -> Result<ObjectId> {
+    if table.has_constraint(name) {
+        return Ok(ObjectId::Constraint(table.id, name.to_owned()));
+    }
+    Err(constraint_error(ErrorKind::UndefinedObject, table, name, "does not exist"))
+}
+
+fn constraint_error(kind: ErrorKind, table: &Table, name: &str, problem: &str) -> Error {
+    Error::new(kind, format!("constraint \"{name}\" of relation \"{}\" {problem}", table.name))
+}
+
+/// Binds a constraint of a table, or of only one `fragment`. It is part of the definition of `column` if that is given.
+pub(super) fn add(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: Option<&str>,
+    syntax: &Constraint,
+    column: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    if let ConstraintKind::NotNullColumn(name) = &syntax.kind {
+        return not_null::add(binder, table, fragment, syntax, name, bound);
+    }
+    if let Some(change) = not_null::naming(binder, syntax, column) {
+        bound.alter(table, change);
+    }
+    index_constraint::warn_of_immediate_primary_key(syntax, bound);
+    let mut preview = CatalogPreview::new(binder, bound);
+    let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
+        && let Some(existing) = &key.existing_index
+    {
+        let (name, deferral) =
+            (syntax.name.as_deref().map(str::to_owned), table_constraint::deferral(syntax.attributes));
+        let index = index_constraint::take_existing(table, existing, name, deferral, bound)?;
+        if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
+            Some(index_constraint::primary_key(index))
+        } else if deferral.is_never() {
+            // The index keeps its layout, so it need not be dropped.
+            bound.steps.pop();
+            bound.alter(table, TableChange::PromoteIndex(existing.to_string()));
+            if let Some(name) = index.name.filter(|name| name != existing) {
+                bound.object(ObjectCommand::Rename { object: ObjectId::Index(table.id, existing.to_string()), name });
+            }
+            None
+        } else {
+            Some(TableConstraint::Unique(index))
+        }
+    } else {
+        constraint::resolve(binder, &table.name, syntax, column)?
+    };
+    let Some(resolved) = resolved else { return Ok(()) };
+    let (binder, table) = preview.table_after(bound, &table.name)?;
+    // The caller has written a new CHECK constraint, so it is validated with the caller's privileges.
+    let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
+    add_resolved(&binder, table, fragment, resolved, validator, bound)
+}
+
+/// Appends the steps that add a constraint or index. `validator` is the role that checks the existing rows, and is
+/// `None` for NOT VALID.
+pub(super) fn add_resolved(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: Option<&str>,
+    constraint: TableConstraint<'_>,
+    validator: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let mut preview = CatalogPreview::new(binder, bound);
+    let (owner, is_taken) = (fragment.unwrap_or(&table.name), |name: &str| table.has_constraint(name));
+    let free = |name: Option<String>| name.map(|name| partition_member::stored_name(table, fragment, name));
+    let (name, guards) = match (constraint, fragment) {
+        (TableConstraint::PrimaryKey { name, columns }, None) => {
+            binder.check_create(table.name.schema())?;
+            return rebuild::set_primary_key(binder, table, Some((name, columns)), bound);
+        }
+        (TableConstraint::PrimaryKey { name, columns }, Some(fragment)) => {
+            for own in column::visible(table).filter(|own| !own.not_null && columns.contains(&own.name)) {
+                let (binder, table) = preview.table_after(bound, &table.name)?;
+                let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
+                add_resolved(&binder, table, Some(fragment), check, validator, bound)?;
+            }
+            let (binder, table) = preview.table_after(bound, &table.name)?;
+            let index = NewIndex { name, unique: true, constraint: true, ..NewIndex::new(columns) };
+            return partition_member::add_index(&binder, table, fragment, index, bound);
+        }
+        (TableConstraint::Unique(index), None) => return index::add(binder, table, index, bound),
+        (TableConstraint::Unique(index), Some(fragment)) => {
+            return partition_member::add_index(binder, table, fragment, index, bound);
+        }
+        (TableConstraint::Check { name, expr }, _) => {
+            let columns: Vec<_> = column::visible(table).map(rebuild::same_type).collect();
+            let check = constraint::bind_check(binder, &table.name.sibling(owner), &columns, expr)?;
+            let name = free(name).unwrap_or_else(|| check.default_name(owner, is_taken));
+            let expression = partition_member::guard_check(binder.catalog, table, fragment, check.expression)?;
+            bound.alter(table, TableChange::AddCheck { name: name.clone(), expression });
+            (name, 1)
+        }
+        (TableConstraint::ForeignKey(mut key), _) => {
+            if key.parent.as_str() == BLOBS_TABLE && binder.catalog.table(BLOBS_TABLE).is_none() {
+                bound.apply(CatalogCommand::CreateBlobs);
+            }
+            for own in column::visible(table).filter(|own| key.columns.contains(&own.name)) {
+                if binder.catalog.objects().needs_sort_key(own)
+                    && table.indexes.iter().all(|i| i.sort_key_of(own.id).is_none())
+                {
+                    index::add(binder, table, NewIndex::new(vec![own.name.clone()]), bound)?;
+                }
+            }
+            let name = free(key.name).unwrap_or_else(|| choose_name(owner, &key.columns.join("_"), "fkey", is_taken));
+            key.name = Some(name.clone());
+            bound.alter(table, TableChange::AddForeignKey(key));
+            (name, 0)
+        }
+    };
+    if let Some(fragment) = fragment {
+        partition_member::assign(table, fragment, &name, guards, bound);
+    }
+    let (binder, table) = preview.table_after(bound, &table.name)?;
+    if let Some(role) = validator {
+        bound.steps.extend(validation::constraint(binder.catalog, table, &name, role)?);
+    } else {
+        bound.alter(table, TableChange::SetValid { name, valid: false });
+    }
+    Ok(())
+}
+
+/// Binds VALIDATE CONSTRAINT.
+pub(super) fn validate(binder: &Binder<'_>, table: &Table, name: &str, bound: &mut BoundDdl) -> Result<()> {
+    find(table, name)?;
+    let wrong_kind =
+        || constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key or check constraint");
+    let owner = binder.catalog.security().owner_of(table.id);
+    let step = validation::constraint(binder.catalog, table, name, owner)?.ok_or_else(wrong_kind)?;
+    if !validation::is_valid(table, name) {
+        bound.steps.push(step);
+        bound.alter(table, TableChange::SetValid { name: name.to_owned(), valid: true });
+    }
+    Ok(())
+}
+
+/// Binds ALTER CONSTRAINT.
+pub(super) fn set_deferral(
+    table: &Table,
+    name: &str,
+    attributes: ConstraintAttributes,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    find(table, name)?;
+    if table.foreign_keys.iter().all(|key| key.name != name) {
+        return Err(constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key constraint"));
+    }
+    bound.alter(
+        table,
+        TableChange::SetDeferral { name: name.to_owned(), deferral: table_constraint::deferral(attributes) },
+    );
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! Binds ALTER COLUMN … TYPE.
+//!
+//! Invariant: all type changes of a statement read the same old row, and rewrite the table at most once. Afterwards,
+//! every default, index and constraint on a changed column has been bound and validated for its new type.
+
+use crate::ddl::admin::dependents;
+use crate::ddl::clauses::{collation, expression, types, validation};
+use crate::ddl::steps::CatalogPreview;
+use crate::ddl::table_parts::{column, index, rebuild, sequence};
+use crate::ddl::{Binder, BoundDdl, CopyRole, object, table_name, undefined_table};
+use atoll_model::{
+    Catalog, Column, Error, ErrorKind, Fragmentation, NewColumn, ObjectId, Result, SiteEngine, SqlType, Table,
+    TableChange, Tag,
+};
+use atoll_query::schema::CatalogSchema;
+use atoll_query::user_types::ColumnType;
+use atoll_sql::bind::Schema as _;
+use atoll_sql::catalog::CastContext;
+use atoll_sql::syntax::tree::{Expr, ExprKind, QualifiedName, TypeName};
+use atoll_sql::syntax::{build, parse_expression, quote_identifier};
+use atoll_sql::types::Type;
+use std::collections::BTreeSet;
+
+/// The new type of a column.
+pub(crate) struct TypeChange {
+    old: Column,
+    new: NewColumn,
+    ty: ColumnType,
+    /// The new value, over the old row.
+    value: Expr,
+    /// True if the value is the column, or its cast to the new type.
+    is_cast: bool,
+}
+
+impl TypeChange {
+    pub(crate) fn bind(
+        binder: &Binder<'_>,
+        table: &Table,
+        name: &str,
+        type_name: &TypeName,
+        collate: Option<&QualifiedName>,
+        using: Option<&Expr>,
+    ) -> Result<Self> {
+        let old = column::find(table, name)?.clone();
+        let mut ty = types::column_type(binder, type_name)?;
+        let mut new = NewColumn { collation: collation::resolve(binder, collate, ty.ty.id)?, ..ty.column(name) };
+        if !table.can_hold_object_ids(binder.catalog, name) && types::store_names(binder, &mut new)?.is_some() {
+            ty = ColumnType::plain(&new.ty)?;
+        }
+        let value = using.cloned().unwrap_or_else(|| build::column(name));
+        let operand = match &value.kind {
+            ExprKind::Cast { operand, target } if **target == *type_name => operand,
+            _ => &value,
+        };
+        let change = TypeChange { is_cast: *operand == build::column(name), old, new, ty, value };
+        if using.is_some() && change.old.expression.is_some() {
+            let message = "cannot specify USING when altering type of generated column";
+            return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+        }
+        change.check_value(binder, table, using.is_some())?;
+        change.check_default(binder)?;
+        Ok(change)
+    }
+
+    /// Returns the change that recomputes a column and keeps its type.
+    pub(super) fn of_values(binder: &Binder<'_>, old: &Column, value: &Expr) -> Result<Self> {
+        let ty = ColumnType::of(binder.catalog, &old.ty, old.declared)?;
+        Ok(TypeChange { old: old.clone(), new: rebuild::same_type(old), ty, value: value.clone(), is_cast: false })
+    }
+
+    fn check_value(&self, binder: &Binder<'_>, table: &Table, has_using: bool) -> Result<()> {
+        // USING has the restrictions of a CHECK constraint.
+        let row = binder.definitions.relation(&table.name)?.ok_or_else(|| undefined_table(&table.name))?;
+        binder.plan(|context| context.check(&row, &build::is_null(self.value.clone()))).map_err(|error| {
+            Error::new(error.kind(), error.message().replace("check constraint", "transform expression"))
+        })?;
+        if matches!(self.value.kind, ExprKind::Literal(_)) {
+            return binder.plan(|context| context.value(&self.value, &self.ty.ty)).map(drop);
+        }
+        let query = build::select([self.value.clone()], build::table(table_name(binder.catalog, &table.name)), None);
+        let output = binder.statement(&query.into())?.output.unwrap_or_default();
+        if output.iter().all(|given| is_assignable(binder, &given.ty, &self.ty.ty)) {
+            return Ok(());
+        }
+        let name = &self.old.name;
+        Err(if has_using {
+            self.cannot_cast("result of USING clause for column").hint("You might need to add an explicit cast.")
+        } else {
+            let using = format!("USING {}::{}", quote_identifier(name), self.ty.ty);
+            self.cannot_cast("column").hint(format!("You might need to specify \"{using}\"."))
+        })
+    }
+
+    fn check_default(&self, binder: &Binder<'_>) -> Result<()> {
+        let Some(default) = &self.old.default else { return Ok(()) };
+        let default = parse_expression(default)?;
+        let bound = validation::with_stored_path(binder, |binder| {
+            expression::bind_default(binder, &self.old.name, &self.ty, &default)
+        });
+        bound.map(drop).map_err(|_| self.cannot_cast("default for column"))
+    }
+
+    fn cannot_cast(&self, subject: &str) -> Error {
+        let message =
+            format!("{subject} \"{}\" cannot be cast automatically to type {}", self.old.name, self.ty.ty.name());
+        Error::new(ErrorKind::DatatypeMismatch, message)
+    }
+
+    /// Checks that the rows that are stored with their parent rows in `table` stay with them.
+    fn check_keeps_parents(&self, catalog: &Catalog, table: &Table) -> Result<()> {
+        let (old, new) = (&self.old.ty, &self.new.ty);
+        let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
+        let keeps_values = self.is_cast && (are_integers || old == new || is_widening(old, new));
+        let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
+        let child = catalog.tags().tables(Tag::DerivedFrom(table.id)).find(|child| match child.fragmentation {
+            Fragmentation::Derived { parent, parent_column, direct: false, .. } => {
+                parent == table.id && (places_rows || parent_column == self.old.id)
+            }
+            _ => false,
+        });
+        let Some(child) = child.filter(|_| !keeps_values) else { return Ok(()) };
+        let (column, child) = (&self.old.name, &child.name);
+        Err(Error::unsupported(format!(
+            "cannot convert column \"{column}\" because table \"{child}\" is co-located by it"
+        ))
+        .hint(format!("Use ALTER TABLE {child} SET (colocate_with = none) first.")))
+    }
+
+    /// Returns true if the stored values and index entries remain valid.
+    fn keeps_storage(&self, catalog: &Catalog, table: &Table) -> bool {
+        // An external database has its own copy of the type.
+        let replicas = table.fragments.iter().flat_map(atoll_model::Fragment::all_replicas);
+        let mut sites =
+            replicas.flat_map(|site| catalog.sites().storage_sites(site)).filter_map(|id| catalog.sites().get(&id));
+        let is_embedded = sites.all(|site| site.engine == SiteEngine::Embedded);
+        let (old, new) = (&self.old, &self.new);
+        self.is_cast
+            && old.declared.map(|declared| declared.ty) == new.declared.map(|declared| declared.ty)
+            && old.collation == new.collation
+            && (old.ty == new.ty || (is_embedded && is_widening(&old.ty, &new.ty)))
+    }
+}
+
+/// Returns true if there is a built-in or user-defined assignment cast between two types.
+fn is_assignable(binder: &Binder<'_>, source: &Type, target: &Type) -> bool {
+    let schema = CatalogSchema::new(binder.definitions, binder.identity);
+    let types = (source.base().oid(), target.base().oid());
+    let mut casts = schema.user_operators().into_iter().flat_map(|defined| &defined.casts);
+    casts.any(|cast| cast.types == types && cast.context <= CastContext::Assignment)
+        || atoll_sql::bind::is_assignable(source, target)
+}
+
+/// Returns true if every value of `old` is a value of `new` with the same representation.
+fn is_widening(old: &SqlType, new: &SqlType) -> bool {
+    match (old, new) {
+        (SqlType::Text | SqlType::Varchar(_), SqlType::Text | SqlType::Varchar(None)) => true,
+        (SqlType::Varchar(Some(old)), SqlType::Varchar(Some(new))) => old <= new,
+        (SqlType::Numeric(Some(old)), SqlType::Numeric(Some(new))) => old.0 <= new.0 && old.1 == new.1,
+        (SqlType::Time(old), SqlType::Time(new))
+        | (SqlType::Timestamp(old), SqlType::Timestamp(new))
+        | (SqlType::TimestampTz(old), SqlType::TimestampTz(new)) => old.unwrap_or(6) <= new.unwrap_or(6),
+        _ => false,
+    }
+}
+
+/// Appends the steps for all type changes of a statement.
+pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], bound: &mut BoundDdl) -> Result<()> {
+    let mut affected = BTreeSet::new();
+    for (position, change) in changes.iter().enumerate() {
+        if changes[..position].iter().any(|other| other.old.id == change.old.id) {
+            return Err(Error::unsupported(format!("cannot alter type of column \"{}\" twice", change.old.name)));
+        }
+        for dependent in dependents::of(binder, &ObjectId::Column(table.id, change.old.id)) {
+            check_dependent(binder, &change.old, &dependent)?;
+            affected.insert(dependent);
+        }
+    }
+    let mut preview = CatalogPreview::new(binder, bound);
+    for change in changes {
+        sequence::follow_column_type(binder, table, &change.old, &change.new.ty, bound)?;
+    }
+    let (kept, rewritten): (Vec<_>, Vec<_>) = changes.iter().partition(|c| c.keeps_storage(binder.catalog, table));
+    kept.iter().for_each(|change| bound.alter(table, TableChange::SetType(change.new.clone())));
+    if rewritten.is_empty() {
+        return Ok(());
+    }
+    rewritten.iter().try_for_each(|change| change.check_keeps_parents(binder.catalog, table))?;
+    let (mut layout, mut retyped) = (rebuild::layout_of(table), table.clone());
+    for TypeChange { old, new, .. } in &rewritten {
+        for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
+            (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
+        }
+        layout.columns.push(new.clone());
+    }
+    validation::with_stored_path(binder, |binder| {
+        layout.indexes.iter_mut().try_for_each(|index| index::bind(binder, &retyped, index))
+    })?;
+    let values: Vec<_> = rewritten.iter().map(|change| (change.old.name.clone(), change.value.clone())).collect();
+    let role = if rewritten.iter().all(|change| change.is_cast) { CopyRole::Owner } else { CopyRole::Caller };
+    rebuild::rebuild(binder, table, layout, &values, role, bound);
+    let catalog = preview.after(bound)?.catalog;
+    for old in binder.catalog.placement().co_located_tables(table.id).iter().skip(1) {
+        if catalog.tables().get(&old.id).is_some_and(|new| new.fragmentation != old.fragmentation) {
+            let message =
+                format!("table \"{}\" is no longer co-located, because its parent's key has another type", old.name);
+            bound.warning("01000", message);
+        }
+    }
+    for dependent in &affected {
+        if let ObjectId::Constraint(id, name) = dependent
+            && let Some(table) = catalog.tables().get(id).filter(|table| validation::is_valid(table, name))
+        {
+            bound.steps.extend(validation::constraint(catalog, table, name, catalog.security().owner_of(table.id))?);
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a dependent that cannot be adapted to a new type.
+fn check_dependent(binder: &Binder<'_>, column: &Column, dependent: &ObjectId) -> Result<()> {
+    let (catalog, name) = (binder.catalog, &column.name);
+    let (usage, rule) = match dependent {
+        ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
+        ObjectId::Relation(id) if catalog.sequences().contains_key(id) => return Ok(()),
+        ObjectId::Column(id, generated) => {
+            let Some(generated) = catalog.objects().column_name(*id, *generated) else {
+                let message = format!("cannot alter column \"{name}\" because it is part of a partition key");
+                return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+            };
+            return Err(Error::unsupported("cannot alter type of a column used by a generated column")
+                .detail(format!("Column \"{name}\" is used by generated column \"{generated}\".")));
+        }
+        ObjectId::Relation(id) if !catalog.endpoints().contains_key(id) => ("by a view or rule", "rule _RETURN on "),
+        ObjectId::Trigger(..) => ("in a trigger definition", ""),
+        ObjectId::Policy(..) => ("in a policy definition", ""),
+        ObjectId::Routine(_) => ("by a function or procedure", ""),
+        _ => ("by an endpoint or consumer", ""),
+    };
+    Err(Error::unsupported(format!("cannot alter type of a column used {usage}"))
+        .detail(format!("{rule}{} depends on column \"{name}\"", object::describe(binder, dependent))))
+}

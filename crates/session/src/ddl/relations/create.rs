@@ -1,0 +1,305 @@
+//! Binds CREATE TABLE, CREATE TOPIC and CREATE MATERIALIZED VIEW.
+//!
+//! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
+//! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
+
+use super::{alter_constraint, not_null, topic, view};
+use crate::ddl::clauses::options::{self, TableOptions};
+use crate::ddl::clauses::{types, validation};
+use crate::ddl::steps::CatalogPreview;
+use crate::ddl::table_parts::{column, constraint, fragment, index, index_constraint, like, partition_key, placement};
+use crate::ddl::{Binder, BoundDdl, own_name};
+use atoll_model::{
+    BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
+    ObjectCommand, RelationName, Replication, Result, SiteEngine, SqlType, TableChange,
+};
+use atoll_sql::syntax::tree::{
+    Constraint, ConstraintKind, CreateTable, LikeOption, ObjectKind, PartitionStrategy, TableElement,
+};
+
+/// Binds the statement. If it has a query, `columns` holds the query's result columns.
+pub(crate) fn create_table(
+    binder: &Binder<'_>,
+    create: &CreateTable,
+    columns: Option<Vec<NewColumn>>,
+) -> Result<BoundDdl> {
+    reject_unsupported_clauses(create)?;
+    let mut warnings = vec![];
+    let mut bound = define(binder, create, columns, &mut warnings)?;
+    // The caller warns of the columns of a query.
+    for message in warnings.into_iter().filter(|_| create.query.is_none()) {
+        bound.warning("01000", message);
+    }
+    if let Some(method) = create.access_method.as_deref().filter(|method| *method != "heap") {
+        bound.warning("01000", format!("table access method \"{method}\" has no effect"));
+    }
+    for (constraint, _) in constraints(&create.elements).filter(|_| create.partition_of.is_none()) {
+        index_constraint::warn_of_immediate_primary_key(constraint, &mut bound);
+    }
+    let mut keys = create.partition_by.iter().flat_map(|partition_by| &partition_by.keys);
+    if keys.any(|key| key.collation.as_ref().is_some_and(|c| !matches!(c.name.as_str(), "C" | "POSIX" | "default"))) {
+        bound.warning("01000", "COLLATE has no effect: partition keys are compared with the collation C".into());
+    }
+    Ok(bound)
+}
+
+fn define(
+    binder: &Binder<'_>,
+    create: &CreateTable,
+    columns: Option<Vec<NewColumn>>,
+    warnings: &mut Vec<String>,
+) -> Result<BoundDdl> {
+    let name = if create.kind == ObjectKind::Topic {
+        own_name(binder, &create.name)?
+    } else {
+        binder.new_relation_name(&create.name, create.if_not_exists)?
+    };
+    let tag = match create.kind {
+        ObjectKind::Topic => "CREATE TOPIC",
+        ObjectKind::MaterializedView => "CREATE MATERIALIZED VIEW",
+        _ => "CREATE TABLE",
+    };
+    if create.if_not_exists && binder.catalog.names().contains_key(&name) {
+        return Ok(BoundDdl::skipped_existing(tag, &name));
+    }
+    let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
+    let adopted = options::adopted_table(&create.site_options)?;
+    if let Some(partition) = &create.partition_of {
+        let bound =
+            fragment::create_fragment(binder, &name, partition, create.partition_by.as_ref(), options, adopted)?;
+        let (table, _) = fragment::find(binder.catalog, &binder.relation_name(&partition.table)?)?;
+        return constrain_fragment(binder, &name, &table.name, &create.elements, bound);
+    }
+    let broker = topic::broker_topic_definition(binder, create, &options)?;
+    check_intervals(create.kind, &options)?;
+    // The columns of an existing MySQL table cannot hold more than the base types do.
+    let is_mysql =
+        |name: &String| binder.catalog.sites().named(name).is_some_and(|site| site.engine == SiteEngine::Mysql);
+    let is_mysql_table = adopted.is_some() && options.sites.iter().any(is_mysql);
+    let binder = &Binder { exact_types: binder.exact_types && !is_mysql_table, ..*binder };
+    let mut table = NewTable::new(&name, columns.unwrap_or_default());
+    add_columns(binder, &mut table, create)?;
+    warnings.extend(store_object_names(binder, &mut table, create, &options)?);
+    add_constraints(binder, &mut table, &create.elements)?;
+    types::narrow_key(binder.catalog, &mut table);
+    constraint::add_supporting_indexes(binder, &mut table);
+    index::bind_new_table(binder, &mut table)?;
+    let (retention, refresh) = (options.retention.flatten(), options.refresh.flatten());
+    if let Some(broker) = broker {
+        return Ok(topic::create_broker_topic(table, broker, retention));
+    }
+    let key =
+        create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key)).transpose()?;
+    placement::apply_placement(&mut table, key.as_ref(), options, binder.catalog)?;
+    table.may_start_unspread &= create.kind != ObjectKind::Topic;
+    if let Some(adopted) = adopted {
+        return adopt(binder, table, adopted, create.query.is_some());
+    }
+    let mut bound = BoundDdl::empty(tag);
+    if table.foreign_keys.iter().any(|key| key.parent.as_str() == BLOBS_TABLE) {
+        bound.apply(CatalogCommand::CreateBlobs);
+    }
+    let table = Box::new(table);
+    bound.apply(match (create.kind, &create.query) {
+        (ObjectKind::Topic, _) => CatalogCommand::CreateTopic { table, retention, broker: None },
+        (ObjectKind::MaterializedView, Some(query)) => view::create_materialized(binder, table, query, refresh)?,
+        _ => CatalogCommand::CreateTable(table),
+    });
+    annotate(binder, &name, create, &mut bound)?;
+    Ok(bound)
+}
+
+/// Adds the constraints of PARTITION OF to the steps that create the fragment.
+fn constrain_fragment(
+    binder: &Binder<'_>,
+    fragment: &str,
+    table: &RelationName,
+    elements: &[TableElement],
+    mut bound: BoundDdl,
+) -> Result<BoundDdl> {
+    let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
+    for (constraint, name) in constraints(elements) {
+        let (binder, table) = preview.table_after(&bound, table)?;
+        match (&constraint.kind, name.map(|name| column::find(table, name)).transpose()?) {
+            (ConstraintKind::NotNull, Some(own)) if own.not_null => {}
+            (ConstraintKind::NotNull, Some(own)) => {
+                not_null::add(&binder, table, Some(fragment), constraint, &own.name, &mut bound)?;
+            }
+            _ => alter_constraint::add(&binder, table, Some(fragment), constraint, name, &mut bound)?,
+        }
+    }
+    Ok(bound)
+}
+
+/// Returns true if an element only restricts rows. The other properties of a column belong to the whole table.
+fn has_only_constraints(element: &TableElement) -> bool {
+    use ConstraintKind as K;
+    match element {
+        TableElement::Column(own) => {
+            own.collation.is_none()
+                && !own.constraints.is_empty()
+                && !own
+                    .constraints
+                    .iter()
+                    .any(|clause| matches!(clause.kind, K::Default(_) | K::Generated(_) | K::Identity(_)))
+        }
+        TableElement::Constraint(_) => true,
+        TableElement::Like { .. } => false,
+    }
+}
+
+/// Records the storage parameters and the names of NOT NULL constraints of a new table, and the comments that it copies.
+fn annotate(binder: &Binder<'_>, name: &RelationName, create: &CreateTable, bound: &mut BoundDdl) -> Result<()> {
+    for change in constraints(&create.elements).filter_map(|(syntax, column)| not_null::naming(binder, syntax, column))
+    {
+        bound.cascade(CatalogCommand::AlterTable { table: name.clone(), change });
+    }
+    let mut parameters = options::pairs(&create.options);
+    parameters.retain(|(name, _)| options::is_storage_parameter(name));
+    if !parameters.is_empty() {
+        bound.cascade(CatalogCommand::AlterTable {
+            table: name.clone(),
+            change: TableChange::SetParameters(parameters),
+        });
+    }
+    for element in &create.elements {
+        if let TableElement::Like { table, options } = element
+            && like::includes(options, LikeOption::Comments)
+            && let Some(source) = binder.catalog.table(binder.relation_name(table)?)
+        {
+            bound.object(ObjectCommand::CopyComments { from: source.name.clone(), to: name.clone() });
+        }
+    }
+    Ok(())
+}
+
+fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
+    let CreateTable {
+        kind,
+        name: _,
+        persistence: _,
+        if_not_exists: _,
+        of_type,
+        partition_of,
+        elements,
+        inherits,
+        partition_by: _,
+        access_method: _,
+        options: _,
+        on_commit: _,
+        tablespace: _,
+        site_options,
+        query,
+    } = create;
+    Err(if of_type.is_some() {
+        Error::unsupported("CREATE TABLE … OF is not supported")
+    } else if !inherits.is_empty() {
+        Error::unsupported("table inheritance is not supported").hint("Use PARTITION BY to split a table.")
+    } else if partition_of.is_some() && !elements.iter().all(has_only_constraints) {
+        Error::unsupported("a fragment cannot have its own column options other than constraints")
+            .hint("Declare them on its table.")
+    } else if *kind == ObjectKind::Topic && (query.is_some() || !site_options.is_empty()) {
+        Error::unsupported("cannot create a topic from a query or an existing table")
+    } else {
+        return Ok(());
+    })
+}
+
+/// Rejects an interval option that applies only to another kind of table.
+fn check_intervals(kind: ObjectKind, options: &TableOptions) -> Result<()> {
+    let message = if options.retention.is_some() && kind != ObjectKind::Topic {
+        "option \"retention\" is valid only for topics"
+    } else if options.refresh.is_some() && kind != ObjectKind::MaterializedView {
+        "option \"refresh\" is valid only for materialized views"
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorKind::InvalidParameterValue, message))
+}
+
+fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) -> Result<()> {
+    for element in &create.elements {
+        match element {
+            TableElement::Column(definition) => {
+                column::append(&mut table.columns, column::define(binder, &table.name, definition)?)?;
+            }
+            TableElement::Like { table: source, options } => {
+                like::copy_definition(binder, table, &binder.relation_name(source)?, options)?;
+            }
+            TableElement::Constraint(_) => {}
+        }
+    }
+    if create.kind == ObjectKind::Topic { add_event_columns(table) } else { Ok(()) }
+}
+
+/// Gives the type `text` to the columns that cannot hold object IDs, and returns a warning for each.
+fn store_object_names(
+    binder: &Binder<'_>,
+    table: &mut NewTable,
+    create: &CreateTable,
+    options: &TableOptions,
+) -> Result<Vec<String>> {
+    let affects_all =
+        create.kind == ObjectKind::Topic || matches!(options.replication, Some(Replication::Leaderless(_)));
+    let with_bounds = create.partition_by.as_ref().filter(|by| by.strategy != PartitionStrategy::Hash);
+    let key = with_bounds.map(placement::partition_columns).transpose()?.unwrap_or_default();
+    let columns = table.columns.iter_mut().filter(|column| affects_all || key.contains(&column.name));
+    columns.filter_map(|column| types::store_names(binder, column).transpose()).collect()
+}
+
+/// Adds the columns that every topic has. They come last, so that an INSERT without a column list can omit them.
+fn add_event_columns(table: &mut NewTable) -> Result<()> {
+    for (name, ty, default) in [(EVENT_ID, SqlType::Uuid, "uuidv7()"), (EVENT_AT, SqlType::TimestampTz(None), "now()")]
+    {
+        let column = NewColumn { not_null: true, default: Some(default.to_owned()), ..column::plain(name, ty) };
+        column::append(&mut table.columns, column)?;
+    }
+    constraint::set_primary_key(table, None, vec![EVENT_ID.to_owned()])
+}
+
+/// Returns each constraint, with the column in whose definition it was written.
+fn constraints(elements: &[TableElement]) -> impl Iterator<Item = (&Constraint, Option<&str>)> {
+    elements.iter().flat_map(|element| {
+        let (constraints, column) = match element {
+            TableElement::Column(column) => (column.constraints.as_slice(), Some(column.name.name.as_str())),
+            TableElement::Constraint(constraint) => (std::slice::from_ref(&**constraint), None),
+            TableElement::Like { .. } => ([].as_slice(), None),
+        };
+        constraints.iter().map(move |constraint| (constraint, column))
+    })
+}
+
+fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<()> {
+    for (constraint, column) in constraints(elements) {
+        if let ConstraintKind::NotNullColumn(name) = &constraint.kind {
+            not_null::declare(table, name)?;
+        }
+        if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, column)? {
+            constraint::add(binder, table, constraint)?;
+        }
+    }
+    Ok(())
+}
+
+/// Binds the adoption of a table that already exists at its site, as a single fragment.
+fn adopt(binder: &Binder<'_>, mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundDdl> {
+    let reject = |message: &'static str| Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+    if has_query {
+        return reject("cannot create an adopted table from a query");
+    }
+    if table.fragments.is_some() || table.replicas != 1 {
+        return reject("adopted table must have exactly one fragment and one replica");
+    }
+    if table.fragmentation == NewFragmentation::Default {
+        table.fragmentation = NewFragmentation::Replicated;
+    }
+    table.adopted = Some(adopted);
+    // The external database has not enforced these constraints on the existing rows.
+    let checks = table.checks.iter().map(|(name, expression)| {
+        validation::check(binder.catalog, &table.name, &binder.identity.current_user, name, expression)
+    });
+    let checks = checks.collect::<Result<Vec<_>>>()?;
+    let mut bound = BoundDdl::single("CREATE TABLE", CatalogCommand::CreateTable(Box::new(table)));
+    bound.steps.extend(checks);
+    Ok(bound)
+}

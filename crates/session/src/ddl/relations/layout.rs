@@ -1,0 +1,201 @@
+//! Binds changes of a table's fragmentation, allocation and replication.
+//!
+//! Invariant: the request has only what the statement says. The catalog derives the rest from the current layout.
+
+use crate::ddl::admin::dependents;
+use crate::ddl::clauses::leaderless;
+use crate::ddl::clauses::options::{self, TableOptions, invalid};
+use crate::ddl::table_parts::{column, fragment, placement};
+use crate::ddl::{Binder, names, object, undefined_table, user_relation_name};
+use atoll_model::{
+    BLOBS_TABLE, Conflict, Error, ErrorKind, Fragmentation, LayoutRequest, NewFragment, NewFragmentation, ObjectId,
+    Replication, Result, SYSTEM_SCHEMA, Table,
+};
+use atoll_query::references;
+use atoll_query::schema::Definitions;
+use atoll_sql::syntax::tree::{
+    ChangeLayout, ObjectKind, ObjectName, PartitionBy, PartitionDefinition, PartitionStrategy, Partitioning,
+    QualifiedName,
+};
+use std::sync::Arc;
+
+/// The options of CREATE TABLE that a layout change accepts, apart from the leaderless ones.
+const OPTIONS: [&str; 10] = [
+    "fragments",
+    "replicas",
+    "sites",
+    "replication",
+    "quorum",
+    "failures",
+    "election",
+    "on_replica_down",
+    "colocate_with",
+    "colocate_on",
+];
+
+/// Resolves a table whose layout the current role may change.
+pub(crate) fn owned_table(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<Arc<Table>> {
+    let is_named = |table: &&Arc<Table>| is_internal(table) && *name == names::public_name(&table.name);
+    if let Some(table) = binder.catalog.tables().values().find(is_named).filter(|_| kind == ObjectKind::Table) {
+        return object::check_owner(binder, &ObjectId::Relation(table.id)).map(|()| table.clone());
+    }
+    let resolved = user_relation_name(binder, name)?;
+    let table = binder.catalog.table(&resolved);
+    let object = match kind {
+        ObjectKind::Table if resolved.as_str() == BLOBS_TABLE => {
+            ObjectId::Relation(table.ok_or_else(|| undefined_table(&resolved))?.id)
+        }
+        ObjectKind::Table => object::relation(binder, name)?,
+        _ => object::resolve(binder, kind, &ObjectName::Plain(name.clone()))?,
+    };
+    object::check_owner(binder, &object)?;
+    table.cloned().ok_or_else(|| match object {
+        ObjectId::Fragment(..) => {
+            Error::unsupported("cannot alter a fragment separately from its table").hint("Use MOVE FRAGMENT.")
+        }
+        _ => Error::new(ErrorKind::WrongObjectType, format!("\"{resolved}\" is not a table")),
+    })
+}
+
+/// Returns true for a system table whose only valid layout change is to become a default table.
+fn is_internal(table: &Table) -> bool {
+    table.name.starts_with(SYSTEM_SCHEMA) && table.name.as_str() != BLOBS_TABLE
+}
+
+/// Returns the request, and whether the statement waits for the change.
+pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) -> Result<(LayoutRequest, bool)> {
+    let (mut wait, mut detaches, mut common, mut own) = (true, false, vec![], vec![]);
+    let mut on_default_groups = false;
+    for (name, value) in options::pairs(&change.options) {
+        match name.as_str() {
+            "replication" if value.eq_ignore_ascii_case("default") => on_default_groups = true,
+            "wait" => wait = options::parse_boolean(&name, &value)?,
+            "colocate_with" if value.trim_matches('"').eq_ignore_ascii_case("none") => detaches = true,
+            option if OPTIONS.contains(&option) => common.push((name, value)),
+            option if options::OPTIONS.contains(&option) => own.push((name, value)),
+            _ => {
+                options::parse_table_options(&[(name.clone(), value)], None)?;
+                return Err(invalid(format!("option \"{name}\" cannot be combined with a layout change"))
+                    .hint("Set it in a separate statement."));
+            }
+        }
+    }
+    let options = options::parse_table_options(&common, None)?;
+    let mut request = LayoutRequest {
+        replication: replication(binder, table, &options, &own)?,
+        on_default_groups,
+        fragments: options.fragments,
+        replicas: options.replicas,
+        sites: options.sites,
+        group: options.group,
+        on_replica_down: options.on_replica_down,
+        ..LayoutRequest::default()
+    };
+    let is_derived = matches!(table.fragmentation, Fragmentation::Derived { .. });
+    request.fragmentation = match (options.colocate_with.zip(options.colocate_on), &change.partitioning) {
+        (Some((parent, _)), _) if parent.starts_with(SYSTEM_SCHEMA) => {
+            return Err(invalid("cannot co-locate with a system table"));
+        }
+        (Some((parent, column)), None) if !detaches && request == LayoutRequest::default() => {
+            Some(NewFragmentation::Derived { parent: table.name.sibling(&parent), column })
+        }
+        (Some(_), _) => return Err(invalid("cannot specify a layout for a co-located table, which has its parent's")),
+        (None, Some(Partitioning::By(key, partitions))) => {
+            let (scheme, declared) = partitioning(binder, table, key, partitions)?;
+            request.declared = declared;
+            Some(scheme)
+        }
+        (None, Some(Partitioning::None)) => Some(NewFragmentation::Replicated),
+        (None, None) => (detaches && is_derived).then_some(NewFragmentation::Default),
+    };
+    if is_internal(table) && request != (LayoutRequest { on_default_groups: true, ..LayoutRequest::default() }) {
+        let message = format!("permission denied: \"{}\" is a system table", table.name);
+        return Err(Error::new(ErrorKind::InsufficientPrivilege, message)
+            .hint("The only valid layout change is SET (replication = 'default')."));
+    }
+    if request.fragmentation.is_some() {
+        check_partitions_unused(binder, table)?;
+    }
+    Ok((request, wait))
+}
+
+/// Returns the requested protocol. A leaderless table keeps the options that are not in `own`.
+fn replication(
+    binder: &Binder<'_>,
+    table: &Table,
+    options: &TableOptions,
+    own: &[(String, String)],
+) -> Result<Option<Replication>> {
+    match (options.replication.as_ref().unwrap_or(&table.replication), own.first()) {
+        (Replication::Leaderless(_), first) if first.is_some() || options.replication.is_some() => {}
+        (_, Some((name, _))) => return Err(invalid(format!("option \"{name}\" requires replication = 'leaderless'"))),
+        (_, None) => return Ok(options.replication.clone()),
+    }
+    let mut settings = leaderless::apply_options(table.leaderless().cloned().unwrap_or_default(), own, binder.catalog)?;
+    if settings.conflict != Conflict::Crdt {
+        settings.merged.clear();
+    }
+    let target = Table { replication: Replication::Leaderless(Box::new(settings)), ..table.clone() };
+    check_mergeable(binder.definitions, &target)?;
+    target.check_object_ids(binder.catalog)?;
+    Ok(Some(target.replication))
+}
+
+/// Rejects the CHECK constraints of a leaderless table that merged writes could violate.
+pub(crate) fn check_mergeable(definitions: &Arc<Definitions>, table: &Table) -> Result<()> {
+    table.checks.iter().try_for_each(|check| {
+        let read = references::dependencies(definitions, &ObjectId::Constraint(table.id, check.name.clone()));
+        let mut columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
+        columns.retain(|column| read.contains(&ObjectId::Column(table.id, *column)));
+        atoll_model::check_mergeable(table, &check.name, &columns)
+    })
+}
+
+fn partitioning(
+    binder: &Binder<'_>,
+    table: &Table,
+    key: &PartitionBy,
+    partitions: &[PartitionDefinition],
+) -> Result<(NewFragmentation, Vec<NewFragment>)> {
+    if key.keys.iter().any(|key| key.collation.is_some()) {
+        return Err(Error::unsupported("COLLATE is not supported in partition keys, which use the collation C"));
+    }
+    let names = placement::partition_columns(key)?;
+    let ids = names.iter().map(|name| Ok(column::find(table, name)?.id)).collect::<Result<Vec<_>>>()?;
+    let (scheme, fragmentation) = match (key.strategy, ids.len()) {
+        (PartitionStrategy::Hash, _) => (NewFragmentation::Hash(names), Fragmentation::Hash(ids)),
+        (PartitionStrategy::Range, _) => (NewFragmentation::Range(names), Fragmentation::Range(ids)),
+        (PartitionStrategy::List, 1) => (NewFragmentation::List(names.concat()), Fragmentation::List(ids[0])),
+        (PartitionStrategy::List, _) => {
+            let message = "cannot use \"list\" partition strategy with more than one column";
+            return Err(Error::new(ErrorKind::InvalidObjectDefinition, message));
+        }
+    };
+    let target = Table { fragmentation, ..table.clone() };
+    target.check_object_ids(binder.catalog)?;
+    let declare = |PartitionDefinition { name, bound, options, tablespace }: &PartitionDefinition| {
+        binder.check_create(table.name.schema())?;
+        let options = options::pairs(options);
+        if options.iter().any(|(option, _)| option != "sites") {
+            return Err(invalid("only the option \"sites\" is valid for a partition"));
+        }
+        let sites = options::parse_table_options(&options, tablespace.as_deref())?.sites;
+        Ok(NewFragment::new(name, fragment::bounds(binder, &target, bound)?, sites))
+    };
+    Ok((scheme, partitions.iter().map(declare).collect::<Result<_>>()?))
+}
+
+/// Checks that nothing refers to a declared fragment, because the change drops them all.
+fn check_partitions_unused(binder: &Binder<'_>, table: &Table) -> Result<()> {
+    for own in table.fragments.iter().filter(|own| binder.catalog.fragment(table.name.sibling(&own.name)).is_some()) {
+        if let Some(dependent) = dependents::of(binder, &ObjectId::Fragment(table.id, own.name.clone())).first() {
+            let message = format!("cannot replace partition \"{}\" because other objects depend on it", own.name);
+            return Err(Error::new(ErrorKind::DependentObjects, message).detail(format!(
+                "{} depends on table {}",
+                object::describe(binder, dependent),
+                own.name
+            )));
+        }
+    }
+    Ok(())
+}

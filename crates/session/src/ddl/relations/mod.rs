@@ -1,0 +1,15 @@
+//! Binds the statements that create and alter tables, partitions, topics and views.
+
+pub(super) mod alter;
+mod alter_column;
+mod alter_constraint;
+mod alter_options;
+mod column_type;
+pub(super) mod create;
+pub(super) mod import;
+pub(crate) mod layout;
+mod not_null;
+mod partition;
+pub(super) mod partition_member;
+pub(super) mod topic;
+pub(super) mod view;

@@ -1,0 +1,444 @@
+//! Binds ATTACH PARTITION and DETACH PARTITION. A fragment is not a table, so both copy its rows.
+//!
+//! Invariant: the rows, indexes, constraints and triggers of the partition survive. It must have no other dependents.
+
+use super::{alter_constraint, partition_member};
+use crate::ddl::admin::cascade;
+use crate::ddl::clauses::validation;
+use crate::ddl::names::{column_names, wrong_kind};
+use crate::ddl::steps::CatalogPreview;
+use crate::ddl::table_parts::table_constraint::TableConstraint;
+use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild};
+use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
+    NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationId, RelationName, Result, RuleChange, Table,
+    TableChange, Trigger, TriggerPartition,
+};
+use atoll_query::system::Relations as _;
+use atoll_query::system::definitions::has_declared_fragments;
+use atoll_sql::syntax::tree::{
+    Expr, ExprKind, LikeOption, ObjectKind, ObjectName, Partition, QualifiedName, Query, Select,
+};
+use atoll_sql::syntax::{build, parse_expression};
+
+/// Attaches a table to the fragment `parent`, or else to `table`.
+pub(super) fn attach(
+    binder: &Binder<'_>,
+    table: &Table,
+    parent: Option<usize>,
+    partition: &Partition,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let catalog = binder.catalog;
+    let object = object::resolve(binder, ObjectKind::Table, &ObjectName::Plain(partition.table.clone()))?;
+    object::check_owner(binder, &object)?;
+    let name = binder.relation_name(&partition.table)?;
+    let is_attached = || Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is already a partition"));
+    let child = catalog.table(&name).ok_or_else(is_attached)?;
+    let bounds = fragment::bounds(binder, &table.level(parent), &partition.bound)?;
+    check_can_attach(catalog, table, child)?;
+    check_columns(table, child)?;
+    let is_own = |member: &str| !is_inherited(catalog, table, parent, child, member);
+    check_gains_no_privileges(binder, table, child, is_own)?;
+    if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
+        bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
+    }
+    let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
+    let sites = catalog.allocations().get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
+    let sites = sites.map(|site| catalog.sites().name_of(*site)).collect();
+    // The keys of the child must name the hidden columns of the table.
+    let (mut layout, mut added) = (Table::clone(child), vec![]);
+    for own in layout.columns.iter_mut().filter(|own| own.key_expression().is_some()) {
+        own.name = partition_key::find_or_add(table, partition_key::copy(own), &mut added);
+    }
+    added.into_iter().for_each(|own| bound.alter(table, TableChange::AddColumn(own)));
+    let is_partitioned = child.fragments.is_empty() || has_declared_fragments(catalog, child);
+    let fragment = NewFragment {
+        parent: parent.map(|position| table.fragments[position].name.clone()),
+        key: declared_key(&layout, None).filter(|_| is_partitioned),
+        ..NewFragment::new(&staging, bounds, sites)
+    };
+    bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+    let staged = |fragment: &Fragment| staging_fragment(binder, child, fragment);
+    if is_partitioned {
+        for mut fragment in subpartitions(catalog, &layout, None, staged) {
+            fragment.parent.get_or_insert_with(|| staging.to_string());
+            bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+        }
+    }
+    bound.steps.push(DdlStep::Copy {
+        source: name.clone(),
+        statement: rebuild::copy(binder, table, &name, &table.name, &[]),
+        staging: None,
+        role: crate::ddl::CopyRole::Owner,
+    });
+    bound.steps.push(check_all_arrived(catalog, &name, &staging));
+    cascade::drop_with_dependents(&preview.after(bound)?, std::slice::from_ref(&object), false, bound)
+        .map_err(|error| with_dependents("attach", &name, error))?;
+    bound.object(ObjectCommand::Rename {
+        object: ObjectId::Fragment(table.id, staging.to_string()),
+        name: name.to_string(),
+    });
+    let text = catalog.objects().comment_on(&object).map(str::to_owned);
+    bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, name.to_string()), text });
+    for own in child.fragments.partitions().filter(|_| is_partitioned) {
+        let text = catalog.objects().comment_on(&ObjectId::Fragment(child.id, own.name.clone())).map(str::to_owned);
+        bound.object(ObjectCommand::Rename {
+            object: ObjectId::Fragment(table.id, staged(own)),
+            name: own.name.clone(),
+        });
+        bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, own.name.clone()), text });
+    }
+    // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint.
+    for own in column::visible(child).filter(|own| own.not_null) {
+        let (binder, table) = preview.table_after(bound, &table.name)?;
+        if !column::find(table, &own.name)?.not_null {
+            let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
+            let owner = binder.catalog.security().owner_of(table.id);
+            alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
+        }
+    }
+    for trigger in catalog.triggers().of(child.id) {
+        copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
+    }
+    copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
+}
+
+/// Returns the PARTITION BY clause of a fragment, or else of the table.
+fn declared_key(table: &Table, fragment: Option<usize>) -> Option<NewFragmentation> {
+    let key = table.partition_key(fragment);
+    let names = column_names(table, key.columns());
+    match key {
+        Fragmentation::List(_) => Some(NewFragmentation::List(names.concat())),
+        Fragmentation::Range(_) => Some(NewFragmentation::Range(names)),
+        Fragmentation::Hash(_) => Some(NewFragmentation::Hash(names)),
+        Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. } => None,
+    }
+}
+
+/// Returns a free name for a fragment while it exists in two tables.
+fn staging_fragment(binder: &Binder<'_>, table: &Table, fragment: &Fragment) -> String {
+    rebuild::staging_name(binder, &table.name.sibling(&fragment.id.0.to_string())).to_string()
+}
+
+/// Defines copies of the fragments under `top`, parents first. The direct partitions of `top` get no parent.
+fn subpartitions(
+    catalog: &Catalog,
+    table: &Table,
+    top: Option<usize>,
+    name_of: impl Fn(&Fragment) -> String,
+) -> Vec<NewFragment> {
+    let fragments = &table.fragments;
+    let define = |position: usize| {
+        let own = &fragments[position];
+        let sites = own.replicas.iter().filter(|site| !catalog.sites().is_default_group(**site));
+        let sites = sites.map(|site| catalog.sites().name_of(*site)).collect();
+        NewFragment {
+            parent: fragments.parent(position).filter(|at| Some(*at) != top).map(|at| name_of(&fragments[at])),
+            key: declared_key(table, Some(position)),
+            ..NewFragment::new(&name_of(own), own.bounds.own().clone(), sites)
+        }
+    };
+    fragments.descendants(top).filter(|at| fragments[*at].bounds.salted_key().is_none()).map(define).collect()
+}
+
+/// Returns true if a constraint of `child` equals the one of that name which applies to its new parent.
+fn is_inherited(catalog: &Catalog, table: &Table, parent: Option<usize>, child: &Table, name: &str) -> bool {
+    let definition = |owner: &Table| {
+        let (check, key) =
+            (owner.checks.iter().find(|own| own.name == name), owner.foreign_keys.iter().find(|own| own.name == name));
+        let condition = check.and_then(|own| partition_member::without_guards(owner, name, &own.expression));
+        (condition, key.and_then(|own| declaration(catalog, owner, own).ok()))
+    };
+    let own = definition(child);
+    (own.0.is_some() || own.1.is_some()) && table.applies_to(name, parent) && own == definition(table)
+}
+
+/// Returns true if `table` has a constraint of that name which applies to all its fragments.
+fn is_shared(table: &Table, name: &str) -> bool {
+    table.has_constraint(name) && table.partition_member(name).is_none()
+}
+
+/// Checks that the selected indexes and constraints of `child` bring no code that would run as another owner.
+fn check_gains_no_privileges(
+    binder: &Binder<'_>,
+    table: &Table,
+    child: &Table,
+    is_selected: impl Fn(&str) -> bool,
+) -> Result<()> {
+    let owner = binder.catalog.security().owner_of(table.id);
+    if binder.catalog.security().has_privileges_of_role(binder.catalog.security().owner_of(child.id), owner) {
+        return Ok(());
+    }
+    // The actions of foreign keys fire triggers as the table's owner.
+    if let Some(trigger) = binder.catalog.triggers().of(child.id).first() {
+        let name = trigger.declared_name();
+        return Err(Error::unsupported(format!("cannot attach partition \"{}\" of another owner", child.name))
+            .detail(format!("Trigger \"{name}\" could run with the privileges of role \"{owner}\"."))
+            .hint("If you trust the trigger, give both tables the same owner."));
+    }
+    let may_run_code = |object: &ObjectId| match object {
+        ObjectId::Type(id) => {
+            !binder.catalog.types().get(id).is_some_and(|ty| matches!(ty.kind, atoll_model::TypeKind::Enum(_)))
+        }
+        other => matches!(other, ObjectId::Routine(_)),
+    };
+    for (object, used) in binder.definitions.text_dependencies() {
+        if let ObjectId::Index(id, name) | ObjectId::Constraint(id, name) = object
+            && *id == child.id
+            && is_selected(name)
+            && used.iter().any(may_run_code)
+        {
+            return Err(Error::unsupported(format!("cannot attach partition \"{}\" of another owner", child.name))
+                .detail(format!("The expression of \"{name}\" would run with the privileges of role \"{owner}\"."))
+                .hint("If you trust the expression, give both tables the same owner."));
+        }
+    }
+    Ok(())
+}
+
+fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<()> {
+    if child.id == table.id {
+        return Err(Error::new(ErrorKind::DuplicateTable, "circular inheritance not allowed"));
+    }
+    if child.name.schema() != table.name.schema() {
+        return Err(Error::unsupported("a partition must be in the schema of its table"));
+    }
+    if !catalog.row_security().policies_of(child.id).is_empty() {
+        return Err(Error::unsupported("a fragment cannot have its own policies"));
+    }
+    check_can_copy(catalog, table).and(check_can_copy(catalog, child))
+}
+
+fn check_can_copy(catalog: &Catalog, table: &Table) -> Result<()> {
+    if table.leaderless().is_some() {
+        let message = format!("cannot attach or detach a partition because table \"{}\" is leaderless", table.name);
+        return Err(Error::unsupported(message));
+    }
+    atoll_model::check_can_rebuild(catalog, table)
+}
+
+fn check_columns(table: &Table, child: &Table) -> Result<()> {
+    let mismatch = |message: String| Err(Error::new(ErrorKind::DatatypeMismatch, message));
+    if let Some(extra) = column::visible(child).find(|column| table.position_of(&column.name).is_none()) {
+        return mismatch(format!(
+            "table \"{}\" contains column \"{}\" not found in parent \"{}\"",
+            child.name, extra.name, table.name
+        ));
+    }
+    for column in column::visible(table) {
+        let name = &column.name;
+        match column::find(child, name) {
+            Err(_) => return mismatch(format!("child table is missing column \"{name}\"")),
+            Ok(own)
+                if own.ty.exact() != column.ty.exact()
+                    || own.declared.map(|d| d.ty) != column.declared.map(|d| d.ty) =>
+            {
+                return mismatch(format!("child table \"{}\" has different type for column \"{name}\"", child.name));
+            }
+            Ok(own) if (&own.collation, &own.expression) != (&column.collation, &column.expression) => {
+                return mismatch(format!("column \"{name}\" in child table has another collation or expression"));
+            }
+            Ok(own) if column.not_null && !own.not_null => {
+                return mismatch(format!("column \"{name}\" in child table must be marked NOT NULL"));
+            }
+            Ok(_) => {}
+        }
+    }
+    let mut shared = table.checks.iter().filter(|check| table.partition_member(&check.name).is_none());
+    match shared
+        .find(|check| !child.checks.iter().any(|own| (&own.name, &own.expression) == (&check.name, &check.expression)))
+    {
+        Some(check) => mismatch(format!("child table is missing constraint \"{}\"", check.name)),
+        None => Ok(()),
+    }
+}
+
+/// Returns a step that fails if some of the copied rows were placed in other fragments.
+fn check_all_arrived(catalog: &Catalog, source: &RelationName, fragment: &RelationName) -> DdlStep {
+    let count = |name| {
+        let query =
+            build::select([build::call("count", [build::integer(1)])], build::table(table_name(catalog, name)), None);
+        Expr::from(ExprKind::Subquery(Box::new(query)))
+    };
+    let filter = Some(build::binary(count(source), "<>", count(fragment)));
+    let query =
+        Query::from(Select { targets: build::targets([build::integer(1)]), filter, ..Select::default() }).into();
+    let message = format!("partition constraint of relation \"{source}\" is violated by some row");
+    DdlStep::Check { locked_tables: vec![], query, owner: None, error: Error::new(ErrorKind::CheckViolation, message) }
+}
+
+fn with_dependents(verb: &str, name: &str, error: Error) -> Error {
+    let Some(detail) = error.detail_text().filter(|_| error.kind() == ErrorKind::DependentObjects) else {
+        return error;
+    };
+    Error::unsupported(format!("cannot {verb} partition \"{name}\" while other objects depend on it")).detail(detail)
+}
+
+/// Detaches a partition of the fragment `parent`, or else of `table`.
+pub(super) fn detach(
+    binder: &Binder<'_>,
+    table: &Table,
+    parent: Option<usize>,
+    name: &QualifiedName,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (catalog, object, name) = (binder.catalog, object::relation(binder, name)?, binder.relation_name(name)?);
+    let found = catalog.fragment(&name).filter(|(own, at)| own.id == table.id && own.fragments.parent(*at) == parent);
+    let Some((_, position)) = found else {
+        let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", table.level(parent).name);
+        return Err(Error::new(ErrorKind::UndefinedTable, message));
+    };
+    if catalog.topics().contains_key(&table.id) {
+        return Err(wrong_kind(&table.name, "table"));
+    }
+    check_can_copy(catalog, table)?;
+    let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
+    let sites = table.fragments[position].replicas.iter().map(|site| catalog.sites().name_of(*site)).collect();
+    let fragmentation = declared_key(table, Some(position)).unwrap_or(NewFragmentation::Replicated);
+    let mut new = NewTable { fragmentation, sites, ..NewTable::new(&staging, vec![]) };
+    like::copy_definition(
+        binder,
+        &mut new,
+        &table.name,
+        &[(LikeOption::Defaults, true), (LikeOption::Generated, true)],
+    )?;
+    let keys: Vec<_> =
+        table.fragments.subtree(position).flat_map(|at| table.partition_key(Some(at)).columns()).collect();
+    new.columns
+        .extend(table.columns.iter().filter(|own| own.hidden && keys.contains(&&own.id)).map(partition_key::copy));
+    let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names().contains_key(&name.sibling(key)));
+    new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
+    cascade::drop_members(binder, object, bound).map_err(|error| with_dependents("detach", &name, error))?;
+    bound.apply(CatalogCommand::CreateTable(Box::new(new)));
+    for own in &table.fragments[table.fragments.descendants(Some(position))] {
+        let object = ObjectId::Fragment(table.id, own.name.clone());
+        bound.object(ObjectCommand::Rename { object, name: staging_fragment(binder, table, own) });
+    }
+    for fragment in subpartitions(catalog, table, Some(position), |own| own.name.clone()) {
+        bound.cascade(CatalogCommand::CreateFragment { table: staging.clone(), fragment });
+    }
+    bound.steps.push(DdlStep::Copy {
+        source: name.clone(),
+        statement: rebuild::copy(binder, table, &name, &staging, &[]),
+        staging: None,
+        role: crate::ddl::CopyRole::Owner,
+    });
+    bound.alter(table, TableChange::DetachFragment(name.to_string()));
+    check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
+    bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
+    bound.cascade(CatalogCommand::SetOwner {
+        relation: name.clone(),
+        owner: catalog.security().owner_of(table.id).to_owned(),
+    });
+    let (_, detached) = preview.table_after(bound, &name)?;
+    for trigger in catalog.triggers().of(table.id) {
+        if table.is_within(trigger.fragment().and_then(|own| table.fragments.position_of(own)), &name) {
+            copy_trigger(trigger, table, detached, trigger.fragment().filter(|own| *own != name.as_str()), bound)?;
+        }
+    }
+    let applies = |member: &str| {
+        let is_below = table.constrained_fragments(member).is_some_and(|own| table.is_within(Some(own.start), &name));
+        table.primary_key.as_deref() != Some(member) && (is_below || table.applies_to(member, Some(position)))
+    };
+    copy_members(&preview.after(bound)?, table, applies, &name, None, bound)
+}
+
+/// Appends the steps that fail if a row has lost its parent with the detached partition.
+fn check_unreferenced(catalog: &Catalog, table: &Table, partition: &str, bound: &mut BoundDdl) -> Result<()> {
+    for (child, key) in catalog.tags().references_to(table.id) {
+        let mut step = validation::constraint(catalog, child, &key.name, catalog.security().owner_of(child.id))?;
+        if let Some(DdlStep::Check { error, .. }) = &mut step {
+            let message =
+                format!("removing partition \"{partition}\" violates foreign key constraint \"{}\"", key.name);
+            *error = Error::new(ErrorKind::ForeignKeyViolation, message).table(&child.name).constraint(&key.name);
+        }
+        bound.steps.extend(step);
+    }
+    Ok(())
+}
+
+/// Adds a trigger of `source` to the table `target`, or to only its `fragment`.
+fn copy_trigger(
+    trigger: &Trigger,
+    source: &Table,
+    target: &Table,
+    fragment: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (name, columns) = (trigger.declared_name(), column_names(source, &trigger.columns));
+    let copy = Trigger {
+        id: RelationId(0),
+        name: name.clone(),
+        columns: columns.iter().map(|own| column::find(target, own).map(|own| own.id)).collect::<Result<_>>()?,
+        referenced_table: trigger.referenced_table.filter(|id| *id != source.id),
+        partition: fragment.map(|own| TriggerPartition { fragment: own.to_owned(), name: name.clone() }),
+        ..trigger.clone()
+    };
+    bound.cascade(CatalogCommand::Rule(target.name.clone(), RuleChange::PutTrigger(Box::new(copy))));
+    Ok(())
+}
+
+/// Returns true if `table` has a declared fragment of this name.
+fn has_partition(catalog: &Catalog, table: &RelationName, name: &str) -> bool {
+    catalog.fragment(table.sibling(name)).is_some_and(|(owner, _)| owner.name == *table)
+}
+
+/// Adds the selected indexes and constraints of `source` to the table `target`, or to only its `fragment`.
+/// Those of a subpartition stay with it.
+fn copy_members(
+    binder: &Binder<'_>,
+    source: &Table,
+    is_selected: impl Fn(&str) -> bool,
+    target: &RelationName,
+    fragment: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let mut preview = CatalogPreview::new(binder, bound);
+    let mut add = |name: &str, constraint: TableConstraint<'_>| {
+        let ((binder, table), is_valid) = (preview.table_after(bound, target)?, validation::is_valid(source, name));
+        let own = source.partition_member(name).map(|member| member.fragment.as_str());
+        let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
+        validation::with_stored_path(&binder, |binder| {
+            let validator = is_valid.then(|| binder.catalog.security().owner_of(table.id));
+            alter_constraint::add_resolved(binder, table, fragment, constraint, validator, bound)
+        })
+    };
+    // A member gets a generated name if a constraint of the whole target has its own.
+    let kept = |name: &str| {
+        let is_taken = binder.catalog.table(target).is_some_and(|table| is_shared(table, name));
+        (!is_taken).then(|| name.to_owned())
+    };
+    for name in source.index_names().filter(|name| is_selected(name)) {
+        let free = kept(name).filter(|name| !binder.catalog.names().contains_key(&target.sibling(name)));
+        let index = NewIndex::declare(free, partition_member::definition_of(source, name), source.has_constraint(name));
+        add(name, TableConstraint::Unique(index))?;
+    }
+    for check in source.checks.iter().filter(|check| is_selected(&check.name)) {
+        let condition = partition_member::without_guards(source, &check.name, &check.expression).unwrap_or_default();
+        add(&check.name, TableConstraint::Check { name: kept(&check.name), expr: &parse_expression(&condition)? })?;
+    }
+    for key in source.foreign_keys.iter().filter(|key| is_selected(&key.name)) {
+        let new = NewForeignKey { name: kept(&key.name), ..declaration(binder.catalog, source, key)? };
+        add(&key.name, TableConstraint::ForeignKey(new))?;
+    }
+    Ok(())
+}
+
+fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) -> Result<NewForeignKey> {
+    let ForeignKey { name, columns, parent, parent_columns, on_delete, on_update, options, deferral } = key.clone();
+    let parent =
+        catalog.tables().get(&parent).ok_or_else(|| Error::unsupported("a foreign key cannot reference a fragment"))?;
+    let (columns, parent_columns) = (column_names(table, &columns), column_names(parent, &parent_columns));
+    Ok(NewForeignKey {
+        name: Some(name),
+        columns,
+        parent: parent.name.clone(),
+        parent_columns,
+        on_delete,
+        on_update,
+        options,
+        deferral,
+    })
+}

@@ -1,0 +1,257 @@
+//! Binds the indexes and constraints of a single partition.
+//!
+//! Invariant: all fragments of a table have the same definition. An index or CHECK constraint of one fragment is
+//! therefore stored with the table, behind *guards*: conditions that test the fragment's bounds.
+
+use crate::ddl::clauses::validation;
+use crate::ddl::names::column_names;
+use crate::ddl::table_parts::index;
+use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name, undefined_table};
+use atoll_model::{
+    Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, ObjectId,
+    PartitionMember, RangeBound, Result, Table, TableChange, Value, choose_name,
+};
+use atoll_query::schema::DEFINITION_SETTINGS;
+use atoll_query::{datums, user_types};
+use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IsTest, QualifiedName};
+use atoll_sql::syntax::{build, parse_expression};
+
+/// Binds CREATE INDEX on a table or fragment.
+pub(crate) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<BoundDdl> {
+    let fragment = binder.relation_name(&create.table.name)?;
+    let Some((table, _)) = binder.catalog.fragment(&fragment) else { return index::create_index(binder, create) };
+    let mut on_table = create.clone();
+    on_table.table.name = table_name(binder.catalog, &table.name);
+    let mut bound = index::create_index(binder, &on_table)?;
+    for step in std::mem::take(&mut bound.steps) {
+        if let DdlStep::Apply(CatalogCommand::CreateIndex { index, .. }) = step {
+            let index = NewIndex { name: create.name.as_deref().map(str::to_owned), ..index };
+            validation::with_stored_path(binder, |binder| add_index(binder, table, &fragment, index, &mut bound))?;
+        }
+    }
+    Ok(bound)
+}
+
+/// Adds an index to one fragment, unless it inherits an equal one.
+pub(super) fn add_index(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: &str,
+    mut index: NewIndex,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    index::bind(binder, table, &mut index)?;
+    let mut definition = index.declared();
+    if let Some(name) = inherited_index(table, fragment, &definition) {
+        bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
+        return Ok(());
+    }
+    // Several fragments can each have a primary key.
+    definition.primary = false;
+    let (is_plain, has_one_key) =
+        (!definition.unique && !definition.is_exclusion(), table.fragmentation_positions().len() == 1);
+    let guards = match guards(binder.catalog, table, fragment) {
+        // Without guards, the index also covers the other fragments. That changes no result.
+        Err(_) if is_plain => vec![],
+        // Queries would rarely imply the guards on several columns, and so could not use the index.
+        Ok(_) if is_plain && !has_one_key => vec![],
+        other => other?,
+    };
+    let (count, own) = (guards.len(), definition.predicate.as_deref().map(parse_expression).transpose()?);
+    if count > 0 {
+        definition.predicate = Some(build::and(guards.into_iter().chain(own)).to_string());
+    }
+    let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
+    let label = if index.constraint { "key" } else { "idx" };
+    let name = index.name.unwrap_or_else(|| choose_name(fragment, &index.columns.join("_"), label, is_taken));
+    let index = NewIndex::declare(Some(name.clone()), definition, index.constraint);
+    validation::with_stored_path(binder, |binder| index::add(binder, table, index, bound))?;
+    assign(table, fragment, &name, count, bound);
+    Ok(())
+}
+
+/// Returns an index with this definition that a fragment inherits.
+fn inherited_index<'t>(table: &'t Table, fragment: &str, definition: &IndexDefinition<String>) -> Option<&'t String> {
+    let mut names = table.primary_key.iter().chain(table.valid_indexes().map(|index| &index.name));
+    names.find(|name| inherits(table, fragment, name) && definition_of(table, name) == *definition)
+}
+
+/// Returns true if an index or constraint applies to the parent of a fragment.
+fn inherits(table: &Table, fragment: &str, member: &str) -> bool {
+    table.applies_to(member, table.fragments.position_of(fragment).and_then(|own| table.fragments.parent(own)))
+}
+
+/// Returns the definition of a secondary index without its guards, or else that of the primary key.
+pub(super) fn definition_of(table: &Table, name: &str) -> IndexDefinition<String> {
+    let Some(index) = table.declared_indexes().find(|index| index.name == name) else {
+        return IndexDefinition::plain(&column_names(table, &table.key), true);
+    };
+    let mut definition = table.new_index(index).declared();
+    definition.predicate = definition.predicate.and_then(|text| without_guards(table, name, &text));
+    definition
+}
+
+/// Removes the guards from the condition of an index or constraint. Returns `None` if nothing else remains.
+pub(super) fn without_guards(table: &Table, name: &str, condition: &str) -> Option<String> {
+    let Some(member) = table.partition_member(name).filter(|member| member.guards > 0) else {
+        return Some(condition.to_owned());
+    };
+    let (mut operands, join): (_, fn(Vec<Expr>) -> ExprKind) = match parse_expression(condition).ok()?.kind {
+        ExprKind::And(operands) => (operands, ExprKind::And),
+        ExprKind::Or(operands) => (operands, ExprKind::Or),
+        _ => return None,
+    };
+    operands.drain(..member.guards.min(operands.len()));
+    let rest = if operands.len() > 1 { join(operands).into() } else { operands.pop()? };
+    Some(rest.to_string())
+}
+
+/// Binds ALTER INDEX … ATTACH PARTITION. The table's index already covers the fragment, so it replaces the `child`.
+pub(super) fn attach_index(table: &Table, parent: &str, child: &str, bound: &mut BoundDdl) -> Result<()> {
+    // The child was not stored if the table already had an equal index.
+    let Some(index) = table.declared_indexes().find(|index| index.name == child) else { return Ok(()) };
+    if table.partition_member(child).is_none_or(|member| !inherits(table, &member.fragment, parent))
+        || definition_of(table, child) != definition_of(table, parent)
+    {
+        let message = format!("cannot attach index \"{child}\" as a partition of index \"{parent}\"");
+        return Err(
+            Error::new(ErrorKind::InvalidObjectDefinition, message).detail("The index definitions do not match.")
+        );
+    }
+    if index.constraint {
+        bound.alter(table, TableChange::DropConstraint { name: child.to_owned() });
+    } else {
+        bound.apply(CatalogCommand::DropIndex { name: table.name.sibling(child) });
+    }
+    Ok(())
+}
+
+/// Like [`attach_index`], for a `parent` that is not stored. That is normal for the index of a partitioned fragment,
+/// because an equal index of its table replaces it.
+pub(super) fn attach_to_merged_index(
+    binder: &Binder<'_>,
+    parent: &QualifiedName,
+    child: &QualifiedName,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (catalog, missing) = (binder.catalog, || undefined_table(&parent.name));
+    if binder.find_relation(child)?.is_none() {
+        let schemas = binder.schemas_for(parent)?;
+        let mut nested = catalog.tables().values().filter(|table| table.has_subpartitions());
+        return if nested.any(|table| schemas.contains(&table.name.schema())) { Ok(()) } else { Err(missing()) };
+    }
+    let index = object::relation(binder, child)?;
+    object::check_owner(binder, &index)?;
+    let ObjectId::Index(id, name) = &index else { return Err(missing()) };
+    let table = catalog.tables().get(id).filter(|table| table.has_subpartitions()).ok_or_else(missing)?;
+    let member = table.partition_member(name).ok_or_else(missing)?;
+    let inherited = inherited_index(table, &member.fragment, &definition_of(table, name)).ok_or_else(missing)?;
+    attach_index(table, inherited, name, bound)
+}
+
+/// Records that an index or constraint belongs to a fragment.
+pub(super) fn assign(table: &Table, fragment: &str, name: &str, guards: usize, bound: &mut BoundDdl) {
+    let member = PartitionMember { name: name.to_owned(), fragment: fragment.to_owned(), guards };
+    bound.alter(table, TableChange::AddPartitionMember(member));
+}
+
+/// Returns the name under which a constraint is stored. It gets a prefix if another fragment uses the same name.
+pub(super) fn stored_name(table: &Table, fragment: Option<&str>, name: String) -> String {
+    match fragment.zip(table.partition_member(&name)) {
+        Some((own, other)) if other.fragment != own => {
+            choose_name(own, &name, "part", |name| table.has_constraint(name))
+        }
+        _ => name,
+    }
+}
+
+/// Restricts the condition of a CHECK constraint to `fragment`, with one guard.
+pub(super) fn guard_check(
+    catalog: &Catalog,
+    table: &Table,
+    fragment: Option<&str>,
+    condition: String,
+) -> Result<String> {
+    let Some(fragment) = fragment else { return Ok(condition) };
+    let operand = Box::new(build::and(guards(catalog, table, fragment)?));
+    let is_outside = ExprKind::Is { operand, test: IsTest::True, negated: true }.into();
+    Ok(Expr::from(ExprKind::Or(vec![is_outside, parse_expression(&condition)?])).to_string())
+}
+
+/// Returns conditions that together hold for exactly the rows of a fragment. None of them is an AND or an OR.
+fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>> {
+    let mut all = vec![];
+    for position in
+        table.fragments.ancestors(table.fragments.position_of(fragment).ok_or_else(|| undefined_table(fragment))?)
+    {
+        all.extend(own_guards(catalog, table, position)?);
+    }
+    Ok(all)
+}
+
+/// Returns the guards that distinguish a fragment from the other partitions of its parent.
+fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<Expr>> {
+    let key = table.partition_key(table.fragments.parent(position));
+    let keys: Vec<_> = table.key_positions_of(key).into_iter().map(|at| &table.columns[at]).collect();
+    match (table.fragments[position].bounds.own(), keys.as_slice()) {
+        (FragmentBounds::List(values), [key]) => {
+            let operand = key_value(key)?;
+            let column = || operand.clone();
+            let listed = values.iter().filter(|value| !value.is_null());
+            let list: Vec<_> = listed.map(|value| literal(catalog, key, value)).collect::<Result<_>>()?;
+            let is_listed =
+                Expr::from(ExprKind::InList { operand: Box::new(column()), list: list.clone(), negated: false });
+            Ok(vec![match &list[..] {
+                [] => build::is_null(column()),
+                _ if list.len() < values.len() => {
+                    ExprKind::Is { operand: Box::new(is_listed), test: IsTest::False, negated: true }.into()
+                }
+                [only] => build::binary(column(), "=", only.clone()),
+                _ => is_listed,
+            }])
+        }
+        (FragmentBounds::Range { from, to }, [_, later @ ..]) => {
+            let mut all =
+                vec![range_guard(catalog, &keys, from, [">=", ">"])?, range_guard(catalog, &keys, to, ["<", "<="])?];
+            // No range holds a key with a NULL, but a comparison of rows stops at the first difference.
+            for key in later {
+                all.push(build::is_not_null(key_value(key)?));
+            }
+            Ok(all)
+        }
+        _ => {
+            let name = &table.fragments[position].name;
+            Err(Error::unsupported(format!("fragment \"{name}\" cannot have its own CHECK or unique constraint"))
+                .detail("This requires list or range bounds."))
+        }
+    }
+}
+
+/// Compares the key with the values of a bound that precede its first MINVALUE or MAXVALUE. The second operator applies
+/// before MAXVALUE, where the bound follows all keys that begin with these values.
+fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operators: [&str; 2]) -> Result<Expr> {
+    let (mut columns, mut values) = (vec![], vec![]);
+    for (key, part) in keys.iter().zip(bound) {
+        let RangeBound::Value(value) = part else { break };
+        columns.push(key_value(key)?);
+        values.push(literal(catalog, key, value)?);
+    }
+    if values.is_empty() {
+        return Ok(build::is_not_null(key_value(keys[0])?));
+    }
+    let operator = operators[usize::from(matches!(bound.get(values.len()), Some(RangeBound::Max)))];
+    let operand = |mut fields: Vec<Expr>| match fields.len() {
+        1 => fields.remove(0),
+        _ => Expr::from(ExprKind::Row { fields, explicit: true }),
+    };
+    Ok(build::binary(operand(columns), operator, operand(values)))
+}
+
+fn key_value(key: &Column) -> Result<Expr> {
+    key.key_expression().map_or_else(|| Ok(build::column(&key.name)), parse_expression)
+}
+
+fn literal(catalog: &Catalog, key: &Column, value: &Value) -> Result<Expr> {
+    let ty = user_types::column_type(catalog, key)?;
+    datums::from_column(value.clone(), key, &ty).map(|value| build::string(&value.to_text(&DEFINITION_SETTINGS)))
+}

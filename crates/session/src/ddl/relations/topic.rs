@@ -1,0 +1,90 @@
+//! Binds ALTER TOPIC, DROP TOPIC, and the parts of CREATE TOPIC that concern a broker.
+//!
+//! Invariant: a topic is stored at a broker if, and only if, its only site is a Kafka site.
+
+use crate::ddl::clauses::options;
+use crate::ddl::clauses::options::TableOptions;
+use crate::ddl::table_parts::placement;
+use crate::ddl::{Binder, BoundDdl, own_name};
+use atoll_model::{BrokerTopic, CatalogCommand, Error, ErrorKind, NewTable, Result, SiteEngine};
+use atoll_sql::syntax::tree::{AlterTable, CreateTable, ObjectKind, PartitionStrategy, Statement, TableAction};
+
+/// Binds ALTER TOPIC … SET. Returns `None` for any other statement.
+pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
+    match statement {
+        Statement::AlterTable(alter) if matches!(alter.actions[..], [TableAction::OwnerTo(_)]) => Ok(None),
+        Statement::AlterTable(alter) if alter.kind == ObjectKind::Topic => alter_topic(binder, alter).map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Binds CREATE TOPIC for a Kafka topic. The topic's table stores no rows, so it has no primary key.
+pub(super) fn create_broker_topic(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> BoundDdl {
+    let table = Box::new(NewTable { primary_key: None, fragments: Some(1), ..table });
+    BoundDdl::single("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
+}
+
+/// Returns the Kafka topic definition if the new table is a topic on a Kafka site. Topics on other sites accept the
+/// same options, so that one schema file works with or without Kafka.
+pub(super) fn broker_topic_definition(
+    binder: &Binder<'_>,
+    create: &CreateTable,
+    options: &TableOptions,
+) -> Result<Option<BrokerTopic>> {
+    let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    let is_broker = |site| binder.catalog.services().named(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
+    let site = match (create.kind, &options.sites[..]) {
+        (ObjectKind::Topic, [site]) if is_broker(site) => site.clone(),
+        (ObjectKind::Topic, _) => return Ok(None),
+        _ if options.topic.is_none() && options.ignores_unknown_fields.is_none() => return Ok(None),
+        _ => return invalid("options \"topic\" and \"unknown_fields\" are valid only for topics".into()),
+    };
+    const VALID_OPTIONS: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
+    if let Some((other, _)) =
+        options::pairs(&create.options).iter().find(|(name, _)| !VALID_OPTIONS.contains(&name.as_str()))
+    {
+        return invalid(format!(
+            "option \"{other}\" is not valid for a Kafka topic; valid options are {}",
+            VALID_OPTIONS.join(", ")
+        ));
+    }
+    let key = match &create.partition_by {
+        Some(by) if by.strategy == PartitionStrategy::Hash => placement::partition_columns(by)?,
+        Some(_) => return Err(Error::unsupported("Kafka topics support only HASH partitioning")),
+        None => vec![],
+    };
+    let name = options.topic.clone().unwrap_or_else(|| create.name.name.to_string());
+    let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    if !(1..250).contains(&name.len()) || !name.chars().all(is_legal) {
+        return invalid(format!(
+            "invalid Kafka topic name \"{name}\": must be 1 to 249 ASCII letters, digits, '.', '_' or '-'"
+        ));
+    }
+    let (partitions, ignores_unknown_fields) =
+        (options.fragments.unwrap_or(1), options.ignores_unknown_fields == Some(true));
+    Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
+}
+
+fn alter_topic(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
+    let [TableAction::SetOptions(changes)] = alter.actions.as_slice() else {
+        return Err(Error::unsupported("ALTER TOPIC supports only SET (...) or OWNER TO")
+            .hint("Use ALTER TABLE for other changes."));
+    };
+    if alter.if_exists {
+        return Err(Error::unsupported("ALTER TOPIC IF EXISTS ... SET is not supported"));
+    }
+    let (name, changes) = (own_name(binder, &alter.table.name)?, options::pairs(changes));
+    let mut bound = BoundDdl::empty("ALTER TOPIC");
+    if let Some((option, _)) = changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields") {
+        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{option}\""))
+            .hint("ALTER TOPIC … SET accepts retention and unknown_fields. Use ALTER TABLE for other changes."));
+    }
+    let options = options::parse_table_options(&changes, None)?;
+    if let Some(retention) = options.retention {
+        bound.apply(CatalogCommand::SetRetention { topic: name.clone(), retention });
+    }
+    if let Some(ignored) = options.ignores_unknown_fields {
+        bound.apply(CatalogCommand::SetUnknownFields { topic: name, ignored });
+    }
+    Ok(bound)
+}

@@ -1,0 +1,103 @@
+//! What each access method accepts, and the form in which its keys are stored.
+//!
+//! Invariant: a key is omitted only from an index that enforces no constraint.
+
+use atoll_model::{Column, Error, ErrorKind, IndexDefinition, IndexKey, KeyEncoding, Result};
+use atoll_query::datums;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::Type;
+
+/// Returns the storage parameters of an access method.
+pub(super) fn parameters(method: &str) -> Result<&'static [&'static str]> {
+    Ok(match method {
+        "btree" => &["fillfactor", "deduplicate_items", "vacuum_cleanup_index_scale_factor"],
+        "hash" | "spgist" => &["fillfactor"],
+        "gist" => &["fillfactor", "buffering"],
+        "gin" => &["fastupdate", "gin_pending_list_limit"],
+        "bloom" => &["length", "col1", "col2", "col3", "col4", "col5", "col6", "col7", "col8"],
+        "hnsw" => &["m", "ef_construction"],
+        "ivfflat" => &["lists"],
+        "brin" => &["pages_per_range", "autosummarize"],
+        _ => return Err(Error::new(ErrorKind::UndefinedObject, format!("access method \"{method}\" does not exist"))),
+    })
+}
+
+/// Rejects the clauses that PostgreSQL rejects for the index's method.
+pub(super) fn check_clauses(definition: &IndexDefinition<String>) -> Result<()> {
+    let (method, keys) = (definition.method.as_str(), &definition.keys);
+    let feature = match method {
+        "btree" => return Ok(()),
+        _ if definition.unique => "unique indexes",
+        "hash" | "gin" | "brin" | "hnsw" | "ivfflat" if !definition.include.is_empty() => "included columns",
+        "hash" | "spgist" | "hnsw" | "ivfflat" if keys.len() > 1 => "multicolumn indexes",
+        "gin" | "brin" | "hnsw" | "ivfflat" if definition.is_exclusion() => "exclusion constraints",
+        _ if keys.iter().any(|key| key.descending) => "ASC/DESC options",
+        _ if keys.iter().any(|key| key.nulls_first) => "NULLS FIRST/LAST options",
+        _ => return Ok(()),
+    };
+    Err(Error::unsupported(format!("access method \"{method}\" does not support {feature}")))
+}
+
+/// Returns true if an operator class is the one that a key of this type has anyway.
+pub(super) fn is_default_class(class: &str, ty: &Type) -> bool {
+    let family = class.strip_suffix("_ops").unwrap_or(class);
+    let name = if ty.id == TypeId::VARCHAR { "text" } else { ty.id.info().name };
+    (family == name && name != "inet") || matches!(family, "array" | "range" | "multirange" | "enum")
+}
+
+/// What is known about the values of a key.
+pub(crate) struct KeyValues<'a> {
+    pub(crate) ty: Type,
+    /// The column, unless the key is an expression.
+    pub(crate) column: Option<&'a Column>,
+    /// False if the key's collation finds different strings equal.
+    pub(crate) is_deterministic: bool,
+}
+
+/// Chooses the form in which a key is stored.
+pub(super) fn encoding(
+    definition: &IndexDefinition<String>,
+    key: &IndexKey<String>,
+    values: &KeyValues<'_>,
+) -> Result<KeyEncoding> {
+    let (method, ty) = (definition.method.as_str(), &values.ty);
+    let is_range = ty.subtype().is_some() || ty.range().is_some();
+    let is_set = ty.element().is_some() || matches!(ty.id, TypeId::INET | TypeId::CIDR);
+    let has_terms = ty.element().is_some() || matches!(ty.id, TypeId::JSONB | TypeId::TSVECTOR | TypeId::HSTORE);
+    let has_trigrams = key.operator_class.as_deref().is_some_and(|class| class.ends_with("_trgm_ops"));
+    match (method, key.operator.as_deref()) {
+        (_, Some("&&")) if is_range || is_set => Ok(KeyEncoding::Intervals),
+        (_, Some("-|-")) if is_range => Ok(KeyEncoding::Intervals),
+        ("btree" | "hash", None) | (_, Some("=" | "<>")) => ordered_encoding(definition, values),
+        (_, Some(operator)) => Err(Error::unsupported(format!(
+            "operator {operator} on type {} is not supported in exclusion constraints",
+            ty.name()
+        ))
+        .hint("Use = or <> on any type, && on ranges, arrays and networks, or -|- on ranges.")),
+        ("gin" | "gist", None) if has_terms || (has_trigrams && ty.id != TypeId::CITEXT) => Ok(KeyEncoding::Terms),
+        ("ivfflat", None) if ty.id == TypeId::VECTOR => Ok(KeyEncoding::Omitted),
+        ("hnsw" | "ivfflat", None) if key.operator_class.is_none() => Err(no_operator_class(ty, method)),
+        _ if ty.id == TypeId::JSON => Err(no_operator_class(ty, method)),
+        _ => Ok(KeyEncoding::Omitted),
+    }
+}
+
+fn ordered_encoding(definition: &IndexDefinition<String>, values: &KeyValues<'_>) -> Result<KeyEncoding> {
+    let is_scanned = definition.is_exclusion() || !definition.deferral.is_never();
+    let is_stored =
+        |column: &Column| column.has_stored_equality() && (!is_scanned || datums::is_searchable(&column.ty));
+    Ok(if !values.ty.id.is_ordered() {
+        return Err(no_operator_class(&values.ty, &definition.method));
+    } else if !values.is_deterministic {
+        KeyEncoding::CollationKey
+    } else if values.column.is_some_and(is_stored) && !(definition.unique && definition.nulls_not_distinct) {
+        KeyEncoding::Value
+    } else {
+        KeyEncoding::SortKey
+    })
+}
+
+fn no_operator_class(ty: &Type, method: &str) -> Error {
+    let message = format!("data type {} has no default operator class for access method \"{method}\"", ty.name());
+    Error::new(ErrorKind::UndefinedObject, message)
+}

@@ -1,0 +1,99 @@
+//! Binds the LIKE clause of CREATE TABLE.
+//!
+//! Invariant: the new table gets neither the placement nor the foreign keys of its source.
+
+use super::{column, constraint, index, rebuild, sequence};
+use crate::ddl::clauses::{generated, types, validation};
+use crate::ddl::names::column_names;
+use crate::ddl::{Binder, undefined_table};
+use atoll_model::{
+    Column, Generated, NewColumn, NewIndex, NewSequence, NewTable, RelationName, Result, Sequence, Table, Zone,
+};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::LikeOption;
+
+/// Returns true if the last option that covers `wanted` is INCLUDING.
+pub(crate) fn includes(options: &[(LikeOption, bool)], wanted: LikeOption) -> bool {
+    let last = options.iter().rfind(|(option, _)| *option == wanted || *option == LikeOption::All);
+    last.is_some_and(|(_, including)| *including)
+}
+
+/// Adds the columns of a table, fragment or view to a new table, and whatever else `options` include.
+pub(crate) fn copy_definition(
+    binder: &Binder<'_>,
+    table: &mut NewTable,
+    name: &RelationName,
+    options: &[(LikeOption, bool)],
+) -> Result<()> {
+    let catalog = binder.catalog;
+    if catalog.view(name).is_some() {
+        let query = build::select([build::star()], build::table(crate::ddl::table_name(catalog, name)), None);
+        let output = binder.statement(&query.into())?.output.unwrap_or_default();
+        let columns = column::columns_from_query(binder, &output, &[])?;
+        return columns.into_iter().try_for_each(|copy| column::append(&mut table.columns, copy));
+    }
+    let source =
+        catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)).ok_or_else(|| undefined_table(name))?;
+    for original in column::visible(source) {
+        column::append(&mut table.columns, copy_column(binder, &table.name, source, original, options)?)?;
+    }
+    let is_shared = |name: &str| source.partition_member(name).is_none();
+    if includes(options, LikeOption::Constraints) {
+        let checks = source.checks.iter().filter(|check| is_shared(&check.name));
+        table.checks.extend(checks.map(|check| (check.name.clone(), check.expression.clone())));
+    }
+    if includes(options, LikeOption::Indexes) {
+        if source.primary_key.is_some() {
+            constraint::set_primary_key(table, None, column_names(source, &source.key))?;
+        }
+        let indexes = source.declared_indexes().filter(|index| is_shared(&index.name));
+        for original in indexes {
+            let mut copy = NewIndex { name: None, ..source.new_index(original) };
+            fix_literals(binder, |binder| index::bind(binder, source, &mut copy))?;
+            table.uniques.push(copy);
+        }
+    }
+    Ok(())
+}
+
+/// Lets `bind` rewrite a stored expression that will be bound again with the session's settings. An earlier release
+/// may have stored its literals without an offset.
+fn fix_literals(binder: &Binder<'_>, bind: impl FnOnce(&Binder<'_>) -> Result<()>) -> Result<()> {
+    if binder.identity.zone == Zone::UTC { Ok(()) } else { validation::with_stored_path(binder, bind) }
+}
+
+fn copy_column(
+    binder: &Binder<'_>,
+    table: &RelationName,
+    source: &Table,
+    original: &Column,
+    options: &[(LikeOption, bool)],
+) -> Result<NewColumn> {
+    let merge = source.leaderless().and_then(|options| options.merge_of(original.id));
+    let mut copy = NewColumn {
+        ty: types::for_new_column(&original.ty, binder.exact_types && merge.is_none())?,
+        not_null: original.not_null,
+        default: original.default.clone().filter(|_| includes(options, LikeOption::Defaults)),
+        expression: original.expression.clone().filter(|_| includes(options, LikeOption::Generated)),
+        merge,
+        ..rebuild::same_type(original)
+    };
+    if copy.expression.is_some() {
+        let row = atoll_query::schema::row_of(binder.catalog, source)?;
+        fix_literals(binder, |binder| generated::bind_in(binder, &row, &mut copy))?;
+    }
+    match (binder.catalog.sequences().of_column(original), binder.catalog.sequences().is_identity(original)) {
+        (Some(&Sequence { start, increment, min, max, cycle, .. }), true)
+            if includes(options, LikeOption::Identity) =>
+        {
+            let own = sequence::define_owned(binder, table, &copy.name, &copy.ty, &[])?;
+            let always = matches!(original.generated, Some(Generated::Always(_)));
+            copy.identity = Some((always, NewSequence { start, increment, min, max, cycle, ..own }));
+        }
+        (Some(shared), false) if includes(options, LikeOption::Defaults) => {
+            copy.default = Some(sequence::next_value(binder, shared));
+        }
+        _ => {}
+    }
+    Ok(copy)
+}

@@ -1,0 +1,76 @@
+//! Binds the expressions in PARTITION BY.
+//!
+//! Invariant: each expression becomes a hidden generated column, so the layers below see only keys that are columns.
+
+use super::rebuild;
+use crate::ddl::Binder;
+use crate::ddl::clauses::{generated, types};
+use atoll_model::{Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, Table, choose_name};
+use atoll_query::schema;
+use atoll_sql::algebra::{self, ColumnDefault};
+use atoll_sql::bind::RowUsage;
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{Expr, ExprKind, PartitionBy};
+
+/// Replaces the expressions of a clause with hidden columns. Appends those that the table lacks to `added`.
+pub(super) fn resolve(
+    binder: &Binder<'_>,
+    table: &Table,
+    clause: &PartitionBy,
+    added: &mut Vec<NewColumn>,
+) -> Result<PartitionBy> {
+    let mut clause = clause.clone();
+    for key in clause.keys.iter_mut().filter(|key| !matches!(key.expr.kind, ExprKind::Column(_))) {
+        key.expr = build::column(&find_or_add(table, define(binder, table, &key.expr)?, added));
+    }
+    Ok(clause)
+}
+
+/// Like [`resolve`], for a table that is being created.
+pub(crate) fn resolve_new(binder: &Binder<'_>, new: &mut NewTable, clause: &PartitionBy) -> Result<PartitionBy> {
+    let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
+    let table = Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect());
+    resolve(binder, &table, clause, &mut new.columns)
+}
+
+/// Returns the definition of an existing hidden column.
+pub(crate) fn copy(column: &Column) -> NewColumn {
+    NewColumn { hidden: true, expression: column.expression.clone(), ..rebuild::same_type(column) }
+}
+
+/// Returns the name of the hidden column with the expression of `new`. Appends it to `added` if the table has none.
+pub(crate) fn find_or_add(table: &Table, new: NewColumn, added: &mut Vec<NewColumn>) -> String {
+    if let Some(own) = table.columns.iter().find(|own| own.hidden && own.expression == new.expression) {
+        return own.name.clone();
+    }
+    let is_taken = |name: &str| table.position_of(name).is_some() || added.iter().any(|own| own.name == name);
+    let name = choose_name("atoll", "partition", "key", is_taken);
+    added.push(NewColumn { name: name.clone(), ..new });
+    name
+}
+
+fn define(binder: &Binder<'_>, table: &Table, syntax: &Expr) -> Result<NewColumn> {
+    let (row, mut text) = (schema::row_of(binder.catalog, table)?, syntax.to_string());
+    let (expr, name) = generated::bind_text(binder, &row, &mut text, RowUsage::IndexKey)?;
+    let reads = |test: fn(&algebra::Column) -> bool| expr.reads(|read| row.columns.get(read.index()).is_some_and(test));
+    let invalid = |message: &'static str| Error::new(ErrorKind::InvalidObjectDefinition, message);
+    if !reads(|_| true) {
+        return Err(invalid("cannot use constant expression as partition key"));
+    }
+    if reads(|column| matches!(column.default, Some(ColumnDefault::Generated(_)))) {
+        return Err(invalid("cannot use generated column in partition key"));
+    }
+    let unsupported = |what: &str| {
+        Error::unsupported(format!("{what} not supported in partition key expressions"))
+            .hint("Store the value in a separate column and use that column.")
+    };
+    if expr.may_wait() {
+        return Err(unsupported("user-defined functions are"));
+    }
+    // The bounds would be compared without the collation.
+    if expr.ty.id.info().collatable && (reads(|column| column.collation.is_some()) || text.contains(" COLLATE ")) {
+        return Err(unsupported("collations are"));
+    }
+    let ty = types::result_type(binder, &expr.ty).ok_or_else(|| unsupported(&format!("type {} is", expr.ty)))?;
+    Ok(NewColumn { hidden: true, expression: Some(text), ..ty.column(&name) })
+}
