@@ -1,6 +1,7 @@
 //! Tests of cluster settings, and of the tables that a cluster replicates by default.
 
 use super::TestResult;
+use crate::transactions::isolation;
 use atoll_e2e::cluster::{Cluster, DEFAULT_LAYOUTS};
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
@@ -87,6 +88,6 @@ fn default_tables_isolate_transactions() {
     let cluster = Cluster::start(3);
     for layout in DEFAULT_LAYOUTS {
         cluster.set_default_layout(layout);
-        crate::isolation::check_default_tables(&cluster);
+        isolation::check_default_tables(&cluster);
     }
 }

@@ -1,6 +1,7 @@
 //! Tests for the transactions that clients prepare.
 
 use super::TestResult;
+use crate::recovery::salvage;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
@@ -58,7 +59,7 @@ fn prepared_transactions_survive_crash_of_standalone_server() -> TestResult {
     let mut server = Atoll::start();
     prepare(&server);
     server.kill();
-    let (_, _, report) = crate::salvage::salvage(&server.data());
+    let (_, _, report) = salvage::salvage(&server.data());
     assert!(report.contains("is left out"), "{report}");
     server.restart()?;
     finish(&server);

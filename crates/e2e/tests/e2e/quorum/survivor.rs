@@ -1,6 +1,7 @@
 //! Tests in which only one member of a group survives.
 
 use super::{Case, GroupFixture, poll_until_eq, run_cases};
+use crate::recovery::salvage;
 use atoll_e2e::members::Host;
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{connect, rows, run};
@@ -77,7 +78,7 @@ fn salvaged(fixture: &mut GroupFixture) {
     fixture.atoll.kill();
     fixture.members[0].forwarder.break_now();
 
-    let (repository, code, output) = crate::salvage::salvage(&fixture.atoll.data());
+    let (repository, code, output) = salvage::salvage(&fixture.atoll.data());
     assert!(code == Some(0) && output.contains("2 of its 3 members are lost"), "{output}");
     assert_eq!(fixture.query_member(3, &format!("SELECT count(*) FROM {stored}")), ["2"]);
     let target = Atoll::start();

@@ -1,6 +1,6 @@
 //! Tests for reads of earlier snapshots: AS OF SYSTEM TIME, exported snapshots and the rechecks of READ COMMITTED.
 
-use crate::snapshots::move_fragment_of;
+use super::snapshots::move_fragment_of;
 use atoll_e2e::cluster::{Cluster, Node, SHARDED};
 use atoll_e2e::server::{Atoll, Server, postgres_programs};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};

@@ -1,6 +1,6 @@
 //! Checks histories of the list-append workload against the guarantees in `docs/concepts/consistency.md`.
 
-use crate::snapshots::move_fragment_of;
+use super::snapshots::move_fragment_of;
 use atoll_e2e::cluster::{Cluster, SHARDED, clock_offset_in};
 use atoll_e2e::list_append::Anomaly::{self, Cycle, FracturedTransaction, SnapshotCycle, WriterCycle};
 use atoll_e2e::list_append::{History, Workload, check};

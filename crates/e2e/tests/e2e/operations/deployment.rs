@@ -3,7 +3,7 @@
 //! The scripts in `tests/deployment` run the deployments' commands as processes in Linux namespaces, without a
 //! container engine. A script reports each missing prerequisite in a line that starts with `MISSING: `.
 
-use crate::clients::test_env_dir;
+use crate::interfaces::clients::test_env_dir;
 use atoll_e2e::prerequisite::report_missing;
 use atoll_e2e::repository;
 use atoll_e2e::server::atoll_command;

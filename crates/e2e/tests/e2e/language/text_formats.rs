@@ -1,6 +1,6 @@
 //! Sends one matrix of values through every path that reads text. The expected output comes from PostgreSQL 15.
 
-use crate::kafka;
+use crate::services::kafka;
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Server, atoll_command};
 use atoll_e2e::sql_helpers::{connect, rows, run};

@@ -1,7 +1,7 @@
 //! Tests that a snapshot of sharded tables is unaffected by other commits and by changes of layout, and that the old
 //! versions that it needs are bounded.
 
-use crate::memory_budget;
+use crate::limits::memory_budget;
 use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster, SHARDED};
 use atoll_e2e::server::{Server, postgres_programs};
 use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};

@@ -6,7 +6,7 @@
 //! last one also applies to the stricter levels. An outcome is the sorted values, a command tag or an SQLSTATE. A step
 //! that `waits` for a lock has its outcome where it `resumes`.
 
-use crate::snapshots::keys_in_each_group;
+use super::snapshots::keys_in_each_group;
 use atoll_e2e::cluster::{Cluster, SHARDED};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, run};

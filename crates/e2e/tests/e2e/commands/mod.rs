@@ -1,0 +1,10 @@
+//! Tests of the command-line tools.
+
+mod bench;
+mod command_line;
+mod demo;
+mod dumps;
+mod file_encodings;
+mod load;
+mod manual;
+mod migrate;

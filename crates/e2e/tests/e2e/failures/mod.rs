@@ -1,0 +1,8 @@
+//! Tests that crash servers, damage their files or cut their links.
+
+mod broken_state;
+mod crash;
+mod cuts;
+mod damage;
+mod failover_times;
+mod faults;

@@ -1,0 +1,14 @@
+//! Tests of the wire protocol, COPY, HTTP, and the clients that use them.
+
+mod client_signals;
+pub(crate) mod clients;
+mod copy_files;
+mod copy_options;
+mod cors;
+mod driver;
+mod idempotency;
+mod malformed_input;
+mod messages;
+mod notifications;
+mod parameters;
+mod rest;

@@ -1,0 +1,14 @@
+//! Tests of the SQL language, its types and its objects. Most compare Atoll with PostgreSQL.
+
+mod catalog;
+mod default_collation;
+mod differential;
+mod exact_columns;
+mod indexes;
+mod namespaces;
+mod routines;
+mod slt;
+mod stale_state;
+mod text_formats;
+mod triggers;
+mod user_types;

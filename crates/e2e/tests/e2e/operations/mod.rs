@@ -1,0 +1,12 @@
+//! Tests of installing, upgrading and monitoring a server.
+
+mod activity;
+mod data_directory;
+mod deployment;
+mod index_usage;
+mod monitoring;
+mod packaging;
+mod releases;
+mod sessions;
+mod statement_history;
+mod unreplicated;

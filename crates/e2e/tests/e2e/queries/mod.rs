@@ -1,0 +1,10 @@
+//! Tests of query planning and execution.
+
+mod colocated_joins;
+mod explain;
+mod large_results;
+mod optimizer;
+mod row_executor;
+mod segments;
+mod small_plans;
+mod tpch;

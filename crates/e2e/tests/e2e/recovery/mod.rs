@@ -1,0 +1,6 @@
+//! Tests of the defenses against data loss: backups, restores, salvage and VERIFY.
+
+mod backup;
+mod restore;
+pub(crate) mod salvage;
+mod verify;

@@ -1,0 +1,11 @@
+//! Tests of the application services: endpoints, blobs, topics, changefeeds, subscriptions and the result cache.
+
+mod application;
+mod blobs;
+mod changefeeds;
+mod consumer_batches;
+mod consumers;
+pub(crate) mod kafka;
+mod redis;
+mod s3;
+mod subscriptions;

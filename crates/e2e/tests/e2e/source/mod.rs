@@ -1,0 +1,4 @@
+//! Checks of the source code. They start no server.
+
+mod invariants;
+mod layering;

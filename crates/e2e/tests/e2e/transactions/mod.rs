@@ -1,0 +1,14 @@
+//! Tests of isolation, snapshots and locks, and of DDL that runs alongside other transactions.
+
+mod anomalies;
+mod as_of;
+mod concurrent_ddl;
+mod implicit_blocks;
+pub(crate) mod isolation;
+mod list_append;
+mod online_ddl;
+mod rewrites;
+mod row_locks;
+mod row_versions;
+mod schedules;
+mod snapshots;
