@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 /// Returns the root of the repository.
 pub fn repository() -> PathBuf {
     // This crate is two levels below the root.
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 /// Returns true if the longest tests should run all their cases (`ATOLL_TEST_THOROUGH`). By default they run a

@@ -8,8 +8,8 @@ use atoll_e2e::wire::{Client, Error};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-const DUCKDB: &[u8] = include_bytes!("../../../../../tests/parquet/duckdb.parquet");
-const PYARROW: &[u8] = include_bytes!("../../../../../tests/parquet/pyarrow.parquet");
+const DUCKDB: &[u8] = include_bytes!("../../../../../../tests/parquet/duckdb.parquet");
+const PYARROW: &[u8] = include_bytes!("../../../../../../tests/parquet/pyarrow.parquet");
 const PYARROW_TABLE: &str =
     "CREATE TABLE p (name text, id int, span interval, late timestamp, wide numeric, data bytea, pair real[])";
 const PYARROW_ROWS: &str = r"VALUES (E'a\tb\\N', 1, '-90 s', '9999-12-31', -0.05, '\x00ff', '{0.5,1}'),

@@ -8,7 +8,7 @@ mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
@@ -248,7 +248,7 @@ impl DependencyGraph {
         let version = String::from_utf8(output(&["-vV"])?)?;
         let host =
             version.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("cargo -vV did not report a host")?;
-        let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml");
+        let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../Cargo.toml");
         let args = ["metadata", "--format-version", "1", "--offline", "--manifest-path", manifest];
         let metadata: Value = serde_json::from_slice(&output(&[&args[..], &["--filter-platform", host]].concat())?)?;
 
@@ -410,12 +410,18 @@ fn read_code(path: &Path) -> std::io::Result<String> {
     Ok(text.lines().filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line, "\n"]).collect())
 }
 
+/// Returns the directory with the sources of the crate `atoll-{name}`.
+fn source_directory(name: &str) -> PathBuf {
+    let parent = if ["e2e", "sim", "sqltest"].contains(&name) { "crates/testing" } else { "crates" };
+    atoll_e2e::repository().join(parent).join(name).join("src")
+}
+
 #[test]
 fn sibling_modules_have_no_import_cycles() -> TestResult {
     let (mut violations, mut used_entries) = (vec![], BTreeSet::new());
     for (name, _) in ALLOWED {
         let name = name.trim_start_matches("atoll-");
-        for cycle in imports::cycles(&atoll_e2e::repository().join("crates").join(name).join("src"))? {
+        for cycle in imports::cycles(&source_directory(name))? {
             let folder = [vec![name.to_owned()], cycle.folder].concat().join("/");
             let covers = |list: &str| {
                 list == "*" || cycle.modules.iter().all(|module| list.split(' ').any(|listed| listed == module))
@@ -438,11 +444,10 @@ fn sibling_modules_have_no_import_cycles() -> TestResult {
 fn wall_clock_has_one_reader() -> TestResult {
     const READS: [&str; 7] =
         ["SystemTime::now", "EPOCH.elapsed", "Utc::now", "Local::now", "UnixTime::now", "Timestamp::now", "Zoned::now"];
-    let root = atoll_e2e::repository().join("crates");
     // The other crates cannot use `atoll_model`.
     for (name, _) in ALLOWED.iter().filter(|(name, uses)| *name == "atoll-model" || uses.contains(&"atoll-model")) {
         let name = name.trim_start_matches("atoll-");
-        let code = read_code(&root.join(name).join("src"))?;
+        let code = read_code(&source_directory(name))?;
         assert!(!code.is_empty(), "found no code in {name}");
         let reads: Vec<&str> = READS.into_iter().filter(|read| code.contains(read)).collect();
         let count: usize = reads.iter().map(|read| code.matches(read).count()).sum();

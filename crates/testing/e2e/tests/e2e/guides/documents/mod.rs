@@ -54,7 +54,7 @@ fn run(client: &mut Client, sql: &str) -> Result<Vec<String>, String> {
 /// Checks the examples in a document, and then that the `rejected` statements fail. Panics with a list of all
 /// mismatches. Returns the number of blocks checked.
 fn check_document(name: &str, rejected: &[(&str, &str)]) -> usize {
-    let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../../{name}", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let atoll = Atoll::start();
     let mut client = atoll.connect().expect("should connect");

@@ -5,7 +5,7 @@ use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-const EVERY_OBJECT: &str = include_str!("../../../../../tests/clients/every_object.sql");
+const EVERY_OBJECT: &str = include_str!("../../../../../../tests/clients/every_object.sql");
 
 /// Runs a program that must succeed, and returns its output.
 fn output(command: &mut Command, input: &str) -> String {

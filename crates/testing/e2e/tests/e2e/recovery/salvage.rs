@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
-const MANUAL: &str = include_str!("../../../../../docs/operate/data-loss.md");
+const MANUAL: &str = include_str!("../../../../../../docs/operate/data-loss.md");
 
 /// Returns the command of the manual that starts with `start`, for another repository.
 fn from_manual(start: &str, repository: &TempDir) -> String {
