@@ -33,7 +33,8 @@ pub(super) struct Summary {
     pub may_scan_again: bool,
     /// True if the statement's writes need [`RowRules`](atoll_ports::cluster::RowRules).
     needs_row_rules: bool,
-    /// True for a statement of the server with several changes, whose foreign keys are checked after the last.
+    updates_referenced_key: bool,
+    /// True if foreign keys are checked after the last table is written, because any order could violate them.
     pub postpones_foreign_keys: bool,
 }
 
@@ -52,11 +53,15 @@ impl Summary {
             changes_scanned_rows: false,
             may_scan_again: false,
             needs_row_rules: false,
+            updates_referenced_key: false,
             postpones_foreign_keys: false,
         };
         root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
         summary.may_scan_again &= !summary.scanned.is_empty();
         summary.may_scan_again |= summary.calls_stable_routines;
+        let changed: BTreeSet<RelationId> = summary.rules.targets.iter().map(|(id, ..)| *id).collect();
+        summary.postpones_foreign_keys = changed.len() > 1
+            && (summary.updates_referenced_key || has_reference_cycle(summary.rules.catalog(), changed));
         summary
     }
 
@@ -106,12 +111,12 @@ impl Summary {
 
     fn add_change(&mut self, modify: &Modify) {
         let (id, catalog) = (RelationId(modify.table.oid), self.rules.catalog().clone());
-        self.postpones_foreign_keys |= self.rules.is_internal && self.changes_scanned_rows;
         self.changes_scanned_rows |= modify.old_row.is_some();
         self.needs_row_rules |= self.rules.skips_foreign_keys(id);
         for (event, columns) in operations(modify) {
             if event != TriggerEvent::Insert {
                 self.add_referential_actions(&catalog, id, event);
+                self.updates_referenced_key |= columns.iter().any(|index| is_referenced(&catalog, id, *index));
             }
             self.rules.targets.push((id, modify.table.name.clone(), event));
             let triggers: Vec<_> = self.rules.triggers(id).filter(|trigger| trigger.may_fire_for(event)).collect();
@@ -141,6 +146,24 @@ impl Summary {
             }
         }
     }
+}
+
+/// Returns true if a foreign key references a column, given by its index among the table's visible columns.
+fn is_referenced(catalog: &Catalog, table: RelationId, index: usize) -> bool {
+    let Some(table) = catalog.tables().get(&table) else { return false };
+    let Some(column) = table.columns.iter().filter(|column| !column.hidden).nth(index) else { return false };
+    catalog.tags().references_to(table.id).any(|(_, key)| key.parent_columns.contains(&column.id))
+}
+
+/// Returns true if the foreign keys between two or more of the tables form a cycle.
+fn has_reference_cycle(catalog: &Catalog, mut tables: BTreeSet<RelationId>) -> bool {
+    let has_child_in = |parent: RelationId, tables: &BTreeSet<RelationId>| {
+        catalog.tags().references_to(parent).any(|(child, _)| child.id != parent && tables.contains(&child.id))
+    };
+    while let Some(leaf) = tables.iter().copied().find(|table| !has_child_in(*table, &tables)) {
+        tables.remove(&leaf);
+    }
+    !tables.is_empty()
 }
 
 /// Returns the operations of a change in the order INSERT, UPDATE, DELETE.
