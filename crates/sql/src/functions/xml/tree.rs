@@ -53,6 +53,8 @@ impl<'a> Node<'a> {
 
 pub(super) struct Tree<'a> {
     pub nodes: Vec<Node<'a>>,
+    /// The number of namespace declarations, which count towards [`MAX_NODES`].
+    declarations: usize,
 }
 
 fn malformed() -> Error {
@@ -73,8 +75,9 @@ impl<'a> Tree<'a> {
             return Err(malformed());
         }
         let root = Node { declarations: vec![("xml", XML_NAMESPACE.into())], ..Node::default() };
-        let (mut tree, mut open) = (Tree { nodes: vec![root] }, 0);
+        let (mut tree, mut open) = (Tree { nodes: vec![root], declarations: 0 }, 0);
         while rest.contains('<') {
+            environment.check_interrupt()?;
             let text = until(&mut rest, "<")?;
             if open != 0 && !text.is_empty() {
                 tree.push(open, Kind::Text, "", unescape(text)?)?;
@@ -100,11 +103,16 @@ impl<'a> Tree<'a> {
         Ok(tree)
     }
 
-    fn push(&mut self, parent: usize, kind: Kind, name: &'a str, value: String) -> Result<usize> {
-        let id = self.nodes.len();
-        if id >= MAX_NODES || self.lineage(parent).count() > MAX_DEPTH {
+    fn check_limits(&self, parent: usize) -> Result<()> {
+        if self.nodes.len() + self.declarations >= MAX_NODES || self.lineage(parent).count() > MAX_DEPTH {
             return Err(Error::new(ErrorKind::ProgramLimit, "XML document has too many nodes or levels"));
         }
+        Ok(())
+    }
+
+    fn push(&mut self, parent: usize, kind: Kind, name: &'a str, value: String) -> Result<usize> {
+        self.check_limits(parent)?;
+        let id = self.nodes.len();
         self.nodes.push(Node { kind, name, value, parent: Some(parent), end: id + 1, ..Node::default() });
         Ok(id)
     }
@@ -145,6 +153,8 @@ impl<'a> Tree<'a> {
             let value = unescape(&until(&mut after, quote)?.replace(['\t', '\n'], " "))?;
             *rest = after.trim_ascii_start();
             if let ("xmlns", prefix) = name.split_once(':').unwrap_or((name, "")) {
+                self.check_limits(parent)?;
+                self.declarations += 1;
                 self.nodes[element].declarations.push((prefix, value.into()));
             } else {
                 self.push(element, Kind::Attribute, name, value)?;

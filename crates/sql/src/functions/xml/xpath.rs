@@ -1,6 +1,7 @@
 //! Evaluates XPath 1.0, for `xpath` and `xpath_exists`.
 //!
-//! Invariant: a set of nodes is in document order and has no duplicates.
+//! Invariants: a set of nodes is in document order and has no duplicates. The intermediate values have a limited total
+//! size. The running time can be exponential in the expression, so every loop over nodes checks for interrupts.
 
 use super::syntax::{self, Expr, Step, invalid};
 use super::tree::{Kind, Tree, XML_NAMESPACE, escape};
@@ -9,8 +10,11 @@ use crate::functions::string::build::{append, collect};
 use crate::functions::{Call, Environment};
 use crate::stack::grow;
 use crate::types::{Array, Datum};
-use atoll_model::{Error, Result, check_value_size};
+use atoll_model::{Error, ErrorKind, Result, check_value_size};
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
+
+const MAX_HELD_BYTES: usize = 512 << 20;
 
 enum Value {
     Nodes(Vec<usize>),
@@ -29,6 +33,14 @@ impl Value {
         }
     }
 
+    fn size(&self) -> usize {
+        match self {
+            Value::Nodes(nodes) => size_of_val(nodes.as_slice()),
+            Value::Text(text) => text.len(),
+            Value::Bool(_) | Value::Number(_) => 0,
+        }
+    }
+
     fn into_nodes(self) -> Result<Vec<usize>> {
         let Value::Nodes(nodes) = self else { return Err(invalid("An operand is not a set of nodes.".to_owned())) };
         Ok(nodes)
@@ -43,11 +55,13 @@ struct Focus {
     size: usize,
 }
 
+const ROOT: Focus = Focus { node: 0, position: 1, size: 1 };
+
 pub(super) fn run(call: &Call<'_>) -> Result<Datum> {
     let expr = syntax::parse(call.argument(0)?, namespaces(call.argument(2)?)?)?;
     let document = call.argument::<&str>(1)?.replace("\r\n", "\n").replace('\r', "\n");
-    let evaluator = Evaluator { tree: Tree::parse(&document, call.environment)?, environment: call.environment };
-    let value = evaluator.evaluate(&expr, Focus { node: 0, position: 1, size: 1 })?;
+    let evaluator = Evaluator::new(&document, call.environment)?;
+    let value = evaluator.evaluate(&expr, ROOT)?;
     if call.name != "xpath" {
         return Ok(Datum::Bool(value.is_true() || !matches!(value, Value::Nodes(_))));
     }
@@ -55,6 +69,7 @@ pub(super) fn run(call: &Call<'_>) -> Result<Datum> {
     match value {
         Value::Nodes(nodes) => {
             for node in nodes {
+                call.environment.check_interrupt()?;
                 let mut out = String::new();
                 evaluator.tree.write(node, node, &mut out)?;
                 size += out.len();
@@ -84,9 +99,23 @@ fn namespaces(mapping: Option<&Array>) -> Result<Vec<(&str, &str)>> {
 struct Evaluator<'a> {
     tree: Tree<'a>,
     environment: &'a dyn Environment,
+    /// The size of the values that unfinished expressions hold.
+    held: Cell<usize>,
 }
 
-impl Evaluator<'_> {
+impl<'a> Evaluator<'a> {
+    fn new(document: &'a str, environment: &'a dyn Environment) -> Result<Self> {
+        Ok(Evaluator { tree: Tree::parse(document, environment)?, environment, held: Cell::new(0) })
+    }
+
+    fn set_held(&self, bytes: usize) -> Result<()> {
+        if bytes > MAX_HELD_BYTES {
+            return Err(Error::new(ErrorKind::ProgramLimit, "XPath expression needs too much memory"));
+        }
+        self.held.set(bytes);
+        Ok(())
+    }
+
     fn text(&self, value: &Value) -> String {
         match value {
             Value::Nodes(nodes) => nodes.first().map(|node| self.tree.text(*node)).unwrap_or_default(),
@@ -106,7 +135,8 @@ impl Evaluator<'_> {
 
     fn evaluate(&self, expr: &Expr<'_>, focus: Focus) -> Result<Value> {
         self.environment.check_interrupt()?;
-        grow(|| match expr {
+        let held = self.held.get();
+        let value = grow(|| match expr {
             Expr::Root => Ok(Value::Nodes(vec![0])),
             Expr::Context => Ok(Value::Nodes(vec![focus.node])),
             Expr::Number(number) => Ok(Value::Number(*number)),
@@ -117,10 +147,13 @@ impl Evaluator<'_> {
                 let nodes = self.filter(self.evaluate(start, focus)?.into_nodes()?, predicates)?;
                 steps.iter().try_fold(nodes, |nodes, step| self.step(&nodes, step)).map(Value::Nodes)
             }
-        })
+        })?;
+        self.set_held(held + value.size())?;
+        Ok(value)
     }
 
     fn filter(&self, mut nodes: Vec<usize>, predicates: &[Expr<'_>]) -> Result<Vec<usize>> {
+        let held = self.held.get();
         for predicate in predicates {
             let size = nodes.len();
             for (node, position) in std::mem::take(&mut nodes).into_iter().zip(1_usize..) {
@@ -129,16 +162,18 @@ impl Evaluator<'_> {
                     other => other.is_true(),
                 };
                 nodes.extend(is_kept.then_some(node));
+                self.held.set(held);
             }
         }
         Ok(nodes)
     }
 
     fn step(&self, origins: &[usize], step: &Step<'_>) -> Result<Vec<usize>> {
-        let mut found = BTreeSet::<usize>::new();
+        let (mut found, held) = (BTreeSet::<usize>::new(), self.held.get());
         for origin in origins {
             self.environment.check_interrupt()?;
             let mut nodes = self.axis(step.axis, *origin)?;
+            self.set_held(held + (origins.len() + found.len() + nodes.len()) * size_of::<usize>())?;
             nodes.retain(|id| {
                 let node = &self.tree.nodes[*id];
                 (step.kinds.is_empty() || step.kinds.contains(&node.kind))
@@ -147,6 +182,7 @@ impl Evaluator<'_> {
             });
             found.extend(self.filter(nodes, &step.predicates)?);
         }
+        self.held.set(held);
         Ok(found.into_iter().collect())
     }
 
@@ -236,7 +272,10 @@ impl Evaluator<'_> {
             Some(argument) => self.evaluate(argument, focus),
             None => Ok(Value::Nodes(vec![focus.node])),
         };
-        let text = |index: usize| value(index).map(|own| self.text(&own));
+        let text = |index: usize| -> Result<String> {
+            let (held, text) = (self.held.get(), self.text(&value(index)?));
+            self.set_held(held + text.len()).map(|()| text)
+        };
         let number = |index: usize| value(index).map(|own| self.number(&own));
         let nodes = || value(0).and_then(Value::into_nodes);
         // The root has no name.
@@ -275,14 +314,18 @@ impl Evaluator<'_> {
             ("true" | "false", 0) => Value::Bool(name == "true"),
             ("lang", 1) => Value::Bool(self.has_language(focus.node, &text(0)?)),
             ("number", 0 | 1) => Value::Number(number(0)?),
-            ("sum", 1) => {
-                Value::Number(nodes()?.iter().fold(0.0, |sum, own| sum + parse_number(&self.tree.text(*own))))
-            }
+            ("sum", 1) => Value::Number(self.sum(&nodes()?)?),
             ("floor", 1) => Value::Number(number(0)?.floor()),
             ("ceiling", 1) => Value::Number(number(0)?.ceil()),
             ("round", 1) => Value::Number(round(number(0)?)),
             ("id", 1) => return Err(Error::unsupported("XPath function id() is not supported")),
             (_, count) => return Err(invalid(format!("There is no function {name} with {count} arguments."))),
+        })
+    }
+
+    fn sum(&self, nodes: &[usize]) -> Result<f64> {
+        nodes.iter().try_fold(0.0, |sum: f64, node| {
+            self.environment.check_interrupt().map(|()| sum + parse_number(&self.tree.text(*node)))
         })
     }
 
@@ -334,5 +377,78 @@ fn format_number(number: f64) -> String {
         let text = format!("{number:.14e}");
         let (digits, exponent) = text.split_once('e').unwrap_or_default();
         format!("{}e{:+03}", trim(digits), exponent.parse::<i32>().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::functions::pattern::testing::Session;
+    use proptest::prelude::*;
+    use proptest::test_runner::{Config, RngSeed};
+
+    const DOCUMENT: &str =
+        "<?p d?><r xmlns:n='u' k=\"&lt;>\"><n:é xml:lang='en'>1<![CDATA[<]]></n:é><!--c--><e>2.5</e><e/>&#65;</r>";
+    const PATHS: [&str; 5] = [
+        "/r/n:é[lang('en')]/text() | //@k/.. | /",
+        "(//e)[last()]/preceding::node()[position() mod 2 = 1]",
+        "concat(sum(//e[1]) div -3, substring(name(/*), .5, 1e9))",
+        "//*[. != 'é' or @* <= 2]/following-sibling::*",
+        "//processing-instruction('p') | //comment()/ancestor::*",
+    ];
+    const FRAGMENT: &str = "[\\-0-9erné'\"()\\[\\]<>=,.:*!?&;#|@/ \\x0c]{0,3}";
+
+    /// Returns the markup of the resulting nodes, or the text of another value.
+    fn select(path: &str, document: &str, available_bytes: usize) -> Result<String> {
+        let (session, mut out) = (Session::default(), String::new());
+        let evaluator = Evaluator::new(document, &session)?;
+        evaluator.held.set(MAX_HELD_BYTES - available_bytes);
+        let value = evaluator.evaluate(&syntax::parse(path, vec![("n", "u")])?, ROOT)?;
+        let Value::Nodes(nodes) = &value else { return Ok(evaluator.text(&value)) };
+        assert!(nodes.is_sorted_by(|a, b| a < b), "{path}");
+        nodes.iter().try_for_each(|node| evaluator.tree.write(*node, *node, &mut out))?;
+        Ok(out)
+    }
+
+    fn mutate(text: &str, position: usize, inserted: &str) -> String {
+        let cut = position % text.len();
+        text.chars().take(cut).chain(inserted.chars()).chain(text.chars().skip(cut + 1)).collect()
+    }
+
+    #[test]
+    fn depth_and_memory_are_limited() {
+        let failure = |path: &str, document: &str| select(path, document, 10_000).err().map(|error| error.kind());
+        let nest = |open: &str, close: &str, depth: usize| format!("{}1{}", open.repeat(depth), close.repeat(depth));
+        for (open, close) in [("(", ")"), ("-", ""), ("not(", ")"), ("a[", "]"), ("1+", "")] {
+            assert_eq!(failure(&nest(open, close, 450), "<a/>"), None);
+            assert_eq!(failure(&nest(open, close, 50_000), "<a/>"), Some(ErrorKind::StatementTooComplex));
+        }
+        assert_eq!(failure("/", &nest("<a>", "</a>", 250)), None);
+        assert_eq!(failure("/", &nest("<a>", "</a>", 300)), Some(ErrorKind::ProgramLimit));
+        let document = format!("<a>{}</a>", "<b>0123456789</b>".repeat(100));
+        assert_eq!(failure("//b[string(/)]", &document), None);
+        for (open, close) in [("contains(/, ", ")"), ("string(/) = (", ")"), ("/a/b[", "]")] {
+            assert_eq!(failure(&nest(open, close, 20), &document), Some(ErrorKind::ProgramLimit));
+        }
+    }
+
+    proptest! {
+        #![proptest_config(Config {
+            cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default()
+        })]
+
+        #[test]
+        fn mutated_input_is_rejected_or_evaluated(
+            index in 0..PATHS.len(),
+            position in 0..1000_usize,
+            inserted in FRAGMENT,
+        ) {
+            let _ = select(&mutate(PATHS[index], position, &inserted), DOCUMENT, MAX_HELD_BYTES);
+            let document = mutate(DOCUMENT, position, &inserted);
+            if let Ok(markup) = select("/*", &document, MAX_HELD_BYTES) {
+                prop_assert!(select(PATHS[index], &document, MAX_HELD_BYTES).is_ok());
+                prop_assert_eq!(select("/*", &markup, MAX_HELD_BYTES).ok(), Some(markup.clone()));
+            }
+        }
     }
 }

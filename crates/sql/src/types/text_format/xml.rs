@@ -11,7 +11,8 @@ pub(super) fn validate(text: &str) -> Result<&str> {
 
 /// Returns true if the text is well-formed, and has one root element with no character data around it.
 pub(crate) fn is_xml_document(text: &str) -> bool {
-    scan(text) == Some(true)
+    // The scanner takes a form feed for white space, but XML forbids it.
+    scan(text) == Some(true) && !text.contains('\x0c')
 }
 
 fn scan(text: &str) -> Option<bool> {
