@@ -105,6 +105,10 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn process_id(&self) -> i32;
     /// Implements `txid_current()`.
     fn transaction_id(&self) -> u64;
+    /// Implements `txid_current_if_assigned()`: returns the ID if the transaction has written or has reported it.
+    fn assigned_transaction_id(&self) -> Option<u64>;
+    /// Implements `current_query()`.
+    fn current_query(&self) -> Option<Arc<str>>;
     /// Implements `now()`: returns the transaction start time in microseconds since the Unix epoch.
     fn transaction_start(&self) -> i64;
     /// Implements `pg_postmaster_start_time()`: returns the start of this node's process, in the same unit.

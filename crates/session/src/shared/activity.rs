@@ -98,6 +98,12 @@ impl Sessions {
         self.0.lock().values().filter(|entry| entry.process_id >= 0 && matches(&entry.user, entry.database)).count()
     }
 
+    /// Returns the whole text of a session's current or most recent statement.
+    pub(crate) fn query_of(&self, process_id: i32) -> Option<Arc<str>> {
+        let entry = self.0.lock().get(&process_id).cloned()?;
+        Some(entry.activity.lock().query.clone())
+    }
+
     /// Signals a session. Returns false if it has ended.
     pub(super) fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {
         let entry = self.0.lock().get(&process_id).cloned();

@@ -115,7 +115,16 @@ impl SessionAccess for SessionView {
     }
 
     fn transaction_id(&self) -> u64 {
-        self.txn.id()
+        *self.session.reported_transaction.lock().insert(self.txn.id())
+    }
+
+    fn assigned_transaction_id(&self) -> Option<u64> {
+        let is_reported = *self.session.reported_transaction.lock() == Some(self.txn.id());
+        (is_reported || self.txn.has_writes()).then(|| self.transaction_id())
+    }
+
+    fn current_query(&self) -> Option<Arc<str>> {
+        self.shared().sessions.query_of(self.session.process_id)
     }
 
     fn transaction_start(&self) -> i64 {

@@ -11,7 +11,6 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "getdatabaseencoding" => |_, _| Ok("UTF8".into()),
         "pg_tablespace_location" => |_, _| Ok("".into()),
         "pg_relation_filenode" => |_, _| Ok(Datum::Oid(0)),
-        "pg_stat_get_numscans" => |_, _| Ok(Datum::Int8(0)),
         "pg_jit_available" | "pg_is_in_recovery" | "pg_relation_is_publishable" => |_, _| Ok(false.into()),
         // These kinds of object have no privileges.
         "has_foreign_data_wrapper_privilege"
@@ -41,6 +40,10 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         // The statistics have never been reset.
         "pg_stat_get_db_stat_reset_time" => |_, _| Ok(Datum::Null),
         "pg_ls_waldir" | "pg_stat_get_progress_info" => |_, call| Ok(call.records(Vec::new())),
+        // No replication origin exists.
+        "pg_replication_origin_oid" => |_, _| Ok(Datum::Null),
+        "pg_replication_origin_session_is_setup" => |_, _| Ok(false.into()),
+        "pg_show_replication_origin_status" => |_, call| Ok(call.records(Vec::new())),
         // A transaction does not cache statistics.
         "pg_stat_clear_snapshot" | "pg_stat_force_next_flush" => |_, _| Ok(Datum::Void),
         // Objects of the remaining kinds are always built in.

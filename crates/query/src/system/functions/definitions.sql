@@ -123,6 +123,8 @@ SELECT wait_event FROM pg_stat_activity WHERE pid = $1
 SELECT wait_event_type FROM pg_stat_activity WHERE pid = $1
 --: pg_stat_get_db_numbackends
 SELECT coalesce(max(numbackends), 0) FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_numscans
+SELECT idx_scan FROM pg_stat_all_indexes WHERE indexrelid = $1
 --: pg_stat_get_live_tuples
 SELECT n_live_tup FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_mod_since_analyze
@@ -136,6 +138,11 @@ SELECT NULL::timestamptz -- A transaction does not cache statistics.
 SELECT '{}'::int[] -- A DEFERRABLE transaction never waits.
 --: pg_isolation_test_session_is_blocked
 SELECT pg_blocking_pids($1) && $2
+
+--: hashenum
+SELECT hashoid(oid) FROM pg_enum WHERE enumtypid = pg_typeof($1) AND enumlabel = format('%s', $1)
+--: hashenumextended
+SELECT hashoidextended(oid, $2) FROM pg_enum WHERE enumtypid = pg_typeof($1) AND enumlabel = format('%s', $1)
 
 --: ts_stat1 (caller's path)
 BEGIN
