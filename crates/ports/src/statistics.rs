@@ -1,7 +1,7 @@
 //! Statistics about the values of a table, and how they are combined from samples of its fragments.
 //!
-//! Invariant: statistics affect only the choice of a plan. They ignore privileges and row-level security, so their
-//! values must never reach a client.
+//! Invariant: statistics affect only the choice of a plan. They ignore privileges and row-level security, so the
+//! sampled values must never reach a client, and the summary of a column only a role that may read all of it.
 
 use atoll_model::{FragmentId, Row, Value};
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,16 @@ impl TableStatistics {
             }));
         }
         TableStatistics { rows, distinct, sample }
+    }
+
+    /// Returns `null_frac` and `n_distinct` of `pg_stats` for a column, or `None` if no row was sampled.
+    pub fn summarize(&self, position: usize) -> Option<(f32, f32)> {
+        let distinct = *self.distinct.get(position).filter(|_| !self.sample.is_empty())? as f64;
+        let nulls = self.sample.iter().filter(|row| matches!(row.get(position), Some(Value::Null))).count();
+        let share = distinct / self.rows.max(1) as f64;
+        let distinct = if share > GROWING_DISTINCT_SHARE { -share } else { distinct };
+        // Zero means that the number is unknown.
+        Some((nulls as f32 / self.sample.len() as f32, if nulls == self.sample.len() { 0.0 } else { distinct as f32 }))
     }
 
     /// Returns the approximate size in memory.

@@ -6,7 +6,7 @@
 use super::declare::{declare, list};
 use super::table::{Context, Declaration, async_table, o, t};
 use crate::system::members::TableEntry;
-use atoll_model::{Row, Value};
+use atoll_model::{Privileges, Row, Securable, Table, Value};
 use atoll_sql::types::{Datum, TimestampTz};
 use futures::FutureExt as _;
 use std::iter::once;
@@ -64,6 +64,42 @@ fn relation_views() -> Vec<Declaration> {
         ("pg_statio_all_sequences", sequences),
     ];
     list(views.into_iter().flat_map(|(name, view)| [view, Declaration { name, ..view }]))
+}
+
+/// Returns `pg_stats`.
+pub(super) fn columns() -> Declaration {
+    declare! { pg_stats(cx) for column in column_estimates(cx) =>
+        schemaname: name = cx.schema(&column.table.name), tablename: name = &column.table.name,
+        attname: name = column.name, inherited: bool = TableEntry::of(cx.catalog, column.table).is_partitioned(),
+        null_frac: float4 = column.null_share, avg_width: int4, n_distinct: float4 = column.distinct,
+        most_common_vals: _text, most_common_freqs: _float4, histogram_bounds: _text, correlation: float4,
+        most_common_elems: _text, most_common_elem_freqs: _float4, elem_count_histogram: _float4,
+    }
+}
+
+struct ColumnEstimate<'a> {
+    table: &'a Table,
+    name: &'a str,
+    null_share: f32,
+    distinct: f32,
+}
+
+/// Returns this node's estimates for the columns of which the role may read all values.
+fn column_estimates<'a>(cx: &Context<'a>) -> Vec<ColumnEstimate<'a>> {
+    let (security, mut estimates) = (cx.catalog.security(), Vec::new());
+    let is_shown =
+        |table: &Table| cx.reader.contains(&table.name) && !security.is_row_security_active(table.id, cx.user);
+    for table in cx.catalog.tables().values().filter(|table| is_shown(table)) {
+        let Some(statistics) = cx.cluster.sites().table_statistics(table) else { continue };
+        for (position, column) in table.columns.iter().enumerate().filter(|(_, column)| !column.hidden) {
+            if security.privileges_of(cx.user, Securable::Column(table.id, column.id)).contains(Privileges::SELECT)
+                && let Some((null_share, distinct)) = statistics.summarize(position)
+            {
+                estimates.push(ColumnEstimate { table, name: &column.name, null_share, distinct });
+            }
+        }
+    }
+    estimates
 }
 
 fn server_start(cx: &Context<'_>) -> Datum {

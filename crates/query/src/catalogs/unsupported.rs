@@ -43,14 +43,8 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
 pub(super) const INITIAL_PRIVILEGES: &[(&str, &str)] =
     &[("pg_init_privs", "objoid:oid classoid:oid objsubid:int4 privtype:char initprivs:aclitem[]")];
 
-/// The tables that are numbered after `pg_largeobject`.
-pub(super) const STATISTICS_AND_WRAPPERS: &[(&str, &str)] = &[
-    (
-        "pg_stats",
-        "schemaname:name tablename:name attname:name inherited:bool null_frac:float4 avg_width:int4 n_distinct:float4 \
-         most_common_vals:text[] most_common_freqs:float4[] histogram_bounds:text[] correlation:float4 \
-         most_common_elems:text[] most_common_elem_freqs:float4[] elem_count_histogram:float4[]",
-    ),
+/// The tables that are numbered after `pg_stats`.
+pub(super) const LABELS_AND_RULES: &[(&str, &str)] = &[
     ("pg_shseclabel", "objoid:oid classoid:oid provider:text label:text"),
     (
         "pg_seclabels",
