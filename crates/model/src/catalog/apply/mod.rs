@@ -37,7 +37,7 @@ mod type_rules;
 mod user_types;
 mod views;
 
-pub use large_objects::{LargeObjectAccess, large_object_table, large_object_tables};
+pub use large_objects::LargeObjectAccess;
 pub use placement::allocate_to_groups;
 pub use restore::SiteMapping;
 pub use tables::{check_can_rebuild, check_mergeable};

@@ -35,6 +35,7 @@ macro_rules! collection {
 pub(super) mod access;
 mod cluster;
 mod extension;
+mod large_objects;
 pub(super) mod limits;
 mod materialized;
 pub(super) mod names;
@@ -55,6 +56,7 @@ mod user_type;
 pub use access::*;
 pub use cluster::*;
 pub use extension::{Collation, CollationRef, Collations, Extension, PRELOADED_EXTENSIONS};
+pub use large_objects::{large_object_table, large_object_tables};
 pub use materialized::{MaterializedView, RefreshSettings};
 pub use names::choose_name;
 pub use namespace::*;
