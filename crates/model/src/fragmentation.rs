@@ -1,19 +1,23 @@
-//! Horizontal fragmentation: maps rows to fragments and finds the fragments that a predicate can match (reduction).
+//! The schemes of horizontal fragmentation, the bounds of fragments, and the hash of their keys.
 //!
 //! Invariants (Özsu & Valduriez, section 2.1.1): fragments are complete (a row that belongs to no fragment is rejected)
-//! and disjoint (bounds never overlap). Reduction is conservative: it may keep an unnecessary fragment but never drops
-//! a necessary one.
+//! and disjoint (bounds never overlap).
 
-mod fragments;
-mod nested;
-
-pub use fragments::Fragments;
-pub use nested::NestedBounds;
-
-use crate::{Column, ColumnId, FragmentId, RelationId, Table, Value};
+use crate::{ColumnId, FragmentId, RelationId, Value};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::ops::Bound;
+
+/// The place of a fragment in a tree of partitions.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NestedBounds {
+    /// The number of fragments above this one.
+    pub depth: usize,
+    /// The bounds on the key of its parent.
+    pub bounds: FragmentBounds,
+    /// The key by which the fragment is partitioned.
+    pub key: Option<Fragmentation>,
+}
 
 /// The fragmentation scheme of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -80,7 +84,7 @@ pub enum FragmentBounds {
         key: Vec<Value>,
         /// The number of buckets for the key.
         buckets: u32,
-        /// The bucket number: the hash of a row's [`Table::key`] values modulo `buckets`.
+        /// The bucket number: the hash of a row's `Table::key` values modulo `buckets`.
         bucket: u32,
     },
     /// A fragment of a table with subpartitions.
@@ -94,6 +98,25 @@ impl FragmentBounds {
             FragmentBounds::Bucket { key, .. } => Some(key),
             _ => None,
         }
+    }
+
+    /// Returns the bounds on the key of the fragment's parent.
+    pub fn own(&self) -> &FragmentBounds {
+        self.nested().map_or(self, |nested| &nested.bounds)
+    }
+
+    /// Returns the key by which the fragment is partitioned.
+    pub fn partition_key(&self) -> Option<&Fragmentation> {
+        self.nested()?.key.as_ref()
+    }
+
+    /// Returns the number of fragments above this one.
+    pub fn depth(&self) -> usize {
+        self.nested().map_or(0, |nested| nested.depth)
+    }
+
+    pub(crate) fn nested(&self) -> Option<&NestedBounds> {
+        if let FragmentBounds::Nested(nested) = self { Some(nested) } else { None }
     }
 }
 
@@ -111,7 +134,7 @@ pub enum RangeBound {
 /// The result of mapping a row to a fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowPlacement {
-    /// Position in [`Table::fragments`].
+    /// Position in `Table::fragments`.
     Fragment(usize),
     /// The row belongs with its parent row, which the caller must look up.
     WithParent,
@@ -126,136 +149,6 @@ pub enum Domain {
     Values(Vec<Value>),
     /// A non-NULL value within these bounds.
     Range(Bound<Value>, Bound<Value>),
-}
-
-impl Column {
-    /// Returns the expression of a partition key, if this is the hidden column that holds its values.
-    pub fn key_expression(&self) -> Option<&str> {
-        self.expression.as_deref().filter(|_| self.hidden)
-    }
-}
-
-impl Table {
-    /// Returns true if a column has a [key expression](Column::key_expression).
-    pub fn has_key_expressions(&self) -> bool {
-        self.columns.iter().any(|column| column.key_expression().is_some())
-    }
-
-    /// Determines the fragment of a row.
-    pub fn place(&self, row: &[Value]) -> RowPlacement {
-        match &self.fragmentation {
-            Fragmentation::None => RowPlacement::Fragment(0),
-            Fragmentation::Derived { direct: false, .. } => RowPlacement::WithParent,
-            _ => {
-                let key: Vec<&Value> = self.placement_positions().into_iter().map(|p| &row[p]).collect();
-                self.place_key(&key).map_or(RowPlacement::Nowhere, RowPlacement::Fragment)
-            }
-        }
-    }
-
-    /// Returns the positions of the fragmentation key columns.
-    pub fn fragmentation_positions(&self) -> Vec<usize> {
-        self.key_positions_of(&self.fragmentation)
-    }
-
-    /// Returns the positions of the columns by which `scheme` would fragment this table.
-    pub fn key_positions_of(&self, scheme: &Fragmentation) -> Vec<usize> {
-        scheme.columns().iter().filter_map(|column| self.position(*column)).collect()
-    }
-
-    /// Returns the positions of the columns that determine a row's fragment: the fragmentation key, followed by the
-    /// table's key if any key is salted.
-    pub fn placement_positions(&self) -> Vec<usize> {
-        let mut positions = self.fragmentation_positions();
-        if self.fragments.are_salted() {
-            positions.extend(self.key_positions());
-        }
-        positions
-    }
-
-    /// Returns the position of a row's fragment, given the row's values in the columns at
-    /// [`Table::placement_positions`]. Returns `None` if no fragment accepts the values, or if the fragment depends on
-    /// the parent row.
-    pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
-        let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
-        let (key, row_key) = values.split_at_checked(width)?;
-        self.fragments.route(&self.fragmentation, key, row_key)
-    }
-
-    /// Returns the positions, in ascending order, of the fragments that can contain rows within all of `domains`.
-    pub fn reduce(&self, domains: &[(ColumnId, Domain)]) -> Vec<usize> {
-        match &self.fragmentation {
-            Fragmentation::None | Fragmentation::Derived { direct: false, .. } => (0..self.fragments.len()).collect(),
-            Fragmentation::Nested { .. } => self.reduce_below(None, domains),
-            flat => self.reduce_level(&self.fragments, flat.columns(), domains),
-        }
-    }
-
-    /// Returns the leaves under a nested fragment, or else under the table, that can contain rows within `domains`.
-    fn reduce_below(&self, parent: Option<usize>, domains: &[(ColumnId, Domain)]) -> Vec<usize> {
-        let key = self.partition_key(parent);
-        if *key == Fragmentation::None {
-            return Vec::from_iter(parent);
-        }
-        let Some(level) = self.fragments.level(parent) else { return vec![] };
-        let children = self.reduce_level(&level.fragments, key.columns(), domains);
-        children.into_iter().flat_map(|child| self.reduce_below(Some(level.positions[child]), domains)).collect()
-    }
-
-    fn reduce_level(&self, fragments: &Fragments, columns: &[ColumnId], domains: &[(ColumnId, Domain)]) -> Vec<usize> {
-        let all = 0..fragments.len();
-        let domain = |c: ColumnId| domains.iter().filter(move |(d, _)| *d == c).map(|(_, d)| d);
-        // If every column has a list of values and there are few combinations, compute the exact fragments.
-        const MAX_COMBINATIONS: usize = 4096;
-        let mut keys: Option<Vec<Vec<&Value>>> = Some(vec![vec![]]);
-        for c in columns {
-            let values = domain(*c).find_map(|d| match d {
-                Domain::Values(vs) => Some(vs),
-                Domain::Range(..) => None,
-            });
-            keys = match (keys, values) {
-                (Some(ks), Some(vs)) if ks.len() * vs.len() <= MAX_COMBINATIONS => {
-                    Some(ks.iter().flat_map(|k| vs.iter().map(|v| k.iter().copied().chain([v]).collect())).collect())
-                }
-                _ => None,
-            };
-        }
-        if let Some(keys) = keys {
-            let mut positions: Vec<usize> = keys.iter().filter_map(|k| fragments.find(k, &[])).collect();
-            if fragments.are_salted() {
-                let single_value = |c: &ColumnId| {
-                    domain(*c).find_map(|d| match d {
-                        Domain::Values(vs) if vs.len() == 1 => vs.first(),
-                        _ => None,
-                    })
-                };
-                match self.key.iter().map(single_value).collect::<Option<Vec<&Value>>>() {
-                    Some(row_key) => positions.extend(keys.iter().filter_map(|k| fragments.find(k, &row_key))),
-                    None => positions.extend(keys.iter().flat_map(|k| fragments.buckets_of(k))),
-                }
-            }
-            positions.sort_unstable();
-            positions.dedup();
-            return positions;
-        }
-        // Otherwise, prune list and range fragments by the first column only.
-        let Some(first) = columns.first() else { return all.collect() };
-        all.filter(|position| {
-            domain(*first).all(|d| match (&fragments[*position].bounds, d) {
-                (FragmentBounds::Bucket { key, .. }, d) => key.first().is_none_or(|v| d.contains(v)),
-                (FragmentBounds::List(values), d) => values.iter().any(|v| d.contains(v)),
-                (FragmentBounds::Range { from, to }, Domain::Range(lo, hi)) => {
-                    overlaps(from, to, lo, hi, columns.len())
-                }
-                (FragmentBounds::Range { from, to }, Domain::Values(vs)) => vs.iter().any(|v| {
-                    !v.is_null()
-                        && overlaps(from, to, &Bound::Included(v.clone()), &Bound::Included(v.clone()), columns.len())
-                }),
-                _ => true,
-            })
-        })
-        .collect()
-    }
 }
 
 impl Domain {
@@ -281,7 +174,7 @@ impl Domain {
 }
 
 /// Compares a key with a range bound, column by column. A key that is a prefix of the bound compares equal.
-fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
+pub(crate) fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
     for (k, b) in key.iter().zip(bound) {
         let ordering = match b {
             RangeBound::Min => Ordering::Greater,
@@ -309,25 +202,6 @@ pub fn compare_bounds(a: &[RangeBound], b: &[RangeBound]) -> Ordering {
         }
     }
     Ordering::Equal
-}
-
-/// Returns true if the first column of a range fragment can hold a value between `lo` and `hi`.
-fn overlaps(from: &[RangeBound], to: &[RangeBound], lo: &Bound<Value>, hi: &Bound<Value>, columns: usize) -> bool {
-    let starts_before_end = match (from.first(), hi) {
-        (Some(RangeBound::Value(f)), Bound::Included(h)) => f.compare(h).is_none_or(Ordering::is_le),
-        (Some(RangeBound::Value(f)), Bound::Excluded(h)) => f.compare(h).is_none_or(Ordering::is_lt),
-        (Some(RangeBound::Max), _) => false,
-        _ => true,
-    };
-    // With one column the upper bound is exclusive. With several, the first column can equal its bound.
-    let ends_after_start = match (to.first(), lo) {
-        (Some(RangeBound::Value(t)), Bound::Included(l) | Bound::Excluded(l)) => {
-            t.compare(l).is_none_or(|o| if columns == 1 { o.is_gt() } else { o.is_ge() })
-        }
-        (Some(RangeBound::Min), _) => false,
-        _ => true,
-    };
-    starts_before_end && ends_after_start
 }
 
 /// Computes the hash that maps rows to fragments: FNV-1a over a canonical encoding, followed by MurmurHash3's 64-bit
@@ -414,4 +288,25 @@ fn feed_float(f: f64, feed: &mut impl FnMut(&[u8])) {
     };
     feed(&[3]);
     feed(&canonical.to_bits().to_le_bytes());
+}
+
+impl Fragmentation {
+    /// Returns the columns of the fragmentation key.
+    pub fn columns(&self) -> &[ColumnId] {
+        match self {
+            Fragmentation::None => &[],
+            Fragmentation::List(column) | Fragmentation::Derived { column, .. } => std::slice::from_ref(column),
+            Fragmentation::Range(columns) | Fragmentation::Hash(columns) | Fragmentation::Nested { columns, .. } => {
+                columns
+            }
+        }
+    }
+
+    /// Returns the scheme of the first level.
+    pub fn root(&self) -> &Fragmentation {
+        match self {
+            Fragmentation::Nested { root, .. } => root,
+            flat => flat,
+        }
+    }
 }

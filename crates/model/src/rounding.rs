@@ -4,9 +4,9 @@
 //! PostgreSQL's timestamp epoch is 2000-01-01, so ties before that date round to the earlier time. Rounding is
 //! idempotent.
 
-use crate::text::{self, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
 use crate::types::MAX_SECOND_DIGITS;
-use crate::{Error, ErrorKind, ExactType, Result, SqlType, Value};
+use crate::value::{TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
+use crate::{Error, ErrorKind, Result};
 
 /// 2000-01-01 in microseconds since 1970-01-01.
 const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
@@ -30,25 +30,6 @@ pub fn round_time(micros: i64, digits: Option<u8>) -> i64 {
     round_to_multiple(micros.into(), unit.into()).try_into().unwrap_or(micros)
 }
 
-/// Rounds a time or timestamp, or an array of them, to the precision of `ty`. Other values are returned unchanged.
-///
-/// # Errors
-/// As [`round_timestamp`].
-pub fn round_seconds(ty: &SqlType, value: Value) -> Result<Value> {
-    Ok(match (ty, value) {
-        (SqlType::Time(digits), Value::Time(t)) => Value::Time(round_time(t, *digits)),
-        (SqlType::Timestamp(digits), Value::Timestamp(t)) => Value::Timestamp(round_timestamp(t, *digits)?),
-        (SqlType::TimestampTz(digits), Value::TimestampTz(t)) => Value::TimestampTz(round_timestamp(t, *digits)?),
-        (SqlType::Array(item), Value::Array(items)) if item.second_digits().is_some() => {
-            Value::Array(items.into_iter().map(|v| round_seconds(item, v)).collect::<Result<_>>()?)
-        }
-        (SqlType::Exact(ExactType::Array(item)), Value::Exact(array)) if item.second_digits().is_some() => {
-            text::parse(ty, array.text())?
-        }
-        (_, other) => other,
-    })
-}
-
 /// Returns the rounding unit in microseconds, or `None` if no rounding is needed.
 fn rounding_unit(digits: Option<u8>) -> Option<i64> {
     digits.filter(|d| *d < MAX_SECOND_DIGITS).map(|d| 10i64.pow(u32::from(MAX_SECOND_DIGITS - d)))
@@ -62,6 +43,7 @@ fn round_to_multiple(micros: i128, unit: i128) -> i128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{SqlType, Value, round_seconds, text};
 
     /// The expected values come from PostgreSQL 15.
     #[test]

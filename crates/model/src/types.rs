@@ -8,7 +8,6 @@
 
 mod stored;
 
-use crate::ExactType;
 use arrow_schema::{DataType, Field, TimeUnit};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -73,6 +72,19 @@ pub enum SqlType {
     /// A column type without the limits of `Numeric`, `Interval`, `Jsonb` and `Array`. Parameters and results have its
     /// [base](SqlType::base) type.
     Exact(ExactType),
+}
+
+/// A type whose values are stored as canonical text.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum ExactType {
+    /// `numeric` with an optional precision and scale. Without them, each value has its own scale.
+    Numeric(Option<(u16, i16)>),
+    /// `interval`, compared by its length.
+    Interval,
+    /// `jsonb`, with PostgreSQL's equality and order.
+    Jsonb,
+    /// An array with up to six dimensions and any lower bounds. The element type is not an array.
+    Array(Box<SqlType>),
 }
 
 impl SqlType {
@@ -426,6 +438,30 @@ impl fmt::Display for SqlType {
             SqlType::Inet => f.write_str("inet"),
             SqlType::Array(item) => write!(f, "{item}[]"),
             SqlType::Exact(exact) => write!(f, "{exact}"),
+        }
+    }
+}
+
+impl ExactType {
+    /// Returns the type that represents the same PostgreSQL type in parameters and results.
+    pub fn base(&self) -> SqlType {
+        match self {
+            ExactType::Numeric(limits) => SqlType::Numeric(limits.and_then(|(precision, scale)| {
+                (precision <= 38 && (0..=precision as i16).contains(&scale)).then_some((precision as u8, scale as i8))
+            })),
+            ExactType::Interval => SqlType::Interval,
+            ExactType::Jsonb => SqlType::Jsonb,
+            ExactType::Array(item) => SqlType::Array(Box::new(item.base())),
+        }
+    }
+}
+
+impl fmt::Display for ExactType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ExactType::Numeric(Some((precision, scale))) => write!(f, "numeric({precision},{scale})"),
+            ExactType::Array(item) => write!(f, "{item}[]"),
+            other => write!(f, "{}", other.base()),
         }
     }
 }

@@ -3,16 +3,28 @@
 //! Invariant: a row holds one value per *live* (not dropped) column of its table, in column order. Each value is `Null`
 //! or has the column's type.
 
-use crate::{ExactType, ExactValue, SqlType, text};
+use crate::ExactType;
 use serde::{Deserialize, Serialize};
-use std::cmp::Ordering;
 
 mod stored;
+
+/// The timestamp `-infinity`.
+pub const TIMESTAMP_NEG_INFINITY: i64 = i64::MIN;
+
+/// The timestamp `infinity`.
+pub const TIMESTAMP_INFINITY: i64 = i64::MAX;
+
+/// A value of an [`ExactType`]. `==` compares the texts, and [`Value::compare`] is SQL's comparison.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExactValue {
+    pub(crate) ty: ExactType,
+    pub(crate) text: String,
+}
 
 /// A row: one value per live column of the table, in column order.
 pub type Row = Vec<Value>;
 
-/// An SQL value. Its [`SqlType`] comes from the context: for example, `text`, `varchar`, `uuid` and `json` are
+/// An SQL value. Its `SqlType` comes from the context: for example, `text`, `varchar`, `uuid` and `json` are
 /// all `Text`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Value {
@@ -51,30 +63,9 @@ pub enum Value {
 }
 
 impl Value {
-    /// Creates an exact value from a text that is known to be canonical. [`text::parse`] accepts any text.
+    /// Creates an exact value from a text that is known to be canonical. `text::parse` accepts any text.
     pub fn exact(ty: &ExactType, text: String) -> Value {
         Value::Exact(Box::new(ExactValue { ty: ty.clone(), text }))
-    }
-
-    /// Converts a value between an exact type and its base type, in either direction. Returns `None` if `to` has no
-    /// equal value. If neither type is exact, the value is unchanged.
-    pub fn convert_exact(&self, from: &SqlType, to: &SqlType) -> Option<Value> {
-        if self.is_null() || from == to || !(from.is_exact() || to.is_exact()) {
-            return Some(self.clone());
-        }
-        let converted = text::parse(to, &text::to_text(from, self)).ok()?;
-        (converted.matches(self) && converted.fits_arrow(to)).then_some(converted)
-    }
-
-    /// Returns false for an interval that Arrow's nanoseconds cannot hold.
-    fn fits_arrow(&self, ty: &SqlType) -> bool {
-        match (ty, self) {
-            (SqlType::Interval, Value::Text(span)) => {
-                text::parse_interval(span).and_then(text::Interval::nanos).is_ok()
-            }
-            (SqlType::Array(item), Value::Array(items)) => items.iter().all(|value| value.fits_arrow(item)),
-            _ => true,
-        }
     }
 
     /// Returns true if the value is NULL.
@@ -103,53 +94,32 @@ impl Value {
                 _ => 0,
             }
     }
+}
 
-    /// Compares two values of one column as PostgreSQL does, with text in byte order and NaN above all numbers. Returns
-    /// `None` if either is NULL or the types differ.
-    pub fn compare(&self, other: &Value) -> Option<Ordering> {
-        Some(match (self, other) {
-            (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
-            (Value::Text(a), Value::Text(b)) => a.as_bytes().cmp(b.as_bytes()),
-            (Value::Bytea(a), Value::Bytea(b)) => a.cmp(b),
-            (Value::Date(a), Value::Date(b)) => a.cmp(b),
-            (Value::Time(a), Value::Time(b)) => a.cmp(b),
-            (Value::Timestamp(a), Value::Timestamp(b)) | (Value::TimestampTz(a), Value::TimestampTz(b)) => a.cmp(b),
-            (Value::Float4(a), Value::Float4(b)) => compare_floats(f64::from(*a), f64::from(*b)),
-            (Value::Float8(a), Value::Float8(b)) => compare_floats(*a, *b),
-            (Value::Numeric(a, s), Value::Numeric(b, t)) if s == t => a.cmp(b),
-            (Value::Numeric(a, s), Value::Numeric(b, t)) => {
-                let widest = *s.max(t);
-                let a = a.checked_mul(10i128.checked_pow((widest - s) as u32)?)?;
-                let b = b.checked_mul(10i128.checked_pow((widest - t) as u32)?)?;
-                a.cmp(&b)
-            }
-            (Value::Array(a), Value::Array(b)) => {
-                for (x, y) in a.iter().zip(b) {
-                    match x.compare(y)? {
-                        Ordering::Equal => {}
-                        ordering => return Some(ordering),
-                    }
-                }
-                a.len().cmp(&b.len())
-            }
-            (Value::Exact(a), b) => a.compare(b)?,
-            (a, Value::Exact(b)) => b.compare(a)?.reverse(),
-            (a, b) => a.as_i64()?.cmp(&b.as_i64()?),
-        })
-    }
-
-    /// Returns true if the values are equal or both NULL, like `IS NOT DISTINCT FROM`.
-    pub fn matches(&self, other: &Value) -> bool {
-        (self.is_null() && other.is_null()) || self.compare(other) == Some(Ordering::Equal)
-    }
-
-    /// Returns true if storing `other` in place of this value is no change. Unlike [`Value::matches`], it distinguishes
-    /// exact values that are equal but print differently, such as `1.0` and `1.00`.
-    pub fn is_same_as(&self, other: &Value) -> bool {
-        self == other || (!matches!(self, Value::Exact(_)) && self.matches(other))
+/// As for other values, the type's modifier is not part of the identity.
+impl PartialEq for ExactValue {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text && self.has_kind_of(other)
     }
 }
 
-fn compare_floats(a: f64, b: f64) -> Ordering {
-    a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
+impl ExactValue {
+    /// Returns the type.
+    pub fn ty(&self) -> &ExactType {
+        &self.ty
+    }
+
+    /// Returns the canonical text.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the canonical text without copying it.
+    pub fn into_text(self) -> String {
+        self.text
+    }
+
+    pub(crate) fn has_kind_of(&self, other: &ExactValue) -> bool {
+        std::mem::discriminant(&self.ty) == std::mem::discriminant(&other.ty)
+    }
 }

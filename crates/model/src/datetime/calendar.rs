@@ -43,6 +43,9 @@ pub const WEEKDAY_NAMES: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday"
 /// comes last.
 const MARCH_FIRST: i64 = 60;
 
+/// The largest number of hours in a numeric zone offset.
+pub const MAX_OFFSET_HOURS: i64 = 15;
+
 /// A year, a month from 1, and a day from 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]

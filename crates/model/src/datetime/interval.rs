@@ -4,21 +4,19 @@
 //! and a day as 24 hours, so intervals with different fields can be equal.
 
 use super::calendar::{DAY, DAYS_PER_MONTH, HOUR, MINUTE, SECOND, SECONDS_PER_DAY};
-use super::input::{self, Unit};
-use super::{IntervalStyle, exact_bytes, interval_output, out_of_range, output, precision};
-use crate::datetime::{NO_MODIFIER, Settings};
-use crate::output::Sink;
+use super::unit::Unit;
+use super::{exact_bytes, out_of_range, output, precision};
+use crate::datetime::NO_MODIFIER;
 use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
-use std::fmt;
 
 // A modifier holds a mask of these fields in its upper half, and the precision in its lower half.
 const MONTH_FIELD: i32 = 1 << 1;
 const YEAR_FIELD: i32 = 1 << 2;
 const DAY_FIELD: i32 = 1 << 3;
 const HOUR_FIELD: i32 = 1 << 10;
-const MINUTE_FIELD: i32 = 1 << 11;
-const SECOND_FIELD: i32 = 1 << 12;
+pub(super) const MINUTE_FIELD: i32 = 1 << 11;
+pub(super) const SECOND_FIELD: i32 = 1 << 12;
 const ALL_FIELDS: i32 = 0x7fff;
 const FULL_PRECISION: i32 = 0xffff;
 
@@ -77,26 +75,6 @@ impl Interval {
     /// 22008 if the time part exceeds about 292 years.
     pub fn nanos(self) -> Result<i64> {
         self.micros.checked_mul(1000).ok_or_else(|| Error::new(ErrorKind::DatetimeOverflow, "interval out of range"))
-    }
-
-    /// Parses the text format and applies `modifier`, whose fields also determine the meaning of unlabeled numbers.
-    ///
-    /// # Errors
-    /// 22007 for invalid syntax, 22015 or 22008 for a value out of range.
-    pub fn parse(text: &str, modifier: i32, settings: &Settings) -> Result<Interval> {
-        let fields = field_mask(modifier);
-        let options = input::IntervalOptions {
-            default_unit: qualifier(fields).map_or(Unit::Second, |(_, unit)| unit),
-            minutes_first: fields == MINUTE_FIELD | SECOND_FIELD,
-            style: settings.interval_style,
-            lenient: settings.lenient,
-        };
-        input::parse_interval(text, options)?.with_modifier(modifier)
-    }
-
-    /// Writes the text format.
-    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
-        interval_output::write(*self, settings.interval_style, out);
     }
 
     /// Reads the binary format.
@@ -262,21 +240,12 @@ impl Interval {
     }
 }
 
-/// Writes the canonical text, which has the style `postgres`.
-impl fmt::Display for Interval {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        interval_output::write(*self, IntervalStyle::Postgres, &mut text);
-        f.write_str(&text)
-    }
-}
-
-fn field_mask(modifier: i32) -> i32 {
+pub(super) fn field_mask(modifier: i32) -> i32 {
     if modifier < 0 { ALL_FIELDS } else { modifier >> 16 }
 }
 
 /// Returns the SQL text and the least significant field of a valid field mask.
-fn qualifier(fields: i32) -> Option<(&'static str, Unit)> {
+pub(super) fn qualifier(fields: i32) -> Option<(&'static str, Unit)> {
     QUALIFIERS.iter().find(|(mask, ..)| *mask == fields).map(|&(_, text, unit)| (text, unit))
 }
 

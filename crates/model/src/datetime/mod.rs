@@ -11,11 +11,14 @@ pub mod input;
 mod interval;
 mod interval_output;
 pub mod output;
+mod parse;
 mod precision;
+mod print;
 mod settings;
 mod style;
 mod time;
 mod timestamp;
+mod unit;
 pub mod zone;
 
 pub use date::Date;

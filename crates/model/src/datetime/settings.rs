@@ -1,6 +1,10 @@
 //! The session state that affects how values are read, printed and converted.
 
+use super::calendar::{DAY, split_days};
+use super::date::Date;
+use super::time::{Time, TimeTz};
 use super::{DateStyle, IntervalStyle, TimeZone, TimestampTz};
+use crate::Result;
 
 /// The settings and the transaction time of a session. The defaults are PostgreSQL's, with the time zone UTC.
 #[derive(Clone, Debug)]
@@ -38,5 +42,24 @@ impl Default for Settings {
             lenient: false,
             now: TimestampTz::from_unix_micros(0),
         }
+    }
+}
+
+impl Date {
+    /// Returns the date on which the transaction started, in the session's time zone.
+    ///
+    /// # Errors
+    /// 22008 if it is out of range.
+    pub fn today(settings: &Settings) -> Result<Date> {
+        settings.now.to_date(&settings.zone)
+    }
+}
+
+impl Time {
+    /// Attaches the offset that the session's zone has at this time on the current date.
+    pub fn to_timetz(self, settings: &Settings) -> TimeTz {
+        let (today, _) = split_days(settings.zone.to_local(settings.now.micros()));
+        let offset = settings.zone.offset_for_local(today.saturating_mul(DAY).saturating_add(self.0));
+        TimeTz { time: self, offset }
     }
 }

@@ -2,11 +2,8 @@
 //!
 //! Invariant: a time lies between 00:00:00 and 24:00:00, inclusive.
 
-use super::calendar::{DAY, SECOND, split_days};
-use super::input::{self, MAX_OFFSET_HOURS};
-use super::{append_integer_key, exact_bytes, out_of_range, output, precision};
-use crate::datetime::Settings;
-use crate::output::Sink;
+use super::calendar::{DAY, MAX_OFFSET_HOURS, SECOND};
+use super::{append_integer_key, exact_bytes, out_of_range, precision};
 use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 
@@ -36,30 +33,6 @@ impl Time {
     /// Adds microseconds, wrapping around at midnight.
     pub fn wrapping_add(self, micros: i64) -> Time {
         Time::wrapping_from_micros(self.0 + micros % DAY)
-    }
-
-    /// Attaches the offset that the session's zone has at this time on the current date.
-    pub fn to_timetz(self, settings: &Settings) -> TimeTz {
-        let (today, _) = split_days(settings.zone.to_local(settings.now.micros()));
-        let offset = settings.zone.offset_for_local(today.saturating_mul(DAY).saturating_add(self.0));
-        TimeTz { time: self, offset }
-    }
-
-    /// Parses the text format. A zone is validated and ignored.
-    ///
-    /// # Errors
-    /// 22007 for invalid syntax, 22008 or 22009 for a value out of range, 22023 for an unknown zone.
-    pub fn parse(text: &str, settings: &Settings) -> Result<Time> {
-        if let Some((micros, [])) = input::iso::time_of_day(text.as_bytes()) {
-            return Ok(Time(micros));
-        }
-        let (micros, _) = input::parse_time(text, settings).map_err(|error| error.report("time", text))?;
-        Time::from_micros(micros)
-    }
-
-    /// Writes the text format, which is the same in all date styles.
-    pub fn write(&self, _settings: &Settings, out: &mut impl Sink) {
-        output::write_time(self.0, out);
     }
 
     /// Reads the binary format.
@@ -121,22 +94,6 @@ impl TimeTz {
     /// Returns the same moment as a local time at another offset.
     pub fn with_offset(self, offset: i32) -> TimeTz {
         TimeTz { time: Time::wrapping_from_micros(self.utc_micros() + i64::from(offset) * SECOND), offset }
-    }
-
-    /// Parses the text format. The default zone is the session's.
-    ///
-    /// # Errors
-    /// 22007 for invalid syntax, 22008 or 22009 for a value out of range, 22023 for an unknown zone.
-    pub fn parse(text: &str, settings: &Settings) -> Result<TimeTz> {
-        let (micros, offset) =
-            input::parse_time(text, settings).map_err(|error| error.report("time with time zone", text))?;
-        Ok(TimeTz { time: Time::from_micros(micros)?, offset })
-    }
-
-    /// Writes the text format, which is the same in all date styles.
-    pub fn write(&self, _settings: &Settings, out: &mut impl Sink) {
-        output::write_time(self.time.0, out);
-        output::write_offset(self.offset, false, out);
     }
 
     /// Reads the binary format.

@@ -4,15 +4,10 @@
 //! rounding can also produce the first moment of the year 294277.
 
 use super::calendar::{CivilDate, DAY, JULIAN_EPOCH, SECOND, UNIX_EPOCH, join_days, split_days};
-use super::input::{self, DateTimeInput};
 use super::zone::UTC;
-use super::{
-    Date, Interval, Time, TimeTz, TimeZone, append_integer_key, exact_bytes, input_out_of_range, out_of_range, output,
-    precision,
-};
+use super::{Date, Interval, Time, TimeTz, TimeZone, append_integer_key, exact_bytes, out_of_range, precision};
 use crate::Result;
-use crate::datetime::{NO_MODIFIER, Settings};
-use crate::output::Sink;
+use crate::datetime::NO_MODIFIER;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -123,38 +118,6 @@ timestamp_methods!(Timestamp, "");
 timestamp_methods!(TimestampTz, " WITH TIME ZONE");
 
 impl Timestamp {
-    /// Parses the text format. A zone is validated and ignored.
-    ///
-    /// # Errors
-    /// 22007 for invalid syntax, 22008 or 22009 for a value out of range, 22023 for an unknown zone.
-    pub fn parse(text: &str, settings: &Settings) -> Result<Timestamp> {
-        match input::parse_date_time(text, settings).map_err(|error| error.report("timestamp", text))? {
-            DateTimeInput::Infinity => Ok(Timestamp::INFINITY),
-            DateTimeInput::NegativeInfinity => Ok(Timestamp::NEG_INFINITY),
-            DateTimeInput::Finite { days, time, .. } => TimestampTz::from_local(days, time, |_| 0)
-                .map(TimestampTz::without_zone)
-                .map_err(|_| input_out_of_range("timestamp", text)),
-        }
-    }
-
-    /// Writes the text format.
-    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
-        if self.is_finite() {
-            output::write_timestamp(self.0, None, settings.date_style, out);
-        } else {
-            output::write_infinity(self.0 < 0, out);
-        }
-    }
-
-    /// Writes the ISO 8601 form that `to_json` uses, without quotes.
-    pub fn write_json(&self, _settings: &Settings, out: &mut String) {
-        if self.is_finite() {
-            output::write_json_timestamp(self.0, None, out);
-        } else {
-            output::write_infinity(self.0 < 0, out);
-        }
-    }
-
     /// Returns the instant at which clocks in UTC show this timestamp.
     pub fn assume_utc(self) -> TimestampTz {
         TimestampTz(self.0)
@@ -193,46 +156,6 @@ impl TimestampTz {
     pub fn from_local(days: i64, time: i64, offset: impl FnOnce(i64) -> i32) -> Result<TimestampTz> {
         let instant = join_days(days, time).and_then(|local| local.checked_sub(i64::from(offset(local)) * SECOND));
         TimestampTz::from_micros(instant.ok_or_else(|| out_of_range("timestamp"))?)
-    }
-
-    /// Parses the text format. The default zone is the session's.
-    ///
-    /// # Errors
-    /// 22007 for invalid syntax, 22008 or 22009 for a value out of range, 22023 for an unknown zone.
-    pub fn parse(text: &str, settings: &Settings) -> Result<TimestampTz> {
-        let parsed = input::parse_date_time(text, settings);
-        match parsed.map_err(|error| error.report("timestamp with time zone", text))? {
-            DateTimeInput::Infinity => Ok(TimestampTz::INFINITY),
-            DateTimeInput::NegativeInfinity => Ok(TimestampTz::NEG_INFINITY),
-            DateTimeInput::Finite { days, time, zone } => TimestampTz::from_local(days, time, |local| match &zone {
-                Some(zone) => zone.offset_for_local(local),
-                None => settings.zone.offset_for_local(local),
-            })
-            .map_err(|_| input_out_of_range("timestamp", text)),
-        }
-    }
-
-    /// Writes the text format, in the session's time zone.
-    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
-        if self.is_finite() {
-            output::write_timestamp(self.0, Some(&settings.zone), settings.date_style, out);
-        } else {
-            output::write_infinity(self.0 < 0, out);
-        }
-    }
-
-    /// Writes the ISO 8601 form that `to_json` uses, in the session's time zone and without quotes.
-    pub fn write_json(&self, settings: &Settings, out: &mut String) {
-        self.write_json_at_offset(settings.zone.offset_at(self.0), out);
-    }
-
-    /// Writes the form of [`TimestampTz::write_json`] with the given offset, in seconds east of Greenwich.
-    pub fn write_json_at_offset(&self, offset: i32, out: &mut String) {
-        if self.is_finite() {
-            output::write_json_timestamp(self.0.saturating_add(i64::from(offset) * SECOND), Some(offset), out);
-        } else {
-            output::write_infinity(self.0 < 0, out);
-        }
     }
 
     /// Returns the timestamp that clocks in UTC show at this instant.
@@ -300,5 +223,38 @@ impl TimestampTz {
     /// Adds microseconds. An infinite instant stays unchanged.
     pub fn add_micros(self, micros: i64) -> Result<TimestampTz> {
         if self.is_finite() { TimestampTz::from_micros(self.0.saturating_add(micros)) } else { Ok(self) }
+    }
+}
+
+impl Date {
+    /// Compares the start of this date with a timestamp. The date may lie beyond the range of timestamps.
+    pub fn compare_timestamp(&self, other: &Timestamp) -> Ordering {
+        match self.to_timestamp() {
+            Ok(timestamp) => timestamp.cmp(other),
+            Err(_) if *other == Timestamp::INFINITY => Ordering::Less,
+            Err(_) => (i128::from(self.0) * i128::from(DAY)).cmp(&i128::from(other.micros())),
+        }
+    }
+
+    /// Returns midnight at the start of this date.
+    ///
+    /// # Errors
+    /// 22008 if the date is beyond the range of timestamps.
+    pub fn to_timestamp(self) -> Result<Timestamp> {
+        match self {
+            Date::INFINITY => Ok(Timestamp::INFINITY),
+            Date::NEG_INFINITY => Ok(Timestamp::NEG_INFINITY),
+            Date(days) => join_days(days.into(), 0)
+                .and_then(|micros| Timestamp::from_micros(micros).ok())
+                .ok_or_else(Date::beyond_timestamps),
+        }
+    }
+
+    /// Returns the instant at which this date starts in `zone`.
+    ///
+    /// # Errors
+    /// 22008 if the date is beyond the range of timestamps.
+    pub fn to_timestamptz(self, zone: &TimeZone) -> Result<TimestampTz> {
+        self.to_timestamp()?.to_timestamptz(zone).map_err(|_| Date::beyond_timestamps())
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: keys are stored in indexes, so their encoding never changes.
 
-use super::{ExactType, read_array};
-use crate::text::{self, ArrayValue, Inet, Json, decimal};
+use crate::text::{self, ArrayValue, Inet, Json, decimal, read_array};
+use crate::types::ExactType;
 use crate::{Result, SqlType, Value};
 
 // The markers in the key of an array. A shorter array sorts first, and NULL sorts after every element.

@@ -1,7 +1,7 @@
 //! Tests of how exact types relate to their base types. `atoll-sql` compares their texts and keys with its own.
 
 use super::*;
-use crate::hash_values;
+use crate::{SqlType, Zone, hash_values};
 
 fn types(name: &str) -> (SqlType, SqlType) {
     let base = SqlType::parse(name).expect("a known type");

@@ -8,9 +8,10 @@ use crate::{Result, Zone};
 
 mod infinity;
 
+pub use crate::value::{TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
 pub use infinity::{
-    DATE_INFINITY, DATE_NEG_INFINITY, DATES, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TIMESTAMPS,
-    date_from_postgres, date_to_postgres, timestamp_from_postgres, timestamp_to_postgres,
+    DATE_INFINITY, DATE_NEG_INFINITY, DATES, TIMESTAMPS, date_from_postgres, date_to_postgres, timestamp_from_postgres,
+    timestamp_to_postgres,
 };
 
 /// Converts a civil date to days since 1970-01-01. Years before 1 are numbered 0, -1 and so on.

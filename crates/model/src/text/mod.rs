@@ -42,6 +42,8 @@ pub use numeric::{
 };
 
 use crate::output::excerpt;
+use crate::types::ExactType;
+use crate::value::ExactValue;
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
 use error::utf8;
 
@@ -339,6 +341,43 @@ pub fn uuid_bytes(text: &str) -> Option<[u8; 16]> {
 /// Formats a UUID in canonical form.
 pub fn uuid_text(bytes: [u8; 16]) -> String {
     uuid::Uuid::from_bytes(bytes).hyphenated().to_string()
+}
+
+impl ExactType {
+    /// Validates a text, applies the type's modifier, and returns the canonical text.
+    pub(crate) fn canonicalize(&self, text: &str, zone: &Zone) -> Result<String> {
+        match self {
+            ExactType::Numeric(limits) => decimal::canonicalize(text, *limits),
+            ExactType::Interval => parse_interval_in(text, zone).map(|interval| interval.to_string()),
+            ExactType::Jsonb => normalise_jsonb(text),
+            ExactType::Array(item) => ArrayValue::parse(item, text, zone).map(|array| array.to_text(item, &Zone::UTC)),
+        }
+    }
+}
+
+impl ExactValue {
+    /// Writes the text with a session's time zone and date style.
+    pub(crate) fn write(&self, zone: &Zone, out: &mut Vec<u8>) {
+        if let ExactType::Array(item) = &self.ty
+            && matches!(**item, SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_))
+            && *zone != Zone::UTC
+            && let Ok(array) = read_array(item, &self.text)
+        {
+            out.extend_from_slice(array.to_text(item, zone).as_bytes());
+        } else {
+            out.extend_from_slice(self.text.as_bytes());
+        }
+    }
+}
+
+/// Parses the canonical text of an array without applying the modifier of its element type.
+pub(crate) fn read_array(item: &SqlType, text: &str) -> Result<ArrayValue> {
+    let unconstrained = match item {
+        // The padding is still removed.
+        SqlType::Char(_) => SqlType::Char(u32::MAX),
+        other => other.parameter_type().exact(),
+    };
+    ArrayValue::parse(&unconstrained, text, &Zone::UTC)
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a result equals that of the general decoder. Unusual and invalid input yields `None`.
 
-use super::{DateTimeInput, MAX_OFFSET_HOURS};
-use crate::datetime::calendar::{CivilDate, HOUR, MINUTE, SECOND};
+use super::DateTimeInput;
+use crate::datetime::calendar::{CivilDate, HOUR, MAX_OFFSET_HOURS, MINUTE, SECOND};
 use crate::datetime::zone::ZoneReference;
 
 /// Parses `YYYY-MM-DD` with an optional time and offset.

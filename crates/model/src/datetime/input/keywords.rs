@@ -2,33 +2,7 @@
 //!
 //! Invariant: words are in lower case. As in PostgreSQL, only their first ten letters are significant.
 
-/// A unit of time, or another field that `extract` can return.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "the names are self-explanatory")]
-pub enum Unit {
-    Microsecond,
-    Millisecond,
-    Second,
-    Minute,
-    Hour,
-    Day,
-    Week,
-    Month,
-    Quarter,
-    Year,
-    Decade,
-    Century,
-    Millennium,
-    DayOfWeek,
-    IsoDayOfWeek,
-    DayOfYear,
-    IsoYear,
-    Julian,
-    Epoch,
-    Zone,
-    ZoneHour,
-    ZoneMinute,
-}
+use crate::datetime::unit::Unit;
 
 impl Unit {
     /// Looks up a unit of interval input or `date_trunc`. `extract` also accepts [`Keyword::Label`].

@@ -14,17 +14,15 @@ mod lenient;
 mod numbers;
 mod tokens;
 
+pub use super::unit::Unit;
 pub(super) use decoder::{parse_date_time, parse_time};
 pub(super) use interval::{IntervalOptions, parse_interval};
-pub use keywords::{Keyword, Unit};
+pub use keywords::Keyword;
 pub use numbers::parse_offset;
 
 use super::zone::ZoneReference;
 use crate::output::excerpt;
 use crate::{Error, ErrorKind};
-
-/// The largest number of hours in a numeric zone offset.
-pub const MAX_OFFSET_HOURS: i64 = 15;
 
 /// The value of a date or timestamp literal, before the range of its type is checked.
 pub(crate) enum DateTimeInput {

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a missing number next to a separator is zero, so `12:` means `12:00`.
 
-use super::{InputError, InputResult, MAX_OFFSET_HOURS, require};
-use crate::datetime::calendar::{Clock, SECOND};
+use super::{InputError, InputResult, require};
+use crate::datetime::calendar::{Clock, MAX_OFFSET_HOURS, SECOND};
 use crate::datetime::split_integer;
 
 /// Reads a leading 64-bit integer, and returns the remaining text.

@@ -3,19 +3,16 @@
 //! Invariant: a zone has an offset for every instant. Beyond the years that the database library supports, the rules
 //! repeat with the 400-year Gregorian cycle.
 
-mod posix;
 mod reference;
+mod rules;
 
 pub use reference::{ZoneReference, abbreviations};
+pub use rules::Period;
 
 use super::calendar::{DAY, DAYS_PER_CYCLE, SECOND, SECONDS_PER_DAY, UNIX_EPOCH};
-use super::{Interval, invalid_setting, is_space, output, strip_prefix_ignore_case};
-use crate::datetime::{NO_MODIFIER, Settings};
-use crate::{Error, ErrorKind, Result};
-use posix::SeasonalRules;
+use rules::Rules;
 use smol_str::SmolStr;
 use std::fmt;
-use std::sync::Arc;
 
 /// The length in bytes of the longest zone name or POSIX specification.
 const MAX_NAME_BYTES: usize = 255;
@@ -33,55 +30,7 @@ pub struct TimeZone {
     rules: Rules,
 }
 
-#[derive(Clone, Debug)]
-enum Rules {
-    Fixed(Period),
-    Seasonal(Arc<SeasonalRules>),
-    Database(jiff::tz::TimeZone),
-}
-
-/// The state of a zone between two transitions.
-#[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the names are self-explanatory")]
-pub struct Period {
-    pub offset: i32,
-    pub abbreviation: SmolStr,
-    pub is_daylight: bool,
-}
-
 impl TimeZone {
-    /// Parses a value of `SET TimeZone`: an IANA name in any case, a POSIX specification, a number of hours east of
-    /// Greenwich, or `INTERVAL '…'`.
-    ///
-    /// # Errors
-    /// 22023 for an unknown zone or an invalid offset, and the errors of [`Interval::parse`].
-    pub fn parse_setting(text: &str) -> Result<TimeZone> {
-        let invalid = || invalid_setting("TimeZone", text);
-        let from_offset = |seconds: i64| {
-            TimeZone::from_offset(seconds).ok_or_else(|| invalid().detail("UTC timezone offset is out of range."))
-        };
-        if let Some(quoted) = strip_prefix_ignore_case(text, "interval") {
-            let literal =
-                quoted.trim_start_matches(is_space).strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
-            let interval = Interval::parse(literal.ok_or_else(invalid)?, NO_MODIFIER, &Settings::default())?;
-            if interval.months != 0 || interval.days != 0 {
-                let field = if interval.months != 0 { "months" } else { "days" };
-                return Err(invalid().detail(format!("Cannot specify {field} in time zone interval.")));
-            }
-            return from_offset(interval.micros / SECOND);
-        }
-        if let Some(hours) = text.trim_start_matches(is_space).parse::<f64>().ok().filter(|hours| !hours.is_nan()) {
-            return from_offset((hours * 3600.0) as i64);
-        }
-        let zone = TimeZone::lookup(text).ok_or_else(invalid)?;
-        if zone.offset_at(0) % 60 != 0 {
-            let message = format!("time zone \"{text}\" appears to use leap seconds");
-            return Err(Error::new(ErrorKind::InvalidParameterValue, message)
-                .detail("PostgreSQL does not support leap seconds."));
-        }
-        Ok(zone)
-    }
-
     /// Returns the zone with an IANA name or a POSIX specification. Case is ignored.
     pub fn lookup(name: &str) -> Option<TimeZone> {
         if name.eq_ignore_ascii_case("utc") {
@@ -95,14 +44,7 @@ impl TimeZone {
             return Some(TimeZone { name, rules: Rules::Database(zone) });
         }
         let name = name.to_ascii_uppercase();
-        posix::parse(&name).map(|rules| TimeZone { name: SmolStr::new(&name), rules })
-    }
-
-    /// Returns the zone with a fixed offset, whose name is a POSIX specification such as `<+05:30>-05:30`.
-    fn from_offset(seconds: i64) -> Option<TimeZone> {
-        let mut east = String::new();
-        output::write_offset(i32::try_from(seconds).ok()?, false, &mut east);
-        TimeZone::lookup(&format!("<{east}>{}{}", if seconds < 0 { '+' } else { '-' }, &east[1..]))
+        rules::parse_posix(&name).map(|rules| TimeZone { name: SmolStr::new(&name), rules })
     }
 
     /// Returns the zones of the bundled database.

@@ -2,7 +2,8 @@
 //!
 //! Invariant: an abbreviation takes precedence over a zone with the same name, so `CET` has no daylight saving time.
 
-use super::{Period, Rules, TimeZone, database_instant};
+use super::rules::{Period, Rules};
+use super::{TimeZone, database_instant};
 use crate::datetime::calendar::{DAY, SECOND};
 use crate::{Error, ErrorKind, Result};
 use smol_str::SmolStr;

@@ -5,16 +5,13 @@
 use std::ops::RangeInclusive;
 
 use super::DAY;
+use crate::value::{TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
 use crate::{Error, ErrorKind, Result};
 
 /// The date `infinity`.
 pub const DATE_INFINITY: i32 = i32::MAX;
 /// The date `-infinity`.
 pub const DATE_NEG_INFINITY: i32 = i32::MIN;
-/// The timestamp `infinity`.
-pub const TIMESTAMP_INFINITY: i64 = i64::MAX;
-/// The timestamp `-infinity`.
-pub const TIMESTAMP_NEG_INFINITY: i64 = i64::MIN;
 
 const INFINITE_DATES: [i32; 2] = [DATE_NEG_INFINITY, DATE_INFINITY];
 const INFINITE_TIMESTAMPS: [i64; 2] = [TIMESTAMP_NEG_INFINITY, TIMESTAMP_INFINITY];

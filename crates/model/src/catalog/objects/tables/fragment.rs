@@ -1,8 +1,6 @@
 //! Fragments, their replicas, and the state of the changes to them that are in progress.
 
-use crate::{
-    CatalogVersion, FragmentBounds, FragmentId, Fragmentation, Fragments, LeaderlessOptions, Revision, SiteId,
-};
+use crate::{CatalogVersion, FragmentBounds, FragmentId, Fragmentation, LeaderlessOptions, Revision, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -98,49 +96,6 @@ impl Allocation {
     pub fn new(sites: Vec<SiteId>, replicas: u32) -> Self {
         Allocation { sites, replicas, on_default_groups: false, may_spread: false }
     }
-}
-
-/// The repartitioning state of a table. For co-located tables, the `auto` and `by_load` of the root table apply.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RepartitionState {
-    /// True if fragments are split and merged automatically based on load.
-    pub auto: bool,
-    /// The original bounds of fragments that were split because of load. Automatic merges only restore these bounds.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub by_load: Vec<FragmentBounds>,
-    /// The number of completed repartitions. Distinguishes a fragment that was replaced by targets from one that was
-    /// truncated or dropped.
-    pub generation: u64,
-    /// The repartition in progress, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "succession")]
-    pub in_progress: Option<Repartition>,
-    /// The replica change in progress, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replica_change: Option<Box<ReplicaChange>>,
-}
-
-impl RepartitionState {
-    /// Returns true if all fields have their default values.
-    pub fn is_unused(&self) -> bool {
-        *self == RepartitionState::default()
-    }
-}
-
-/// A repartition in progress.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Repartition {
-    /// The fragments being replaced. The first target takes the position of the first source.
-    pub sources: Vec<FragmentId>,
-    /// The target fragments.
-    #[serde(rename = "heirs")]
-    pub targets: Fragments,
-    /// True if the repartition was started automatically, because of load or size.
-    pub by_load: bool,
-    /// The layout that the switch installs. If there is one, all fragments are sources.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub layout: Option<Box<TargetLayout>>,
 }
 
 /// A fragment of a table and the sites of its replicas.

@@ -131,6 +131,11 @@ impl Column {
     pub fn has_stored_order(&self) -> bool {
         self.declared.is_none_or(|declared| declared.comparison == StoredComparison::Order)
     }
+
+    /// Returns the expression of a partition key, if this is the hidden column that holds its values.
+    pub fn key_expression(&self) -> Option<&str> {
+        self.expression.as_deref().filter(|_| self.hidden)
+    }
 }
 
 /// The sequence that generates a column's values when none is specified.
@@ -314,5 +319,10 @@ impl Table {
             Replication::Leaderless(options) => Some(options),
             Replication::All | Replication::Quorum => None,
         }
+    }
+
+    /// Returns true if a column has a [key expression](Column::key_expression).
+    pub fn has_key_expressions(&self) -> bool {
+        self.columns.iter().any(|column| column.key_expression().is_some())
     }
 }

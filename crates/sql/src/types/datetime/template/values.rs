@@ -5,8 +5,8 @@
 
 use super::invalid;
 use crate::types::NO_MODIFIER;
-use crate::types::datetime::calendar::{CivilDate, Clock, JULIAN_EPOCH, SECOND, iso_year_start};
-use crate::types::datetime::input::{InputError, MAX_OFFSET_HOURS};
+use crate::types::datetime::calendar::{CivilDate, Clock, JULIAN_EPOCH, MAX_OFFSET_HOURS, SECOND, iso_year_start};
+use crate::types::datetime::input::InputError;
 use atoll_model::Result;
 
 /// The calendar that a template's date fields belong to.

@@ -5,15 +5,49 @@
 //! Invariant: the index always matches the list. It is built on the first lookup and discarded whenever the list is
 //! borrowed mutably.
 
-use super::nested::{Level, Tree};
-use super::{FragmentBounds, Fragmentation, RangeBound, compare_bound, compare_bounds, hash_values};
+use crate::fragmentation::{FragmentBounds, Fragmentation, RangeBound, compare_bound, compare_bounds, hash_values};
 use crate::{ColumnId, Fragment, Value};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::OnceLock;
+
+/// The direct partitions of a table or fragment.
+#[derive(Default)]
+pub(super) struct Level {
+    /// The partitions, with their [own](FragmentBounds::own) bounds.
+    pub fragments: Fragments,
+    /// The position of each in the table.
+    pub positions: Vec<usize>,
+}
+
+/// The structure of a list of nested fragments. It is empty for any other list.
+#[derive(Default)]
+struct Tree {
+    parents: Vec<Option<usize>>,
+    /// The levels by the position of their parent, which is `None` for the table.
+    levels: BTreeMap<Option<usize>, Level>,
+}
+
+impl Tree {
+    fn build(list: &[Fragment]) -> Tree {
+        let (mut tree, mut path) = (Tree::default(), Vec::<usize>::new());
+        for (position, fragment) in list.iter().enumerate() {
+            let Some(nested) = fragment.bounds.nested() else { break };
+            path.truncate(nested.depth);
+            let parent = path.last().copied();
+            let level = tree.levels.entry(parent).or_default();
+            level.fragments.push(Fragment { bounds: nested.bounds.clone(), ..fragment.clone() });
+            level.positions.push(position);
+            tree.parents.push(parent);
+            path.push(position);
+        }
+        tree
+    }
+}
 
 /// The fragments of one table. Serialized as a plain list.
 #[derive(Default, Serialize, Deserialize)]

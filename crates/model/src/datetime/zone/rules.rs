@@ -1,9 +1,8 @@
-//! POSIX time zone specifications, such as `CET-1CEST,M3.5.0,M10.5.0/3`.
+//! The rules of time zones, and the parser of POSIX specifications such as `CET-1CEST,M3.5.0,M10.5.0/3`.
 //!
 //! Invariant: a specification counts offsets west of Greenwich, and its rules apply to all years. As in PostgreSQL, the
 //! standard abbreviation may be empty, and an offset may have up to 167 hours.
 
-use super::{Period, Rules};
 use crate::datetime::calendar::{CivilDate, DAY, SECOND, SECONDS_PER_DAY, weekday};
 use crate::datetime::{split_digits, split_while};
 use smol_str::SmolStr;
@@ -14,6 +13,22 @@ use std::sync::Arc;
 const DEFAULT_RULES: &str = ",M3.2.0,M11.1.0";
 /// The time of a transition whose rule specifies none.
 const DEFAULT_TIME: i32 = 2 * 3600;
+
+/// The state of a zone between two transitions.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub struct Period {
+    pub offset: i32,
+    pub abbreviation: SmolStr,
+    pub is_daylight: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Rules {
+    Fixed(Period),
+    Seasonal(Arc<SeasonalRules>),
+    Database(jiff::tz::TimeZone),
+}
 
 /// A zone that alternates between standard time and daylight saving time.
 #[derive(Debug)]
@@ -75,7 +90,7 @@ impl Transition {
 }
 
 /// Parses a specification in upper case.
-pub(super) fn parse(text: &str) -> Option<Rules> {
+pub(super) fn parse_posix(text: &str) -> Option<Rules> {
     let mut parser = Parser { rest: text };
     let abbreviation = parser.abbreviation()?;
     let standard = Period { offset: -parser.seconds()?, abbreviation, is_daylight: false };
