@@ -115,7 +115,7 @@ impl Names<'_> {
             ("int_mul", [left, right]) => format!("({left} * {right})"),
             ("float_div", [left, right]) => format!("({left} / {right})"),
             ("numeric_key" | "opaque", [only]) => only.clone(),
-            (name, _) => format!("{name}({})", operands.join(", ")),
+            (name, _) => format!("{}({})", unnumbered(name), operands.join(", ")),
         })
     }
 
@@ -195,11 +195,14 @@ pub(super) fn name_at(columns: &[String], position: usize) -> String {
     columns.get(position).map_or(UNKNOWN, String::as_str).to_owned()
 }
 
+/// Removes the number that lowering appends to the name of a function that it creates.
+fn unnumbered(name: &str) -> &str {
+    name.split_once('#').map_or(name, |(name, _)| name)
+}
+
 /// Writes a call of an aggregate or a window function.
 pub(super) fn aggregate(name: &str, distinct: bool, arguments: &[String]) -> String {
-    // Lowering numbers the aggregates that it creates.
-    let name = name.split_once('#').map_or(name, |(name, _)| name);
-    match (name.trim_start_matches("exact_").trim_start_matches("numeric_"), arguments) {
+    match (unnumbered(name).trim_start_matches("exact_").trim_start_matches("numeric_"), arguments) {
         ("count", [only]) if only == "1" && !distinct => "count(*)".to_owned(),
         (name, _) => format!("{name}({}{})", if distinct { "DISTINCT " } else { "" }, arguments.join(", ")),
     }

@@ -110,6 +110,9 @@ fn large_queries_show_the_plan_of_the_batch_executor() {
         assert_shows(client, options, sql, &["Aggregate", "Executor: batches", "Nested Loop", "Materialize"]);
     }
     run(client, "SET atoll.small_plans = off");
+    run(client, "CREATE TABLE events (id int PRIMARY KEY, body jsonb)");
+    let keys = "SELECT key, count(*) FROM events, jsonb_each(body) GROUP BY key";
+    assert_shows(client, ESTIMATED, keys, &["Group Key: jsonb_each(events.body)", "ProjectSet"]);
     assert_eq!(
         nodes(
             client,
