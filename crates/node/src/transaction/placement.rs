@@ -230,7 +230,11 @@ pub(super) fn unique_columns(table: &Table, index: Option<IndexId>) -> Result<&[
 fn no_fragment_error(table: &Table, row: &[Value]) -> Error {
     let (columns, values): (Vec<_>, Vec<_>) =
         table.fragmentation_positions().into_iter().map(|p| (table.columns[p].id, row[p].clone())).unzip();
-    let described = table.describe(&columns, &values).replacen(")=(", ") = (", 1);
+    let mut shown = table.clone();
+    for column in &mut shown.columns {
+        column.name = column.key_expression().unwrap_or(&column.name).to_owned();
+    }
+    let described = shown.describe(&columns, &values).replacen(")=(", ") = (", 1);
     Error::new(ErrorKind::CheckViolation, format!("no partition of relation \"{}\" found for row", table.name))
         .detail(format!("Partition key of the failing row contains {described}."))
         .table(&table.name)

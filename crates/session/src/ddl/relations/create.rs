@@ -242,7 +242,8 @@ fn store_object_names(
     let affects_all =
         create.kind == ObjectKind::Topic || matches!(options.replication, Some(Replication::Leaderless(_)));
     let with_bounds = create.partition_by.as_ref().filter(|by| by.strategy != PartitionStrategy::Hash);
-    let key = with_bounds.map(placement::partition_columns).transpose()?.unwrap_or_default();
+    let keys = with_bounds.into_iter().flat_map(|by| &by.keys);
+    let key: Vec<_> = keys.filter_map(|key| index::key_column(key, "partition keys").ok()).collect();
     let columns = table.columns.iter_mut().filter(|column| affects_all || key.contains(&column.name));
     columns.filter_map(|column| types::store_names(binder, column).transpose()).collect()
 }

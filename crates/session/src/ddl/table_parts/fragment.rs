@@ -53,6 +53,9 @@ pub(crate) fn create_fragment(
     let key = key.map(|key| partitioning(&partition_key::resolve(binder, table, key, &mut added)?)).transpose()?;
     added.into_iter().for_each(|column| bound.alter(table, TableChange::AddColumn(column)));
     let is_adopted = adopted.is_some();
+    if is_adopted && key.is_some() {
+        return Err(Error::unsupported("an adopted table cannot have subpartitions"));
+    }
     let fragment = NewFragment {
         name: name.to_string(),
         bounds: bounds(binder, &table.level(position), &partition.bound)?,

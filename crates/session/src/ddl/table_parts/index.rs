@@ -179,7 +179,7 @@ fn bind_key<'t>(
 }
 
 /// Returns the column of a key that can only be a column. `usage` names the kind of key in errors, in the plural.
-pub(super) fn key_column(key: &IndexElement, usage: &str) -> Result<String> {
+pub(crate) fn key_column(key: &IndexElement, usage: &str) -> Result<String> {
     // The operator class has no effect, because each type has only one ordering. The caller checks the collation.
     let IndexElement { expr, collation: _, operator_class: _, options, descending, nulls_first } = key;
     if *descending == Some(true) || nulls_first.is_some() || !options.is_empty() {

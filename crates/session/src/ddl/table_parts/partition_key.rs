@@ -67,6 +67,10 @@ fn define(binder: &Binder<'_>, table: &Table, syntax: &Expr) -> Result<NewColumn
     if expr.may_wait() {
         return Err(unsupported("user-defined functions are"));
     }
+    // A restore gives objects other IDs, but does not move rows to other partitions.
+    if reads(|column| column.ty.reference().holds_object_ids()) {
+        return Err(unsupported("object identifier types are"));
+    }
     // The bounds would be compared without the collation.
     if expr.ty.id.info().collatable && (reads(|column| column.collation.is_some()) || text.contains(" COLLATE ")) {
         return Err(unsupported("collations are"));
