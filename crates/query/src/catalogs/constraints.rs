@@ -21,7 +21,8 @@ fn index_table() -> Declaration {
         indnkeyatts: int2 = index.definition.keys.len(), indisunique: bool = index.definition.unique,
         indnullsnotdistinct: bool = index.definition.nulls_not_distinct, indisprimary: bool = index.is_primary,
         indisexclusion: bool = index.definition.is_exclusion(),
-        indimmediate: bool = index.definition.deferral.is_never(), indisclustered: bool = false,
+        indimmediate: bool = index.definition.deferral.is_never(),
+        indisclustered: bool = index.owner.properties().clustered_index.as_ref() == Some(&index.name),
         indisvalid: bool = index.unfinished().is_none(), indcheckxmin: bool = false,
         indisready: bool = index.unfinished().is_none_or(atoll_model::Index::is_ready), indislive: bool = true,
         indisreplident: bool = false,
@@ -72,7 +73,8 @@ fn constraint_table() -> Declaration {
         confdeltype: char = own.foreign_key().map_or(' ', |key| print::actions(key)[1].0),
         confmatchtype: char = own.foreign_key().map_or(' ', |key| if key.options.match_full { 'f' } else { 's' }),
         conislocal: bool = own.parent().is_none(), coninhcount: int4 = i32::from(own.parent().is_some()),
-        connoinherit: bool = own.code != 'c', conkey: _int2 = own.numbers(cx),
+        connoinherit: bool = own.code != 'c' || own.entry.iter().any(ConstraintEntry::has_no_inherit),
+        conkey: _int2 = own.numbers(cx),
         confkey: _int2 = own.foreign_key().and_then(|key| {
             Some(def::attnums(cx.catalog.tables().get(&key.parent)?, &key.parent_columns))
         }),

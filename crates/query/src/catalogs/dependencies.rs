@@ -128,6 +128,7 @@ impl Graph<'_> {
             return self.add(own, index.parent.map(relation), PARTITION);
         }
         self.on_schema(own, &class.name);
+        self.add(own, class.row_definition().map(|ty| Address::new(class::TYPE, ty.0)), NORMAL);
         self.add(own, class.parent().map(relation), AUTOMATIC);
         if matches!(class.kind, 'v' | 'm') {
             self.add(Address::new(class::RULE, class.oid), [own], INTERNAL);

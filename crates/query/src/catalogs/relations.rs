@@ -65,7 +65,8 @@ fn class_table() -> Declaration {
     declare! { pg_class(cx) for class in all_classes(cx) =>
         oid: oid = class.oid, relname: name = &class.name, relnamespace: oid = class.name.schema().0,
         reltype: oid = if class.has_row_type() { class.oid } else { 0 },
-        reloftype: oid = 0, relowner: oid = cx.owner(class.id), relam: oid = class.method(),
+        reloftype: oid = class.row_definition().map_or(0, |ty| ty.0),
+        relowner: oid = cx.owner(class.id), relam: oid = class.method(),
         relfilenode: oid = if matches!(class.kind, 'v' | 'c' | 'p' | 'I') { 0 } else { class.oid },
         reltablespace: oid = 0,
         relpages: int4 = class.table.map_or(0, |entry| pages(size(cx, entry).1)),
@@ -124,6 +125,11 @@ impl<'a> Class<'a> {
     /// Returns the parent of a partition, or the index that this one is a copy of.
     pub fn parent(&self) -> Option<u32> {
         self.index.as_ref().map_or_else(|| self.table?.parent().map(TableEntry::oid), |index| index.parent)
+    }
+
+    /// Returns the composite type of a typed table.
+    pub fn row_definition(&self) -> Option<RelationId> {
+        self.table?.properties().of_type
     }
 
     pub fn has_indexes(&self) -> bool {

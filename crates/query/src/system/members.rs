@@ -7,7 +7,7 @@
 use super::definitions::has_declared_fragments;
 use atoll_model::{
     Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, IndexDefinition, KeySource, ObjectId, RelationId,
-    RelationName, Table, Trigger, choose_name,
+    RelationName, Table, TableProperties, Trigger, choose_name,
 };
 use std::borrow::Cow;
 
@@ -105,6 +105,11 @@ impl<'a> TableEntry<'a> {
 
     pub fn name(self) -> RelationName {
         self.partition.map_or_else(|| self.table.name.clone(), |partition| self.table.name.sibling(&partition.name))
+    }
+
+    /// A partition has no properties.
+    pub fn properties(self) -> TableProperties {
+        self.catalog.annotations().properties_of(RelationId(self.oid()))
     }
 
     /// Returns the position of a partition in its table.
@@ -282,6 +287,10 @@ impl<'a> ConstraintEntry<'a> {
             ConstraintKind::Check(_) => Deferral::Never,
             ConstraintKind::Foreign(key) => key.deferral,
         }
+    }
+
+    pub fn has_no_inherit(&self) -> bool {
+        self.owner.properties().no_inherit.contains(&self.name)
     }
 
     pub fn is_valid(&self) -> bool {

@@ -155,7 +155,9 @@ pub(crate) fn constraint(reader: &Reader<'_>, constraint: &ConstraintEntry<'_>, 
             included_columns(index),
         ),
     };
-    body + deferral(constraint.deferral()) + when(!constraint.is_valid(), " NOT VALID")
+    body + deferral(constraint.deferral())
+        + when(constraint.has_no_inherit(), " NO INHERIT")
+        + when(!constraint.is_valid(), " NOT VALID")
 }
 
 pub(crate) fn deferral(deferral: Deferral) -> &'static str {

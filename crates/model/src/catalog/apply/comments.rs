@@ -1,7 +1,7 @@
 //! Sets and copies comments, and removes those of dropped objects.
 
 use crate::catalog::objects::object::comment_keys;
-use crate::{Catalog, ObjectId, RelationName, Result};
+use crate::{Catalog, ObjectId, RelationName, Result, TableProperties};
 
 pub(super) fn set_comment(catalog: &mut Catalog, object: &ObjectId, text: Option<String>) {
     if let Some((id, column)) = comment_keys(object) {
@@ -32,7 +32,7 @@ pub(super) fn copy_comments(catalog: &mut Catalog, from: &RelationName, to: &Rel
     Ok(())
 }
 
-/// Removes the comments and storage parameters of dropped objects.
+/// Removes the comments, storage parameters and properties of dropped objects.
 pub(super) fn remove_orphaned_comments(catalog: &mut Catalog, checked: &Catalog) {
     let mut changed = catalog.relations_changed_since(checked);
     changed.extend(catalog.comments.keys_changed_since(&checked.comments));
@@ -50,5 +50,12 @@ pub(super) fn remove_orphaned_comments(catalog: &mut Catalog, checked: &Catalog)
     }
     annotations.comments.retain(|(object, _)| catalog.objects().contains(object));
     annotations.parameters.retain(|id, parameters| catalog.tables.contains_key(id) && !parameters.is_empty());
+    annotations.properties.retain(|id, own| {
+        let Some(table) = catalog.tables.get(id) else { return false };
+        own.clustered_index = own.clustered_index.take().filter(|name| table.index_names().any(|other| other == name));
+        own.no_inherit.retain(|name| table.has_constraint(name));
+        own.of_type = own.of_type.filter(|ty| catalog.types.contains_key(ty));
+        *own != TableProperties::default()
+    });
     (catalog.comments, catalog.annotations) = (comments, annotations);
 }

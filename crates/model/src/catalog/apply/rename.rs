@@ -175,6 +175,9 @@ fn rename_index(catalog: &mut Catalog, id: RelationId, from: &str, to: &str) -> 
     if is_constraint {
         comments::copy_comment(catalog, &ObjectId::Constraint(id, from.into()), &ObjectId::Constraint(id, to.into()));
     }
+    if let Some(properties) = catalog.annotations.properties.get_mut(&id) {
+        replace(properties.clustered_index.iter_mut(), from, to);
+    }
     comments::copy_comment(catalog, &ObjectId::Index(id, from.into()), &ObjectId::Index(id, to.into()));
     Ok(())
 }
@@ -190,6 +193,9 @@ fn rename_constraint(catalog: &mut Catalog, id: RelationId, from: &str, to: &str
     replace(table.checks.iter_mut().map(|check| &mut check.name), from, to);
     replace(table.foreign_keys.iter_mut().map(|key| &mut key.name), from, to);
     replace(table.partition_members.iter_mut().map(|member| &mut member.name), from, to);
+    if let Some(properties) = catalog.annotations.properties.get_mut(&id) {
+        replace(properties.no_inherit.iter_mut(), from, to);
+    }
     comments::copy_comment(catalog, &ObjectId::Constraint(id, from.into()), &ObjectId::Constraint(id, to.into()));
     Ok(())
 }

@@ -49,6 +49,7 @@ impl Catalog {
             part.view_options.remove(id);
             part.allocations.remove(id);
             part.comments.remove(id);
+            part.annotations.properties.remove(id);
             part.access.owners.remove(id);
             part.access.lists.remove(id);
             part.access.columns.remove(id);

@@ -69,7 +69,13 @@ impl Footprint {
         let mut footprint = Footprint { scope: scope_of(before, after), ..Footprint::default() };
         let mut defined = changed_ids!(databases, schemas, tables, views, sequences, types, routines);
         defined.extend(changed_ids!(extensions, collations, materialized, cache_ttls, triggers, row_security));
-        defined.extend(changed_ids!(view_options, allocations, comments, annotations.parameters));
+        defined.extend(changed_ids!(
+            view_options,
+            allocations,
+            comments,
+            annotations.parameters,
+            annotations.properties
+        ));
         defined.extend(after.unlogged.symmetric_difference(&before.unlogged));
         defined.extend(after.unchecked_tables.symmetric_difference(&before.unchecked_tables));
         let (old, new) = (&before.annotations.comments, &after.annotations.comments);
@@ -187,6 +193,7 @@ impl Footprint {
             Some(table) => self.table_dependencies(before, after, table),
             None => components(after, id),
         };
+        used.extend(after.annotations.properties_of(id).of_type);
         used.extend(after.sequences.get(&id).and_then(|sequence| sequence.owned_by).map(|(table, _)| table));
         if let Some(view) = after.materialized.get(&id).filter(|_| !before.materialized.contains_key(&id)) {
             used.extend(&view.depends_on);

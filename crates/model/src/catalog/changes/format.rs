@@ -24,6 +24,7 @@ impl Catalog {
             (11, self.extensions.values().any(|extension| extension.name.as_str() == "vector")),
             (11, self.access.members.values().any(|members| members.values().any(|own| !own.options.are_unset()))),
             (11, uses_predefined_roles(self)),
+            (11, !self.annotations.properties.is_empty()),
             (
                 CLUSTER_SETTINGS_FORMAT,
                 !self.cluster_settings.are_unset() || self.sites.default_groups().next().is_some(),

@@ -71,7 +71,8 @@ impl Catalog {
             others: version next_id cluster_settings session_defaults change_log unlogged unchecked_tables annotations
             access
         }
-        merge_maps!(annotations.parameters, access.owners, access.lists, access.columns, access.members);
+        merge_maps!(annotations.parameters, annotations.properties);
+        merge_maps!(access.owners, access.lists, access.columns, access.members);
         merge_value(&mut merged.cluster_settings, &base.cluster_settings, cluster_settings)?;
         merge_value(&mut merged.session_defaults, &base.session_defaults, session_defaults)?;
         merge_value(&mut merged.change_log, &base.change_log, change_log)?;

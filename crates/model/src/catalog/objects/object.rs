@@ -3,7 +3,9 @@
 //! Invariant: an object has one [`ObjectId`], except that a key is both a constraint and an index. The parts of a
 //! relation are identified by name, so renaming a part changes its ID.
 
-use crate::{ColumnId, DatabaseId, NewColumn, NewIndex, NewSequence, RelationId, RelationName, SchemaId};
+use crate::{
+    ColumnId, DatabaseId, NewColumn, NewIndex, NewSequence, RelationId, RelationName, SchemaId, TableProperties,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -139,7 +141,7 @@ pub struct NewLayout {
     pub indexes: Vec<NewIndex>,
 }
 
-/// Descriptions that have no effect on statements.
+/// Descriptions that have no effect on queries.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Annotations {
@@ -147,9 +149,22 @@ pub struct Annotations {
     pub comments: Vec<(ObjectId, String)>,
     /// PostgreSQL's storage parameters, by table.
     pub parameters: BTreeMap<RelationId, Vec<(String, String)>>,
+    /// The properties of the tables that have any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub properties: BTreeMap<RelationId, TableProperties>,
 }
 
 impl Annotations {
+    /// Returns the properties of a table.
+    pub fn properties_of(&self, table: RelationId) -> TableProperties {
+        self.properties.get(&table).cloned().unwrap_or_default()
+    }
+
+    /// Returns the typed tables of a composite type.
+    pub fn tables_of_type(&self, ty: RelationId) -> impl Iterator<Item = RelationId> {
+        self.properties.iter().filter(move |(_, own)| own.of_type == Some(ty)).map(|(table, _)| *table)
+    }
+
     /// Returns the storage parameters of a table.
     pub fn storage_parameters(&self, table: RelationId) -> &[(String, String)] {
         self.parameters.get(&table).map_or(&[], Vec::as_slice)
@@ -157,7 +172,7 @@ impl Annotations {
 
     /// Returns true if there are no annotations.
     pub fn is_empty(&self) -> bool {
-        self.comments.is_empty() && self.parameters.is_empty()
+        self.comments.is_empty() && self.parameters.is_empty() && self.properties.is_empty()
     }
 }
 

@@ -28,10 +28,12 @@ pub(super) fn tables() -> Vec<Declaration> {
             (_, 'v') => "VIEW",
             _ => "BASE TABLE",
         },
-        self_referencing_column_name: text, reference_generation: text, user_defined_type_catalog: text,
-        user_defined_type_schema: text, user_defined_type_name: text,
-        is_insertable_into: text = class.table.is_some() || is_updatable(cx, &class), is_typed: text = false,
-        commit_action: text,
+        self_referencing_column_name: text, reference_generation: text,
+        user_defined_type_catalog: text = class.row_definition().map(|_| cx.database()),
+        user_defined_type_schema: text = type_name(cx, &class).map(|name| cx.schema(name)),
+        user_defined_type_name: text = type_name(cx, &class).map(|name| name.as_str()),
+        is_insertable_into: text = class.table.is_some() || is_updatable(cx, &class),
+        is_typed: text = class.row_definition().is_some(), commit_action: text,
     };
     let sequences = declare! { sequences(cx)
         for own in cx.reader.sequences().filter(|own| !is_identity_sequence(cx, own.id)) =>
@@ -116,4 +118,9 @@ fn usage<'a>(cx: &Context<'a>, of_columns: bool) -> Vec<(&'a RelationName, &'a R
         let view = catalog.views().get(view).filter(|view| cx.reader.contains(&view.name))?;
         Some((&view.name, catalog.relation_name(*table)?, column))
     }))
+}
+
+/// Returns the name of a typed table's type.
+fn type_name<'a>(cx: &Context<'a>, class: &Class<'_>) -> Option<&'a RelationName> {
+    Some(&cx.reader.catalog.types().get(&class.row_definition()?)?.name)
 }

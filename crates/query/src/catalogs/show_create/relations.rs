@@ -73,6 +73,9 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
             all.push(format!("ALTER TABLE {} ADD {}", reader.relation(&own.owner.name()), constraint(cx, &own)));
         }
         all.extend(policies(cx, table));
+        let own = catalog.annotations().properties_of(id);
+        all.extend(own.of_type.map(|ty| format!("ALTER TABLE {name} OF {}", reader.plain_type(type_ref(ty.0)))));
+        all.extend(own.clustered_index.map(|key| format!("ALTER TABLE {name} CLUSTER ON {}", quote_identifier(&key))));
     }
     for entry in TriggerEntry::all(catalog, id).iter().filter(|entry| entry.parent.is_none()) {
         let (name, trigger) = (reader.relation(&entry.relation_name), entry.trigger);

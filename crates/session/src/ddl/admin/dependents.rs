@@ -169,7 +169,9 @@ fn partition_members(table: &Table, fragment: &str) -> Vec<ObjectId> {
 }
 
 fn users_of_type(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {
-    type_users(catalog, &catalog.tags().ids(Tag::UsesType(id)), |ty, _| ty.object() == Some(id))
+    let mut found = type_users(catalog, &catalog.tags().ids(Tag::UsesType(id)), |ty, _| ty.object() == Some(id));
+    found.extend(catalog.annotations().tables_of_type(id).map(ObjectId::Relation));
+    found
 }
 
 /// Returns the columns, types and routines that are declared with a type. `is_used` also gets the user's name.

@@ -4,6 +4,7 @@
 
 use super::roles::role_name;
 use crate::ddl::names::wrong_kind;
+use crate::ddl::table_parts::typed;
 use crate::ddl::{Binder, BoundDdl, object, ownership};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, Privileges, RelationName, Result,
@@ -36,6 +37,7 @@ pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<B
             rename(binder, &object, to, &mut bound)?;
         }
         (ObjectAction::RenameColumn { from, to, .. }, ObjectId::Relation(id)) => {
+            typed::check_untyped(catalog, *id, "rename column of")?;
             let missing = |error: Error| Error::new(error.kind(), format!("column \"{from}\" does not exist"));
             rename(binder, &object::column(catalog, *id, from).map_err(missing)?, to, &mut bound)?;
         }
@@ -71,7 +73,7 @@ fn check_new_name(binder: &Binder<'_>, object: &ObjectId, name: &str) -> Result<
 }
 
 /// Renames an object. The caller checks privileges.
-pub(super) fn rename(binder: &Binder<'_>, object: &ObjectId, to: &str, bound: &mut BoundDdl) -> Result<()> {
+pub(crate) fn rename(binder: &Binder<'_>, object: &ObjectId, to: &str, bound: &mut BoundDdl) -> Result<()> {
     let name = to.to_owned();
     let command = match *object {
         ObjectId::Schema(schema) => CatalogCommand::Namespace(NamespaceCommand::RenameSchema { schema, name }),

@@ -81,9 +81,14 @@ pub(crate) fn column_type(binder: &Binder<'_>, name: &TypeName) -> Result<Column
     if is_pseudo(&ty) {
         return Err(Error::new(ErrorKind::InvalidTableDefinition, format!("a column cannot have pseudo-type {ty}")));
     }
+    declared_type(binder, &ty)
+}
+
+/// Returns the form in which a column that is declared with this type stores its values.
+pub(crate) fn declared_type(binder: &Binder<'_>, ty: &Type) -> Result<ColumnType> {
     user_types::resolve(binder.catalog, ty.reference())?;
-    let keeps_type = datums::is_readable(&ty) && !matches!(ty.id.element(), Some(TypeId::OID | TypeId::NAME));
-    let column = object_ids(binder, &ty).or_else(|| substitute(&ty).filter(|_| !keeps_type)).or_else(|| storage(&ty));
+    let keeps_type = datums::is_readable(ty) && !matches!(ty.id.element(), Some(TypeId::OID | TypeId::NAME));
+    let column = object_ids(binder, ty).or_else(|| substitute(ty).filter(|_| !keeps_type)).or_else(|| storage(ty));
     let column = column.ok_or_else(|| Error::unsupported(format!("type {ty} is not supported for columns")))?;
     Ok(ColumnType { stored: for_new_column(&column.stored, binder.exact_types)?, ..column })
 }

@@ -8,7 +8,7 @@ use super::{alter_column, alter_constraint, alter_options, not_null, partition, 
 use crate::ddl::admin::{cascade, rename};
 use crate::ddl::ownership;
 use crate::ddl::steps::CatalogPreview;
-use crate::ddl::table_parts::rebuild;
+use crate::ddl::table_parts::{rebuild, typed};
 use crate::ddl::{Binder, BoundDdl, object, rules};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectId, Result, Table, TableChange};
 use atoll_sql::syntax::tree::{
@@ -89,6 +89,9 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
     };
     object::check_owner(binder, &object)?;
     let table = object.root().and_then(|id| binder.catalog.tables().get(&id));
+    if let Some((table, change)) = table.zip(actions.iter().find_map(column_change)) {
+        typed::check_untyped(binder.catalog, table.id, change)?;
+    }
     let pass = |action: &TableAction| table.map_or(Pass::Other, |table| Pass::of(table, action, &alter.actions));
     let mut actions: Vec<&TableAction> = actions.iter().collect();
     actions.sort_by_key(|action| pass(action));
@@ -100,8 +103,25 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
     Ok(bound)
 }
 
+/// Describes an action that changes the row type of a table.
+fn column_change(action: &TableAction) -> Option<&'static str> {
+    match action {
+        TableAction::AddColumn { .. } => Some("add column to"),
+        TableAction::DropColumn { .. } => Some("drop column from"),
+        TableAction::AlterColumn { action, .. } => {
+            matches!(**action, ColumnAction::SetType { .. }).then_some("alter column type of")
+        }
+        _ => None,
+    }
+}
+
 /// Binds one action, or all type changes.
-fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction], bound: &mut BoundDdl) -> Result<()> {
+pub(crate) fn bind_actions(
+    binder: &Binder<'_>,
+    object: &ObjectId,
+    actions: &[&TableAction],
+    bound: &mut BoundDdl,
+) -> Result<()> {
     let (Some(id), Some(&action)) = (object.root(), actions.first()) else { return Ok(()) };
     let (name, kind) = (ownership::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
     let with_rules = match (object, action) {
@@ -119,7 +139,15 @@ fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction]
         (TableAction::SetOptions(_) | TableAction::ResetOptions(_), _, Some(table)) => {
             alter_options::set_options(binder.catalog, table, object, action, bound)
         }
-        (_, _, Some(table)) if alter_options::is_tuning(table, action)? => Ok(()),
+        (_, _, Some(table)) if alter_options::is_tuning(table, action)? => {
+            let index = match action {
+                TableAction::ClusterOn(index) => Some(index.to_string()),
+                TableAction::Toggle(TableToggle::SetWithoutCluster) => None,
+                _ => return Ok(()),
+            };
+            alter_options::record(binder, table, bound, |own| own.clustered_index = index);
+            Ok(())
+        }
         (TableAction::Toggle(TableToggle::SetLogged | TableToggle::SetUnlogged), ..)
             if kind == ObjectKind::Sequence =>
         {
@@ -203,6 +231,8 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
         }
         TableAction::AttachPartition(partition) => partition::attach(binder, table, None, partition, bound),
         TableAction::DetachPartition { name, mode: _ } => partition::detach(binder, table, None, name, bound),
+        TableAction::OfType(name) => typed::set_type(binder, table, Some(name), bound),
+        TableAction::Toggle(TableToggle::NotOf) => typed::set_type(binder, table, None, bound),
         TableAction::Toggle(toggle @ (TableToggle::SetLogged | TableToggle::SetUnlogged)) => {
             let (table, unlogged) = (table.name.clone(), *toggle == TableToggle::SetUnlogged);
             bound.apply(CatalogCommand::Namespace(NamespaceCommand::SetUnlogged { table, unlogged }));

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
-use super::{not_null, partition_member};
+use super::{alter_options, not_null, partition_member};
 use crate::ddl::clauses::validation;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
@@ -71,7 +71,14 @@ pub(super) fn add(
     let (binder, table) = preview.table_after(bound, &table.name)?;
     // The caller has written a new CHECK constraint, so it is validated with the caller's privileges.
     let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
-    add_resolved(&binder, table, fragment, resolved, validator, bound)
+    add_resolved(&binder, table, fragment, resolved, validator, bound)?;
+    if syntax.attributes.no_inherit && matches!(syntax.kind, ConstraintKind::Check(_)) {
+        let name = table.name.clone();
+        let (binder, table) = preview.table_after(bound, &name)?;
+        let added = table.checks.last().map(|check| check.name.clone());
+        alter_options::record(&binder, table, bound, |own| own.no_inherit.extend(added));
+    }
+    Ok(())
 }
 
 /// Appends the steps that add a constraint or index. `validator` is the role that checks the existing rows, and is

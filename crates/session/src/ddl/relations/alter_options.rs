@@ -2,10 +2,11 @@
 //!
 //! Invariant: an action is accepted without effect only if it cannot change the result of a statement.
 
-use crate::ddl::BoundDdl;
 use crate::ddl::clauses::{leaderless, options};
 use crate::ddl::table_parts::{column, index};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectId, Result, Table, TableChange};
+use crate::ddl::{Binder, BoundDdl};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectId, Result, Table, TableChange, TableProperties};
+use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::syntax::tree::{ColumnAction, TableAction, TableToggle};
 
 /// Returns true for an action that has no effect here. Fails if it names something that does not exist.
@@ -34,6 +35,20 @@ pub(super) fn is_tuning(table: &Table, action: &TableAction) -> Result<bool> {
             ReplicaIdentityDefault | ReplicaIdentityFull | ReplicaIdentityNothing | SetWithoutCluster | SetWithoutOids,
         ) => Ok(true),
         _ => Ok(false),
+    }
+}
+
+/// Changes a property that only the system catalogs show. PostgreSQL's partitioned tables cannot have these.
+pub(super) fn record(
+    binder: &Binder<'_>,
+    table: &Table,
+    bound: &mut BoundDdl,
+    change: impl FnOnce(&mut TableProperties),
+) {
+    if !binder.has_older_nodes && !has_declared_fragments(binder.catalog, table) {
+        let mut properties = binder.catalog.annotations().properties_of(table.id);
+        change(&mut properties);
+        bound.alter(table, TableChange::SetProperties(properties));
     }
 }
 

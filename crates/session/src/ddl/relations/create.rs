@@ -7,11 +7,13 @@ use super::{alter_constraint, not_null, topic, view};
 use crate::ddl::clauses::options::{self, TableOptions};
 use crate::ddl::clauses::{types, validation};
 use crate::ddl::steps::CatalogPreview;
-use crate::ddl::table_parts::{column, constraint, fragment, index, index_constraint, like, partition_key, placement};
+use crate::ddl::table_parts::{
+    column, constraint, fragment, index, index_constraint, like, partition_key, placement, typed,
+};
 use crate::ddl::{Binder, BoundDdl, own_name};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
-    ObjectCommand, RelationName, Replication, Result, SiteEngine, SqlType, TableChange,
+    ObjectCommand, RelationName, Replication, Result, SiteEngine, SqlType, TableChange, TableProperties,
 };
 use atoll_sql::syntax::tree::{
     Constraint, ConstraintKind, CreateTable, LikeOption, ObjectKind, PartitionStrategy, TableElement,
@@ -78,9 +80,16 @@ fn define(
     let is_mysql_table = adopted.is_some() && options.sites.iter().any(is_mysql);
     let binder = &Binder { exact_types: binder.exact_types && !is_mysql_table, ..*binder };
     let mut table = NewTable::new(&name, columns.unwrap_or_default());
-    add_columns(binder, &mut table, create)?;
+    let mut properties = TableProperties::default();
+    match &create.of_type {
+        Some(ty) => properties.of_type = Some(typed::add_columns(binder, &mut table, ty, &create.elements)?),
+        None => add_columns(binder, &mut table, create)?,
+    }
     warnings.extend(store_object_names(binder, &mut table, create, &options)?);
-    add_constraints(binder, &mut table, &create.elements)?;
+    let no_inherit = add_constraints(binder, &mut table, &create.elements)?;
+    if create.partition_by.is_none() && !binder.has_older_nodes {
+        properties.no_inherit = no_inherit;
+    }
     types::narrow_key(binder.catalog, &mut table);
     constraint::add_supporting_indexes(binder, &mut table);
     index::bind_new_table(binder, &mut table)?;
@@ -105,7 +114,7 @@ fn define(
         (ObjectKind::MaterializedView, Some(query)) => view::create_materialized(binder, table, query, refresh)?,
         _ => CatalogCommand::CreateTable(table),
     });
-    annotate(binder, &name, create, &mut bound)?;
+    annotate(binder, &name, create, properties, &mut bound)?;
     Ok(bound)
 }
 
@@ -148,8 +157,20 @@ fn has_only_constraints(element: &TableElement) -> bool {
     }
 }
 
-/// Records the storage parameters and the names of NOT NULL constraints of a new table, and the comments that it copies.
-fn annotate(binder: &Binder<'_>, name: &RelationName, create: &CreateTable, bound: &mut BoundDdl) -> Result<()> {
+/// Records the properties, storage parameters and NOT NULL names of a new table, and the comments that it copies.
+fn annotate(
+    binder: &Binder<'_>,
+    name: &RelationName,
+    create: &CreateTable,
+    properties: TableProperties,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    if properties != TableProperties::default() {
+        bound.cascade(CatalogCommand::AlterTable {
+            table: name.clone(),
+            change: TableChange::SetProperties(properties),
+        });
+    }
     for change in constraints(&create.elements).filter_map(|(syntax, column)| not_null::naming(binder, syntax, column))
     {
         bound.cascade(CatalogCommand::AlterTable { table: name.clone(), change });
@@ -191,8 +212,8 @@ fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
         site_options,
         query,
     } = create;
-    Err(if of_type.is_some() {
-        Error::unsupported("CREATE TABLE … OF is not supported")
+    Err(if of_type.is_some() && (*kind != ObjectKind::Table || query.is_some() || !site_options.is_empty()) {
+        Error::unsupported("OF is supported only for a new, empty table")
     } else if !inherits.is_empty() {
         Error::unsupported("table inheritance is not supported").hint("Use PARTITION BY to split a table.")
     } else if partition_of.is_some() && !elements.iter().all(has_only_constraints) {
@@ -270,7 +291,9 @@ fn constraints(elements: &[TableElement]) -> impl Iterator<Item = (&Constraint, 
     })
 }
 
-fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<()> {
+/// Returns the names of the CHECK constraints with NO INHERIT.
+fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<Vec<String>> {
+    let mut no_inherit = vec![];
     for (constraint, column) in constraints(elements) {
         if let ConstraintKind::NotNullColumn(name) = &constraint.kind {
             not_null::declare(table, name)?;
@@ -278,8 +301,11 @@ fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableE
         if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, column)? {
             constraint::add(binder, table, constraint)?;
         }
+        if constraint.attributes.no_inherit && matches!(constraint.kind, ConstraintKind::Check(_)) {
+            no_inherit.extend(table.checks.last().map(|(name, _)| name.clone()));
+        }
     }
-    Ok(())
+    Ok(no_inherit)
 }
 
 /// Binds the adoption of a table that already exists at its site, as a single fragment.

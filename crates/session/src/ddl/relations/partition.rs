@@ -8,7 +8,7 @@ use crate::ddl::clauses::validation;
 use crate::ddl::names::{column_names, wrong_kind};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
-use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild};
+use crate::ddl::table_parts::{column, fragment, like, partition_key, rebuild, typed};
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, table_name};
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
@@ -202,6 +202,7 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
     if child.id == table.id {
         return Err(Error::new(ErrorKind::DuplicateTable, "circular inheritance not allowed"));
     }
+    typed::check_untyped(catalog, child.id, "attach a")?;
     if child.name.schema() != table.name.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
     }

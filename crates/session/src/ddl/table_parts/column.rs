@@ -81,7 +81,16 @@ pub(crate) fn find<'t>(table: &'t Table, name: &str) -> Result<&'t Column> {
 
 /// Binds the definition of a column of `table`.
 pub(crate) fn define(binder: &Binder<'_>, table: &RelationName, definition: &ColumnDefinition) -> Result<NewColumn> {
-    let mut column = without_constraints(binder, table, definition)?;
+    with_constraints(binder, table, definition, without_constraints(binder, table, definition)?)
+}
+
+/// Applies the constraints of a definition to a column that already has its type.
+pub(crate) fn with_constraints(
+    binder: &Binder<'_>,
+    table: &RelationName,
+    definition: &ColumnDefinition,
+    mut column: NewColumn,
+) -> Result<NewColumn> {
     let name = definition.name.name.as_str();
     let conflict =
         |problem: &str| Error::new(ErrorKind::Syntax, format!("{problem} for column \"{name}\" of table \"{table}\""));

@@ -12,3 +12,4 @@ pub(super) mod placement;
 pub(super) mod rebuild;
 pub(super) mod sequence;
 pub(super) mod table_constraint;
+pub(super) mod typed;

@@ -7,12 +7,13 @@ use crate::ddl::admin::{cascade, rename};
 use crate::ddl::clauses::type_definition::{component, find, redefine};
 use crate::ddl::clauses::{collation, types};
 use crate::ddl::names::duplicate_column;
+use crate::ddl::relations::alter::bind_actions;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::column;
-use crate::ddl::{Binder, BoundDdl, names};
+use crate::ddl::{Binder, BoundDdl, names, object};
 use atoll_model::{
-    CatalogCommand, ColumnId, EnumLabel, Error, ErrorKind, ObjectId, Result, TypeAttribute, TypeChange, TypeCommand,
-    TypeKind, UserType,
+    CatalogCommand, ColumnId, EnumLabel, Error, ErrorKind, ObjectId, RelationId, Result, TypeAttribute, TypeChange,
+    TypeCommand, TypeKind, UserType,
 };
 use atoll_query::datums;
 use atoll_sql::syntax::tree::{
@@ -33,6 +34,15 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
             let mut preview = CatalogPreview::new(binder, &bound);
             for action in &alter.actions {
                 alter_attribute(&preview.after(&bound)?, &alter.table.name, action, &mut bound)?;
+                let cascades = matches!(
+                    action,
+                    TableAction::AddColumn { cascade: true, .. }
+                        | TableAction::DropColumn { cascade: true, .. }
+                        | TableAction::AlterColumn { cascade: true, .. }
+                );
+                for table in typed_tables(binder, owned(binder, &alter.table.name)?, cascades)? {
+                    bind_actions(&preview.after(&bound)?, &ObjectId::Relation(table), &[action], &mut bound)?;
+                }
             }
             Ok(bound)
         }
@@ -181,15 +191,32 @@ fn rename_part(binder: &Binder<'_>, alter: &AlterObject) -> Result<Option<BoundD
         (ObjectKind::Domain, ObjectAction::RenameConstraint { from, to }) => {
             domain::rename_constraint(owned(binder, name)?, from, to).map(Some)
         }
-        (ObjectKind::Type, ObjectAction::RenameColumn { from, to, .. }) => {
+        (ObjectKind::Type, ObjectAction::RenameColumn { from, to, cascade }) => {
             let (ty, mut attributes) = composite(binder, name)?;
             let index = position_of(ty, &attributes, from)?;
             check_unused(ty, &attributes, to)?;
             attributes[index].name = to.to_string();
-            renamed(binder, ty, TypeKind::Composite(attributes)).map(Some)
+            let mut bound = renamed(binder, ty, TypeKind::Composite(attributes))?;
+            let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(ALTER));
+            for table in typed_tables(binder, ty, *cascade)? {
+                rename::rename(&preview.after(&bound)?, &object::column(binder.catalog, table, from)?, to, &mut bound)?;
+            }
+            Ok(Some(bound))
         }
         _ => Ok(None),
     }
+}
+
+/// Returns the tables that must follow a change of their type's attributes.
+fn typed_tables(binder: &Binder<'_>, ty: &UserType, cascades: bool) -> Result<Vec<RelationId>> {
+    let tables: Vec<_> = binder.catalog.annotations().tables_of_type(ty.id).collect();
+    if !cascades && !tables.is_empty() {
+        let message = format!("cannot alter type \"{}\" because it is the type of a typed table", ty.name);
+        return Err(Error::new(ErrorKind::DependentObjects, message)
+            .hint("Use ALTER ... CASCADE to alter the typed tables too."));
+    }
+    tables.iter().try_for_each(|table| object::check_owner(binder, &ObjectId::Relation(*table)))?;
+    Ok(tables)
 }
 
 fn composite<'a>(binder: &Binder<'a>, name: &QualifiedName) -> Result<(&'a UserType, Vec<TypeAttribute>)> {

@@ -36,6 +36,10 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             catalog.annotations.parameters.insert(table.id, parameters.clone());
             return Ok(());
         }
+        TableChange::SetProperties(properties) => {
+            catalog.annotations.properties.insert(table.id, properties.clone());
+            return Ok(());
+        }
         TableChange::SetIndexParameters { index, parameters } => {
             for index in table.indexes.iter_mut().filter(|other| other.name == *index) {
                 let mut definition = index.declared().into_owned();

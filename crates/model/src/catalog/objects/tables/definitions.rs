@@ -3,8 +3,8 @@
 
 use crate::{
     CollationRef, DeclaredType, Deferral, ForeignKeyOptions, IndexDefinition, IndexKey, LeaderlessChange, Merge,
-    OnReplicaDown, PartitionMember, ReadBalance, ReferentialAction, RelationName, Replication, SYSTEM_SCHEMA,
-    SequenceTraits, SqlType, Value,
+    OnReplicaDown, PartitionMember, ReadBalance, ReferentialAction, RelationId, RelationName, Replication,
+    SYSTEM_SCHEMA, SequenceTraits, SqlType, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -423,4 +423,18 @@ pub enum TableChange {
     AddRowVersion(u32),
     /// Drops a declared fragment. The caller must validate the foreign keys that reference the table.
     DetachFragment(String),
+    /// Replaces the properties.
+    SetProperties(TableProperties),
+}
+
+/// The properties of a table that only DDL and the system catalogs use.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TableProperties {
+    /// The index that CLUSTER ON has named.
+    pub clustered_index: Option<String>,
+    /// The CHECK constraints with NO INHERIT.
+    pub no_inherit: Vec<String>,
+    /// The composite type that defines the columns of a typed table.
+    pub of_type: Option<RelationId>,
 }
