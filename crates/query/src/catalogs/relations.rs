@@ -67,7 +67,7 @@ fn class_table() -> Declaration {
         reltype: oid = if class.has_row_type() { class.oid } else { 0 },
         reloftype: oid = class.row_definition().map_or(0, |ty| ty.0),
         relowner: oid = cx.owner(class.id), relam: oid = class.method(),
-        relfilenode: oid = if matches!(class.kind, 'v' | 'c' | 'p' | 'I') { 0 } else { class.oid },
+        relfilenode: oid = if matches!(class.kind, 'v' | 'c' | 'p' | 'I') { 0 } else { class.storage_id() },
         reltablespace: oid = 0,
         relpages: int4 = class.table.map_or(0, |entry| pages(size(cx, entry).1)),
         reltuples: float4 = class.table.map_or(-1, |entry| size(cx, entry).0),
@@ -138,6 +138,12 @@ impl<'a> Class<'a> {
 
     pub fn is_populated(&self, catalog: &Catalog) -> bool {
         catalog.materialized().get(&RelationId(self.oid)).is_none_or(|view| view.as_of.is_some())
+    }
+
+    /// Returns an ID that changes when a table is rewritten or truncated.
+    fn storage_id(&self) -> u32 {
+        let fragment = self.table.and_then(|entry| entry.partition.or(entry.table.fragments.first()));
+        fragment.map_or(self.oid, |fragment| fragment.id.0)
     }
 
     fn has_row_type(&self) -> bool {

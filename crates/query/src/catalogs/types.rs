@@ -10,6 +10,7 @@ use atoll_model::{DomainType, EnumLabel, ObjectId, RelationId, RelationName, Sec
 use atoll_sql::catalog::{self, TypeId, TypeInfo};
 use atoll_sql::syntax::truncate_identifier;
 use atoll_sql::types::Type;
+use std::collections::HashSet;
 
 /// The OID of the database's default collation.
 const DEFAULT_COLLATION: u32 = 100;
@@ -112,7 +113,20 @@ pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
     let tables = cx.reader.tables().map(|table| (table.id, &table.name));
     let relations = tables.chain(cx.reader.views().map(|view| (view.id, &view.name)));
     all.extend(relations.flat_map(|(id, name)| defined(id.0, name, 'c', TypeId::RECORD.info())));
+    rename_conflicting_arrays(&mut all);
     all
+}
+
+/// Gives an array type further leading underscores until its name is unique in its schema.
+fn rename_conflicting_arrays(all: &mut [Entry<'_>]) {
+    let underscored = all.iter_mut().filter(|ty| ty.name.starts_with('_') && ty.schema != def::PG_CATALOG);
+    let (arrays, others): (Vec<_>, Vec<_>) = underscored.partition(|ty| ty.element != 0);
+    let mut taken: HashSet<_> = others.iter().map(|ty| (ty.schema, ty.name.clone())).collect();
+    for array in arrays {
+        while !taken.insert((array.schema, array.name.clone())) && array.name.bytes().any(|byte| byte != b'_') {
+            array.name = truncate_identifier(&format!("_{}", array.name)).to_owned();
+        }
+    }
 }
 
 /// Returns the built-in type whose values represent those of `ty`.
