@@ -257,6 +257,8 @@ impl Grouping {
             .into_iter()
             .map(|(column, arguments)| Ok((column, arguments.iter().map(key_index).collect::<Result<_>>()?)))
             .collect::<Result<_>>()?;
+        // Without keys and aggregates, the result does not depend on the input.
+        let input = if self.keys.is_empty() && calls.is_empty() { Relation::Unit } else { input };
         Ok(Relation::Aggregate(
             input.into(),
             Box::new(Aggregate { keys: self.keys, sets: self.sets, calls, groupings }),
