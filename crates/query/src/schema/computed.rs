@@ -60,7 +60,14 @@ impl ComputedBinder<'_> {
         let definition = index.declared();
         let predicate = definition.predicate.as_deref().map(parse_expression).transpose()?;
         let keys = definition.keys.iter().enumerate().map(|(nth, key)| self.key(index, nth, key));
+        let conditions = match predicate.as_ref().map(|own| &own.kind) {
+            Some(ExprKind::And(operands)) => operands.len(),
+            _ => 1,
+        };
+        let has_all_rows = self.table.partition_member(&index.name).is_some_and(|own| own.guards == conditions)
+            && self.table.applies_to(&index.name, self.table.fragments.position_of(&self.row.name));
         Ok(ComputedIndex {
+            has_all_rows,
             name: index.name.as_str().into(),
             keys: keys.collect::<Result<_>>()?,
             predicate: predicate.map(|syntax| self.expression(&syntax, RowUsage::IndexPredicate)).transpose()?,

@@ -36,6 +36,8 @@ pub struct ComputedIndex {
     pub keys: Vec<ComputedKey>,
     /// The condition for a row to be in the index.
     pub predicate: Option<Expr>,
+    /// True if every row of the relation satisfies the predicate, because that consists of its partition bounds.
+    pub has_all_rows: bool,
     /// The number of a value that is true for the rows in the index, if a scan must request them.
     pub member: Option<usize>,
     /// True for an exclusion constraint.

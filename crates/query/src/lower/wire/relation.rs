@@ -184,7 +184,7 @@ structs! {
     Column { ty, not_null; name, default, collation }
     UniqueKey { columns, primary; name }
     Computed { indexes; generated, partition_keys, error }
-    ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name }
+    ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name, has_all_rows }
     ComputedKey { expr, collation_key, search }
     Scan { table, columns, row_id, sample, read, identifies_rows; alias }
     TableFunction { expr, columns, expand }

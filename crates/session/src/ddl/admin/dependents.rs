@@ -8,6 +8,7 @@ use atoll_model::{
     SchemaId, Table, Tag, Trigger, TriggerFunction, TypeKind, TypeRef,
 };
 use atoll_query::references;
+use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::catalog::extension_of;
 use atoll_sql::syntax::parse_type;
 
@@ -195,14 +196,20 @@ fn type_users(
     found
 }
 
-/// Returns the matching columns. A materialized view stands for its columns, which cannot be dropped separately.
+/// Returns the matching columns. A materialized view stands for its columns, and a table for those of its partition
+/// key, because they cannot be dropped separately.
 fn columns(catalog: &Catalog, tables: &[RelationId], matches: impl Fn(&Table, &Column) -> bool) -> Vec<ObjectId> {
     let tables = tables.iter().filter_map(|id| catalog.tables().get(id));
     let all = tables.flat_map(|table| table.columns.iter().map(move |column| (table, column)));
     all.filter(|(table, column)| matches(table, column))
-        .map(|(table, column)| match catalog.materialized().get(&table.id) {
-            Some(_) => ObjectId::Relation(table.id),
-            None => ObjectId::Column(table.id, column.id),
+        .map(|(table, column)| {
+            let is_key =
+                table.partition_key(None).columns().contains(&column.id) && has_declared_fragments(catalog, table);
+            if is_key || catalog.materialized().contains_key(&table.id) {
+                ObjectId::Relation(table.id)
+            } else {
+                ObjectId::Column(table.id, column.id)
+            }
         })
         .collect()
 }

@@ -127,6 +127,11 @@ fn constrain_fragment(
     mut bound: BoundDdl,
 ) -> Result<BoundDdl> {
     let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
+    for element in elements {
+        if let TableElement::Column(own) = element {
+            column::find(preview.table_after(&bound, table)?.1, &own.name.name)?;
+        }
+    }
     for (constraint, name) in constraints(elements) {
         let (binder, table) = preview.table_after(&bound, table)?;
         match (&constraint.kind, name.map(|name| column::find(table, name)).transpose()?) {
@@ -145,12 +150,10 @@ fn has_only_constraints(element: &TableElement) -> bool {
     use ConstraintKind as K;
     match element {
         TableElement::Column(own) => {
-            own.collation.is_none()
-                && !own.constraints.is_empty()
-                && !own
-                    .constraints
-                    .iter()
-                    .any(|clause| matches!(clause.kind, K::Default(_) | K::Generated(_) | K::Identity(_)))
+            // As in PostgreSQL, COLLATE has no effect here.
+            !own.constraints
+                .iter()
+                .any(|clause| matches!(clause.kind, K::Default(_) | K::Generated(_) | K::Identity(_)))
         }
         TableElement::Constraint(_) => true,
         TableElement::Like { .. } => false,

@@ -64,7 +64,8 @@ fn target(b: &mut Binder<'_>, element: &IndexElement, position: Position) -> Res
 
 fn inferred(table: &Table, prover: Prover<'_>, targets: &[Expr], filter: Option<&Expr>) -> Result<Vec<usize>> {
     let is_eligible = |index: &ComputedIndex| {
-        !index.is_exclusion && index.predicate.as_ref().is_none_or(|own| prover.implies(filter.as_slice(), own))
+        !index.is_exclusion
+            && index.predicate.as_ref().is_none_or(|own| index.has_all_rows || prover.implies(filter.as_slice(), own))
     };
     let matches = |key: &UniqueKey| {
         let exprs = key_exprs(table, key);
