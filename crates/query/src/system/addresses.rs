@@ -65,7 +65,7 @@ impl Address {
             ObjectId::Extension(id) => (class::EXTENSION, id.0),
             ObjectId::Relation(id) => (class::RELATION, catalog.relation_name(*id).map(|_| id.0)?),
             ObjectId::Fragment(id, name) => {
-                (class::RELATION, catalog.tables().get(id)?.fragments.iter().find(|own| own.name == *name)?.id.0)
+                (class::RELATION, catalog.tables().get(id)?.fragments.iter().find(|own| own.name == *name)?.oid())
             }
             ObjectId::Consumer(_) => return None,
             ObjectId::Column(id, column) => return Some(Address::column(id.0, column_number(catalog, *id, *column)?)),
