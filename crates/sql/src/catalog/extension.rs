@@ -3,10 +3,11 @@
 //! Invariant: each extension has a fixed range of object IDs for its types, functions and operators. They always exist,
 //! and installing the extension only makes their names visible.
 
-use super::{Cast, Function, Operator, TypeId, TypeInfo};
+use std::sync::LazyLock;
 
-/// The first object ID of the first extension.
-pub(super) const FIRST_OID: u32 = 14_100;
+use super::TypeId;
+use super::tsv::{FIRST_OID, rows};
+
 const OIDS_PER_EXTENSION: u32 = 100;
 /// The first object ID that the caller may use for its own functions. Those end before the IDs of `vector`.
 const END_OID: u32 = 15_000;
@@ -30,7 +31,7 @@ static ALWAYS_INSTALLED: [Extension; 2] = [
 
 /// Returns the extensions that CREATE EXTENSION accepts.
 pub fn available_extensions() -> impl Iterator<Item = &'static Extension> {
-    super::extensions().iter().chain(&ALWAYS_INSTALLED)
+    extensions().iter().chain(&ALWAYS_INSTALLED)
 }
 
 /// Returns true for an extension whose features every database has.
@@ -44,36 +45,23 @@ pub fn extension_of(oid: u32) -> Option<&'static Extension> {
         return extension_named("vector");
     }
     let index = oid.checked_sub(FIRST_OID).filter(|_| oid < END_OID)? / OIDS_PER_EXTENSION;
-    super::extensions().get(index as usize)
+    extensions().get(index as usize)
 }
 
 /// Returns the extension with the given name.
 pub fn extension_named(name: &str) -> Option<&'static Extension> {
-    super::extensions().iter().find(|extension| extension.name == name)
+    extensions().iter().find(|extension| extension.name == name)
 }
 
-impl Extension {
-    fn owns(&self, oid: u32) -> bool {
-        extension_of(oid) == Some(self)
-    }
+/// Returns the extensions, in the order of their object IDs.
+pub fn extensions() -> &'static [Extension] {
+    static EXTENSIONS: LazyLock<Vec<Extension>> = LazyLock::new(load_extensions);
+    &EXTENSIONS
+}
 
-    /// Returns the extension's types.
-    pub fn types(&self) -> impl Iterator<Item = &'static TypeInfo> {
-        super::TYPES.iter().filter(|info| self.owns(info.id.oid()))
-    }
-
-    /// Returns the extension's functions.
-    pub fn functions(&self) -> impl Iterator<Item = &'static Function> {
-        super::FUNCTIONS.iter().filter(|function| self.owns(function.oid))
-    }
-
-    /// Returns the extension's operators.
-    pub fn operators(&self) -> impl Iterator<Item = &'static Operator> {
-        super::OPERATORS.iter().filter(|operator| self.owns(operator.oid))
-    }
-
-    /// Returns the casts from and to the extension's types.
-    pub fn casts(&self) -> impl Iterator<Item = &'static Cast> {
-        super::CASTS.iter().filter(|cast| self.owns(cast.source.max(cast.target).oid()))
-    }
+fn load_extensions() -> Vec<Extension> {
+    rows(include_str!("../../data/extensions.tsv"))
+        .chain(rows(include_str!("../../data/vector/extensions.tsv")))
+        .map(|[name, version, description]| Extension { name, version, description })
+        .collect()
 }

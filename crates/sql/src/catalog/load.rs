@@ -2,80 +2,27 @@
 //!
 //! Invariant: the files are well-formed, because the catalog's tests read all of them. A malformed file panics.
 
-use super::{
-    Cast, CastContext, CastMethod, Category, Extension, Function, FunctionKind, Operator, TypeId, TypeInfo, Volatility,
-};
-use std::str::FromStr;
+use super::cast::{Cast, CastContext, CastMethod};
+use super::tsv::{list, number, rows};
+use super::type_id::type_with_oid;
+use super::{Function, FunctionKind, Operator, TypeId, Volatility};
 
-/// Returns the fields of each line after the header.
-fn rows<const N: usize>(file: &'static str) -> impl Iterator<Item = [&'static str; N]> {
-    file.lines().skip(1).map(|line| {
-        let mut fields = line.split('\t');
-        std::array::from_fn(|_| fields.next().unwrap_or_default())
-    })
-}
-
-fn list(field: &'static str) -> impl Iterator<Item = &'static str> {
-    field.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-fn number<T: FromStr>(field: &str) -> T {
-    field.parse().unwrap_or_else(|_| panic!("the SQL catalog has the invalid number {field:?}"))
-}
-
-fn type_with_oid(field: &str) -> Option<TypeId> {
-    (!field.is_empty()).then(|| TypeId(number(field)))
-}
+/// Looks up a function by its OID.
+type FindFunction = fn(u32) -> Option<&'static Function>;
 
 fn type_named(name: &str) -> TypeId {
-    super::type_named(name)
-        .or_else(|| super::extension_type_named(name))
+    super::type_id::type_named(name)
+        .or_else(|| super::type_id::extension_type_named(name))
         .unwrap_or_else(|| panic!("the SQL catalog lacks the type {name:?}"))
 }
 
-fn function_with_oid(field: &str) -> &'static Function {
-    super::function(number(field)).unwrap_or_else(|| panic!("the SQL catalog lacks the function {field}"))
+fn function_with_oid(find: FindFunction, field: &str) -> &'static Function {
+    find(number(field)).unwrap_or_else(|| panic!("the SQL catalog lacks the function {field}"))
 }
 
 /// Converts a constant such as `'{}'::jsonb` to its text format.
 fn constant_text(sql: &'static str) -> &'static str {
     sql.split('\'').nth(1).unwrap_or(sql)
-}
-
-pub(super) fn extensions() -> Vec<Extension> {
-    rows(include_str!("../../data/extensions.tsv"))
-        .chain(rows(include_str!("../../data/vector/extensions.tsv")))
-        .map(|[name, version, description]| Extension { name, version, description })
-        .collect()
-}
-
-pub(super) fn types() -> Vec<TypeInfo> {
-    [include_str!("../../data/types.tsv"), include_str!("../../data/vector/types.tsv")]
-        .into_iter()
-        .flat_map(types_in)
-        .collect()
-}
-
-pub(super) fn carrier_types() -> Vec<TypeInfo> {
-    types_in(include_str!("../../data/carrier_types.tsv"))
-}
-
-fn types_in(file: &'static str) -> Vec<TypeInfo> {
-    rows(file)
-        .map(|[oid, name, sql_name, kind, category, preferred, length, collatable, element, array, ordered]| TypeInfo {
-            id: TypeId(number(oid)),
-            name,
-            sql_name,
-            pseudo: kind == "p",
-            category: Category(category.as_bytes()[0]),
-            preferred: preferred == "t",
-            length: number(length),
-            collatable: collatable == "t",
-            element: type_with_oid(element),
-            array: type_with_oid(array),
-            ordered: ordered == "t" || category == "R",
-        })
-        .collect()
 }
 
 pub(super) fn functions() -> Vec<Function> {
@@ -126,19 +73,19 @@ fn function(fields: [&'static str; 14]) -> Function {
     }
 }
 
-pub(super) fn operators() -> Vec<Operator> {
+pub(super) fn operators(find: FindFunction) -> Vec<Operator> {
     rows(include_str!("../../data/operators.tsv"))
         .chain(rows(include_str!("../../data/vector/operators.tsv")))
         .map(|[oid, name, left, right, function]| Operator {
             oid: number(oid),
             name,
             operands: [left, right].into_iter().filter_map(type_with_oid).collect(),
-            function: function_with_oid(function),
+            function: function_with_oid(find, function),
         })
         .collect()
 }
 
-pub(super) fn casts() -> Vec<Cast> {
+pub(super) fn casts(find: FindFunction) -> Vec<Cast> {
     let mut casts: Vec<Cast> = rows(include_str!("../../data/casts.tsv"))
         .chain(rows(include_str!("../../data/vector/casts.tsv")))
         .map(|[source, target, context, method, function]| Cast {
@@ -150,7 +97,7 @@ pub(super) fn casts() -> Vec<Cast> {
                 _ => CastContext::Explicit,
             },
             method: match method {
-                "f" => CastMethod::Function(function_with_oid(function)),
+                "f" => CastMethod::Function(function_with_oid(find, function)),
                 "b" => CastMethod::Relabel,
                 _ => CastMethod::ViaText,
             },

@@ -6,73 +6,31 @@
 //!
 //! `atoll_functions.tsv` and the files in `vector/` are not generated. They declare what PostgreSQL 15 lacks.
 
+mod cast;
 mod extension;
 mod function;
 mod load;
+mod tsv;
 mod type_id;
 
-pub use extension::{Extension, available_extensions, extension_named, extension_of, is_always_installed};
+pub use cast::{Cast, CastContext, CastMethod};
+pub use extension::{Extension, available_extensions, extension_named, extension_of, extensions, is_always_installed};
 pub use function::{Function, FunctionKind, Operator, Volatility};
-pub use type_id::{Category, TypeId, TypeInfo};
+use tsv::FIRST_OID;
+use type_id::TYPES;
+pub use type_id::{Category, TypeId, TypeInfo, extension_type_named, type_named, types};
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// Where a cast is applied without being written. Each context includes those before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum CastContext {
-    /// In any expression.
-    Implicit,
-    /// When a value is stored in a column.
-    Assignment,
-    /// Only with CAST.
-    Explicit,
-}
-
-/// How a cast converts its operand.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub enum CastMethod {
-    /// The function converts it. A second and third argument receive the modifier and whether the cast is explicit.
-    Function(&'static Function),
-    /// The value stays the same.
-    Relabel,
-    /// The value is printed and then parsed.
-    ViaText,
-}
-
-/// An entry of `pg_cast`.
-#[derive(Clone, Copy, Debug)]
-pub struct Cast {
-    /// The type of the operand.
-    pub source: TypeId,
-    /// The type of the result.
-    pub target: TypeId,
-    /// The weakest context in which the cast applies.
-    pub context: CastContext,
-    /// The conversion.
-    pub method: CastMethod,
-}
-
-static TYPES: LazyLock<Vec<TypeInfo>> = LazyLock::new(load::types);
 static FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(load::functions);
 static ATOLL_FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(load::atoll_functions);
-static OPERATORS: LazyLock<Vec<Operator>> = LazyLock::new(load::operators);
-static CASTS: LazyLock<Vec<Cast>> = LazyLock::new(load::casts);
-
-/// Returns the extensions, in the order of their object IDs.
-pub fn extensions() -> &'static [Extension] {
-    static EXTENSIONS: LazyLock<Vec<Extension>> = LazyLock::new(load::extensions);
-    &EXTENSIONS
-}
-
-/// Returns the types of `pg_catalog`, ordered by ID.
-pub fn types() -> &'static [TypeInfo] {
-    &TYPES[..TYPES.partition_point(|info| info.id.oid() < extension::FIRST_OID)]
-}
+static OPERATORS: LazyLock<Vec<Operator>> = LazyLock::new(|| load::operators(function));
+static CASTS: LazyLock<Vec<Cast>> = LazyLock::new(|| load::casts(function));
 
 /// Returns PostgreSQL's functions, ordered by ID.
 pub fn functions() -> &'static [Function] {
-    &FUNCTIONS[..FUNCTIONS.partition_point(|function| function.oid < extension::FIRST_OID)]
+    &FUNCTIONS[..FUNCTIONS.partition_point(|function| function.oid < FIRST_OID)]
 }
 
 /// Returns the functions of PostgreSQL, of its extensions and of Atoll.
@@ -83,20 +41,14 @@ pub(crate) fn all_functions() -> impl Iterator<Item = &'static Function> {
 
 /// Returns the operators of `pg_catalog`.
 pub fn operators() -> &'static [Operator] {
-    &OPERATORS[..OPERATORS.partition_point(|operator| operator.oid < extension::FIRST_OID)]
+    &OPERATORS[..OPERATORS.partition_point(|operator| operator.oid < FIRST_OID)]
 }
 
 /// Returns the casts between the types of `pg_catalog`, ordered by source and target.
 pub fn casts() -> &'static [Cast] {
-    static BUILT_IN: LazyLock<Vec<Cast>> = LazyLock::new(|| {
-        CASTS.iter().copied().filter(|cast| cast.source.max(cast.target).oid() < extension::FIRST_OID).collect()
-    });
+    static BUILT_IN: LazyLock<Vec<Cast>> =
+        LazyLock::new(|| CASTS.iter().copied().filter(|cast| cast.source.max(cast.target).oid() < FIRST_OID).collect());
     &BUILT_IN
-}
-
-/// Returns the type with the given name in any extension.
-pub fn extension_type_named(name: &str) -> Option<TypeId> {
-    TYPES[types().len()..].iter().find(|info| info.name == name).map(|info| info.id)
 }
 
 /// Returns the overloads of a function in all extensions.
@@ -111,13 +63,6 @@ pub fn extension_operators_named(name: &str) -> &'static [&'static Operator] {
     static BY_NAME: LazyLock<ByName<Operator>> =
         LazyLock::new(|| by_name(&OPERATORS[operators().len()..], |operator| operator.name));
     BY_NAME.get(name).map_or(&[], Vec::as_slice)
-}
-
-/// Returns the type with the given internal name, such as `int4`.
-pub fn type_named(name: &str) -> Option<TypeId> {
-    static BY_NAME: LazyLock<HashMap<&str, TypeId>> =
-        LazyLock::new(|| types().iter().map(|info| (info.name, info.id)).collect());
-    BY_NAME.get(name).copied()
 }
 
 /// Returns the function with the given object ID.
@@ -154,6 +99,32 @@ fn by_name<T: 'static>(items: impl IntoIterator<Item = &'static T>, name: fn(&T)
         index.entry(name(item)).or_default().push(item);
     }
     index
+}
+
+impl Extension {
+    fn owns(&self, oid: u32) -> bool {
+        extension_of(oid) == Some(self)
+    }
+
+    /// Returns the extension's types.
+    pub fn types(&self) -> impl Iterator<Item = &'static TypeInfo> {
+        TYPES.iter().filter(|info| self.owns(info.id.oid()))
+    }
+
+    /// Returns the extension's functions.
+    pub fn functions(&self) -> impl Iterator<Item = &'static Function> {
+        FUNCTIONS.iter().filter(|function| self.owns(function.oid))
+    }
+
+    /// Returns the extension's operators.
+    pub fn operators(&self) -> impl Iterator<Item = &'static Operator> {
+        OPERATORS.iter().filter(|operator| self.owns(operator.oid))
+    }
+
+    /// Returns the casts from and to the extension's types.
+    pub fn casts(&self) -> impl Iterator<Item = &'static Cast> {
+        CASTS.iter().filter(|cast| self.owns(cast.source.max(cast.target).oid()))
+    }
 }
 
 #[cfg(test)]

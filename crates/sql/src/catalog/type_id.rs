@@ -2,16 +2,21 @@
 //!
 //! Invariant: a [`TypeId`] always names a type in the catalog.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::LazyLock;
 
+use super::tsv::{FIRST_OID, number, rows};
+
+pub(super) static TYPES: LazyLock<Vec<TypeInfo>> = LazyLock::new(load_types);
+
 /// The types that stand for all user-defined enums, ranges and multiranges. No name or object ID finds them.
-static CARRIERS: LazyLock<Vec<TypeInfo>> = LazyLock::new(super::load::carrier_types);
+static CARRIERS: LazyLock<Vec<TypeInfo>> = LazyLock::new(carrier_types);
 
 /// For each object ID up to the greatest, the position of its type in the catalog. `u16::MAX` marks an unused ID.
 static POSITIONS: LazyLock<Vec<u16>> = LazyLock::new(|| {
     let mut positions = Vec::new();
-    for (position, info) in (0_u16..).zip(super::TYPES.iter()) {
+    for (position, info) in (0_u16..).zip(TYPES.iter()) {
         let oid = info.id.0 as usize;
         positions.resize(positions.len().max(oid + 1), u16::MAX);
         positions[oid] = position;
@@ -107,7 +112,7 @@ impl TypeId {
     }
 
     fn find(oid: u32) -> Option<&'static TypeInfo> {
-        super::TYPES.as_slice().get(usize::from(*POSITIONS.get(oid as usize)?))
+        TYPES.as_slice().get(usize::from(*POSITIONS.get(oid as usize)?))
     }
 
     /// Returns the object ID.
@@ -168,4 +173,54 @@ impl fmt::Debug for TypeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.info().name)
     }
+}
+
+fn load_types() -> Vec<TypeInfo> {
+    [include_str!("../../data/types.tsv"), include_str!("../../data/vector/types.tsv")]
+        .into_iter()
+        .flat_map(types_in)
+        .collect()
+}
+
+fn carrier_types() -> Vec<TypeInfo> {
+    types_in(include_str!("../../data/carrier_types.tsv"))
+}
+
+fn types_in(file: &'static str) -> Vec<TypeInfo> {
+    rows(file)
+        .map(|[oid, name, sql_name, kind, category, preferred, length, collatable, element, array, ordered]| TypeInfo {
+            id: TypeId(number(oid)),
+            name,
+            sql_name,
+            pseudo: kind == "p",
+            category: Category(category.as_bytes()[0]),
+            preferred: preferred == "t",
+            length: number(length),
+            collatable: collatable == "t",
+            element: type_with_oid(element),
+            array: type_with_oid(array),
+            ordered: ordered == "t" || category == "R",
+        })
+        .collect()
+}
+
+pub(super) fn type_with_oid(field: &str) -> Option<TypeId> {
+    (!field.is_empty()).then(|| TypeId(number(field)))
+}
+
+/// Returns the types of `pg_catalog`, ordered by ID.
+pub fn types() -> &'static [TypeInfo] {
+    &TYPES[..TYPES.partition_point(|info| info.id.oid() < FIRST_OID)]
+}
+
+/// Returns the type with the given internal name, such as `int4`.
+pub fn type_named(name: &str) -> Option<TypeId> {
+    static BY_NAME: LazyLock<HashMap<&str, TypeId>> =
+        LazyLock::new(|| types().iter().map(|info| (info.name, info.id)).collect());
+    BY_NAME.get(name).copied()
+}
+
+/// Returns the type with the given name in any extension.
+pub fn extension_type_named(name: &str) -> Option<TypeId> {
+    TYPES[types().len()..].iter().find(|info| info.name == name).map(|info| info.id)
 }

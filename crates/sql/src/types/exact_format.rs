@@ -2,7 +2,7 @@
 //!
 //! Invariant: a decoded value is identical to the encoded one. The format never outlives its process.
 
-use super::binary_format::{Reader, read_exactly};
+use super::binary_reader::{Reader, read_exactly};
 use super::{
     Array, Bits, Date, Datum, Dimension, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Ranges, Record,
     RowType, Time, TimeTz, Timestamp, TimestampTz, Uuid,

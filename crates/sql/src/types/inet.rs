@@ -2,11 +2,12 @@
 //!
 //! Invariant: the prefix length is at most the width of the address. A `cidr` value has no bits set after its prefix.
 
-use super::binary_format::Reader;
 use atoll_model::text::invalid_text;
 use atoll_model::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 use std::net::IpAddr;
+
+use super::binary_reader::Reader;
 
 /// The codes of the address families in the binary format.
 const FAMILY_V4: u8 = 2;

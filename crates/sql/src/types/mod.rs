@@ -8,7 +8,9 @@
 
 mod array;
 pub(crate) mod binary_format;
+pub(crate) mod binary_reader;
 mod bits;
+mod bytes_key;
 pub(crate) mod collation;
 #[cfg(test)]
 mod column_tests;
@@ -20,6 +22,7 @@ pub mod float;
 mod inet;
 mod intervals;
 pub mod json;
+pub(crate) mod jsonb_subscript;
 mod modifier;
 pub mod numeric;
 mod order;

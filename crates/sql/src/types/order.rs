@@ -3,6 +3,7 @@
 //! Invariant: for two values of one type, [`Datum::compare`], [`Datum::equals`] and the bytewise order of the keys
 //! agree. NULL equals NULL and follows all other values, also inside arrays and records.
 
+use super::bytes_key::append_bytes_key;
 use super::{Array, Datum, Record, float, unpadded};
 use crate::catalog::TypeId;
 use crate::stack;
@@ -242,18 +243,6 @@ fn compare_records(left: &Record, right: &Record, purpose: Purpose) -> Result<Or
 
 fn append_integer_key(value: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&(value ^ i64::MIN).to_be_bytes());
-}
-
-/// Appends the key of a byte string: each zero byte is followed by 255, and two zero bytes end the key.
-pub(super) fn append_bytes_key(mut bytes: &[u8], out: &mut Vec<u8>) {
-    out.reserve(bytes.len() + 2);
-    while let Some(zero) = memchr::memchr(0, bytes) {
-        out.extend_from_slice(&bytes[..=zero]);
-        out.push(u8::MAX);
-        bytes = &bytes[zero + 1..];
-    }
-    out.extend_from_slice(bytes);
-    out.extend_from_slice(&[0, 0]);
 }
 
 fn append_array_key(array: &Array, out: &mut Vec<u8>) -> Result<()> {

@@ -2,12 +2,24 @@
 //!
 //! Invariant: each string function is its counterpart for `text`, called so that it ignores case.
 
+use std::sync::LazyLock;
+
 use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, Rows, scalar_functions, set_functions};
-use crate::functions::{Call, Implementation, REGISTRY};
+use crate::functions::{Call, Implementation, general, network, pattern, string};
 use crate::types::extended::lowercase;
 use crate::types::{Array, Datum, Extended};
 use atoll_model::{Error, Result};
+
+/// The built-in functions that those of `citext` call.
+static COUNTERPARTS: LazyLock<Registry> = LazyLock::new(|| {
+    let mut registry = Registry::default();
+    general::register(&mut registry);
+    network::register(&mut registry);
+    pattern::register(&mut registry);
+    string::register(&mut registry);
+    registry
+});
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -56,14 +68,14 @@ fn with_flags(call: &Call<'_>, index: usize) -> Result<Vec<Datum>> {
 }
 
 fn scalar(key: &str, call: &Call<'_>, arguments: &[Datum]) -> Result<Datum> {
-    match REGISTRY.entries.get(key) {
+    match COUNTERPARTS.entries.get(key) {
         Some(Implementation::Scalar(code)) => code(&Call { arguments, ..*call }),
         _ => Err(Error::internal(format!("function {key} is not registered"))),
     }
 }
 
 fn rows(key: &str, call: &Call<'_>) -> Result<Rows> {
-    match REGISTRY.entries.get(key) {
+    match COUNTERPARTS.entries.get(key) {
         Some(Implementation::Set(code)) => code(&Call { arguments: &with_flags(call, 2)?, ..*call }),
         _ => Err(Error::internal(format!("function {key} is not registered"))),
     }

@@ -7,7 +7,7 @@ use super::integer::fit;
 use super::moments::{Moments, Regression};
 use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use crate::types::numeric::statistics::{Sum, SumOfSquares};
 use crate::types::{Datum, FromDatum, Numeric};
 use atoll_model::Result;

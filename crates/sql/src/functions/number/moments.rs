@@ -4,7 +4,7 @@
 //! value that is not finite makes the sums of squares NaN, and an overflow of finite values is an error.
 
 use super::float::overflow;
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use atoll_model::Result;
 
 /// The count and the sum of one variable, and the sum of its squared deviations from the mean.

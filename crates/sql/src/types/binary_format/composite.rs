@@ -2,8 +2,8 @@
 //!
 //! Invariant: each element or field is preceded by its length, which is -1 for NULL.
 
-use super::Reader;
 use crate::catalog::TypeId;
+use crate::types::binary_reader::Reader;
 use crate::types::{Array, Datum, Dimension, Record, Settings, Type};
 use atoll_model::{Error, ErrorKind, Result};
 

@@ -4,11 +4,9 @@
 
 mod composite;
 mod range;
-mod reader;
 mod size;
 
-pub(crate) use reader::{Reader, read_exactly};
-
+use super::binary_reader::{Reader, read_exactly};
 use super::modifier::MAX_NAME_BYTES;
 use super::{
     Array, Bits, Date, Datum, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp,

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a range is a byte of flags followed by its finite bounds. A multirange is a count followed by ranges.
 
-use super::Reader;
 use super::composite::{decode_item, encode_item};
+use crate::types::binary_reader::Reader;
 use crate::types::{Datum, Ranges, Settings, Type};
 use atoll_model::{Error, ErrorKind, Result};
 

@@ -4,7 +4,7 @@
 
 use super::input::invalid_binary;
 use super::scanner::{Scanner, is_space};
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use crate::types::{Datum, json};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use smol_str::SmolStr;

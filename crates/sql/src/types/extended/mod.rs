@@ -32,8 +32,8 @@ pub use tsquery::TsQuery;
 pub use tsvector::TsVector;
 pub use vector::Vector;
 
-use super::binary_format::read_exactly;
-use super::order::append_bytes_key;
+use super::binary_reader::read_exactly;
+use super::bytes_key::append_bytes_key;
 use super::{Datum, FromDatum};
 use crate::catalog::TypeId;
 use atoll_model::text::check_text;

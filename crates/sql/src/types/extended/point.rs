@@ -3,7 +3,7 @@
 //! Invariant: coordinates are printed exactly, whatever `extra_float_digits` is.
 
 use super::scanner::is_space;
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use crate::types::float;
 use atoll_model::{Error, ErrorKind, Result};
 

@@ -5,7 +5,7 @@
 use super::input::invalid_binary;
 use super::scanner::{Scanner, is_space};
 use crate::types::Datum;
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use atoll_model::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;

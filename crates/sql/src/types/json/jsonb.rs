@@ -1,6 +1,6 @@
 //! The `jsonb` type: an immutable tree whose subtrees can be shared.
 //!
-//! An array or object that is read from canonical text keeps its [binary form](atoll_model::jsonb). A [`Cursor`]
+//! An array or object that is read from canonical text keeps its [binary form](atoll_model::jsonb). A `Cursor`
 //! searches that, and printing copies its text. Its items are built only when they are first dereferenced.
 //!
 //! Invariants:
@@ -8,15 +8,12 @@
 //! - Numbers are finite.
 //! - An array or object respects the limits on depth and size. A shared subtree counts each time it occurs.
 
-use super::{Cursor, Document, Escapes, INTACT, Kind, Node};
-use super::{check_depth, decode_text, edit, encode_text, order, printer, quoted_size};
+use super::{Document, Escapes, INTACT, Kind, Node};
+use super::{check_depth, decode_text, quoted_size};
 use crate::stack::grow;
-use crate::types::{Datum, Numeric};
+use crate::types::Numeric;
 use atoll_model::jsonb::{Encoder, JsonbRef, compare_keys, corrupt};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
-use std::borrow::Cow;
-use std::cmp::Ordering;
-use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{self, AtomicU8};
 use std::sync::{Arc, OnceLock};
@@ -214,60 +211,12 @@ impl Jsonb {
         }
     }
 
-    /// Writes the text format.
-    pub fn write(&self, out: &mut String) {
-        printer::write(self, out);
-    }
-
     /// Reads the binary format.
     ///
     /// # Errors
     /// 22P03 for an unknown version, 22021 for invalid UTF-8, and those of [`Jsonb::parse`].
     pub fn decode(bytes: &[u8]) -> Result<Jsonb> {
         Jsonb::parse(decode_text(bytes, "jsonb")?)
-    }
-
-    /// Appends the binary format.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        encode_text(out, |text| self.write(text));
-    }
-
-    /// Compares two values in SQL's order.
-    pub fn compare(&self, other: &Jsonb) -> Ordering {
-        order::compare(self, other)
-    }
-
-    /// Appends the comparison key.
-    pub fn append_key(&self, out: &mut Vec<u8>) {
-        order::append_key(self, out);
-    }
-
-    /// Returns `self[a][b]…`, or `None` for SQL's NULL. Each step is an integer, a string or NULL.
-    ///
-    /// # Errors
-    /// XX000 if a step has another type.
-    pub fn subscript(&self, path: &[Datum]) -> Result<Option<Jsonb>> {
-        let Some(steps) = subscript_steps(path)? else { return Ok(None) };
-        Cursor::new(self).follow(steps.iter().map(|step| Some(step.as_str())))?.map(Cursor::to_jsonb).transpose()
-    }
-
-    /// Returns `target` after `SET target[a][b]… = value`. Missing arrays and objects on the path are created.
-    ///
-    /// # Errors
-    /// 22004 for a NULL step, 22P02 if an array's step is not an integer, 22023 if the path crosses a scalar or an
-    /// index is before the first element, 54000 or 54001 if the result exceeds a limit.
-    pub fn assign(target: Option<&Jsonb>, path: &[Datum], value: Option<&Jsonb>) -> Result<Jsonb> {
-        let steps = subscript_steps(path)?.ok_or_else(|| {
-            Error::new(ErrorKind::NullValueNotAllowed, "jsonb subscript in assignment must not be null")
-        })?;
-        let target = match (target, path.first()) {
-            (Some(target), _) => target.clone(),
-            (None, Some(Datum::Int4(_))) => Jsonb::array([])?,
-            (None, _) => Jsonb::object(Vec::new())?,
-        };
-        let steps: Vec<Option<&str>> = steps.iter().map(|step| Some(step.as_str())).collect();
-        let value = value.cloned().unwrap_or(Jsonb::Null);
-        edit::apply(&target, &steps, edit::Edit::Assign(&value))
     }
 
     /// Returns the value of a key, if this is an object.
@@ -300,11 +249,6 @@ impl Jsonb {
         }
     }
 
-    /// Returns the contents of a string, or the text format of any other value.
-    pub(crate) fn unquoted(&self) -> Cow<'_, str> {
-        self.as_str().map_or_else(|| Cow::Owned(self.to_string()), Cow::Borrowed)
-    }
-
     /// Returns the kind of the value.
     pub(crate) fn kind(&self) -> Kind {
         match self {
@@ -335,21 +279,6 @@ impl Jsonb {
             Jsonb::Object(members) => members.depth,
             _ => 0,
         }
-    }
-}
-
-/// Writes the text format.
-impl fmt::Display for Jsonb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        self.write(&mut text);
-        f.write_str(&text)
-    }
-}
-
-impl fmt::Debug for Jsonb {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 
@@ -419,13 +348,4 @@ fn from_node(node: Node<'_>, expanded: &mut usize) -> Result<Jsonb> {
             Jsonb::object(members)
         }),
     }
-}
-
-/// Returns the subscripts as path elements, or `None` if one is NULL.
-pub(crate) fn subscript_steps(path: &[Datum]) -> Result<Option<Vec<String>>> {
-    let step = |datum: &Datum| match datum {
-        Datum::Int4(index) => Ok(Some(index.to_string())),
-        _ => datum.get::<Option<&str>>().map(|key| key.map(str::to_owned)),
-    };
-    path.iter().map(step).collect()
 }

@@ -12,7 +12,7 @@ mod printer;
 pub(crate) use atoll_model::text::json::{Document, Escapes, Kind, Node, quoted_size, write_quoted};
 pub use atoll_model::text::json::{MAX_DEPTH, validate};
 pub(crate) use cursor::Cursor;
-pub(crate) use jsonb::subscript_steps;
+
 pub use jsonb::{Container, Jsonb, Member};
 pub use path::JsonPath;
 pub(crate) use printer::pretty;

@@ -137,3 +137,15 @@ fn contains_nested(outer: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() 
 fn any_contains(array: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
     array.any_item(|candidate| contains_nested(candidate, inner, check_interrupt))
 }
+
+impl Jsonb {
+    /// Compares two values in SQL's order.
+    pub fn compare(&self, other: &Jsonb) -> Ordering {
+        compare(self, other)
+    }
+
+    /// Appends the comparison key.
+    pub fn append_key(&self, out: &mut Vec<u8>) {
+        append_key(self, out);
+    }
+}

@@ -1,6 +1,9 @@
 //! The text format of `jsonb`, on one line or indented.
 
-use super::{Jsonb, write_quoted};
+use std::borrow::Cow;
+use std::fmt;
+
+use super::{Jsonb, encode_text, write_quoted};
 use crate::stack::grow;
 use atoll_model::{Result, check_value_size};
 
@@ -82,5 +85,37 @@ fn break_line(indent: Option<usize>, out: &mut String) {
     if let Some(indent) = indent {
         out.push('\n');
         out.extend(std::iter::repeat_n(' ', indent));
+    }
+}
+
+impl Jsonb {
+    /// Writes the text format.
+    pub fn write(&self, out: &mut String) {
+        write(self, out);
+    }
+
+    /// Appends the binary format.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        encode_text(out, |text| self.write(text));
+    }
+
+    /// Returns the contents of a string, or the text format of any other value.
+    pub(crate) fn unquoted(&self) -> Cow<'_, str> {
+        self.as_str().map_or_else(|| Cow::Owned(self.to_string()), Cow::Borrowed)
+    }
+}
+
+/// Writes the text format.
+impl fmt::Display for Jsonb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text);
+        f.write_str(&text)
+    }
+}
+
+impl fmt::Debug for Jsonb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }

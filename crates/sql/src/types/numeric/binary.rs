@@ -4,8 +4,8 @@
 //! for each pair of significant digits, and a terminator. A negative value inverts the bytes after the tag.
 
 use super::decimal::{Rounding, divide_inline, scale_up};
-use super::digits::{Digits, assemble};
-use super::{MAX_SCALE, Numeric, Repr};
+use super::digits::{Digits, MAX_SCALE};
+use super::{Numeric, Repr, assemble};
 use atoll_model::{Error, ErrorKind, Result};
 
 const SIGN_POSITIVE: u16 = 0x0000;
@@ -176,6 +176,34 @@ fn read_digits(body: &[u8], negative: bool, scale: u16) -> Option<Numeric> {
     let is_padded = pairs.clone().next_back()?.is_multiple_of(10);
     let scale = i64::from(scale).max(-exponent - i64::from(is_padded));
     assemble(negative, pairs.flat_map(|pair| [pair / 10, pair % 10]), exponent, scale).ok()
+}
+
+impl Numeric {
+    /// Reads the binary format.
+    ///
+    /// # Errors
+    /// 22P03.
+    pub fn decode(bytes: &[u8]) -> Result<Numeric> {
+        decode(bytes)
+    }
+
+    /// Appends the binary format.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        encode(self, out);
+    }
+
+    /// Appends the comparison key, which does not include the scale.
+    pub fn append_key(&self, out: &mut Vec<u8>) {
+        append_key(self, out);
+    }
+
+    /// Restores a value from exactly the bytes of its key. The scale exceeds `scale` only if the digits require it.
+    ///
+    /// # Errors
+    /// XX001 if `bytes` is not a key.
+    pub fn from_key(bytes: &[u8], scale: u16) -> Result<Numeric> {
+        from_key(bytes, scale).ok_or_else(|| Error::new(ErrorKind::DataCorrupted, "invalid numeric key"))
+    }
 }
 
 #[cfg(test)]

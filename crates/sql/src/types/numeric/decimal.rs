@@ -2,7 +2,6 @@
 //!
 //! Invariant: a scale is never negative. Callers bound the sizes of operands and rule out division by zero.
 
-use super::digits::Digits;
 use num_bigint::BigInt;
 use num_integer::Integer;
 use num_traits::Signed;
@@ -96,10 +95,6 @@ impl Decimal {
     /// Returns the quotient of two integers, rounded to `scale` decimals.
     pub(super) fn from_ratio(numerator: BigInt, denominator: BigInt, scale: i32) -> Decimal {
         Decimal::new(numerator, 0).div(&Decimal::new(denominator, 0), scale, Rounding::Nearest)
-    }
-
-    pub(super) fn with_digits<T>(&self, read: impl FnOnce(Digits<'_>) -> T) -> T {
-        read(Digits { text: &self.mantissa.magnitude().to_string(), scale: self.scale })
     }
 
     /// Returns the nearest float, which may be zero or infinite.

@@ -3,15 +3,15 @@
 //! Invariant: groups are the base-10000 digits that PostgreSQL stores, aligned at the decimal point. They determine the
 //! binary format and the scale of inexact results.
 
-use super::decimal::{Decimal, POWERS_OF_TEN, power_of_ten};
-use super::{MAX_INTEGER_DIGITS, MAX_SCALE, Numeric, overflow};
-use atoll_model::Result;
-use num_bigint::{BigInt, Sign};
+use super::decimal::{Decimal, POWERS_OF_TEN};
 
 /// The number of significant digits that an inexact result should have.
 const SIGNIFICANT_DIGITS: i32 = 16;
 /// The maximum scale of an inexact result.
 pub(super) const MAX_RESULT_SCALE: i32 = 1000;
+
+/// The maximum number of digits after the decimal point.
+pub(super) const MAX_SCALE: i32 = 16_383;
 
 /// The absolute value of a finite number.
 #[derive(Clone, Copy)]
@@ -106,26 +106,8 @@ pub(super) fn quotient_scale(dividend: Head, divisor: Head) -> i32 {
     result_scale(4 * weight, dividend.scale.max(divisor.scale))
 }
 
-/// Builds the number `digits * 10^exponent` from digit values, truncated or padded to `scale` decimals. The limits are
-/// checked before any arithmetic.
-pub(super) fn assemble(
-    negative: bool,
-    digits: impl Iterator<Item = u8> + Clone,
-    exponent: i64,
-    scale: i64,
-) -> Result<Numeric> {
-    let digits = digits.skip_while(|digit| *digit == 0);
-    let count = digits.clone().count() as i64;
-    if scale > i64::from(MAX_SCALE) || (count > 0 && count + exponent > i64::from(MAX_INTEGER_DIGITS)) {
-        return Err(overflow());
+impl Decimal {
+    pub(super) fn with_digits<T>(&self, read: impl FnOnce(Digits<'_>) -> T) -> T {
+        read(Digits { text: &self.mantissa.magnitude().to_string(), scale: self.scale })
     }
-    let length = if count == 0 { 0 } else { (count + exponent + scale).max(0) };
-    let (digits, padding) = (digits.take(length as usize), (length - count).max(0));
-    if length <= 38 {
-        let magnitude = digits.fold(0, |sum: i128, digit| sum * 10 + i128::from(digit)) * 10i128.pow(padding as u32);
-        return Ok(Numeric::from_scaled(if negative { -magnitude } else { magnitude }, scale as u16));
-    }
-    let sign = if negative { Sign::Minus } else { Sign::Plus };
-    let mantissa = BigInt::from_radix_be(sign, &digits.collect::<Vec<u8>>(), 10).ok_or_else(overflow)?;
-    Ok(Numeric::pack(Decimal::new(mantissa * power_of_ten(padding as i32), scale as i32)))
 }

@@ -20,22 +20,14 @@ pub use small::SmallNumeric;
 use super::float::{self, division_by_zero};
 use atoll_model::{Error, ErrorKind, Result};
 use decimal::{Decimal, power_of_ten};
-use digits::{Digits, Head, quotient_scale};
-use num_bigint::BigInt;
+use digits::{Digits, Head, MAX_SCALE, quotient_scale};
+use num_bigint::{BigInt, Sign};
 use num_traits::{Signed, ToPrimitive};
 use std::cmp::Ordering;
-use std::fmt;
 use std::sync::Arc;
 
 /// The maximum number of digits before the decimal point.
 const MAX_INTEGER_DIGITS: i32 = 131_072;
-/// The maximum number of digits after the decimal point.
-const MAX_SCALE: i32 = 16_383;
-/// The powers of ten that an `f64` represents exactly.
-static EXACT_POWERS_OF_TEN: [f64; 23] = [
-    1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
-    1e21, 1e22,
-];
 
 /// A value of type `numeric`. `==` also compares the scale, so use [`Numeric::compare`] for SQL's equality.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -91,91 +83,6 @@ impl Numeric {
         Numeric::inline(mantissa, scale).unwrap_or_else(|| Numeric::pack(Decimal::new(mantissa, scale)))
     }
 
-    /// Casts from `double precision`, which keeps 15 significant digits. Every float is in range.
-    pub fn from_f64(value: f64) -> Result<Numeric> {
-        text::from_float(value, 15)
-    }
-
-    /// Casts from `real`, which keeps 6 significant digits. Every float is in range.
-    pub fn from_f32(value: f32) -> Result<Numeric> {
-        text::from_float(f64::from(value), 6)
-    }
-
-    /// Parses the text format.
-    ///
-    /// # Errors
-    /// 22P02 for invalid syntax, and 22003 if the value has too many digits.
-    pub fn parse(text: &str) -> Result<Numeric> {
-        text::parse(text)
-    }
-
-    /// Appends the text format.
-    pub fn write(&self, out: &mut String) {
-        text::write(self, out);
-    }
-
-    /// Returns the absolute value of a finite number in scientific notation, with the given number of decimals.
-    pub(crate) fn to_scientific(&self, decimals: i32) -> Option<String> {
-        self.decimal().map(|value| text::scientific(value, decimals))
-    }
-
-    /// Reads the binary format.
-    ///
-    /// # Errors
-    /// 22P03.
-    pub fn decode(bytes: &[u8]) -> Result<Numeric> {
-        binary::decode(bytes)
-    }
-
-    /// Appends the binary format.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        binary::encode(self, out);
-    }
-
-    /// Appends the comparison key, which does not include the scale.
-    pub fn append_key(&self, out: &mut Vec<u8>) {
-        binary::append_key(self, out);
-    }
-
-    /// Restores a value from exactly the bytes of its key. The scale exceeds `scale` only if the digits require it.
-    ///
-    /// # Errors
-    /// XX001 if `bytes` is not a key.
-    pub fn from_key(bytes: &[u8], scale: u16) -> Result<Numeric> {
-        binary::from_key(bytes, scale).ok_or_else(|| Error::new(ErrorKind::DataCorrupted, "invalid numeric key"))
-    }
-
-    /// Encodes the arguments of `numeric(precision, scale)` as a type modifier.
-    ///
-    /// # Errors
-    /// 22023.
-    pub fn modifier(arguments: &[i32]) -> Result<i32> {
-        modifier::encode(arguments)
-    }
-
-    /// Appends a type modifier as `(10,2)`, or nothing if there is none.
-    pub fn write_modifier(modifier: i32, out: &mut String) {
-        if let Some((precision, scale)) = modifier::decode(modifier) {
-            out.push_str(&format!("({precision},{scale})"));
-        }
-    }
-
-    /// Rounds to the scale of a type modifier.
-    ///
-    /// # Errors
-    /// 22003 if the result exceeds the precision.
-    pub fn with_modifier(&self, modifier: i32) -> Result<Numeric> {
-        match modifier::decode(modifier) {
-            Some((precision, scale)) => self.with_precision(precision, scale),
-            None => Ok(self.clone()),
-        }
-    }
-
-    /// Casts to `numeric(precision, scale)`.
-    pub(crate) fn with_precision(&self, precision: i32, scale: i32) -> Result<Numeric> {
-        modifier::apply(self, precision, scale)
-    }
-
     /// Returns the value times `10^scale`, if that is an integer that fits.
     pub fn to_scaled(&self, scale: u16) -> Option<i128> {
         let scaled = self.rescale(i32::from(scale), Rounding::Truncate);
@@ -184,27 +91,6 @@ impl Numeric {
             _ => scaled.inline_parts()?.0,
         };
         (scaled.scale() == scale && (scale >= self.scale() || scaled.compare(self).is_eq())).then_some(mantissa)
-    }
-
-    /// Casts to `double precision`.
-    ///
-    /// # Errors
-    /// 22003 for overflow or underflow.
-    #[inline]
-    pub fn to_f64(&self) -> Result<f64> {
-        // One division of two exactly represented numbers is correctly rounded.
-        if let Some((mantissa, scale)) = self.inline_parts()
-            && mantissa.unsigned_abs() < (1 << f64::MANTISSA_DIGITS)
-            && let Some(divisor) = EXACT_POWERS_OF_TEN.get(scale as usize)
-        {
-            return Ok(mantissa as i64 as f64 / divisor);
-        }
-        float::parse_f64(&self.to_string())
-    }
-
-    /// Casts to `real`, with the errors of [`Numeric::to_f64`].
-    pub fn to_f32(&self) -> Result<f32> {
-        float::parse_f32(&self.to_string())
     }
 
     /// Casts to `smallint`, with the errors of [`Numeric::to_i64`].
@@ -480,6 +366,12 @@ impl Numeric {
         let integer = self.rescale(0, Rounding::Nearest).inline_parts().and_then(|(value, _)| T::try_from(value).ok());
         integer.ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{type_name} out of range")))
     }
+
+    /// Returns the value if it is stored inline.
+    #[inline]
+    pub fn small(&self) -> Option<SmallNumeric> {
+        self.inline_parts().map(|(mantissa, scale)| SmallNumeric { mantissa, scale })
+    }
 }
 
 impl From<i64> for Numeric {
@@ -494,21 +386,42 @@ impl From<i128> for Numeric {
     }
 }
 
-impl fmt::Display for Numeric {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        self.write(&mut text);
-        f.write_str(&text)
-    }
-}
-
-impl fmt::Debug for Numeric {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
 /// Returns the error for a value with too many digits.
 pub(crate) fn overflow() -> Error {
     Error::new(ErrorKind::NumericOutOfRange, "value overflows numeric format")
+}
+
+impl From<SmallNumeric> for Numeric {
+    #[inline]
+    fn from(SmallNumeric { mantissa, scale }: SmallNumeric) -> Self {
+        Numeric(Repr::Inline { high: (mantissa >> 64) as i64, low: mantissa as u64, scale: scale as u16 })
+    }
+}
+
+impl SmallNumeric {
+    /// See [`Numeric::div`].
+    #[inline]
+    pub fn checked_div(self, other: Self) -> Option<Self> {
+        let scale = quotient_scale(Numeric::from(self).head(), Numeric::from(other).head());
+        self.quotient(other, scale, Rounding::Nearest)
+    }
+}
+
+/// Builds the number `digits * 10^exponent` from digit values, truncated or padded to `scale` decimals. The limits are
+/// checked before any arithmetic.
+fn assemble(negative: bool, digits: impl Iterator<Item = u8> + Clone, exponent: i64, scale: i64) -> Result<Numeric> {
+    let digits = digits.skip_while(|digit| *digit == 0);
+    let count = digits.clone().count() as i64;
+    if scale > i64::from(MAX_SCALE) || (count > 0 && count + exponent > i64::from(MAX_INTEGER_DIGITS)) {
+        return Err(overflow());
+    }
+    let length = if count == 0 { 0 } else { (count + exponent + scale).max(0) };
+    let (digits, padding) = (digits.take(length as usize), (length - count).max(0));
+    if length <= 38 {
+        let magnitude = digits.fold(0, |sum: i128, digit| sum * 10 + i128::from(digit)) * 10i128.pow(padding as u32);
+        return Ok(Numeric::from_scaled(if negative { -magnitude } else { magnitude }, scale as u16));
+    }
+    let sign = if negative { Sign::Minus } else { Sign::Plus };
+    let mantissa = BigInt::from_radix_be(sign, &digits.collect::<Vec<u8>>(), 10).ok_or_else(overflow)?;
+    Ok(Numeric::pack(Decimal::new(mantissa * power_of_ten(padding as i32), scale as i32)))
 }

@@ -47,3 +47,36 @@ pub(super) fn apply(value: &Numeric, precision: i32, scale: i32) -> Result<Numer
     let limit = if integer_digits == 0 { "1".to_owned() } else { format!("10^{integer_digits}") };
     Err(overflow(&format!("must round to an absolute value less than {limit}")))
 }
+
+impl Numeric {
+    /// Encodes the arguments of `numeric(precision, scale)` as a type modifier.
+    ///
+    /// # Errors
+    /// 22023.
+    pub fn modifier(arguments: &[i32]) -> Result<i32> {
+        encode(arguments)
+    }
+
+    /// Appends a type modifier as `(10,2)`, or nothing if there is none.
+    pub fn write_modifier(modifier: i32, out: &mut String) {
+        if let Some((precision, scale)) = decode(modifier) {
+            out.push_str(&format!("({precision},{scale})"));
+        }
+    }
+
+    /// Rounds to the scale of a type modifier.
+    ///
+    /// # Errors
+    /// 22003 if the result exceeds the precision.
+    pub fn with_modifier(&self, modifier: i32) -> Result<Numeric> {
+        match decode(modifier) {
+            Some((precision, scale)) => self.with_precision(precision, scale),
+            None => Ok(self.clone()),
+        }
+    }
+
+    /// Casts to `numeric(precision, scale)`.
+    pub(crate) fn with_precision(&self, precision: i32, scale: i32) -> Result<Numeric> {
+        apply(self, precision, scale)
+    }
+}

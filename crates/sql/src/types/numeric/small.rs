@@ -1,18 +1,17 @@
-//! Arithmetic on the values that [`Numeric`] stores inline. Batch kernels use it directly.
+//! Arithmetic on the values that `Numeric` stores inline. Batch kernels use it directly.
 //!
-//! Invariant: an operation returns the result of the same operation of [`Numeric`], or `None` if that fails or needs
+//! Invariant: an operation returns the result of the same operation of `Numeric`, or `None` if that fails or needs
 //! more digits.
 
 use super::decimal::{Rounding, divide_inline, multiply, scale_up};
-use super::digits::quotient_scale;
-use super::{MAX_SCALE, Numeric, Repr};
+use super::digits::MAX_SCALE;
 use std::cmp::Ordering;
 
 /// The number `mantissa / 10^scale`. `==` also compares the scale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SmallNumeric {
-    mantissa: i128,
-    scale: i32,
+    pub(super) mantissa: i128,
+    pub(super) scale: i32,
 }
 
 impl SmallNumeric {
@@ -41,39 +40,32 @@ impl SmallNumeric {
         Some((scale_up(self.mantissa, scale - self.scale)?, scale_up(other.mantissa, scale - other.scale)?, scale))
     }
 
-    /// See [`Numeric::compare`].
+    /// See [`Numeric::compare`](super::Numeric::compare).
     #[inline]
     pub fn compare(self, other: Self) -> Option<Ordering> {
         self.aligned(other).map(|(a, b, _)| a.cmp(&b))
     }
 
-    /// See [`Numeric::negate`].
+    /// See [`Numeric::negate`](super::Numeric::negate).
     #[inline]
     pub fn negate(self) -> Self {
         SmallNumeric { mantissa: -self.mantissa, scale: self.scale }
     }
 
-    /// See [`Numeric::add`].
+    /// See [`Numeric::add`](super::Numeric::add).
     #[inline(always)]
     pub fn checked_add(self, other: Self) -> Option<Self> {
         let (a, b, scale) = self.aligned(other)?;
         Self::new(a.checked_add(b)?, scale)
     }
 
-    /// See [`Numeric::mul`].
+    /// See [`Numeric::mul`](super::Numeric::mul).
     #[inline]
     pub fn checked_mul(self, other: Self) -> Option<Self> {
         Self::new(multiply(self.mantissa, other.mantissa)?, self.scale + other.scale)
     }
 
-    /// See [`Numeric::div`].
-    #[inline]
-    pub fn checked_div(self, other: Self) -> Option<Self> {
-        let scale = quotient_scale(Numeric::from(self).head(), Numeric::from(other).head());
-        self.quotient(other, scale, Rounding::Nearest)
-    }
-
-    /// See [`Numeric::rem`].
+    /// See [`Numeric::rem`](super::Numeric::rem).
     pub fn checked_rem(self, other: Self) -> Option<Self> {
         let (a, b, scale) = self.aligned(other)?;
         Self::new(a.checked_rem(b)?, scale)
@@ -101,20 +93,5 @@ impl From<i64> for SmallNumeric {
     #[inline]
     fn from(value: i64) -> Self {
         SmallNumeric { mantissa: value.into(), scale: 0 }
-    }
-}
-
-impl From<SmallNumeric> for Numeric {
-    #[inline]
-    fn from(SmallNumeric { mantissa, scale }: SmallNumeric) -> Self {
-        Numeric(Repr::Inline { high: (mantissa >> 64) as i64, low: mantissa as u64, scale: scale as u16 })
-    }
-}
-
-impl Numeric {
-    /// Returns the value if it is stored inline.
-    #[inline]
-    pub fn small(&self) -> Option<SmallNumeric> {
-        self.inline_parts().map(|(mantissa, scale)| SmallNumeric { mantissa, scale })
     }
 }

@@ -5,7 +5,7 @@
 use super::Numeric;
 use super::decimal::{Decimal, Rounding, multiply, scale_up};
 use super::digits::quotient_scale;
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use atoll_model::Result;
 use num_bigint::BigInt;
 use num_traits::{Signed, Zero};

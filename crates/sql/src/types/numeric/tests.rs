@@ -4,7 +4,7 @@
 
 use super::statistics::SumOfSquares;
 use super::{Numeric, math};
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use atoll_model::Result;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

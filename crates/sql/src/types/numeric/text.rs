@@ -3,11 +3,12 @@
 //! Invariant: parsing the output restores both the value and its scale.
 
 use super::decimal::Decimal;
-use super::digits::{Digits, assemble};
-use super::{Numeric, Repr, overflow};
+use super::digits::Digits;
+use super::{Numeric, Repr, assemble, overflow};
 use crate::types::float;
 use atoll_model::Result;
 use atoll_model::text::NumericLiteral;
+use std::fmt;
 use std::iter::repeat_n;
 
 /// An exponent of this magnitude is an overflow even if the digits are zero.
@@ -15,6 +16,12 @@ const EXPONENT_LIMIT: i64 = (1 << 30) - 1;
 
 /// The length up to which the digits of a text fit in an `i64`.
 const MAX_SHORT_LENGTH: usize = 18;
+
+/// The powers of ten that an `f64` represents exactly.
+static EXACT_POWERS_OF_TEN: [f64; 23] = [
+    1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
+    1e21, 1e22,
+];
 
 /// Parses a short number without spaces or an exponent, such as most stored values.
 fn parse_short(text: &str) -> Option<Numeric> {
@@ -95,4 +102,69 @@ pub(super) fn scientific(value: Decimal, decimals: i32) -> String {
     }
     out.extend(repeat_n('0', (decimals - rounded.scale) as usize));
     format!("{out}e{exponent:+03}")
+}
+
+impl Numeric {
+    /// Casts from `double precision`, which keeps 15 significant digits. Every float is in range.
+    pub fn from_f64(value: f64) -> Result<Numeric> {
+        from_float(value, 15)
+    }
+
+    /// Casts from `real`, which keeps 6 significant digits. Every float is in range.
+    pub fn from_f32(value: f32) -> Result<Numeric> {
+        from_float(f64::from(value), 6)
+    }
+
+    /// Parses the text format.
+    ///
+    /// # Errors
+    /// 22P02 for invalid syntax, and 22003 if the value has too many digits.
+    pub fn parse(text: &str) -> Result<Numeric> {
+        parse(text)
+    }
+
+    /// Appends the text format.
+    pub fn write(&self, out: &mut String) {
+        write(self, out);
+    }
+
+    /// Returns the absolute value of a finite number in scientific notation, with the given number of decimals.
+    pub(crate) fn to_scientific(&self, decimals: i32) -> Option<String> {
+        self.decimal().map(|value| scientific(value, decimals))
+    }
+
+    /// Casts to `double precision`.
+    ///
+    /// # Errors
+    /// 22003 for overflow or underflow.
+    #[inline]
+    pub fn to_f64(&self) -> Result<f64> {
+        // One division of two exactly represented numbers is correctly rounded.
+        if let Some((mantissa, scale)) = self.inline_parts()
+            && mantissa.unsigned_abs() < (1 << f64::MANTISSA_DIGITS)
+            && let Some(divisor) = EXACT_POWERS_OF_TEN.get(scale as usize)
+        {
+            return Ok(mantissa as i64 as f64 / divisor);
+        }
+        float::parse_f64(&self.to_string())
+    }
+
+    /// Casts to `real`, with the errors of [`Numeric::to_f64`].
+    pub fn to_f32(&self) -> Result<f32> {
+        float::parse_f32(&self.to_string())
+    }
+}
+
+impl fmt::Display for Numeric {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text);
+        f.write_str(&text)
+    }
+}
+
+impl fmt::Debug for Numeric {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }

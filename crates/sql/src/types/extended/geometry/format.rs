@@ -5,7 +5,7 @@
 use super::plane::{Xy, is_zero};
 use super::{Circle, Geometry, Line, Path, Polygon, Rectangle, Segment};
 use crate::catalog::TypeId;
-use crate::types::binary_format::Reader;
+use crate::types::binary_reader::Reader;
 use crate::types::extended::Point;
 use crate::types::extended::input::{invalid_binary, invalid_text};
 use crate::types::extended::scanner::is_space;
