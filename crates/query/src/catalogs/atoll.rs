@@ -1,6 +1,6 @@
 //! The `atoll.*` views of sites, tables, fragments, replicas and their activity.
 
-use super::relations::table_size;
+use super::class::table_size;
 use super::table::{Declaration, b, o, optional_float, optional_text, t, table};
 use crate::rows::number;
 use crate::system::definitions as def;
@@ -67,7 +67,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                     o(x.id.0),
                     t(s.catalog.display_name(&x.name)),
                     t(s.catalog.databases().name_of(s.catalog.schemas().database_of(schema))),
-                    t(x.name.system_name().map_or(s.catalog.schemas().name_of(schema), |_| super::ATOLL)),
+                    t(x.name.system_name().map_or(s.catalog.schemas().name_of(schema), |_| super::table::ATOLL)),
                     t(x.name.system_name().unwrap_or(x.name.as_str())),
                 ]
             });

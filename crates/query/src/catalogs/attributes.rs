@@ -2,8 +2,8 @@
 //!
 //! Invariant: hidden columns are omitted, and the others are numbered from 1 without gaps.
 
+use super::class::{Class, all_classes, classes_of};
 use super::declare::{declare, list};
-use super::relations::{Class, all_classes, classes_of};
 use super::table::{Context, Declaration};
 use super::types;
 use crate::system::addresses::Address;
@@ -72,7 +72,7 @@ impl<'a> Attribute<'a> {
                 list(row.iter().flat_map(|row| &row.fields).map(|field| Attribute::new(&field.name, field.ty.clone())))
             }
             _ => {
-                let system = super::by_oid(class.oid).map(|table| table.definition().clone());
+                let system = cx.system_tables.get(&class.oid).map(|table| table.definition().clone());
                 let table = system.or_else(|| relations.table(&class.name));
                 list(table.iter().flat_map(|table| &table.columns).map(|own| Attribute {
                     collation: own.collation.as_ref().map(|collation| collation.reference.clone()),

@@ -6,7 +6,6 @@
 use super::declare::{declare, list};
 use super::roles::memberships;
 use super::table::{Context, Declaration, RowGenerator};
-use super::{PG_CATALOG, by_name, by_oid};
 use atoll_model::{Error, Result};
 use atoll_sql::types::Datum;
 
@@ -37,7 +36,7 @@ fn members(cx: &Context<'_>, role: &str) -> Vec<u32> {
 /// Takes each column from the column of the same name in another table.
 async fn rows_from(cx: Context<'_>, source: &'static str) -> Result<Vec<Vec<Datum>>> {
     let missing = || Error::internal("a view of roles has no source");
-    let (own, source) = by_oid(cx.oid).zip(by_name(PG_CATALOG, source)).ok_or_else(missing)?;
+    let (own, source) = cx.system_tables.get(&cx.oid).zip(cx.catalog_table(source)).ok_or_else(missing)?;
     let mut positions = Vec::new();
     for (index, column) in own.definition().columns.iter().enumerate() {
         if matches!(column.name.as_str(), "rolpassword" | "passwd") && cx.read.contains(&index) {

@@ -4,8 +4,8 @@
 //! built-in objects.
 
 use super::attributes::Attribute;
+use super::class::{Class, classes};
 use super::declare::{declare, list};
-use super::relations::{Class, classes};
 use super::table::{Context, Declaration, RowGenerator};
 use super::{large_objects, rules, types};
 use crate::system::addresses::{self, Address, class, domain_checks};

@@ -12,6 +12,7 @@ mod bounds;
 mod builtins;
 mod change_log;
 mod changefeeds;
+mod class;
 mod constraints;
 mod declare;
 mod dependencies;
@@ -52,15 +53,13 @@ mod views;
 
 pub use lookup::SystemRows;
 pub(crate) use sequences::SEQUENCE;
+pub(crate) use table::ATOLL;
 pub use table::{Context, SystemTable};
+use table::{INFORMATION_SCHEMA, PG_CATALOG};
 
 use atoll_sql::algebra;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
-
-pub(crate) const PG_CATALOG: &str = "pg_catalog";
-pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
-pub(crate) const ATOLL: &str = "atoll";
 
 /// The tables of `pg_catalog` that have the same OID as in PostgreSQL.
 const WELL_KNOWN_OIDS: [(&str, u32); 22] = [
@@ -92,7 +91,7 @@ const WELL_KNOWN_OIDS: [(&str, u32); 22] = [
 const FIRST_ASSIGNED_OID: u32 = 13_100;
 
 /// All system tables by OID. Add a table only at the end, because a routine stores the OIDs of its row types.
-static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
+pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
     let groups = [
         (PG_CATALOG, relations::tables()),
         (PG_CATALOG, attributes::tables()),
@@ -186,11 +185,6 @@ pub(crate) fn is_object_id(column: &algebra::OutputColumn) -> bool {
     column.origin.as_ref().is_some_and(|(table, index)| {
         table.schema == ATOLL && by_oid(table.oid).is_some() && NAMES.contains(&table.columns[*index].name.as_str())
     })
-}
-
-/// Returns the views of the schema `atoll`.
-fn atoll_views() -> impl Iterator<Item = &'static algebra::Table> {
-    TABLES.values().map(|table| &**table.definition()).filter(|table| table.schema == ATOLL)
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //!
 //! Invariant: as in PostgreSQL, nothing depends on a built-in role, and an owner has no further row for its privileges.
 
+use super::large_objects;
 use super::table::{Context, Declaration, RowGenerator};
-use super::{PG_CATALOG, large_objects, oid_of};
 use crate::system::addresses::{Address, class};
 use atoll_model::{AccessEntry, BOOTSTRAP_ROLE, Catalog, ObjectId, Result, SchemaId, Securable};
 use atoll_sql::types::Datum;
@@ -41,7 +41,7 @@ async fn rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
             add(catalog.schemas().database_of(table.name.schema()).0, Address::new(class::POLICY, policy.id.0), roles);
         }
     }
-    let class = oid_of(PG_CATALOG, "pg_default_acl").unwrap_or_default();
+    let class = cx.catalog_table("pg_default_acl").map_or(0, |table| table.definition().oid);
     for database in catalog.databases().keys() {
         for (oid, own) in (16_384..).zip(catalog.access().defaults.iter().filter(|own| own.database == *database)) {
             add(database.0, Address::new(class, oid), mentioned(&own.role, &own.entries));

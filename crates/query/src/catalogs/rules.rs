@@ -2,8 +2,8 @@
 //!
 //! Invariant: a view's rule has the OID of the view, and a trigger's constraint has that of the trigger.
 
+use super::class::classes_of;
 use super::declare::{declare, list, nonempty};
-use super::relations::classes_of;
 use super::table::{Context, Declaration};
 use crate::names::SearchPath;
 use crate::system::members::TriggerEntry;

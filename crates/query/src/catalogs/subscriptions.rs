@@ -66,7 +66,7 @@ async fn generate(cx: Context<'_>, rows_of: fn(&Context<'_>, &Entry) -> Vec<Row>
         let entry = read(cx, id, name).await?;
         all.extend(rows_of(&cx, &entry));
     }
-    let table = super::by_oid(cx.oid).ok_or_else(|| Error::internal("system table has an unknown OID"))?;
+    let table = cx.system_tables.get(&cx.oid).ok_or_else(|| Error::internal("system table has an unknown OID"))?;
     all.into_iter().map(|row| table.convert_row(row)).collect()
 }
 

@@ -16,7 +16,14 @@ use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, type_named};
 use atoll_sql::types::{Array, Datum, Settings, Type};
 use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
+
+pub(crate) const ATOLL: &str = "atoll";
+
+pub(crate) const PG_CATALOG: &str = "pg_catalog";
 
 /// The inputs from which a system table's rows are generated.
 #[derive(Clone, Copy)]
@@ -35,9 +42,16 @@ pub struct Context<'a> {
     pub user: &'a str,
     /// The indexes of the columns that the statement reads. The other columns have arbitrary values.
     pub read: &'a [usize],
+    /// All system tables, by OID.
+    pub system_tables: &'a BTreeMap<u32, SystemTable>,
 }
 
 impl<'a> Context<'a> {
+    /// Finds a table of `pg_catalog` by name.
+    pub(super) fn catalog_table(&self, name: &str) -> Option<&'a SystemTable> {
+        self.system_tables.values().find(|table| table.definition.name == name && table.definition.schema == PG_CATALOG)
+    }
+
     /// Returns the name of the current database.
     pub(super) fn database(&self) -> &'a str {
         self.catalog.databases().name_of(self.reader.path.database())

@@ -49,7 +49,7 @@ pub(super) fn extension_versions() -> Declaration {
     declare! { pg_available_extension_versions(cx) for own in catalog::available_extensions() =>
         name: name = own.name, version: text = own.version, installed: bool = is_installed(cx, own.name),
         superuser: bool = false, trusted: bool = true, relocatable: bool = !catalog::is_always_installed(own.name),
-        schema: name = catalog::is_always_installed(own.name).then_some(super::PG_CATALOG), requires: _name,
+        schema: name = catalog::is_always_installed(own.name).then_some(super::table::PG_CATALOG), requires: _name,
         comment: text = own.description,
     }
 }

@@ -1,16 +1,15 @@
 //! Views of topics, consumers and materialized views, including their progress and last errors.
 
-use super::relations::table_size;
-use super::show_create;
+use super::class::table_size;
+use super::show_create::{self, consumer_ddl};
 use super::table::{Context, Declaration, async_table, o, optional_text, t, table, time};
 use crate::broker::offsets;
 use crate::rows;
 use crate::uuids;
-use atoll_model::{Catalog, Consumer, ConsumerDefinition, EVENT_ID, RelationId, Row, Value, clock};
+use atoll_model::{Catalog, Consumer, EVENT_ID, RelationId, Row, Value, clock};
 use atoll_ports::cluster::{Cluster, FragmentRef};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use atoll_ports::supervisor::{JobId, JobStatus};
-use atoll_sql::syntax::quote_identifier;
 use futures::{FutureExt as _, TryStreamExt as _};
 use std::sync::Arc;
 
@@ -196,16 +195,4 @@ async fn count_events(
         };
     }
     Some((count, smallest_id))
-}
-
-/// Returns the CREATE CONSUMER statement for a consumer.
-pub(super) fn consumer_ddl(definition: &ConsumerDefinition) -> String {
-    let (name, topic, body) =
-        (quote_identifier(&definition.name), quote_identifier(&definition.topic), &definition.body);
-    if definition.statements.len() > 1 {
-        let quote = if body.contains("$$") { "$consumer$" } else { "$$" };
-        format!("CREATE CONSUMER {name} ON {topic} AS {quote}{body}{quote}")
-    } else {
-        format!("CREATE CONSUMER {name} ON {topic} AS {}", body.trim())
-    }
 }

@@ -83,7 +83,7 @@ pub(super) fn prepared() -> Declaration {
 
 async fn prepared_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
     let prepared = cx.cluster.maintenance().prepared_transactions().await?;
-    let view = super::by_oid(cx.oid).ok_or_else(|| Error::internal("pg_prepared_xacts is not declared"))?;
+    let view = cx.system_tables.get(&cx.oid).ok_or_else(|| Error::internal("pg_prepared_xacts is not declared"))?;
     let rows = prepared.into_iter().map(|x| {
         let database =
             cx.catalog.databases().get(&x.database).map(|_| cx.catalog.databases().name_of(x.database).to_owned());

@@ -1,7 +1,7 @@
 //! The convenience views of `pg_catalog`: `pg_tables`, `pg_views`, `pg_indexes` and others.
 
+use super::class::{classes_of, table_size};
 use super::declare::declare;
-use super::relations::{classes_of, table_size};
 use super::table::Declaration;
 use crate::system::members::TableEntry;
 use crate::system::print;

@@ -8,21 +8,15 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::nested::Frame;
 use super::plan::{RowPlan, WriteTiming};
+use super::restarts::Restarts;
 use super::usage::Usage;
-use atoll_model::{Error, ErrorKind, Result, TriggerTiming};
+use atoll_model::{Error, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// The number of restarts after which [`RESTART_TIMEOUT`] begins.
-const UNTIMED_RESTARTS: u32 = 100;
-/// How long a statement keeps starting again. Each attempt keeps its locks, so that takes a stream of new rows that
-/// match and then change, or replicas that disagree.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a statement that has run to its end.
 pub struct Outcome {
@@ -139,30 +133,6 @@ async fn repeat(
         matched_rows = backend.matched_rows.take();
         restarts.count().await?;
         cx.txn.begin_statement().await?;
-    }
-}
-
-/// Bounds the restarts of a statement.
-#[derive(Default)]
-pub(super) struct Restarts {
-    untimed: u32,
-    timed_since: Option<Instant>,
-}
-
-impl Restarts {
-    /// Counts a restart, and fails if the statement must give up.
-    pub(super) async fn count(&mut self) -> Result<()> {
-        if self.untimed < UNTIMED_RESTARTS {
-            self.untimed += 1;
-            return Ok(());
-        }
-        if self.timed_since.get_or_insert_with(Instant::now).elapsed() > RESTART_TIMEOUT {
-            let message = "could not serialize access due to repeated concurrent updates";
-            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
-        }
-        // An attempt may never wait, but the statement must remain cancellable.
-        tokio::task::yield_now().await;
-        Ok(())
     }
 }
 

@@ -3,7 +3,6 @@
 //! Invariant: a statement that has written some of its changes does not start again.
 
 use super::batch::Parts;
-use super::block_range;
 use super::changes::{self, Change, TableChanges};
 use super::conflicts::Conflicts;
 use super::context::RunContext;
@@ -11,12 +10,14 @@ use super::identities::Identities;
 use super::lock_filter::LockFilter;
 use super::lookup::KeyLookup;
 use super::nested::{Frame, LockedRows};
+use super::nesting::WaitingStatement;
 use super::plan::{RowPlan, WriteTiming};
 use super::recheck::MatchedRows;
 use super::scan::{self, TableScan};
 use super::shipping::{self, Shipped, ShippedRows, Shipper};
 use super::usage::Usage;
 use super::virtual_tables::{self, SystemTables};
+use super::{block_range, flush};
 use crate::schema::Source;
 use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
@@ -153,7 +154,7 @@ impl<'a> TransactionBackend<'a> {
         self.usage = Usage::default();
         match &self.frame {
             Some(frame) => Box::pin(frame.write(self.plan, pending, false)).await,
-            None => changes::write(pending, self.plan, self.cx, None).await,
+            None => flush::write(pending, self.plan, self.cx, None).await,
         }
     }
 
@@ -289,7 +290,9 @@ impl Backend for TransactionBackend<'_> {
             return Err(Error::internal("the query has exceeded the scans of a small query"));
         }
         if plan.algebra.system_time_of(request.table).is_none()
-            && let Some(originals) = cx.nesting.hidden_writes(self.scanning_frame(), &table.table)?
+            && let Some(originals) = cx
+                .nesting
+                .hidden_writes(self.scanning_frame().map(|frame| &**frame as &dyn WaitingStatement), &table.table)?
         {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
             let scan = TableScan::start(cx, table, &request, false);

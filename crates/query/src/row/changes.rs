@@ -3,14 +3,12 @@
 //! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
 
 use super::admission::wait_for_memory;
-use super::computed;
-use super::context::RunContext;
 use super::plan::RowPlan;
 use crate::{datums, row_id};
 use atoll_model::leaderless::Rules;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Result, Row, Table, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, RowRules, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::eval::RowId;
 use std::cmp::Ordering;
@@ -18,12 +16,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// Rows per write call, which bounds the size of a request to a site.
-const CHUNK_ROWS: usize = 8192;
+pub(super) const CHUNK_ROWS: usize = 8192;
 /// Rows in the first lock call, from which the size of the other rows is estimated.
 const FIRST_LOCK_ROWS: usize = 256;
 
 /// Returns the size of the rows in one lock call or write call. Each layer below makes a copy of them.
-fn max_chunk_bytes() -> usize {
+pub(super) fn max_chunk_bytes() -> usize {
     (BUDGET.buffer_bytes() / 4).min(4 << 20)
 }
 
@@ -46,12 +44,12 @@ impl Change {
     }
 
     /// Returns the approximate size of the old and the new row.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let old = self.old_bytes();
         if self.assigned.is_some() { old + old.max(self.assigned_bytes()) } else { old }
     }
 
-    fn into_row_change(self, table: &Table) -> Option<RowChange> {
+    pub(super) fn into_row_change(self, table: &Table) -> Option<RowChange> {
         let old = self.old?;
         let Some(assigned) = self.assigned else { return Some(RowChange::Delete(old)) };
         let mut new = old.clone();
@@ -66,7 +64,7 @@ pub(super) fn compare_keys(a: &[Value], b: &[Value]) -> Ordering {
     a.iter().zip(b).filter_map(|(a, b)| a.compare(b)).fold(Ordering::Equal, Ordering::then)
 }
 
-fn row_bytes(row: &[Value]) -> usize {
+pub(super) fn row_bytes(row: &[Value]) -> usize {
     row.iter().map(Value::size).sum()
 }
 
@@ -134,16 +132,16 @@ impl TableChanges {
         Ok(is_unchanged)
     }
 
-    fn references(&self, other: &TableChanges) -> bool {
+    pub(super) fn references(&self, other: &TableChanges) -> bool {
         self.table.foreign_keys.iter().any(|key| key.parent == other.table.id)
     }
 
-    fn deletes(&self) -> bool {
+    pub(super) fn deletes(&self) -> bool {
         self.changed.iter().any(|change| change.assigned.is_none())
     }
 
     /// Removes the inserted rows that take the place of no changed row, so that they can be written before the others.
-    fn take_independent_inserts(&mut self) -> TableChanges {
+    pub(super) fn take_independent_inserts(&mut self) -> TableChanges {
         let unique = self.table.indexes.iter().filter(|index| index.unique).map(|index| &index.columns);
         let keys: Vec<Vec<usize>> = unique
             .chain([&self.table.key])
@@ -163,7 +161,7 @@ impl TableChanges {
     }
 
     /// Returns true if several write calls have the same effect as one. Constraints are checked after each call.
-    fn is_divisible(&self, plan: &RowPlan) -> bool {
+    pub(super) fn is_divisible(&self, plan: &RowPlan) -> bool {
         let table = &self.table;
         // A row can refer to any other row of the same call, but not to one of a later call.
         if self.references(self) || (!self.changed.is_empty() && table.leaderless().is_some()) {
@@ -187,45 +185,6 @@ impl TableChanges {
         let mut assigned = self.changed.iter().flat_map(|change| change.assigned.iter().flatten());
         !assigned.any(|(at, _)| placement.contains(at) || constrained.contains(&table.columns[*at].id))
     }
-
-    async fn write(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
-        assign_hidden_keys(&self.table, &mut self.inserted, &*cx.cluster);
-        let sizes = self.changed.iter().map(Change::bytes).chain(self.inserted.iter().map(|row| row_bytes(row)));
-        let mut bytes: usize = sizes.sum();
-        self.memory.resize(bytes);
-        // A write to a leaderless table may have a request ID, which is valid for one call.
-        let has_many_bytes = bytes > 2 * max_chunk_bytes() && self.table.leaderless().is_none();
-        let is_divided = (has_many_bytes || self.inserted.len() > CHUNK_ROWS) && self.is_divisible(plan);
-        let max_bytes = if is_divided && has_many_bytes { max_chunk_bytes() } else { usize::MAX };
-        let max_rows = if is_divided { CHUNK_ROWS } else { usize::MAX };
-        let mut may_wait = bytes > BUDGET.buffer_bytes() / 2;
-        let TableChanges { table, inserted, changed, mut memory } = self;
-        let (mut changed, mut inserted) = (changed.into_iter(), inserted.into_iter());
-        // Even an empty call checks that the transaction may write.
-        loop {
-            let (mut chunk, mut chunk_bytes) = (Vec::new(), 0);
-            while chunk_bytes < max_bytes && chunk.len() < max_rows {
-                if let Some(change) = changed.next() {
-                    chunk_bytes += change.bytes();
-                    chunk.extend(change.into_row_change(&table));
-                } else if let Some(row) = inserted.next() {
-                    chunk_bytes += row_bytes(&row);
-                    chunk.push(RowChange::Insert(row));
-                } else {
-                    break;
-                }
-            }
-            may_wait = may_wait && wait_for_memory(chunk_bytes + SMALL_BYTES).await;
-            cx.nesting.record(&table, chunk.iter())?;
-            computed::write(plan, cx, &table, chunk, rules).await?;
-            if changed.len() + inserted.len() == 0 {
-                return Ok(());
-            }
-            bytes -= chunk_bytes;
-            memory.resize(bytes);
-            tokio::task::yield_now().await;
-        }
-    }
 }
 
 /// Gives new rows their keys, if the table has no primary key.
@@ -242,36 +201,4 @@ pub(super) fn normalize(table: &Table, row: &mut Row) {
     if let Some(rules) = Rules::of(table) {
         rules.normalise(row);
     }
-}
-
-/// Writes locked changes. Foreign keys are checked for each table in turn, so a referenced table comes first, unless
-/// the statement deletes from it.
-pub(super) async fn write(
-    mut pending: Vec<TableChanges>,
-    plan: &RowPlan,
-    cx: &RunContext,
-    rules: Option<&dyn RowRules>,
-) -> Result<()> {
-    let must_precede = |a: &TableChanges, b: &TableChanges| {
-        a.table.id != b.table.id && ((b.references(a) && !a.deletes()) || (a.references(b) && b.deletes()))
-    };
-    for index in 0..pending.len() {
-        let table = &pending[index];
-        if table.deletes() && pending.iter().any(|other| other.table.id != table.table.id && other.references(table)) {
-            let early = pending[index].take_independent_inserts();
-            pending.push(early);
-        }
-    }
-    let mut has_written = false;
-    while !pending.is_empty() {
-        let next = pending.iter().position(|table| !pending.iter().any(|other| must_precede(other, table)));
-        let mut table = pending.remove(next.unwrap_or(0));
-        if std::mem::replace(&mut has_written, true) && (rules.is_some() || !table.table.foreign_keys.is_empty()) {
-            // A cascade from an earlier table may have changed or deleted these rows.
-            table.changed.iter_mut().for_each(|change| change.old = None);
-            table.lock(&*cx.txn).await?;
-        }
-        table.write(plan, cx, rules).await?;
-    }
-    Ok(())
 }

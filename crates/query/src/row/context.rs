@@ -1,6 +1,6 @@
 //! The transaction, the session and the services that a statement runs with.
 
-use super::nested::Nesting;
+use super::nesting::Nesting;
 use super::observer::Observer;
 use super::plan::RowPlan;
 use super::row_source::{RowSource, ScanContext};

@@ -4,12 +4,12 @@
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
 
-use super::attempts::Restarts;
 use super::changes;
 use super::constraints::Constraints;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::point_plan::{Operation, Point, Update};
+use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};

@@ -52,6 +52,7 @@ fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowP
             oid,
             user: &user,
             read: &read,
+            system_tables: &catalogs::TABLES,
         };
         table.rows(&context).await.map(|rows| Arc::new(SystemRows::new(rows)))
     };

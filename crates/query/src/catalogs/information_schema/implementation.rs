@@ -2,9 +2,8 @@
 //!
 //! Invariant: the IDs and names of limits and properties are those of the SQL standard.
 
-use crate::catalogs::PG_CATALOG;
 use crate::catalogs::declare::{declare, list};
-use crate::catalogs::table::{Context, Declaration};
+use crate::catalogs::table::{Context, Declaration, PG_CATALOG};
 use atoll_sql::types::Collation;
 use std::iter::once;
 

@@ -91,7 +91,7 @@ fn column_grants<'a>(cx: &Context<'a>) -> Vec<Grant<'a>> {
 }
 
 fn omits_public(cx: &Context<'_>) -> bool {
-    crate::catalogs::name_of(cx.oid).is_some_and(|(_, view)| view.starts_with("role_"))
+    cx.system_tables.get(&cx.oid).is_some_and(|view| view.definition().name.starts_with("role_"))
 }
 
 /// Returns the views of the privilege USAGE, and of the memberships that apply to the current role.

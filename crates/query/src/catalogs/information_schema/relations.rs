@@ -2,10 +2,10 @@
 
 use super::data_type::DataType;
 use crate::catalogs::builtins::schemas;
+use crate::catalogs::class::{Class, classes_of};
 use crate::catalogs::declare::{declare, list};
 use crate::catalogs::dependencies::is_identity_sequence;
-use crate::catalogs::relations::{Class, classes_of};
-use crate::catalogs::table::{Context, Declaration};
+use crate::catalogs::table::{ATOLL, Context, Declaration, SystemTable};
 use crate::system::{definitions as def, print, with_context};
 use atoll_model::{CheckOption, ObjectId, RelationId, RelationName, SchemaId, TriggerEvent, TriggerTiming, TypeRef};
 
@@ -78,7 +78,7 @@ pub(super) fn relations<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let own = cx.reader.path.temporary_schema();
     let mut all = classes_of(cx, "rpv");
     all.retain(|class| !cx.catalog.schemas().is_temporary(class.name.schema()) || own == Some(class.name.schema()));
-    for view in crate::catalogs::atoll_views() {
+    for view in cx.system_tables.values().map(SystemTable::definition).filter(|table| table.schema == ATOLL) {
         all.push(Class::new(RelationId(view.oid), &RelationName::new(SchemaId(def::ATOLL), &view.name), 'v'));
     }
     all

@@ -15,7 +15,7 @@ pub(super) use relations::{materialized_view_ddl, topic_ddl};
 use super::declare::{declare, list};
 use super::dependencies::is_identity_sequence;
 use super::table::{Context, Declaration};
-use atoll_model::{DatabaseId, Fragmentation, ObjectId, PUBLIC_SCHEMA, RelationId};
+use atoll_model::{ConsumerDefinition, DatabaseId, Fragmentation, ObjectId, PUBLIC_SCHEMA, RelationId};
 use atoll_sql::syntax::quote_identifier;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
     }
     let mut rest = vec![];
     if cx.reader.path.database() == DatabaseId::DEFAULT {
-        rest.extend(catalog.consumers().values().map(|consumer| super::topics::consumer_ddl(&consumer.definition)));
+        rest.extend(catalog.consumers().values().map(|consumer| consumer_ddl(&consumer.definition)));
         rest.extend(catalog.endpoints().values().map(|endpoint| endpoint.definition.to_string()));
     }
     script.extend(rest.into_iter().chain(access::statements(cx)).map(|statement| (None, statement)));
@@ -123,4 +123,16 @@ fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
         }
     }
     needs
+}
+
+/// Returns the CREATE CONSUMER statement for a consumer.
+pub(super) fn consumer_ddl(definition: &ConsumerDefinition) -> String {
+    let (name, topic, body) =
+        (quote_identifier(&definition.name), quote_identifier(&definition.topic), &definition.body);
+    if definition.statements.len() > 1 {
+        let quote = if body.contains("$$") { "$consumer$" } else { "$$" };
+        format!("CREATE CONSUMER {name} ON {topic} AS {quote}{body}{quote}")
+    } else {
+        format!("CREATE CONSUMER {name} ON {topic} AS {}", body.trim())
+    }
 }

@@ -4,9 +4,9 @@
 
 use super::placement::{self, clauses, interval_option, option, placement};
 use crate::catalogs::attributes::Attribute;
+use crate::catalogs::class::Class;
 use crate::catalogs::declare::list;
 use crate::catalogs::dependencies::is_identity_sequence;
-use crate::catalogs::relations::Class;
 use crate::catalogs::rules;
 use crate::catalogs::table::Context;
 use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry, TriggerEntry};

@@ -2,12 +2,15 @@
 //!
 //! Invariant: a row is never written from an image that a nested statement has made outdated.
 
-use super::scans::{OpenScans, OriginalRows};
-use crate::row::changes::{self, TableChanges};
+use crate::row::changes::TableChanges;
 use crate::row::context::RunContext;
+use crate::row::flush;
+use crate::row::nesting::WaitingStatement;
+use crate::row::open_scans::{OpenScans, OriginalRows};
 use crate::row::plan::RowPlan;
 use crate::row::summary::Summary;
 use crate::row::triggers::{Cascades, EventQueue};
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
 use atoll_ports::cluster::ParentChanges;
 use atoll_ports::site::RowChange;
@@ -48,7 +51,7 @@ pub(in crate::row) struct Suspension<'a> {
 
 impl Drop for Suspension<'_> {
     fn drop(&mut self) {
-        self.frame.cx.nesting.frames.lock().retain(|frame| !std::ptr::eq(&raw const **frame, self.frame));
+        self.frame.cx.nesting.frames.lock().retain(|frame| !std::ptr::addr_eq(Arc::as_ptr(frame), self.frame));
         *self.changes = mem::take(&mut *self.frame.changes.lock());
         *self.frame.stable_call.lock() = None;
     }
@@ -89,29 +92,9 @@ impl Frame {
         self.suspend(changes)
     }
 
-    /// Returns true if the statements that run directly within this one must see the rows that it sees. That excludes
-    /// those of the triggers that a flush fires.
-    pub(super) fn shares_rows(&self) -> bool {
-        *self.stable_call.lock() == Some(self.cx.nesting.trigger_depth())
-    }
-
     /// Returns true if some of the statement's changes have been written for a nested statement.
     pub fn has_flushed(&self) -> bool {
         self.has_flushed.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn holds_snapshot(&self) -> bool {
-        self.holds_snapshot.load(Ordering::Relaxed)
-    }
-
-    /// Lets nested statements take new snapshots, because one of them may have waited for another transaction.
-    pub(super) fn release_snapshot(&self) {
-        self.holds_snapshot.store(false, Ordering::Relaxed);
-    }
-
-    /// Returns the rows of a table that have been written while the statement waited, if there are any.
-    pub fn originals(&self, table: &Table) -> Result<Option<Arc<OriginalRows>>> {
-        self.originals.lock().get(&table.id).filter(|_| self.may_read(table)).cloned().transpose()
     }
 
     /// Returns true if the statement or its STABLE functions may read a table, which DDL has not changed since.
@@ -119,42 +102,6 @@ impl Frame {
         let own = self.summary.rules.catalog().tables().get(&table.id);
         (self.summary.calls_stable_routines || self.summary.scanned.contains(&table.id))
             && own.is_some_and(|own| own.columns == table.columns && own.key == table.key)
-    }
-
-    pub(super) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange>) -> Result<()> {
-        if !self.may_read(table) {
-            return Ok(());
-        }
-        let mut originals = self.originals.lock();
-        let Ok(rows) = originals.entry(table.id).or_insert_with(|| Ok(Arc::default())) else { return Ok(()) };
-        match Arc::make_mut(rows).record(table, changes) {
-            // A STABLE function may never read the table.
-            Err(error) if !self.summary.scanned.contains(&table.id) => _ = originals.insert(table.id, Err(error)),
-            result => result?,
-        }
-        Ok(())
-    }
-
-    /// Returns the tables that the waiting statement reads or changes.
-    pub(super) fn tables(&self) -> Vec<RelationId> {
-        self.changes.lock().iter().map(|changes| changes.table.id).chain(self.summary.scanned.iter().copied()).collect()
-    }
-
-    pub(super) fn has_changes(&self, is_observed: &(dyn Fn(&Table) -> bool + Sync)) -> bool {
-        self.changes.lock().iter().any(|changes| !changes.is_empty() && is_observed(&changes.table))
-    }
-
-    /// Writes the changes that the waiting statement has buffered.
-    pub(super) async fn flush(&self) -> Result<()> {
-        let mut pending: Vec<TableChanges> = self.changes.lock().iter_mut().map(TableChanges::take).collect();
-        let Some(first) = pending.first() else { return Ok(()) };
-        let plan = self.summary.rules.table(first.table.id)?.insert_plan()?;
-        for changes in &mut pending {
-            // The rows are already locked, so this only reads their versions.
-            changes.lock(&*self.cx.txn).await?;
-        }
-        self.has_flushed.store(true, Ordering::Relaxed);
-        self.write(&plan, pending, true).await.map_err(Error::after_effects)
     }
 
     /// Writes locked changes. If they are not `is_partial`, also checks the foreign keys of the earlier ones.
@@ -165,7 +112,7 @@ impl Frame {
             }
         }
         let rules = Cascades { frame: self, is_partial: is_partial || self.summary.postpones_foreign_keys };
-        changes::write(pending, plan, &self.cx, Some(&rules)).await?;
+        flush::write(pending, plan, &self.cx, Some(&rules)).await?;
         if !is_partial && (rules.is_partial || self.has_flushed()) {
             let postponed = mem::take(&mut *self.postponed.lock());
             self.cx.txn.complete_writes(postponed, &Cascades { frame: self, is_partial }).await?;
@@ -199,4 +146,65 @@ pub(in crate::row) fn modified_by_trigger(deletes: bool) -> Error {
     let message = format!("tuple to be {verb} was already modified by an operation triggered by the current command");
     Error::new(ErrorKind::TriggeredDataChange, message)
         .hint("Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.")
+}
+
+#[dyn_async]
+impl WaitingStatement for Frame {
+    fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    fn scans(&self) -> &OpenScans {
+        &self.scans
+    }
+
+    fn tables(&self) -> Vec<RelationId> {
+        self.changes.lock().iter().map(|changes| changes.table.id).chain(self.summary.scanned.iter().copied()).collect()
+    }
+
+    fn shares_rows(&self) -> bool {
+        *self.stable_call.lock() == Some(self.cx.nesting.trigger_depth())
+    }
+
+    fn holds_snapshot(&self) -> bool {
+        self.holds_snapshot.load(Ordering::Relaxed)
+    }
+
+    fn release_snapshot(&self) {
+        self.holds_snapshot.store(false, Ordering::Relaxed);
+    }
+
+    fn originals(&self, table: &Table) -> Result<Option<Arc<OriginalRows>>> {
+        self.originals.lock().get(&table.id).filter(|_| self.may_read(table)).cloned().transpose()
+    }
+
+    fn record(&self, table: &Table, changes: &mut dyn Iterator<Item = &RowChange>) -> Result<()> {
+        if !self.may_read(table) {
+            return Ok(());
+        }
+        let mut originals = self.originals.lock();
+        let Ok(rows) = originals.entry(table.id).or_insert_with(|| Ok(Arc::default())) else { return Ok(()) };
+        match Arc::make_mut(rows).record(table, changes) {
+            // A STABLE function may never read the table.
+            Err(error) if !self.summary.scanned.contains(&table.id) => _ = originals.insert(table.id, Err(error)),
+            result => result?,
+        }
+        Ok(())
+    }
+
+    fn has_changes(&self, is_observed: &(dyn Fn(&Table) -> bool + Sync)) -> bool {
+        self.changes.lock().iter().any(|changes| !changes.is_empty() && is_observed(&changes.table))
+    }
+
+    async fn flush(&self) -> Result<()> {
+        let mut pending: Vec<TableChanges> = self.changes.lock().iter_mut().map(TableChanges::take).collect();
+        let Some(first) = pending.first() else { return Ok(()) };
+        let plan = self.summary.rules.table(first.table.id)?.insert_plan()?;
+        for changes in &mut pending {
+            // The rows are already locked, so this only reads their versions.
+            changes.lock(&*self.cx.txn).await?;
+        }
+        self.has_flushed.store(true, Ordering::Relaxed);
+        self.write(&plan, pending, true).await.map_err(Error::after_effects)
+    }
 }

@@ -5,6 +5,7 @@
 
 use super::frame::{Frame, modified_by_trigger};
 use crate::row::changes::{Change, TableChanges};
+use crate::row::nesting::WaitingStatement;
 use crate::row::plan::RowPlan;
 use atoll_model::{Result, Row};
 use atoll_sql::algebra::{self, Action, Modify};

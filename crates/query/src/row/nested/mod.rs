@@ -7,7 +7,6 @@
 
 mod frame;
 mod locks;
-mod scans;
 
 pub(super) use frame::{Frame, is_same_row, modified_by_trigger};
 pub(super) use locks::LockedRows;
@@ -16,34 +15,19 @@ use super::attempts::{self, Outcome};
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::nesting::Nesting;
 use super::plan::RowPlan;
 use super::point::{PointContext, run_point};
-use super::{RowTrackers, query};
-use atoll_model::{Catalog, Error, ErrorKind, Result, Table};
+use super::query;
+use atoll_model::{Error, ErrorKind, Result, Table};
 use atoll_ports::session::Execution;
-use atoll_ports::site::RowChange;
 use atoll_sql::types::Datum;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
-use scans::OriginalRows;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The budget within which a nested query is first tried row by row, in checks for an interrupt.
 const ROW_EXECUTOR_CHECKS: u32 = 16;
-
-/// The statements of a session that wait for a routine or a trigger.
-#[derive(Default)]
-pub struct Nesting {
-    /// The outermost statement comes first.
-    frames: Mutex<Vec<Arc<Frame>>>,
-    /// Increases whenever a nested statement may have written or had another effect.
-    writes: AtomicU64,
-    pub(super) trigger_depth: AtomicUsize,
-    /// Follows the rows of the session's cursors.
-    pub trackers: RowTrackers,
-}
 
 /// How a nested statement runs.
 #[derive(Clone, Copy)]
@@ -58,11 +42,6 @@ pub struct NestedOptions {
 pub type NestedResult = Outcome;
 
 impl Nesting {
-    /// Returns the number of running trigger functions.
-    pub fn trigger_depth(&self) -> usize {
-        self.trigger_depth.load(Ordering::Relaxed)
-    }
-
     /// Writes the buffered changes of the waiting statements, so that a rollback to a later savepoint keeps them.
     ///
     /// # Errors
@@ -84,77 +63,6 @@ impl Nesting {
         cx.txn.begin_statement().await
     }
 
-    /// Checks that a command has not redefined a table of a waiting statement.
-    ///
-    /// # Errors
-    /// 55006, which names the command by its `tag`.
-    pub fn check_unused(&self, before: &Catalog, after: &Catalog, tag: &str) -> Result<()> {
-        let used: Vec<_> = self.frames.lock().iter().flat_map(|frame| frame.tables()).collect();
-        let mut tables = used.iter().filter_map(|id| before.tables().get(id));
-        let Some(table) = tables.find(|table| after.tables().get(&table.id) != Some(*table)) else { return Ok(()) };
-        let message =
-            format!("cannot {tag} \"{}\" because it is being used by active queries in this session", table.name);
-        Err(Error::new(ErrorKind::ObjectInUse, message))
-    }
-
-    pub(super) fn has_waiting_statements(&self) -> bool {
-        !self.frames.lock().is_empty()
-    }
-
-    pub(super) fn writes(&self) -> u64 {
-        self.writes.load(Ordering::Relaxed)
-    }
-
-    fn count_write(&self) {
-        self.writes.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Returns true if a waiting statement may read a table or a cursor tracks its rows, so that writes must be recorded.
-    pub fn records_writes(&self) -> bool {
-        !self.trackers.is_empty()
-            || self
-                .frames
-                .lock()
-                .iter()
-                .any(|frame| frame.summary.calls_stable_routines || !frame.summary.scanned.is_empty())
-    }
-
-    /// Returns the writes to a table that the running statement must not see. `own` is its frame. Within STABLE
-    /// functions, they are those since the start of the calling statement.
-    pub(super) fn hidden_writes(&self, own: Option<&Arc<Frame>>, table: &Table) -> Result<Option<Arc<OriginalRows>>> {
-        let frames = self.frames.lock();
-        let first = frames.iter().rposition(|frame| !frame.shares_rows()).map_or(0, |index| index + 1);
-        frames[first..].iter().chain(own).find_map(|frame| frame.originals(table).transpose()).transpose()
-    }
-
-    /// Tells the waiting statements and the cursors about changes that are about to be written.
-    pub(super) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange> + Clone) -> Result<()> {
-        self.trackers.record(table, changes.clone())?;
-        self.frames.lock().iter().try_for_each(|frame| frame.record(table, changes.clone()))
-    }
-
-    /// Writes the changes of each waiting statement that has some for a table that `is_observed`. Open scans are first
-    /// read to their end, and so they are if `disturbs_scans`.
-    fn prepare<'a>(
-        &'a self,
-        disturbs_scans: bool,
-        is_observed: &'a (dyn Fn(&Table) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let mut frames = self.frames.lock().clone();
-            let disturbs_scans = disturbs_scans || frames.iter().any(|frame| frame.has_changes(is_observed));
-            for frame in &frames {
-                frame.scans.detach(disturbs_scans).await?;
-            }
-            frames.retain(|frame| frame.has_changes(is_observed));
-            for frame in &frames {
-                self.count_write();
-                frame.flush().await?;
-            }
-            Ok(())
-        })
-    }
-
     async fn begin(&self, plan: &RowPlan, cx: &RunContext, is_volatile: bool) -> Result<()> {
         if plan.has_effects || plan.writes_or_locks() {
             self.frames.lock().iter().for_each(|frame| frame.release_snapshot());
@@ -167,7 +75,7 @@ impl Nesting {
         if renews {
             cx.txn.begin_statement().await?;
         }
-        if !renews || self.frames.lock().iter().any(|frame| frame.summary.may_scan_again) {
+        if !renews || self.frames.lock().iter().any(|frame| frame.summary().may_scan_again) {
             // Other statements read in the same snapshot.
             cx.txn.set_reads_announced(false);
         }

@@ -3,10 +3,10 @@
 //! Invariant: an open scan is read into memory before such a write. A later scan replaces the written rows with their
 //! original versions.
 
-use crate::row::access_plan;
-use crate::row::scan::TableScan;
-use crate::row::stored_table::StoredTable;
-use crate::row::usage::Usage;
+use super::access_plan;
+use super::scan::TableScan;
+use super::stored_table::StoredTable;
+use super::usage::Usage;
 use crate::row_id;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, Domain, Error, ErrorKind, Result, Row, Table, Value};
@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 
 /// The scans that a statement has started and not dropped.
 #[derive(Default)]
-pub(in crate::row) struct OpenScans(Mutex<Vec<Weak<SharedScan>>>);
+pub(super) struct OpenScans(Mutex<Vec<Weak<SharedScan>>>);
 
 struct SharedScan {
     state: tokio::sync::Mutex<ScanState>,
@@ -95,7 +95,7 @@ impl TableRows for ScanHandle {
 
 /// The rows of one table that have been written while a statement waited.
 #[derive(Clone, Default)]
-pub(in crate::row) struct OriginalRows {
+pub(super) struct OriginalRows {
     /// The key of each row, with its index in `rows`.
     keys: HashMap<RowId, Option<usize>>,
     /// The first version of each of these rows, unless it is new.
