@@ -14,16 +14,16 @@ mod member_keys;
 mod physical;
 mod reads;
 mod segments;
+mod storage;
 mod views;
 
 use self::member::Members;
-use self::physical::ExportState;
 use self::segments::ReplicaSegments;
+use self::storage::SiteStorage;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use atoll_macros::dyn_async;
 use atoll_model::{
-    CommitTime, Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp,
-    Value,
+    CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
@@ -38,14 +38,13 @@ use atoll_ports::site::{
     ScanFilter, ScanRequest, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
-use atoll_storage::kv;
+use atoll_storage::kv::{self, Export};
 use atoll_storage::rows::{Change, RowLockResult, TableCodec, WriteContext};
 use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
 use futures::stream;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -58,17 +57,20 @@ const META: &str = "meta";
 /// The participant of a standalone server, whose store gives commits their timestamps itself.
 const STANDALONE: ParticipantId = ParticipantId(0);
 
+/// The progress of the one export or copy that a branch can make.
+#[derive(Default)]
+enum ExportState {
+    #[default]
+    NotStarted,
+    Open(Export),
+    Ended,
+}
+
 /// All embedded sites of one process.
 pub struct EmbeddedEngine {
-    store: Arc<Store>,
+    storage: Arc<SiteStorage>,
     participant: ParticipantId,
-    meta: Arc<Space>,
-    segments: Segments,
     views: Arc<EmbeddedViewRegistry>,
-    spaces: RwLock<BTreeMap<SiteId, Arc<Space>>>,
-    /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
-    /// size.
-    codecs: RwLock<BTreeMap<RelationId, Arc<TableCodec>>>,
     /// True if the sites behave as if they were down.
     is_offline: AtomicBool,
     /// The timestamp at which all leaderless replicas were last marked stale, or 0 if they never were. See
@@ -86,33 +88,31 @@ impl EmbeddedEngine {
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
         store.use_local_clock(participant == STANDALONE);
         let meta = store.space(META)?;
-        let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
+        let stale_mark = AtomicU64::new(storage::stored_stale_mark(&store, &meta)?);
         let (segments, mut pacer) = (Segments::open(store.clone(), column_cache), Pacer::unattended());
         segments.set_pacer(move |worked| pacer.record_step(worked));
         let mut pacer = Pacer::unattended();
         store.set_compaction_pacer(move |worked| pacer.record_step(worked));
+        let storage =
+            Arc::new(SiteStorage { store, meta, segments, spaces: RwLock::default(), codecs: RwLock::default() });
         Ok(Arc::new(EmbeddedEngine {
-            segments,
-            store,
             participant,
-            meta,
             views: EmbeddedViewRegistry::new(participant),
-            spaces: RwLock::default(),
-            codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
             stale_mark,
-            members: Members::new(),
+            members: Members::new(storage.clone()),
+            storage,
         }))
     }
 
     /// Returns the underlying store.
     pub fn store(&self) -> &Arc<Store> {
-        &self.store
+        &self.storage.store
     }
 
     /// Returns the column segments of all sites.
     pub fn segments(&self) -> &Segments {
-        &self.segments
+        &self.storage.segments
     }
 
     /// Returns the views that branches have shared.
@@ -137,7 +137,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any I/O error from the store.
     pub fn site_for_epoch(self: &Arc<Self>, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
-        self.space(id)?;
+        self.storage.space(id)?;
         Ok(Arc::new(EmbeddedSite { engine: self.clone(), id, epoch }))
     }
 
@@ -148,7 +148,7 @@ impl EmbeddedEngine {
     /// `CoordinatorChanged` if a newer epoch has started, or an I/O error from the store. Retry after any error but
     /// `CoordinatorChanged`.
     pub async fn admit(&self, epoch: u64) -> Result<()> {
-        self.store.admit(epoch).await
+        self.storage.store.admit(epoch).await
     }
 
     /// Takes the sites offline, or back online. Offline sites begin no transactions, so that stale rows are neither
@@ -170,7 +170,7 @@ impl EmbeddedEngine {
     }
 
     fn begin(self: &Arc<Self>, options: BranchOptions, epoch: u64) -> Arc<dyn Branch> {
-        let txn = self.store.begin(TxnOptions {
+        let txn = self.storage.store.begin(TxnOptions {
             isolation: match options.isolation {
                 Isolation::ReadCommitted => kv::Isolation::ReadCommitted,
                 Isolation::RepeatableRead => kv::Isolation::RepeatableRead,
@@ -188,33 +188,6 @@ impl EmbeddedEngine {
             has_failed: AtomicBool::new(false),
             export: Mutex::default(),
         })
-    }
-
-    fn space(&self, id: SiteId) -> Result<Arc<Space>> {
-        if let Some(space) = self.spaces.read().get(&id) {
-            return Ok(space.clone());
-        }
-        let space = self.store.space(&id.to_string())?;
-        self.spaces.write().insert(id, space.clone());
-        Ok(space)
-    }
-
-    fn statistics(&self, site: SiteId, fragment: FragmentId) -> FragmentStatistics {
-        // Report empty statistics if the key space cannot be opened. Reading from the site will report the error.
-        let Ok(space) = self.space(site) else { return FragmentStatistics::default() };
-        let size = self.store.fragment_size(&space, fragment.0);
-        FragmentStatistics { rows: size.rows, bytes: size.bytes, change_version: size.last_commit }
-    }
-
-    fn codec(&self, table: &Arc<Table>) -> Result<Arc<TableCodec>> {
-        if let Some(codec) = self.codecs.read().get(&table.id)
-            && Arc::ptr_eq(codec.table(), table)
-        {
-            return Ok(codec.clone());
-        }
-        let codec = Arc::new(TableCodec::new(table.clone())?);
-        self.codecs.write().insert(table.id, codec.clone());
-        Ok(codec)
     }
 }
 
@@ -261,11 +234,11 @@ impl Site for EmbeddedSite {
     }
 
     async fn now(&self) -> Result<CommitTime> {
-        self.engine.store.now().await
+        self.engine.storage.store.now().await
     }
 
     fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
-        self.engine.store.retain(horizon, disk_limit);
+        self.engine.storage.store.retain(horizon, disk_limit);
     }
 
     async fn read(&self, replica: &Replica, key: &[Value], _projection: &[usize]) -> Result<Option<Row>> {
@@ -275,55 +248,62 @@ impl Site for EmbeddedSite {
             let branch = self.engine.begin(BranchOptions { read_only: true, ..BranchOptions::default() }, self.epoch);
             return branch.get(replica, key).await;
         }
-        let view = self.engine.store.view(self.engine.space(replica.site)?);
-        self.engine.codec(&replica.table)?.get_in_view(&view, replica.fragment.0, key)
+        let view = self.engine.storage.store.view(self.engine.storage.space(replica.site)?);
+        self.engine.storage.codec(&replica.table)?.get_in_view(&view, replica.fragment.0, key)
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        self.engine.statistics(self.id, fragment)
+        self.engine.storage.statistics(self.id, fragment)
     }
 
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
         self.engine.check_online()?;
-        ReplicaSegments::new(&self.engine, replica)?.sample(effort).await
+        ReplicaSegments::new(&self.engine.storage, replica)?.sample(effort).await
     }
 
     fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
-        ReplicaSegments::new(&self.engine, replica).ok()?.into_advisor()
+        ReplicaSegments::new(&self.engine.storage, replica).ok()?.into_advisor()
     }
 
     fn note_load(&self, replica: &Replica, rows: usize) {
         // The write itself reports an error.
-        if let (Ok(space), Ok(codec)) = (self.engine.space(replica.site), self.engine.codec(&replica.table)) {
+        if let (Ok(space), Ok(codec)) =
+            (self.engine.storage.space(replica.site), self.engine.storage.codec(&replica.table))
+        {
             let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
-            self.engine.segments.note_load(target, rows);
+            self.engine.storage.segments.note_load(target, rows);
         }
     }
 
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
-        Ok(segments::usage(&self.engine.segments, self.id))
+        Ok(segments::usage(&self.engine.storage.segments, self.id))
     }
 
     fn check_free_space(&self, bytes: u64) -> Result<()> {
-        self.engine.store.check_free_space(bytes)
+        self.engine.storage.store.check_free_space(bytes)
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        let space = self.engine.space(self.id)?;
-        self.engine.store.purge_fragment(&space, fragment.0, self.epoch).await?;
-        self.engine.store.reset_size(&space, fragment.0);
-        self.engine.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
-        self.engine.purge_member(self.id, fragment, self.epoch).await
+        let space = self.engine.storage.space(self.id)?;
+        self.engine.storage.store.purge_fragment(&space, fragment.0, self.epoch).await?;
+        self.engine.storage.store.reset_size(&space, fragment.0);
+        self.engine.storage.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
+        self.engine.members.purge_member(self.id, fragment, self.epoch).await
     }
 
     async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {
-        let (space, mut pacer) = (self.engine.space(self.id)?, Pacer::default());
+        let (space, mut pacer) = (self.engine.storage.space(self.id)?, Pacer::default());
         let prefix = atoll_storage::rows::key_prefix(fragment.0, index.0);
-        self.engine.store.purge_index(&space, &prefix, self.epoch, move |worked| pacer.record_step(worked)).await
+        self.engine
+            .storage
+            .store
+            .purge_index(&space, &prefix, self.epoch, move |worked| pacer.record_step(worked))
+            .await
     }
 
     async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
-        self.engine.serve_log(MemberId { group, site: self.id }, self.epoch, request).await
+        self.engine.check_online()?;
+        self.engine.members.serve_log(MemberId { group, site: self.id }, self.epoch, request).await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -332,7 +312,7 @@ impl Site for EmbeddedSite {
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
         self.engine.check_online()?;
-        let prepared = self.engine.store.prepared().into_iter();
+        let prepared = self.engine.storage.store.prepared().into_iter();
         prepared
             .map(|(name, since)| {
                 Ok(PreparedBranch { name: PreparedName::new(&*name)?, prepared_at: since.try_into().ok() })
@@ -341,12 +321,12 @@ impl Site for EmbeddedSite {
     }
 
     async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
-        let was_prepared = self.engine.store.finish_at(name.as_str(), at, self.epoch).await?;
+        let was_prepared = self.engine.storage.store.finish_at(name.as_str(), at, self.epoch).await?;
         Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        let was_prepared = self.engine.store.finish(name.as_str(), commit, self.epoch).await?;
+        let was_prepared = self.engine.storage.store.finish(name.as_str(), commit, self.epoch).await?;
         Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
     }
 }
@@ -365,7 +345,7 @@ struct EmbeddedBranch {
 
 impl EmbeddedBranch {
     fn space_and_codec(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
-        Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
+        Ok((self.engine.storage.space(replica.site)?, self.engine.storage.codec(&replica.table)?))
     }
 
     /// Like `space_and_codec`, but also checks that the replica is not stale in the transaction's snapshot.
@@ -400,7 +380,7 @@ impl EmbeddedBranch {
             if replica.table.id.0 & MEMBER_TABLE_BIT == 0 {
                 let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
                 let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
-                self.engine.segments.note_load(target, inserts);
+                self.engine.storage.segments.note_load(target, inserts);
             }
             codec.apply(self.fragment_context(&space, replica, self.lock_wait()), &changes).await
         };
@@ -472,7 +452,7 @@ impl Branch for EmbeddedBranch {
 
     async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
         if replica.fragment == RESTORE_COUNT {
-            return Ok(self.engine.restore_count(&self.txn)?.map(|count| vec![Value::Int8(count)]));
+            return Ok(self.engine.storage.restore_count(&self.txn)?.map(|count| vec![Value::Int8(count)]));
         }
         let (space, codec) = self.space_and_codec_for_read(replica)?;
         let Some(past) = self.past_view(&space, replica) else {
@@ -500,7 +480,7 @@ impl Branch for EmbeddedBranch {
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        let segments = ReplicaSegments::new(&self.engine, replica)?;
+        let segments = ReplicaSegments::new(&self.engine.storage, replica)?;
         self.start_scan(replica, move |_, view| segments.scan(view, request, filter))
     }
 
@@ -509,7 +489,7 @@ impl Branch for EmbeddedBranch {
         for replica in replicas {
             let (space, _) = self.space_and_codec_for_read(replica)?;
             let view = self.view(&space, replica).await?;
-            views.push(EmbeddedView::new(&self.engine, replica, view)?);
+            views.push(EmbeddedView::new(&self.engine.storage, replica, view)?);
         }
         Ok(self.engine.views.register(views, plan_format))
     }
@@ -587,14 +567,14 @@ impl Branch for EmbeddedBranch {
     async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
         // Read the version after the snapshot was taken. If it is newer than the snapshot, the version that the
         // snapshot sees is unknown.
-        let space = self.engine.space(replica.site)?;
+        let space = self.engine.storage.space(replica.site)?;
         let complete_through = self.view(&space, replica).await?.complete_through();
-        let version = self.engine.store.fragment_version(&space, replica.fragment.0);
+        let version = self.engine.storage.store.fragment_version(&space, replica.fragment.0);
         Ok((version <= complete_through).then_some(version))
     }
 
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
-        let mut drift = Vec::from_iter(ReplicaSegments::new(&self.engine, replica)?.verify().await?);
+        let mut drift = Vec::from_iter(ReplicaSegments::new(&self.engine.storage, replica)?.verify().await?);
         if replica.table.leaderless().is_none() {
             let (space, codec) = self.space_and_codec(replica)?;
             for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0).await? {
@@ -676,8 +656,8 @@ impl Branch for EmbeddedBranch {
 impl Meta for EmbeddedBranch {
     fn put(&self, key: &[u8], value: Option<Vec<u8>>) {
         let outcome = match value {
-            Some(value) => self.txn.put(&self.engine.meta, key, &value),
-            None => self.txn.delete(&self.engine.meta, key),
+            Some(value) => self.txn.put(&self.engine.storage.meta, key, &value),
+            None => self.txn.delete(&self.engine.storage.meta, key),
         };
         if let Err(error) = outcome {
             self.meta_failure.lock().get_or_insert(error);
@@ -685,11 +665,11 @@ impl Meta for EmbeddedBranch {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        Ok(self.txn.get(&self.engine.meta, key)?.map(|stored| stored.payload().to_vec()))
+        Ok(self.txn.get(&self.engine.storage.meta, key)?.map(|stored| stored.payload().to_vec()))
     }
 
     fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let entries = self.txn.scan(&self.engine.meta, Bound::Included(prefix), Bound::Unbounded, false);
+        let entries = self.txn.scan(&self.engine.storage.meta, Bound::Included(prefix), Bound::Unbounded, false);
         let pairs = entries.map(|entry| entry.map(|(key, stored)| (key.to_vec(), stored.payload().to_vec())));
         pairs.take_while(|entry| entry.as_ref().map_or(true, |(key, _)| key.starts_with(prefix))).collect()
     }

@@ -4,34 +4,18 @@
 //! changes or there is none.
 
 use super::EmbeddedEngine;
+use super::storage::STALE_MARK_KEY;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::{
     Clock, GcBounds, ReplicaProgress, RequestRecord, TransferChunk, TransferHeader, TransferRequest,
 };
-use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
+use atoll_model::{FragmentId, RelationId, Result, SiteId};
 use atoll_ports::leaderless::{LeaderlessStore, LostUpdateIter, TransferChunks};
 use atoll_ports::site::Replica;
+use atoll_storage::TxnOptions;
 use atoll_storage::rows::LeaderlessReplica;
-use atoll_storage::{Space, Store, TxnOptions};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
-
-/// The key of [`LeaderlessReplica::stale_mark`] in the node metadata.
-const STALE_MARK_KEY: &[u8] = b"leaderless-stale-mark";
-
-/// Returns the stored stale mark: the timestamp at which the leaderless replicas were last marked stale, or 0 if they
-/// never were.
-pub(super) fn stored_stale_mark(store: &Store, meta: &Space) -> Result<u64> {
-    let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
-    let Some(stored) = txn.get(meta, STALE_MARK_KEY)? else { return Ok(0) };
-    let corrupted = |_| {
-        Error::new(
-            ErrorKind::DataCorrupted,
-            "stored timestamp at which the leaderless replicas were marked stale is corrupted",
-        )
-    };
-    <[u8; 8]>::try_from(stored.payload()).map(u64::from_be_bytes).map_err(corrupted)
-}
 
 impl EmbeddedEngine {
     /// Durably marks as stale every leaderless replica that this store should currently hold, including those that are
@@ -43,10 +27,10 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any error from writing to the store.
     pub async fn mark_leaderless_replicas_stale(&self) -> Result<()> {
-        let stale_mark = self.store.timestamp().max(self.stale_mark.load(Ordering::Acquire)) + 1;
-        let txn = self.store.begin(TxnOptions::default());
+        let stale_mark = self.storage.store.timestamp().max(self.stale_mark.load(Ordering::Acquire)) + 1;
+        let txn = self.storage.store.begin(TxnOptions::default());
         txn.use_reserve();
-        txn.put(&self.meta, STALE_MARK_KEY, &stale_mark.to_be_bytes())?;
+        txn.put(&self.storage.meta, STALE_MARK_KEY, &stale_mark.to_be_bytes())?;
         txn.commit().await?;
         self.stale_mark.store(stale_mark, Ordering::Release);
         Ok(())
@@ -60,8 +44,8 @@ impl EmbeddedEngine {
     }
 
     pub(super) fn leaderless_replica(&self, replica: &Replica) -> Result<LeaderlessReplica> {
-        let (space, codec) = (self.space(replica.site)?, self.codec(&replica.table)?);
-        let (store, stale_mark) = (self.store.clone(), self.stale_mark.load(Ordering::Acquire));
+        let (space, codec) = (self.storage.space(replica.site)?, self.storage.codec(&replica.table)?);
+        let (store, stale_mark) = (self.storage.store.clone(), self.stale_mark.load(Ordering::Acquire));
         Ok(LeaderlessReplica { store, space, codec, site: replica.site, fragment: replica.fragment.0, stale_mark })
     }
 }
@@ -69,7 +53,7 @@ impl EmbeddedEngine {
 #[dyn_async]
 impl LeaderlessStore for EmbeddedEngine {
     fn unchanged_since(&self, replica: &Replica) -> Result<u64> {
-        Ok(self.store.fragment_version(&*self.space(replica.site)?, replica.fragment.0))
+        Ok(self.storage.store.fragment_version(&*self.storage.space(replica.site)?, replica.fragment.0))
     }
 
     fn progress(&self, replica: &Replica) -> Result<(ReplicaProgress, u64)> {
@@ -153,6 +137,7 @@ impl LeaderlessStore for EmbeddedEngine {
 
     async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()> {
         let (exists, shared) = (|table| tables.contains(&table), |fragment| shared.get(&fragment).copied());
-        LeaderlessReplica::delete_expired_records(&self.store, &self.space(site)?, &exists, &shared).await
+        LeaderlessReplica::delete_expired_records(&self.storage.store, &self.storage.space(site)?, &exists, &shared)
+            .await
     }
 }

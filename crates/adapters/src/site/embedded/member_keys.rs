@@ -4,7 +4,7 @@
 //! Invariant: a transaction holds the lock of its marker until it ends. A marker that is absent under that lock
 //! therefore never appears, and the rows of its transaction are never committed.
 
-use super::EmbeddedEngine;
+use super::storage::SiteStorage;
 use atoll_model::{Error, ErrorKind, FragmentId, Result};
 use atoll_ports::group::{Applied, CommitMarker, MemberId};
 use atoll_storage::kv::{CopiedRange, Export};
@@ -34,9 +34,9 @@ pub(super) struct MemberKeys {
 }
 
 impl MemberKeys {
-    pub(super) fn new(engine: &EmbeddedEngine, member: MemberId) -> Result<MemberKeys> {
+    pub(super) fn new(storage: &SiteStorage, member: MemberId) -> Result<MemberKeys> {
         Ok(MemberKeys {
-            space: engine.space(member.site)?,
+            space: storage.space(member.site)?,
             fragment: FRAGMENT_BITS | member.group.0,
             lock_space: LOCK_SPACE_BIT | u64::from(member.site.0),
         })

@@ -2,24 +2,15 @@
 //!
 //! Invariant: an export that has failed or was cancelled cannot be continued, so its pieces have no gap.
 
-use super::EmbeddedBranch;
 use super::member_keys::MemberKeys;
+use super::{EmbeddedBranch, ExportState};
 use atoll_model::{Error, Result};
 use atoll_ports::group::{MemberId, PIECE_BYTES, PhysicalRequest, PhysicalResponse};
 use atoll_storage::kv::Export;
 
-/// The progress of the one export or copy that a branch can make.
-#[derive(Default)]
-pub(super) enum ExportState {
-    #[default]
-    NotStarted,
-    Open(Export),
-    Ended,
-}
-
 impl EmbeddedBranch {
     pub(super) async fn serve_physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
-        let (txn, keys) = (&self.txn, MemberKeys::new(&self.engine, member)?);
+        let (txn, keys) = (&self.txn, MemberKeys::new(&self.engine.storage, member)?);
         let done = |outcome: Result<()>| self.record_failure(outcome).map(|()| PhysicalResponse::Done);
         match request {
             PhysicalRequest::Export { marker, definitions, with_locks } => {

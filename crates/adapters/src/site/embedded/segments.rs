@@ -3,7 +3,7 @@
 //! Invariant: work that grows with the size of a replica runs on a blocking thread, except for scans, which return
 //! after each block.
 
-use super::EmbeddedEngine;
+use super::storage::SiteStorage;
 use crate::site::sampling;
 use atoll_model::{Error, FragmentId, IndexId, Result, SiteId, Value};
 use atoll_ports::session::BatchStream;
@@ -21,16 +21,16 @@ use std::sync::Arc;
 /// The segments of one replica.
 #[derive(Clone)]
 pub(super) struct ReplicaSegments {
-    engine: Arc<EmbeddedEngine>,
+    storage: Arc<SiteStorage>,
     space: Arc<Space>,
     codec: Arc<TableCodec>,
     fragment: u32,
 }
 
 impl ReplicaSegments {
-    pub(super) fn new(engine: &Arc<EmbeddedEngine>, replica: &Replica) -> Result<Self> {
-        let (space, codec) = (engine.space(replica.site)?, engine.codec(&replica.table)?);
-        Ok(ReplicaSegments { engine: engine.clone(), space, codec, fragment: replica.fragment.0 })
+    pub(super) fn new(storage: &Arc<SiteStorage>, replica: &Replica) -> Result<Self> {
+        let (space, codec) = (storage.space(replica.site)?, storage.codec(&replica.table)?);
+        Ok(ReplicaSegments { storage: storage.clone(), space, codec, fragment: replica.fragment.0 })
     }
 
     fn replica(&self) -> ReplicaRef<'_> {
@@ -38,7 +38,7 @@ impl ReplicaSegments {
     }
 
     fn snapshot(&self) -> Txn {
-        self.engine.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() })
+        self.storage.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() })
     }
 
     pub(super) fn scan(&self, view: View, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
@@ -47,7 +47,7 @@ impl ReplicaSegments {
             let encoded = domain.and_then(|domain| Filter::domain(columns[0], ty, &domain));
             encoded.unwrap_or_else(|| Filter::predicate(columns, test))
         });
-        Ok(stream::iter(self.engine.segments.scan(self.replica(), view, &scan_plan(request), filters.collect())?)
+        Ok(stream::iter(self.storage.segments.scan(self.replica(), view, &scan_plan(request), filters.collect())?)
             .boxed())
     }
 
@@ -58,11 +58,11 @@ impl ReplicaSegments {
 
     pub(super) async fn sample(self, effort: SampleEffort) -> Result<ReplicaSample> {
         if effort == SampleEffort::Thorough {
-            self.engine.segments.analyze(self.replica()).await?;
+            self.storage.segments.analyze(self.replica()).await?;
         }
         run_blocking(move || {
-            let rows = self.engine.store.fragment_size(&self.space, self.fragment).rows;
-            sampling::from_statistics(&self.engine.segments.summary(self.replica())?, &self.codec, rows)
+            let rows = self.storage.store.fragment_size(&self.space, self.fragment).rows;
+            sampling::from_statistics(&self.storage.segments.summary(self.replica())?, &self.codec, rows)
         })
         .await
     }
@@ -72,7 +72,7 @@ impl ReplicaSegments {
         if self.segment_rows() == 0 {
             return Ok(None);
         }
-        let damaged = run_blocking(move || self.engine.segments.verify(self.replica(), &self.snapshot())).await?;
+        let damaged = run_blocking(move || self.storage.segments.verify(self.replica(), &self.snapshot())).await?;
         let detail = format!("discarded {damaged} that did not match the rows; the rows are unaffected");
         Ok((damaged > 0).then(|| Drift { object: "column segments".to_owned(), detail, readable: true }))
     }
@@ -86,7 +86,7 @@ impl fmt::Debug for ReplicaSegments {
 
 impl ScanAdvisor for ReplicaSegments {
     fn segment_rows(&self) -> u64 {
-        self.engine.segments.covered_rows(&self.space, self.fragment)
+        self.storage.segments.covered_rows(&self.space, self.fragment)
     }
 
     fn count_entries(&self, index: IndexId, range: &KeyRange, limit: usize) -> Result<usize> {
@@ -98,7 +98,7 @@ impl ScanAdvisor for ReplicaSegments {
 
     fn split_keys(&self, range: &KeyRange, parts: usize) -> Vec<Vec<Value>> {
         // The scan itself deals with a damaged segment.
-        self.engine.segments.split_keys(self.replica(), &range_plan(range.clone()), parts).unwrap_or_default()
+        self.storage.segments.split_keys(self.replica(), &range_plan(range.clone()), parts).unwrap_or_default()
     }
 }
 
@@ -134,6 +134,7 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::site::embedded::EmbeddedEngine;
     use atoll_model::{Column, ColumnId, ParticipantId, RelationId, RelationName, SqlType, Table};
     use atoll_ports::group::MEMBER_TABLE_BIT;
     use atoll_ports::site::{BranchOptions, RowChange};

@@ -3,8 +3,8 @@
 //! Invariant: a view is registered exactly as long as the guard of its [`BranchViews`] exists, and its number is never
 //! reused.
 
-use super::EmbeddedEngine;
 use super::segments::ReplicaSegments;
+use super::storage::SiteStorage;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::exchange::{BranchViews, ReplicaView, ViewRegistry, ViewToken};
 use atoll_ports::session::BatchStream;
@@ -30,11 +30,11 @@ pub(super) struct EmbeddedView {
 }
 
 impl EmbeddedView {
-    pub(super) fn new(engine: &Arc<EmbeddedEngine>, replica: &Replica, rows: View) -> Result<Self> {
+    pub(super) fn new(storage: &Arc<SiteStorage>, replica: &Replica, rows: View) -> Result<Self> {
         Ok(EmbeddedView {
             replica: replica.clone(),
-            statistics: engine.statistics(replica.site, replica.fragment),
-            segments: ReplicaSegments::new(engine, replica)?,
+            statistics: storage.statistics(replica.site, replica.fragment),
+            segments: ReplicaSegments::new(storage, replica)?,
             rows,
         })
     }

@@ -1,10 +1,11 @@
 //! The client side. Each event loop has one connection to each address for each traffic class, opened on first use and
 //! reopened if it is lost.
 
-use super::Options;
 use super::connection::{Connection, connect};
+use super::envelope::Codec;
 use super::identity::LocalIdentity;
-use super::traffic::{CallKind, TrafficClass, request_counter};
+use super::traffic::{CallKind, MAX_ATTEMPTS, TrafficClass, keeps_closing, request_counter};
+use super::{Options, grpc};
 use crate::per_event_loop::{PerEventLoop, current_event_loop};
 use atoll_macros::dyn_async;
 use atoll_model::ClusterId;
@@ -27,15 +28,12 @@ const MIN_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// handshakes would add to its load and delay its leases.
 const MIN_SUSPECT_SILENCE: Duration = Duration::from_millis(500);
 
-/// A request is retried once if its connection closes before it is sent.
-pub(super) const MAX_ATTEMPTS: usize = 2;
-
 /// A node's client for reaching other nodes.
 pub struct TcpTransport(Arc<ConnectionCache>);
 
-pub(super) struct ConnectionCache {
-    pub options: Options,
-    pub identity: LocalIdentity,
+struct ConnectionCache {
+    options: Options,
+    identity: LocalIdentity,
     /// The runtime that drives the connections which multi-threaded runtimes share. If the first caller's runtime did,
     /// statements that occupy its threads could delay heartbeats.
     runtime: Option<Handle>,
@@ -148,13 +146,9 @@ impl Transport for TcpTransport {
     }
 }
 
-pub(super) fn keeps_closing(address: &str) -> RpcError {
-    RpcError::unreachable(address, "the node keeps closing its connections")
-}
-
 impl ConnectionCache {
     /// Returns the connection to an address, opening it if necessary. Concurrent callers share one attempt.
-    pub async fn connection(self: &Arc<Self>, address: &str, class: TrafficClass) -> Result<Connection, RpcError> {
+    async fn connection(self: &Arc<Self>, address: &str, class: TrafficClass) -> Result<Connection, RpcError> {
         let connecting = {
             let table = self.table(class);
             let mut connections = table.lock();
@@ -190,7 +184,7 @@ impl ConnectionCache {
 
     /// Stops using the existing connections to an unresponsive node, on all event loops, because they may be dead.
     /// Later calls open new ones.
-    pub fn evict_connections(&self, address: &str) {
+    fn evict_connections(&self, address: &str) {
         for connections in self.all_tables() {
             let mut connections = connections.lock();
             if matches!(connections.get(address), Some(ConnectionSlot::Open(_))) {
@@ -233,5 +227,32 @@ impl ConnectionCache {
             !tasks.is_empty()
         });
         tasks.entry(address.to_owned()).or_default().push(task);
+    }
+}
+
+impl grpc::ConnectionSource for ConnectionCache {
+    fn codec(&self) -> Codec {
+        self.options.codec()
+    }
+
+    fn identity(&self) -> &LocalIdentity {
+        &self.identity
+    }
+
+    fn evict(&self, address: &str) {
+        self.evict_connections(address);
+    }
+
+    fn reconnect<'a>(
+        self: &'a Arc<Self>,
+        address: &'a str,
+        class: TrafficClass,
+    ) -> BoxFuture<'a, Result<grpc::Connection, RpcError>> {
+        Box::pin(async move {
+            match self.connection(address, class).await? {
+                Connection::Grpc(connection) => Ok(connection),
+                Connection::Framed(_) => Err(RpcError::unreachable(address, "the node has restarted")),
+            }
+        })
     }
 }

@@ -6,11 +6,14 @@
 //! Invariant: a connection without data streams never depends on the event loop.
 
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::transport::Service;
+use atoll_ports::transport::{RpcError, Service};
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+
+/// A request is retried once if its connection closes before it is sent.
+pub(super) const MAX_ATTEMPTS: usize = 2;
 
 /// The kind of a call: unary or streaming.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,4 +74,8 @@ impl StallDetector {
         }
         Ok(())
     }
+}
+
+pub(super) fn keeps_closing(address: &str) -> RpcError {
+    RpcError::unreachable(address, "the node keeps closing its connections")
 }

@@ -9,14 +9,13 @@
 
 use super::progress::Progress;
 use super::step::Step;
-use super::{Member, blocking, mismatch_error};
+use super::{Applier, Member, blocking, mismatch_error};
 use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant};
-use atoll_ports::group::{Applied, Blob, CommitMarker, LogHeader, LoggedCommit, Pieces};
+use atoll_ports::group::{Applied, Blob, LogHeader, LoggedCommit, Pieces};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_storage::Txn;
 use atoll_storage::kv::{Priority, Timing};
 use atoll_storage::log::{LogChange, StoredLog};
-use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,13 +29,6 @@ const TRIM_DELAY: Duration = Duration::from_secs(5);
 /// The longest times for which a load and a purge yield to statements. They delay reads from this member meanwhile.
 const MAX_LOAD_DELAY: Duration = Duration::from_secs(4);
 const MAX_PURGE_DELAY: Duration = Duration::from_secs(30);
-
-/// What the applier keeps between steps.
-#[derive(Default)]
-pub(super) struct Applier {
-    /// The markers that existed at the first step. A member that was copied from a leader has some of its markers.
-    inherited_markers: Option<HashSet<CommitMarker>>,
-}
 
 pub(super) fn spawn(member: &Arc<Member>) {
     let _runtime = member.workers.enter();

@@ -8,24 +8,22 @@ mod applier;
 mod progress;
 mod promise;
 mod rebuild;
+mod registry;
 mod step;
 #[cfg(test)]
 mod tests;
 
-use self::applier::Applier;
 use self::progress::Progress;
 use self::promise::Promise;
-use super::EmbeddedEngine;
+pub(super) use self::registry::Members;
 use super::member_keys::MemberKeys;
-use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId};
-use atoll_ports::group::{
-    Applied, Blob, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, TRANSFER_BYTES,
-};
+use super::storage::SiteStorage;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::group::{Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES};
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::HashSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,20 +34,11 @@ use tokio::task::JoinError;
 /// How long [`LogCommand::Apply`] waits for the applier.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fragment IDs from this one on are derived from other IDs, so no group has them.
-const FIRST_DERIVED_ID: u32 = 1 << 30;
-
-/// The members that have been used since the engine was created, until they are purged.
-pub(super) struct Members {
-    open: Mutex<BTreeMap<MemberId, Arc<Member>>>,
-    /// The runtime for long work, which would stall the event loop that receives the requests.
-    workers: Option<Handle>,
-}
-
-impl Members {
-    pub(super) fn new() -> Members {
-        Members { open: Mutex::default(), workers: Handle::try_current().ok() }
-    }
+/// What the applier keeps between steps.
+#[derive(Default)]
+struct Applier {
+    /// The markers that existed at the first step. A member that was copied from a leader has some of its markers.
+    inherited_markers: Option<HashSet<CommitMarker>>,
 }
 
 struct Member {
@@ -62,76 +51,6 @@ struct Member {
     /// Held while the applied position or the start of the log changes. It is taken after `seal_lock`.
     applier: AsyncMutex<Applier>,
     workers: Handle,
-}
-
-impl EmbeddedEngine {
-    /// See [`Site::member_log`](atoll_ports::site::Site::member_log). `epoch` is that of the cluster's coordinator.
-    pub(super) async fn serve_log(
-        self: &Arc<Self>,
-        id: MemberId,
-        epoch: u64,
-        request: LogRequest,
-    ) -> Result<LogResponse> {
-        self.check_online()?;
-        if matches!(request, LogRequest::Seal(_) | LogRequest::Fenced(..)) {
-            self.store.check_epoch(epoch)?;
-        }
-        let member = self.member(id)?;
-        match request {
-            LogRequest::Inspect => self.inspect_member(member).await,
-            LogRequest::Read { first, last } => {
-                let batches = blocking(move || member.read(first, last)).await?;
-                Ok(LogResponse::Batches(batches.into_iter().map(Blob).collect()))
-            }
-            LogRequest::Seal(fence) => {
-                member.seal(fence).await?;
-                self.inspect_member(member).await
-            }
-            LogRequest::Fenced(fence, command) => member.execute(fence, command).await.map(LogResponse::Done),
-        }
-    }
-
-    /// Removes a member's log and its state in the store, if `fragment` has the ID of a group.
-    pub(super) async fn purge_member(&self, site: SiteId, fragment: FragmentId, epoch: u64) -> Result<()> {
-        if fragment.0 >= FIRST_DERIVED_ID {
-            return Ok(());
-        }
-        let id = MemberId { group: SiteId(fragment.0), site };
-        let is_open = self.members.open.lock().contains_key(&id);
-        if !is_open && self.store.log().state(log_id(id)).is_none() {
-            // The log may have been lost.
-            return MemberKeys::new(self, id)?.purge(&self.store, epoch).await;
-        }
-        self.member(id)?.remove(epoch).await?;
-        self.members.open.lock().retain(|other, member| *other != id || !member.is_unused());
-        Ok(())
-    }
-
-    fn member(&self, id: MemberId) -> Result<Arc<Member>> {
-        let mut open = self.members.open.lock();
-        if let Some(member) = open.get(&id) {
-            return Ok(member.clone());
-        }
-        let keys = MemberKeys::new(self, id)?;
-        let applied = keys.applied(&self.store.begin(TxnOptions::default()))?;
-        let member = Arc::new(Member {
-            store: self.store.clone(),
-            id: log_id(id),
-            keys,
-            progress: watch::Sender::new(Progress { applied, ..Progress::default() }),
-            seal_lock: AsyncMutex::default(),
-            applier: AsyncMutex::default(),
-            workers: self.members.workers.clone().unwrap_or_else(Handle::current),
-        });
-        applier::spawn(&member);
-        open.insert(id, member.clone());
-        Ok(member)
-    }
-
-    async fn inspect_member(self: &Arc<Self>, member: Arc<Member>) -> Result<LogResponse> {
-        let engine = self.clone();
-        blocking(move || member.inspect(&engine)).await.map(LogResponse::State)
-    }
 }
 
 impl Member {
@@ -152,7 +71,7 @@ impl Member {
     }
 
     /// Blocks the calling thread.
-    fn inspect(&self, engine: &EmbeddedEngine) -> Result<LogState> {
+    fn inspect(&self, storage: &SiteStorage) -> Result<LogState> {
         // The applier and appends may be running. In this order, the position lies between the two ends of the log.
         let released = self.progress.borrow().released;
         let trimmed = self.log().trimmed.max(released);
@@ -167,7 +86,7 @@ impl Member {
             trimmed: trimmed.min(log.last),
             last: log.last,
             applied: self.keys.applied(&txn)?,
-            restore_count: engine.restore_count(&txn)?.map_or(0, i64::unsigned_abs),
+            restore_count: storage.restore_count(&txn)?.map_or(0, i64::unsigned_abs),
             has_table: table.next().transpose()?.is_some(),
         })
     }

@@ -3,10 +3,9 @@
 //! Invariant: the store is synced before the log is replaced or removed, so a crash never leaves a new log with old
 //! rows. Test: `rebuilt_member_skips_the_entries_in_its_copy`.
 
-use super::applier::Applier;
 use super::progress::Progress;
 use super::promise::Promise;
-use super::{Member, blocking, task_error};
+use super::{Applier, Member, blocking, task_error};
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Applied, Blob, Fence};
 use atoll_storage::kv::Priority;

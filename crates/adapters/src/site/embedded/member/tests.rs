@@ -1,8 +1,9 @@
 //! Tests of one member, with the test as its driver.
 
 use super::*;
-use atoll_model::{CommitTime, ParticipantId};
-use atoll_ports::group::{CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces};
+use crate::site::embedded::EmbeddedEngine;
+use atoll_model::{CommitTime, FragmentId, ParticipantId, SiteId};
+use atoll_ports::group::{CommitMarker, LogEntry, LogHeader, LogRequest, LogResponse, LoggedCommit, Pieces};
 use atoll_ports::site::PreparedName;
 use atoll_storage::StoreOptions;
 use atoll_storage::log::DIRECTORY;
@@ -33,7 +34,7 @@ impl Fixture {
     }
 
     async fn state(&self, request: LogRequest) -> Result<LogState> {
-        match self.0.serve_log(ID, 1, request).await? {
+        match self.0.members.serve_log(ID, 1, request).await? {
             LogResponse::State(state) => Ok(state),
             other => Err(Error::internal(format!("unexpected response {other:?}"))),
         }
@@ -41,7 +42,7 @@ impl Fixture {
 
     /// Returns the applied index.
     async fn run(&self, command: LogCommand) -> Result<u64> {
-        match self.0.serve_log(ID, 1, LogRequest::Fenced(FENCE, command)).await? {
+        match self.0.members.serve_log(ID, 1, LogRequest::Fenced(FENCE, command)).await? {
             LogResponse::Done(applied) => Ok(applied.index),
             other => Err(Error::internal(format!("unexpected response {other:?}"))),
         }
@@ -74,17 +75,17 @@ impl Fixture {
 
     /// Returns the rows and their recorded number, which shows if an entry was applied twice.
     fn rows(&self) -> Result<(Vec<u8>, u64)> {
-        let (space, txn) = (self.0.space(ID.site)?, self.0.store.begin(TxnOptions::default()));
+        let (space, txn) = (self.0.storage.space(ID.site)?, self.0.storage.store.begin(TxnOptions::default()));
         let mut rows = vec![];
         for row in 0..10 {
             rows.extend(txn.get(&space, &key(row))?.map(|_| row));
         }
-        Ok((rows, self.0.store.fragment_size(&space, FRAGMENT).rows))
+        Ok((rows, self.0.storage.store.fragment_size(&space, FRAGMENT).rows))
     }
 
     /// Returns an open transaction that inserts a row, and its piece.
     fn insert(&self, row: u8) -> Result<(Txn, Blob)> {
-        let (space, txn) = (self.0.space(ID.site)?, self.0.store.begin(TxnOptions::default()));
+        let (space, txn) = (self.0.storage.space(ID.site)?, self.0.storage.store.begin(TxnOptions::default()));
         txn.put(&space, &key(row), &[row])?;
         txn.record_size_change(&space, FRAGMENT, 1, 1);
         let (piece, _) = txn.export(&space, false).split_piece(usize::MAX)?;
@@ -104,7 +105,7 @@ impl Fixture {
     /// Returns the leader's open transaction that inserts a row.
     async fn marked_insert(&self, row: u8) -> Result<Txn> {
         let (txn, _) = self.insert(row)?;
-        self.0.member(ID)?.keys.mark(&txn, commit(row, ID.site).marker).await?;
+        self.0.members.member(ID)?.keys.mark(&txn, commit(row, ID.site).marker).await?;
         Ok(txn)
     }
 }
@@ -167,7 +168,7 @@ async fn only_committed_batches_are_applied_and_trimmed() -> TestResult {
     assert_eq!(error_kind(fixture.run(truncate(1)).await), Some(ErrorKind::DataCorrupted));
     fixture.run(truncate(3)).await?;
     fixture.run(LogCommand::Trim(3)).await?;
-    let member = fixture.0.member(ID)?;
+    let member = fixture.0.members.member(ID)?;
     applier::trim(&member).await?;
     assert_eq!(error_kind(member.read(2, 9)), Some(ErrorKind::DataCorrupted));
     assert_eq!(member.read(3, 9)?.into_iter().map(Blob).collect::<Vec<_>>(), batches[2..3]);
@@ -204,7 +205,7 @@ async fn leader_skips_only_the_entries_that_it_has_committed() -> TestResult {
     fixture.marked_insert(3).await?.commit().await?;
     fixture.append(1, fixture.insert_batches(3, ID.site)?).await?;
     fixture.run(LogCommand::Append { first: 4, batches: vec![], committed: 3 }).await?;
-    let member = fixture.0.member(ID)?;
+    let member = fixture.0.members.member(ID)?;
     let mut receiver = member.progress.subscribe();
     let waited = receiver.wait_for(|progress| !progress.can_apply()).await?.error.clone();
     assert_eq!(waited.map(|error| error.kind()), Some(ErrorKind::LockTimeout));
@@ -232,7 +233,7 @@ async fn prepared_parts_and_purges_are_applied_in_order() -> TestResult {
     assert_eq!(fixture.apply(2).await?, (vec![], 0));
     assert_eq!(fixture.apply(3).await?, (vec![1, 2], 2));
     assert_eq!(fixture.apply(6).await?, (vec![6], 1));
-    let member = fixture.0.member(ID)?;
+    let member = fixture.0.members.member(ID)?;
     assert!(member.keys.definitions(&member.begin())?.is_empty());
     Ok(())
 }
@@ -243,7 +244,7 @@ async fn rebuilt_member_skips_the_entries_in_its_copy() -> TestResult {
     let (donor, fixture) = (Fixture::create(donor_dir.path()).await?, Fixture::create(dir.path()).await?);
     donor.insert(1)?.0.commit().await?;
     donor.marked_insert(3).await?.commit().await?;
-    let source = donor.0.member(ID)?;
+    let source = donor.0.members.member(ID)?;
     let (copy, _) = source.keys.copy(&source.begin())?.split_piece(usize::MAX)?;
 
     fixture.append(1, vec![batch(1, &LogEntry::Abort(PreparedName::new("atoll_1")?))?]).await?;
@@ -290,7 +291,7 @@ async fn commits_of_one_batch_keep_their_own_times() -> TestResult {
     ];
     fixture.append(1, batches.into_iter().map(Blob::from).collect()).await?;
     assert_eq!(fixture.apply(3).await?, (vec![0, 1, 2, 3, 4, 5], 6));
-    let (member, txn) = (fixture.0.member(ID)?, fixture.0.store.begin(TxnOptions::default()));
+    let (member, txn) = (fixture.0.members.member(ID)?, fixture.0.storage.store.begin(TxnOptions::default()));
     assert!(member.keys.markers(&txn)?.is_empty());
     for time in 0..=5 {
         txn.read_at(CommitTime::at(time));

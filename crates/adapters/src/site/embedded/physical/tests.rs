@@ -66,11 +66,11 @@ async fn import(engine: &Arc<EmbeddedEngine>, pieces: Vec<Blob>) -> Result<Arc<d
 }
 
 async fn check_follower(engine: &Arc<EmbeddedEngine>, markers: &[CommitMarker]) -> Result<()> {
-    let (keys, txn) = (MemberKeys::new(engine, FOLLOWER)?, engine.store.begin(TxnOptions::default()));
+    let (keys, txn) = (MemberKeys::new(&engine.storage, FOLLOWER)?, engine.storage.store.begin(TxnOptions::default()));
     assert_eq!(keys.definitions(&txn)?, [(FRAGMENT, "t".to_owned())]);
     assert_eq!(keys.markers(&txn)?, markers);
     assert_eq!(keys.applied(&txn)?, None);
-    assert_eq!(engine.statistics(FOLLOWER.site, FRAGMENT).rows, 3);
+    assert_eq!(engine.storage.statistics(FOLLOWER.site, FRAGMENT).rows, 3);
     assert!(engine.site(FOLLOWER.site)?.read(&replica(FOLLOWER), &[Value::Int8(2)], &[0]).await?.is_some());
     Ok(())
 }
@@ -92,8 +92,8 @@ async fn import_recreates_rows_and_locks_without_the_marker() -> Result<()> {
 async fn copy_has_the_markers_but_not_the_position() -> Result<()> {
     let (_dir, engine) = open()?;
     export(&engine).await?.0.commit().await?;
-    let txn = engine.store.begin(TxnOptions::default());
-    MemberKeys::new(&engine, LEADER)?.set_applied(&txn, Some(Applied::default()))?;
+    let txn = engine.storage.store.begin(TxnOptions::default());
+    MemberKeys::new(&engine.storage, LEADER)?.set_applied(&txn, Some(Applied::default()))?;
     txn.commit().await?;
     let snapshot = engine.begin(BranchOptions::default(), 0);
     let pieces = pieces(&*snapshot, PhysicalRequest::Copy, PhysicalRequest::Copy).await?;
@@ -104,9 +104,9 @@ async fn copy_has_the_markers_but_not_the_position() -> Result<()> {
 #[tokio::test]
 async fn taking_a_marker_waits_for_its_branch() -> Result<()> {
     let (_dir, engine) = open()?;
-    let keys = MemberKeys::new(&engine, LEADER)?;
+    let keys = MemberKeys::new(&engine.storage, LEADER)?;
     for commits in [false, true] {
-        let (branch, applier) = (export(&engine).await?.0, engine.store.begin(TxnOptions::default()));
+        let (branch, applier) = (export(&engine).await?.0, engine.storage.store.begin(TxnOptions::default()));
         let mut taking = pin!(keys.take_marker(&applier, MARKER));
         assert!(taking.as_mut().now_or_never().is_none());
         if commits {
@@ -115,7 +115,7 @@ async fn taking_a_marker_waits_for_its_branch() -> Result<()> {
         branch.rollback();
         assert_eq!(taking.await?, commits);
         applier.commit().await?;
-        assert!(keys.markers(&engine.store.begin(TxnOptions::default()))?.is_empty());
+        assert!(keys.markers(&engine.storage.store.begin(TxnOptions::default()))?.is_empty());
     }
     Ok(())
 }

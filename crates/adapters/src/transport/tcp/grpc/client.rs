@@ -4,13 +4,13 @@ use super::call::decode_response;
 use super::streaming::{describe_receive_error, drain, error_chain, forward_incoming, outgoing_envelopes};
 use super::{CONNECTION_WINDOW, FRAME_BYTES};
 use crate::transport::sockets;
-use crate::transport::tcp::client::{ConnectionCache, MAX_ATTEMPTS, keeps_closing};
-use crate::transport::tcp::connection::Connection as AnyConnection;
-use crate::transport::tcp::envelope::Envelope;
-use crate::transport::tcp::traffic::{CallKind, TrafficClass, request_counter};
+use crate::transport::tcp::envelope::{Codec, Envelope};
+use crate::transport::tcp::identity::LocalIdentity;
+use crate::transport::tcp::traffic::{CallKind, MAX_ATTEMPTS, TrafficClass, keeps_closing, request_counter};
 use crate::transport::tcp::{Options, STREAM_WINDOW};
 use atoll_ports::transport::{RpcError, RpcStream, Service};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::http::uri::Authority;
@@ -24,6 +24,18 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tonic::Streaming;
 use tonic::body::Body;
+
+/// The cache that a connection came from, which replaces it if a request could not be sent.
+pub(in crate::transport::tcp) trait ConnectionSource: Send + Sync + 'static {
+    fn codec(&self) -> Codec;
+    fn identity(&self) -> &LocalIdentity;
+    fn evict(&self, address: &str);
+    fn reconnect<'a>(
+        self: &'a Arc<Self>,
+        address: &'a str,
+        class: TrafficClass,
+    ) -> BoxFuture<'a, Result<Connection, RpcError>>;
+}
 
 /// A connection to a node. Clones share it, and it closes when the last one is dropped.
 #[derive(Clone)]
@@ -66,14 +78,14 @@ impl Connection {
 
     pub async fn call(
         self,
-        connections: &Arc<ConnectionCache>,
+        connections: &Arc<impl ConnectionSource>,
         address: &str,
         service: Service,
         payload: Bytes,
     ) -> Result<Bytes, RpcError> {
-        let (class, codec) = (TrafficClass::of(service, CallKind::Unary), connections.options.codec());
+        let (class, codec) = (TrafficClass::of(service, CallKind::Unary), connections.codec());
         let payload = stream::once(ready(Envelope::Message(payload)));
-        let request = CallKind::Unary.request(&self.authority, service, &connections.identity, codec, payload);
+        let request = CallKind::Unary.request(&self.authority, service, connections.identity(), codec, payload);
         match self.send(connections, address, class, request).await?.message().await {
             Ok(Some(Envelope::Message(response))) => Ok(response),
             Ok(Some(Envelope::Error(error))) => Err(RpcError::Remote(error)),
@@ -86,7 +98,7 @@ impl Connection {
 
     pub fn open_stream(
         self,
-        connections: &Arc<ConnectionCache>,
+        connections: &Arc<impl ConnectionSource>,
         address: &str,
         service: Service,
         first_message: Bytes,
@@ -102,8 +114,8 @@ impl Connection {
             // This yields nothing, but keeps the HTTP/2 stream open while the local side is receiving.
             .chain(stream::once(receiver_closed).filter_map(|_| ready(None)))
             .take_until(send_closed);
-        let codec = connections.options.codec();
-        let request = CallKind::Streaming.request(&self.authority, service, &connections.identity, codec, envelopes);
+        let codec = connections.codec();
+        let request = CallKind::Streaming.request(&self.authority, service, connections.identity(), codec, envelopes);
         let (connections, address, to) = (connections.clone(), address.to_owned(), transport_end.outgoing);
         tokio::spawn(async move {
             let received = match self.send(&connections, &address, class, request).await {
@@ -131,7 +143,7 @@ impl Connection {
     /// retries on a new one.
     async fn send(
         mut self,
-        connections: &Arc<ConnectionCache>,
+        connections: &Arc<impl ConnectionSource>,
         address: &str,
         class: TrafficClass,
         mut request: Request<Body>,
@@ -140,7 +152,7 @@ impl Connection {
             match self.requests.try_send_request(request).await {
                 Ok(response) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
                     // Evict the connections, so that the next connection resolves the host name again.
-                    connections.evict_connections(address);
+                    connections.evict(address);
                     return Err(RpcError::unreachable(address, "the address belongs to another node"));
                 }
                 Ok(response) => return Ok(decode_response(response)),
@@ -149,10 +161,7 @@ impl Connection {
                     None => return Err(RpcError::no_response(address, error_chain(error.error()))),
                 },
             }
-            self = match connections.connection(address, class).await? {
-                AnyConnection::Grpc(connection) => connection,
-                AnyConnection::Framed(_) => return Err(RpcError::unreachable(address, "the node has restarted")),
-            };
+            self = connections.reconnect(address, class).await?;
         }
         Err(keeps_closing(address))
     }

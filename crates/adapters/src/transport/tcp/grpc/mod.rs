@@ -14,7 +14,7 @@ mod server;
 mod service;
 mod streaming;
 
-pub(super) use client::Connection;
+pub(super) use client::{Connection, ConnectionSource};
 pub(super) use server::serve;
 
 use super::{MAX_CALLS, STREAM_WINDOW};

@@ -1,0 +1,105 @@
+//! Opens the members of a node on first use, and passes requests to them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use atoll_model::{FragmentId, Result, SiteId};
+use atoll_ports::group::{Blob, LogRequest, LogResponse, MemberId};
+use atoll_storage::TxnOptions;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+
+use super::progress::Progress;
+use super::{Member, applier, blocking, log_id};
+use crate::site::embedded::member_keys::MemberKeys;
+use crate::site::embedded::storage::SiteStorage;
+
+/// Fragment IDs from this one on are derived from other IDs, so no group has them.
+const FIRST_DERIVED_ID: u32 = 1 << 30;
+
+/// The members that have been used since the engine was created, until they are purged.
+pub(in crate::site::embedded) struct Members {
+    storage: Arc<SiteStorage>,
+    pub(super) open: Mutex<BTreeMap<MemberId, Arc<Member>>>,
+    /// The runtime for long work, which would stall the event loop that receives the requests.
+    workers: Option<Handle>,
+}
+
+impl Members {
+    pub(in crate::site::embedded) fn new(storage: Arc<SiteStorage>) -> Members {
+        Members { storage, open: Mutex::default(), workers: Handle::try_current().ok() }
+    }
+
+    /// See [`Site::member_log`](atoll_ports::site::Site::member_log). `epoch` is that of the cluster's coordinator.
+    pub(in crate::site::embedded) async fn serve_log(
+        &self,
+        id: MemberId,
+        epoch: u64,
+        request: LogRequest,
+    ) -> Result<LogResponse> {
+        if matches!(request, LogRequest::Seal(_) | LogRequest::Fenced(..)) {
+            self.storage.store.check_epoch(epoch)?;
+        }
+        let member = self.member(id)?;
+        match request {
+            LogRequest::Inspect => self.inspect_member(member).await,
+            LogRequest::Read { first, last } => {
+                let batches = blocking(move || member.read(first, last)).await?;
+                Ok(LogResponse::Batches(batches.into_iter().map(Blob).collect()))
+            }
+            LogRequest::Seal(fence) => {
+                member.seal(fence).await?;
+                self.inspect_member(member).await
+            }
+            LogRequest::Fenced(fence, command) => member.execute(fence, command).await.map(LogResponse::Done),
+        }
+    }
+
+    /// Removes a member's log and its state in the store, if `fragment` has the ID of a group.
+    pub(in crate::site::embedded) async fn purge_member(
+        &self,
+        site: SiteId,
+        fragment: FragmentId,
+        epoch: u64,
+    ) -> Result<()> {
+        if fragment.0 >= FIRST_DERIVED_ID {
+            return Ok(());
+        }
+        let id = MemberId { group: SiteId(fragment.0), site };
+        let is_open = self.open.lock().contains_key(&id);
+        if !is_open && self.storage.store.log().state(log_id(id)).is_none() {
+            // The log may have been lost.
+            return MemberKeys::new(&self.storage, id)?.purge(&self.storage.store, epoch).await;
+        }
+        self.member(id)?.remove(epoch).await?;
+        self.open.lock().retain(|other, member| *other != id || !member.is_unused());
+        Ok(())
+    }
+
+    pub(super) fn member(&self, id: MemberId) -> Result<Arc<Member>> {
+        let mut open = self.open.lock();
+        if let Some(member) = open.get(&id) {
+            return Ok(member.clone());
+        }
+        let keys = MemberKeys::new(&self.storage, id)?;
+        let applied = keys.applied(&self.storage.store.begin(TxnOptions::default()))?;
+        let member = Arc::new(Member {
+            store: self.storage.store.clone(),
+            id: log_id(id),
+            keys,
+            progress: watch::Sender::new(Progress { applied, ..Progress::default() }),
+            seal_lock: AsyncMutex::default(),
+            applier: AsyncMutex::default(),
+            workers: self.workers.clone().unwrap_or_else(Handle::current),
+        });
+        applier::spawn(&member);
+        open.insert(id, member.clone());
+        Ok(member)
+    }
+
+    async fn inspect_member(&self, member: Arc<Member>) -> Result<LogResponse> {
+        let storage = self.storage.clone();
+        blocking(move || member.inspect(&storage)).await.map(LogResponse::State)
+    }
+}
