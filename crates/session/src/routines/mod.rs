@@ -18,8 +18,8 @@ pub(crate) use frame::TransactionControl;
 pub(crate) use results::{client_columns, client_rows};
 
 use crate::ddl;
-use crate::statement::StatementContext;
-use crate::statement::routines::{Compiled, PlanSlot, RoutineKey, RoutineRunner};
+use crate::statement::routines::{Compiled, PlanSlot, RoutineKey};
+use crate::statement::{RoutineRunner, SessionView, StatementContext};
 use atoll_model::{
     Error, ErrorKind, Privileges, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, Securable, TypeRef,
 };
@@ -44,10 +44,11 @@ pub(crate) struct Routines;
 impl RoutineRunner for Routines {
     fn function<'a>(
         &self,
-        cx: StatementContext,
+        view: SessionView,
         routine: &'a Routine,
         arguments: Vec<Datum>,
     ) -> BoxFuture<'a, Result<Vec<Datum>>> {
+        let cx = StatementContext::new(view);
         if catalog::function(routine.oid).is_some_and(built_in::uses_large_objects) {
             return Box::pin(async move {
                 // The frame has the role that the statement has set so far.
@@ -59,7 +60,8 @@ impl RoutineRunner for Routines {
         Box::pin(invoke(cx, routine, arguments, Caller::Statement))
     }
 
-    fn trigger<'a>(&self, cx: StatementContext, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
+    fn trigger<'a>(&self, view: SessionView, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
+        let cx = StatementContext::new(view);
         Box::pin(async move {
             let routine = routines::signature(&cx.definitions(), &*definition(&cx, call.function)?)?;
             let result = invoke(cx, &routine, Vec::new(), Caller::Trigger(&call)).await?;

@@ -5,6 +5,7 @@
 use super::timer::TransactionTimer;
 use super::transaction::{self, CurrentTransaction};
 use crate::privileges::AuthorizationContext;
+use crate::routines::Routines;
 use crate::services::idempotency::Transactions;
 use crate::settings::Settings;
 use crate::shared::{ActivityHandle, EngineShared};
@@ -231,6 +232,7 @@ impl TransactionBlock {
     /// Returns the context of a statement. `cursors` has the rows of `pg_cursors`.
     pub(super) fn context(&self, txn: Arc<dyn Transaction>, cursors: Vec<Row>) -> StatementContext {
         StatementContext::new(SessionView {
+            routines: &Routines,
             session: self.state.clone(),
             settings: self.settings.clone(),
             txn,

@@ -63,7 +63,7 @@ impl CallHost {
         call: &CallStatement,
     ) -> (Option<CallAnswer>, SequenceDraws) {
         let (started_at, deadline) = (tokio::time::Instant::now(), Arc::new(Mutex::new(None::<Instant>)));
-        let mut state = SessionState::new(shared, call.process_id, vec![], &Routines);
+        let mut state = SessionState::new(shared, call.process_id, vec![]);
         state.poll_deadline = Some(deadline.clone());
         let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
         let Some(runnable) = self.prepare(&cx, call) else { return (None, SequenceDraws::new()) };
@@ -91,6 +91,7 @@ impl CallHost {
         state.routine_cache = self.routines.get_with_by_ref(settings.identity(), Arc::default);
         state.sequences = Mutex::new(call.sequences.clone());
         Some(StatementContext::new(SessionView {
+            routines: &Routines,
             session: Arc::new(state),
             settings,
             txn,

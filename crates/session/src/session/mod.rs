@@ -33,7 +33,6 @@ pub(crate) use guest::CallHost;
 pub(crate) use parse::generated;
 
 use crate::privileges::SuperuserCache;
-use crate::routines::Routines;
 use crate::services::{blobs, idempotency};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
@@ -77,7 +76,7 @@ impl SqlSession {
         settings: Arc<Settings>,
         notices: Vec<Notice>,
     ) -> Self {
-        let block = TransactionBlock::new(SessionState::new(shared, process_id, notices, &Routines), settings);
+        let block = TransactionBlock::new(SessionState::new(shared, process_id, notices), settings);
         SqlSession {
             state: block.state.clone(),
             cursors: Cursors::new(block.state.clone()),

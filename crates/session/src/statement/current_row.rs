@@ -2,7 +2,6 @@
 //!
 //! Invariant: a statement gets the address of the latest version of the cursor's row, even if that has another key.
 
-use super::SessionState;
 use atoll_model::{Error, RelationId, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::types::Datum;
@@ -26,20 +25,13 @@ pub(crate) type SharedRow = Mutex<Result<Option<CurrentRow>>>;
 pub(crate) struct DeclaredRows(HashMap<String, Weak<SharedRow>>);
 
 impl DeclaredRows {
+    pub(super) fn get(&self, cursor: &str) -> Option<Arc<SharedRow>> {
+        self.0.get(cursor).and_then(Weak::upgrade)
+    }
+
     pub(crate) fn add(&mut self, cursor: &str, row: &Arc<SharedRow>) {
         self.0.retain(|_, other| other.strong_count() > 0);
         self.0.insert(cursor.to_owned(), Arc::downgrade(row));
-    }
-}
-
-impl SessionState {
-    /// Returns the row of a cursor that DECLARE or a routine has opened, if it is positioned on one.
-    pub(crate) fn current_row(&self, cursor: &str) -> Result<Option<CurrentRow>> {
-        let declared = self.declared_rows.lock().0.get(cursor).and_then(Weak::upgrade);
-        match declared {
-            Some(row) => row.lock().clone(),
-            None => Ok(self.routine_cursors.lock().get(cursor)?.current_row()),
-        }
     }
 }
 

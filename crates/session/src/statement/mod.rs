@@ -2,6 +2,7 @@
 //!
 //! Invariant: names are resolved in the transaction's current catalog, so a statement sees its own DDL.
 
+mod access;
 mod advisory;
 mod cancel;
 pub(crate) mod channels;
@@ -19,7 +20,7 @@ mod view;
 pub(crate) use cancel::{cancellable, interrupted};
 pub(crate) use pending::PendingSettings;
 pub(crate) use state::SessionState;
-pub(crate) use view::SessionView;
+pub(crate) use view::{RoutineRunner, SessionView};
 
 use crate::ddl::Binder;
 use crate::privileges::{self, AuthorizationContext};

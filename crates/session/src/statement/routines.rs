@@ -3,33 +3,17 @@
 //! Invariant: the cache holds the routines of one catalog. A plan is checked again before each use, because a routine
 //! can change the catalog, the role or the search path while it runs.
 
-use super::StatementContext;
 use crate::privileges::PrivilegeCheckCache;
-use atoll_model::{Catalog, DatabaseId, RelationId, Result};
-use atoll_query::access::TriggerCall;
+use atoll_model::{Catalog, DatabaseId, RelationId};
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
-use atoll_sql::algebra::Routine;
-use atoll_sql::types::{Datum, RowType};
-use futures::future::BoxFuture;
+use atoll_sql::types::RowType;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of routines, and of conversions, that a session caches.
 const MAX_ENTRIES: usize = 512;
-
-/// Runs routines for statements. It is a trait because routines in turn run statements.
-pub(crate) trait RoutineRunner: Sync {
-    fn function<'a>(
-        &self,
-        cx: StatementContext,
-        routine: &'a Routine,
-        arguments: Vec<Datum>,
-    ) -> BoxFuture<'a, Result<Vec<Datum>>>;
-
-    fn trigger<'a>(&self, cx: StatementContext, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
-}
 
 /// The plan of one statement of a routine.
 pub(crate) struct CachedPlan {

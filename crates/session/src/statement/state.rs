@@ -3,11 +3,11 @@
 //! Invariant: the state holds no result stream. A stream refers to the state, so that would be a reference cycle.
 
 use super::advisory::AdvisoryLocks;
-use super::current_row::DeclaredRows;
+use super::current_row::{CurrentRow, DeclaredRows};
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
 use super::routine_cursors::RoutineCursors;
-use super::routines::{RoutineCache, RoutineRunner};
+use super::routines::RoutineCache;
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
 use crate::stats::LockWaits;
@@ -41,7 +41,6 @@ pub(crate) struct SessionState {
     pub(crate) temporary: std::sync::OnceLock<TemporarySchema>,
     pub(crate) statements: Mutex<NamedStatements>,
     pub(crate) pending_settings: Mutex<PendingSettings>,
-    pub(super) routines: &'static dyn RoutineRunner,
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
     pub(crate) routine_cursors: Mutex<RoutineCursors>,
     pub(crate) declared_rows: Mutex<DeclaredRows>,
@@ -60,12 +59,7 @@ pub(crate) struct SessionState {
 }
 
 impl SessionState {
-    pub(crate) fn new(
-        shared: &Arc<EngineShared>,
-        process_id: i32,
-        notices: Vec<Notice>,
-        routines: &'static dyn RoutineRunner,
-    ) -> Self {
+    pub(crate) fn new(shared: &Arc<EngineShared>, process_id: i32, notices: Vec<Notice>) -> Self {
         SessionState {
             shared: shared.clone(),
             process_id,
@@ -78,7 +72,6 @@ impl SessionState {
             lock_waits: LockWaits::default(),
             statements: Mutex::default(),
             pending_settings: Mutex::default(),
-            routines,
             routine_cache: Arc::default(),
             routine_cursors: Mutex::default(),
             declared_rows: Mutex::default(),
@@ -152,5 +145,14 @@ impl SessionState {
     /// Forgets the values of `currval` and `lastval`.
     pub(crate) fn discard_sequences(&self) {
         *self.sequences.lock() = SequenceValues::default();
+    }
+
+    /// Returns the row of a cursor that DECLARE or a routine has opened, if it is positioned on one.
+    pub(crate) fn current_row(&self, cursor: &str) -> Result<Option<CurrentRow>> {
+        let declared = self.declared_rows.lock().get(cursor);
+        match declared {
+            Some(row) => row.lock().clone(),
+            None => Ok(self.routine_cursors.lock().get(cursor)?.current_row()),
+        }
     }
 }

@@ -1,30 +1,29 @@
 //! The session state that functions such as `now()` and `current_setting(…)` can access.
-//!
-//! Invariant: an operation on a sequence, a table or another session checks the privileges of the current role.
 
-use super::large_objects::LargeObjectStore;
-use super::locate::locate;
-use super::{SessionState, StatementContext, current_row};
-use crate::batch_plan;
-use crate::privileges::{self, AuthorizationContext};
-use crate::settings::{self, Settings};
+use super::SessionState;
+use crate::privileges::AuthorizationContext;
+use crate::settings::Settings;
 use crate::shared::EngineShared;
-use atoll_model::{
-    Consumer, Error, ErrorKind, FragmentId, Privileges, READ_ALL_STATS_ROLE, RelationId, Result, Row,
-    SIGNAL_BACKEND_ROLE, Securable, Sequence, SiteId, Table,
-};
+use atoll_model::{Result, Row};
 use atoll_ports::cluster::Transaction;
-use atoll_ports::mailbox::Mailbox;
-use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
-use atoll_query::access::{
-    AdvisoryCall, RandomGenerator, SessionAccess, SettingDescription, StatementTotals, Totals, TriggerCall,
-};
-use atoll_sql::algebra::RoutineCall;
+use atoll_query::access::TriggerCall;
+use atoll_sql::algebra::Routine;
 use atoll_sql::types::Datum;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::fmt;
 use std::sync::Arc;
+
+/// Runs routines for statements. It is a trait because routines in turn run statements.
+pub(crate) trait RoutineRunner: Sync {
+    fn function<'a>(
+        &self,
+        view: SessionView,
+        routine: &'a Routine,
+        arguments: Vec<Datum>,
+    ) -> BoxFuture<'a, Result<Vec<Datum>>>;
+
+    fn trigger<'a>(&self, view: SessionView, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
+}
 
 /// One statement's view of its session.
 #[derive(Clone)]
@@ -44,6 +43,7 @@ pub(crate) struct SessionView {
     pub(crate) savepoints: usize,
     /// Rows of `pg_cursors`.
     pub(crate) cursors: Vec<Row>,
+    pub(crate) routines: &'static dyn RoutineRunner,
 }
 
 impl fmt::Debug for SessionView {
@@ -53,377 +53,15 @@ impl fmt::Debug for SessionView {
 }
 
 impl SessionView {
-    fn shared(&self) -> &EngineShared {
+    pub(super) fn shared(&self) -> &EngineShared {
         &self.session.shared
     }
 
-    fn role(&self) -> &str {
+    pub(super) fn role(&self) -> &str {
         &self.settings.identity().current_user
     }
 
     pub(super) fn authorization_context(&self) -> AuthorizationContext {
         AuthorizationContext::new(self.txn.catalog(), self.txn.latest_catalog())
-    }
-
-    fn sees_database_of(&self, auth: &AuthorizationContext, relation: RelationId) -> bool {
-        let (database, _) = auth.catalog_for(relation).objects().location_of(Securable::Relation(relation));
-        atoll_query::schema::sees_database(auth.current(), self.settings.identity(), database)
-    }
-
-    /// Returns a setting's effective value. For some settings, this comes from the session clock (used for leaderless
-    /// tables) or the transaction's mode instead of the stored value.
-    fn effective_setting(&self, name: &str, value: &str) -> String {
-        let clock_value = settings::clock_setting(name, &self.session.clock, &*self.shared().cluster);
-        // A shipped call does not carry the clock, and is declined when it ends.
-        let clock_value = clock_value.filter(|_| self.txn.require_own_node().is_ok());
-        clock_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
-    }
-
-    fn set_role(&self, role: Option<&str>, local: bool) -> Result<String> {
-        if self.settings.has_fixed_role() {
-            let message = "cannot set parameter \"role\" within security-definer function";
-            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
-        }
-        let (auth, user) = (self.authorization_context(), &*self.settings.identity().session_user);
-        privileges::check_set_role(auth.current(), user, role)?;
-        let is_superuser = if auth.current().roles().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
-        let (role, mut pending) = (role.unwrap_or("none"), self.session.pending_settings.lock());
-        pending.push("role", Some(role.into()), local, &self.settings);
-        pending.push("is_superuser", Some(is_superuser.into()), local, &self.settings);
-        Ok(role.into())
-    }
-
-    /// Checks that the transaction may change a sequence.
-    fn check_writable(&self, sequence: &Sequence, function: &str) -> Result<()> {
-        if !self.txn.options().read_only || self.txn.catalog().schemas().is_temporary(sequence.name.schema()) {
-            return Ok(());
-        }
-        Err(Error::new(
-            ErrorKind::ReadOnlyTransaction,
-            format!("cannot execute {function}() in a read-only transaction"),
-        ))
-    }
-
-    fn check_sequence_privilege(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
-        privileges::check_sequence_access(&self.authorization_context(), self.role(), sequence, any_of)
-    }
-}
-
-impl SessionAccess for SessionView {
-    fn process_id(&self) -> i32 {
-        self.session.process_id
-    }
-
-    fn transaction_id(&self) -> u64 {
-        *self.session.reported_transaction.lock().insert(self.txn.id())
-    }
-
-    fn assigned_transaction_id(&self) -> Option<u64> {
-        let is_reported = *self.session.reported_transaction.lock() == Some(self.txn.id());
-        (is_reported || self.txn.has_writes()).then(|| self.transaction_id())
-    }
-
-    fn current_query(&self) -> Option<Arc<str>> {
-        self.shared().sessions.query_of(self.session.process_id)
-    }
-
-    fn transaction_start(&self) -> i64 {
-        self.transaction_start
-    }
-
-    fn server_start(&self) -> Option<i64> {
-        LocalMonitor::resources(self.shared()).started_at
-    }
-
-    fn setting(&self, name: &str) -> Option<String> {
-        if let Some(value) =
-            self.session.pending_settings.lock().value_since(self.settings_version, name, &self.settings)
-        {
-            return Some(value);
-        }
-        self.settings.get(name).ok().map(|value| self.effective_setting(name, value))
-    }
-
-    fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String> {
-        if name.eq_ignore_ascii_case("role") {
-            return self.set_role(value.filter(|role| *role != "none"), local);
-        }
-        let mut validated = self.settings.as_ref().clone();
-        self.session.pending_settings.lock().apply_since(self.settings_version, &mut validated);
-        validated.set(name, value)?;
-        if settings::mode(&self.txn.options(), name).is_some_and(|mode| validated.get(name).ok() != Some(mode)) {
-            let message = format!("parameter \"{name}\" must be set before any query");
-            return Err(Error::new(ErrorKind::ActiveTransaction, message));
-        }
-        // The session clock is not stored with the settings.
-        let value = if name.eq_ignore_ascii_case(settings::SESSION_CLOCK) {
-            value.map(str::to_owned)
-        } else {
-            // A default is validated like any other value, so that a function cannot reset the role.
-            let value = validated.get(name)?.to_owned();
-            validated.set(name, Some(&value))?;
-            Some(value)
-        };
-        self.session.pending_settings.lock().push(name, value.clone(), local, &self.settings);
-        Ok(value.unwrap_or_default())
-    }
-
-    fn settings(&self) -> Vec<SettingDescription> {
-        self.settings
-            .all()
-            .map(|(name, value)| self.settings.describe(name, &self.effective_setting(name, value)))
-            .collect()
-    }
-
-    fn may_select(&self, table: RelationId) -> bool {
-        let auth = self.authorization_context();
-        let granted = auth.current().security().privileges_of(self.role(), Securable::Relation(table));
-        granted.contains(Privileges::SELECT)
-            && !auth.current().security().is_row_security_active(table, self.role())
-            && self.sees_database_of(&auth, table)
-    }
-
-    fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess> {
-        let (auth, mut view) = (self.authorization_context(), self.clone());
-        let owner = auth.catalog_for(table).security().owner_of(table);
-        Arc::make_mut(&mut view.settings).act_as(owner, auth.current().roles().is_superuser(owner));
-        Arc::new(view)
-    }
-
-    fn in_transaction(&self, txn: Arc<dyn Transaction>) -> Arc<dyn SessionAccess> {
-        Arc::new(SessionView { txn, ..self.clone() })
-    }
-
-    fn export_snapshot(&self) -> BoxFuture<'_, Result<String>> {
-        Box::pin(async move {
-            if self.savepoints > 0 {
-                return Err(Error::new(ErrorKind::ActiveTransaction, "cannot export a snapshot from a subtransaction"));
-            }
-            Ok(self.txn.export_snapshot().await?.to_string())
-        })
-    }
-
-    fn is_restricted(&self) -> bool {
-        self.settings.restricted_to().is_some()
-    }
-
-    fn trigger_depth(&self) -> usize {
-        self.session.nesting.trigger_depth()
-    }
-
-    fn prepared_statements(&self) -> Vec<Row> {
-        self.session.statements.lock().rows()
-    }
-
-    fn cursors(&self) -> Vec<Row> {
-        self.cursors.clone()
-    }
-
-    fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum> {
-        let (row, catalog) = (self.session.current_row(cursor)?, self.txn.catalog());
-        current_row::address(cursor, row, Some(table), catalog.relation_name(table).map_or("", |name| name.as_str()))
-    }
-
-    fn monitor(&self) -> Arc<dyn Monitor> {
-        self.shared().cluster.monitor()
-    }
-
-    fn can_monitor(&self, user: &str) -> bool {
-        let auth = self.authorization_context();
-        let (catalog, role) = (auth.current(), self.role());
-        catalog.security().is_administrator(role) || catalog.security().has_privileges_of_role(role, user)
-    }
-
-    fn sees_activity_of(&self, user: &str) -> bool {
-        self.can_monitor(user)
-            || self
-                .authorization_context()
-                .current()
-                .security()
-                .has_privileges_of_role(self.role(), READ_ALL_STATS_ROLE)
-    }
-
-    fn can_signal(&self, user: &str) -> bool {
-        let auth = self.authorization_context();
-        let catalog = auth.current();
-        self.can_monitor(user)
-            || (catalog.security().has_privileges_of_role(self.role(), SIGNAL_BACKEND_ROLE)
-                && !catalog.roles().is_superuser(user))
-    }
-
-    fn notify(&self, channel: &str, payload: &str) -> Result<()> {
-        super::channels::notify(self, channel, payload)
-    }
-
-    fn mailbox(&self) -> &Mailbox {
-        &self.session.mailbox
-    }
-
-    fn statements(&self) -> Vec<StatementTotals> {
-        self.shared().statement_stats.statements(|user| self.sees_activity_of(user))
-    }
-
-    fn history(&self) -> Vec<HistoryPeriod> {
-        self.shared().statement_stats.history.periods(atoll_model::clock::now())
-    }
-
-    fn endpoint_stats(&self, endpoint: RelationId) -> Totals {
-        self.shared().statement_stats.endpoint_totals(endpoint)
-    }
-
-    fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
-        self.shared().statement_stats.replica_totals(fragment, site)
-    }
-
-    fn cached_results(&self) -> Vec<Row> {
-        self.shared().result_cache.entries(|user| self.can_monitor(user))
-    }
-
-    fn locate<'a>(&'a self, name: &'a str, key: &'a [&'a str]) -> BoxFuture<'a, Result<Option<String>>> {
-        Box::pin(async move {
-            let catalog = self.txn.catalog();
-            let table = catalog
-                .table(
-                    atoll_query::names::SearchPath::new(&self.txn.catalog(), self.settings.identity())
-                        .displayed(&self.txn.catalog(), name),
-                )
-                .filter(|table| self.sees_database_of(&self.authorization_context(), table.id))
-                .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
-            // The result reveals whether the row exists, so SELECT is required.
-            privileges::check_relation(&self.authorization_context(), self.role(), &table.name, Privileges::SELECT)?;
-            if !self.may_select(table.id) {
-                return Err(Error::unsupported("atoll.locate is not supported with row-level security"));
-            }
-            let position = locate(&*self.txn, table, key, &self.settings.identity().zone).await?;
-            Ok(position.map(|position| table.fragments[position].name.clone()))
-        })
-    }
-
-    fn reset_statement_stats(&self) -> Result<()> {
-        privileges::check_administrator(self.authorization_context().current(), self.role(), "reset statistics")?;
-        self.shared().statement_stats.clear();
-        Ok(())
-    }
-
-    fn cache(&self) -> Row {
-        self.shared().result_cache.stats_row()
-    }
-
-    fn clear_cache(&self) -> Result<()> {
-        privileges::check_administrator(self.authorization_context().current(), self.role(), "clear the cache")?;
-        self.shared().result_cache.clear();
-        Ok(())
-    }
-
-    fn backup_view(&self, view: atoll_query::access::BackupView) -> BoxFuture<'_, Result<Vec<Row>>> {
-        let is_superuser = self.authorization_context().current().roles().is_superuser(self.role());
-        async move { if is_superuser { crate::backups::views::rows(self.shared(), view).await } else { Ok(vec![]) } }
-            .boxed()
-    }
-
-    fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64 {
-        self.shared().cluster.sites().statistics(table, fragment).bytes
-    }
-
-    fn consumer_batching(&self, consumer: &Consumer) -> bool {
-        batch_plan::is_batched(&self.shared().definitions(&self.txn.catalog()), consumer)
-    }
-
-    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>> {
-        self.session.routines.function(StatementContext::new(self.clone()), &call.routine, arguments)
-    }
-
-    fn call_trigger<'a>(&'a self, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
-        self.session.routines.trigger(StatementContext::new(self.clone()), call)
-    }
-
-    fn query_large_objects(&self, sql: &'static str, parameter: i64) -> BoxFuture<'_, Result<Vec<Vec<Datum>>>> {
-        let cx = StatementContext::new(self.clone());
-        Box::pin(async move { LargeObjectStore::new(&cx).query(sql, &[Datum::Int8(parameter)]).await })
-    }
-
-    fn random(&self) -> &Arc<RandomGenerator> {
-        &self.session.random
-    }
-
-    fn advance_sequence<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>> {
-        Box::pin(async move {
-            self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
-            self.check_writable(sequence, "nextval")?;
-            self.txn.lock_sequence(sequence.id).await?;
-            let value = self.session.draw_values(sequence.id, 1).await?;
-            self.record_sequence_value(sequence.id, value);
-            Ok(value)
-        })
-    }
-
-    fn last_allocated<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<Option<i64>>> {
-        Box::pin(async move {
-            self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::SELECT))?;
-            let (value, is_called) = self.shared().cluster.sequences().sequence_position(sequence.id).await?;
-            Ok(is_called.then_some(value))
-        })
-    }
-
-    fn draw_values(&self, sequence: RelationId, count: u32) -> BoxFuture<'_, Result<i64>> {
-        Box::pin(self.session.draw_values(sequence, count))
-    }
-
-    fn require_own_node(&self) -> Result<()> {
-        self.txn.require_own_node()
-    }
-
-    fn record_sequence_value(&self, sequence: RelationId, value: i64) {
-        let mut values = self.session.sequences.lock();
-        values.by_sequence.insert(sequence, value);
-        values.last = Some(sequence);
-    }
-
-    fn current_value(&self, sequence: &Sequence) -> Result<i64> {
-        self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::SELECT))?;
-        self.session.sequences.lock().by_sequence.get(&sequence.id).copied().ok_or_else(|| {
-            Error::new(
-                ErrorKind::NotInPrerequisiteState,
-                format!("currval of sequence \"{}\" is not yet defined in this session", sequence.name),
-            )
-        })
-    }
-
-    fn last_value(&self) -> Result<i64> {
-        let values = self.session.sequences.lock();
-        values
-            .last
-            .filter(|sequence| self.txn.catalog().sequences().contains_key(sequence))
-            .and_then(|sequence| values.by_sequence.get(&sequence).copied())
-            .ok_or_else(|| Error::new(ErrorKind::NotInPrerequisiteState, "lastval is not yet defined in this session"))
-    }
-
-    fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
-            self.check_writable(sequence, "setval")?;
-            self.session.draws.lock().clear();
-            self.shared().cluster.sequences().set_sequence(sequence.id, value, called).await?;
-            if called {
-                self.session.sequences.lock().by_sequence.insert(sequence.id, value);
-            }
-            Ok(())
-        })
-    }
-
-    fn resolve_transaction<'a>(&'a self, name: &'a str, commit: bool) -> BoxFuture<'a, Result<u64>> {
-        Box::pin(async move {
-            privileges::check_administrator(
-                self.authorization_context().current(),
-                self.role(),
-                "resolve transactions",
-            )?;
-            self.shared().cluster.maintenance().resolve(name, commit).await
-        })
-    }
-
-    fn advisory(&self, call: AdvisoryCall) -> BoxFuture<'_, Result<bool>> {
-        let call = call.in_database(self.settings.identity().database);
-        self.session.advisory.call(call, self.savepoints, self.settings.lock_timeout()).boxed()
     }
 }

@@ -3,6 +3,7 @@
 //! Invariants: a change applies to all fragments of a table, with or without ONLY. As in PostgreSQL, the actions run in
 //! passes rather than in the order of the statement, and each sees the effects of the earlier ones.
 
+use super::add_column;
 use super::column_type::{self, TypeChange};
 use super::{alter_column, alter_constraint, alter_options, not_null, partition, partition_member};
 use crate::ddl::admin::{cascade, rename};
@@ -208,7 +209,7 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
         TableAction::DropConstraint { name, if_exists: true, .. } if !table.has_constraint(name) => {
             skip("00000", "constraint", name, "does not exist")
         }
-        TableAction::AddColumn { column, .. } => alter_column::add_column(binder, table, column, bound),
+        TableAction::AddColumn { column, .. } => add_column::add_column(binder, table, column, bound),
         TableAction::DropColumn { name, cascade, .. } => {
             let column = [object::column(binder.catalog, table.id, name)?];
             // If CASCADE would not help, as for a partition key, report that instead of the dependents.

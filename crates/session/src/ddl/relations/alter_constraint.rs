@@ -2,7 +2,7 @@
 //!
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
-use super::{alter_options, not_null, partition_member};
+use super::{alter_column, alter_options, not_null, partition_member};
 use crate::ddl::clauses::validation;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;
@@ -14,7 +14,7 @@ use atoll_model::{
     choose_name,
 };
 use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{Constraint, ConstraintAttributes, ConstraintKind};
+use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintAttributes, ConstraintKind};
 
 /// Looks up a constraint.
 pub(super) fn find(table: &Table, name: &str) -> Result<ObjectId> {
@@ -38,7 +38,7 @@ pub(super) fn add(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     if let ConstraintKind::NotNullColumn(name) = &syntax.kind {
-        return not_null::add(binder, table, fragment, syntax, name, bound);
+        return add_not_null(binder, table, fragment, syntax, name, bound);
     }
     if let Some(change) = not_null::naming(binder, syntax, column) {
         bound.alter(table, change);
@@ -179,5 +179,30 @@ pub(super) fn set_deferral(
         table,
         TableChange::SetDeferral { name: name.to_owned(), deferral: table_constraint::deferral(attributes) },
     );
+    Ok(())
+}
+
+/// Binds `ADD NOT NULL name`. Plans rely on a column's NOT NULL, so one that exempts some rows becomes a CHECK.
+pub(super) fn add_not_null(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: Option<&str>,
+    syntax: &Constraint,
+    name: &str,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    column::find(table, name)?;
+    if syntax.attributes.not_valid || fragment.is_some() {
+        let default = || choose_name(&table.name, name, "not_null", |name| table.has_constraint(name));
+        let expr = &build::is_not_null(build::column(name));
+        let check =
+            TableConstraint::Check { name: Some(syntax.name.as_deref().map_or_else(default, str::to_owned)), expr };
+        let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
+        return add_resolved(binder, table, fragment, check, validator, bound);
+    }
+    alter_column::alter_column(binder, table, name, &ColumnAction::SetNotNull, bound)?;
+    if let Some(change) = not_null::naming(binder, syntax, None) {
+        bound.alter(table, change);
+    }
     Ok(())
 }

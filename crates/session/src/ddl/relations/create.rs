@@ -137,7 +137,7 @@ fn constrain_fragment(
         match (&constraint.kind, name.map(|name| column::find(table, name)).transpose()?) {
             (ConstraintKind::NotNull, Some(own)) if own.not_null => {}
             (ConstraintKind::NotNull, Some(own)) => {
-                not_null::add(&binder, table, Some(fragment), constraint, &own.name, &mut bound)?;
+                alter_constraint::add_not_null(&binder, table, Some(fragment), constraint, &own.name, &mut bound)?;
             }
             _ => alter_constraint::add(&binder, table, Some(fragment), constraint, name, &mut bound)?,
         }

@@ -1,5 +1,6 @@
 //! Binds the statements that create and alter tables, partitions, topics and views.
 
+mod add_column;
 pub(super) mod alter;
 mod alter_column;
 mod alter_constraint;

@@ -3,13 +3,9 @@
 //! Invariant: only a name that was written is recorded, and any other constraint with that name hides it. Migrations
 //! for PostgreSQL 15 drop CHECK constraints that have the names that PostgreSQL 18 would generate.
 
-use super::{alter_column, alter_constraint};
-use crate::ddl::table_parts::column;
-use crate::ddl::table_parts::table_constraint::TableConstraint;
-use crate::ddl::{Binder, BoundDdl};
-use atoll_model::{Error, ErrorKind, NewTable, Result, Table, TableChange, choose_name};
-use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintKind};
+use crate::ddl::Binder;
+use atoll_model::{Error, ErrorKind, NewTable, Result, Table, TableChange};
+use atoll_sql::syntax::tree::{Constraint, ConstraintKind};
 
 /// Returns the column whose NOT NULL constraint has this name.
 pub(super) fn column_of<'t>(table: &'t Table, name: &str) -> Option<&'t str> {
@@ -35,30 +31,5 @@ pub(super) fn declare(table: &mut NewTable, name: &str) -> Result<()> {
         return Err(Error::new(ErrorKind::UndefinedColumn, message));
     };
     column.not_null = true;
-    Ok(())
-}
-
-/// Binds `ADD NOT NULL name`. Plans rely on a column's NOT NULL, so one that exempts some rows becomes a CHECK.
-pub(super) fn add(
-    binder: &Binder<'_>,
-    table: &Table,
-    fragment: Option<&str>,
-    syntax: &Constraint,
-    name: &str,
-    bound: &mut BoundDdl,
-) -> Result<()> {
-    column::find(table, name)?;
-    if syntax.attributes.not_valid || fragment.is_some() {
-        let default = || choose_name(&table.name, name, "not_null", |name| table.has_constraint(name));
-        let expr = &build::is_not_null(build::column(name));
-        let check =
-            TableConstraint::Check { name: Some(syntax.name.as_deref().map_or_else(default, str::to_owned)), expr };
-        let validator = (!syntax.attributes.not_valid).then_some(&*binder.identity.current_user);
-        return alter_constraint::add_resolved(binder, table, fragment, check, validator, bound);
-    }
-    alter_column::alter_column(binder, table, name, &ColumnAction::SetNotNull, bound)?;
-    if let Some(change) = naming(binder, syntax, None) {
-        bound.alter(table, change);
-    }
     Ok(())
 }
