@@ -6,6 +6,7 @@
 //! servers under test are child processes of the running executable, so this crate links no part of the server.
 
 mod analytics;
+mod args;
 mod backup;
 mod copy;
 mod endpoints;
@@ -26,69 +27,23 @@ mod report;
 mod reports;
 mod scale;
 mod servers;
+mod site_setup;
 mod sites;
 mod tpcb;
 mod tpcds;
 mod tpch;
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use atoll_cli::term;
-use clap::{Args, ValueEnum};
+use clap::ValueEnum as _;
 use futures::future::LocalBoxFuture;
 
+pub use args::BenchArgs;
+use args::Benchmark;
 pub use error::BenchError;
 pub use servers::Server;
-
-/// Arguments of `atoll bench`.
-#[derive(Args, Debug)]
-pub struct BenchArgs {
-    /// The benchmark to run
-    #[arg(value_enum)]
-    what: Benchmark,
-    /// Number of rounds per measurement
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Duration of each pgbench or sysbench round in seconds
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
-    seconds: u32,
-    /// The pgbench scale factor: 100,000 accounts per unit
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pgbench_scale: u32,
-    /// The TPC-H scale factor: 1 is about 1 GB
-    #[arg(long, default_value_t = 0.1, value_name = "N")]
-    tpch_scale: f64,
-    /// Run TPC-H on this many nodes, and compare their CPU time with a standalone server's
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=32))]
-    tpch_nodes: Option<u8>,
-    /// The TPC-DS scale factor: 1 is about 1 GB
-    #[arg(long, default_value_t = 0.1, value_name = "N")]
-    tpcds_scale: f64,
-    /// The scale factor of `reports`: 1 is a million rows
-    #[arg(long, default_value_t = 1.0, value_name = "N")]
-    reports_scale: f64,
-    /// The scale factor for the demo's reads: 1 is a million rows
-    #[arg(long, default_value_t = 1.0, value_name = "N")]
-    copy_scale: f64,
-    /// The directory of PostgreSQL's programs [default: version 15 under /usr/lib/postgresql, or else the newest]
-    #[arg(long, value_name = "DIR")]
-    pg_bin: Option<PathBuf>,
-    /// The etcd executable; without it, `quorum` omits the etcd results
-    #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
-    etcd: PathBuf,
-    /// The garage executable, built with K2V; without it, `leaderless` omits the Garage results
-    #[arg(long, default_value = "garage", value_name = "PROGRAM")]
-    garage: PathBuf,
-    /// Duration of the node outage in `leaderless`, in seconds
-    #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    outage_seconds: u32,
-    #[command(flatten)]
-    analytics: analytics::AnalyticsArgs,
-    #[command(flatten)]
-    oltp: oltp::OltpArgs,
-}
 
 /// Information about the executable and its machine.
 #[derive(Clone, Copy, Debug)]
@@ -103,47 +58,6 @@ pub struct Host {
 /// results.
 const NOT_OPTIMIZED: &str = "Warning: this is not an optimized build, so these results say nothing about Atoll's speed. \
     Use `cargo run --release -- bench`.";
-
-/// A benchmark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Benchmark {
-    /// All benchmarks except `oltp` and `tpcds`
-    All,
-    /// Point reads and TPC-B with PostgreSQL's own pgbench
-    Pgbench,
-    /// pgbench, sysbench and TPC-C on a standalone server and on clusters, compared with replicated PostgreSQL
-    Oltp,
-    /// Typical web queries that read a few rows of three small tables, on one site and on three
-    Everyday,
-    /// COPY of the demo's reads
-    Copy,
-    /// Backup and restore of TPC-H, compared with pg_dump and pg_restore, and pgbench with the change log
-    Backup,
-    /// An event consumer, compared with a hand-written one
-    Events,
-    /// A consumer from Kafka into PostgreSQL, compared with a hand-written one
-    Kafka,
-    /// Endpoints, compared with POST /query and with a web service in front of PostgreSQL
-    Endpoints,
-    /// Point reads with and without statistics, metrics and the console
-    Watching,
-    /// The 22 queries of TPC-H, also compared with DuckDB
-    Tpch,
-    /// The 99 queries of TPC-DS, from DuckDB's generator
-    Tpcds,
-    /// The dashboard and reporting queries of a shop, by CPU time, also compared with DuckDB
-    Reports,
-    /// Atoll over two PostgreSQL servers, compared with one server and with postgres_fdw over both
-    Sites,
-    /// Point reads through the nodes of a cluster, compared with a standalone server
-    Nodes,
-    /// Clusters of 3, 6 and 12 nodes: the share of the busiest node, and the requests for each transaction
-    Scale,
-    /// Replica groups: writes compared with etcd, failover time, and Cabinet compared with majority quorums
-    Quorum,
-    /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
-    Leaderless,
-}
 
 /// Runs the benchmarks.
 // The code of an `async fn` is generated in the crate that polls it. Boxing the future keeps that work in this crate.

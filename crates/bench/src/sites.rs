@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use atoll_cli::client::{Client, QueryResult, Target};
+use atoll_cli::client::QueryResult;
 use atoll_cli::news::{Scale, Table as News};
 use atoll_cli::term;
 
@@ -17,6 +17,7 @@ use super::pgbench::{self, Layout, Options, vacuum_and_checkpoint};
 use super::report::{Table, median, ratio};
 use super::servers::Server;
 use super::tpcb;
+use crate::site_setup::{FRAGMENTS, ONE_SITE, connect, run_all, vacuum};
 
 const TABLES: &str = include_str!("sites/tables.sql");
 const ATOLL: &str = include_str!("sites/atoll.sql");
@@ -34,10 +35,6 @@ const VARIANTS: [(&str, &str, &str); 2] = [
          ALTER DATABASE fdw_tuned SET enable_partitionwise_join = on;",
     ),
 ];
-
-/// Table placements to compare with a single server: on that server, and fragmented over both.
-pub const ONE_SITE: &str = "WITH (sites = 'a')";
-pub const FRAGMENTS: &str = "WITH (fragments = 2, sites = 'a, b')";
 
 /// Runs the external database benchmarks. `scale` is the size of the demo data, where 1 is a million rows in the table
 /// `reads`.
@@ -88,14 +85,6 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
         upper_bound,
         copy_results.with_title("COPY into two PostgreSQL servers vs. one"),
     ])
-}
-
-/// Runs VACUUM ANALYZE on the servers after a load.
-pub async fn vacuum(sites: [&Server; 2]) -> Result<(), BenchError> {
-    for server in sites {
-        run_all(&mut connect(server, "site").await?, "VACUUM ANALYZE").await?;
-    }
-    Ok(())
 }
 
 /// Compares the queries on Atoll and on `postgres_fdw`, which runs in a database of server `a`.
@@ -173,18 +162,6 @@ declarative partitions. The tuned variant adds fetch_size 10000, async_capable, 
 and partitionwise joins and aggregates."
     ));
     Ok(table)
-}
-
-async fn connect(server: &Server, database: &str) -> Result<Client, BenchError> {
-    Ok(Target::parse(&server.url(database))?.connect().await?)
-}
-
-async fn run_all(client: &mut Client, sql: &str) -> Result<(), BenchError> {
-    let lines: Vec<&str> = sql.lines().filter(|line| !line.starts_with("--")).collect();
-    for statement in lines.join("\n").split(';').filter(|s| !s.trim().is_empty()) {
-        client.query(statement).await?;
-    }
-    Ok(())
 }
 
 /// Returns the queries, each named by the comment before it.

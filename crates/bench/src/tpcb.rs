@@ -9,7 +9,7 @@ use super::BenchError;
 use super::pgbench::{self, Layout, Options, TPC_B, fill_tables, tables_by_branch};
 use super::report::Table;
 use super::servers::Server;
-use super::sites::{FRAGMENTS, ONE_SITE, vacuum};
+use crate::site_setup::{FRAGMENTS, ONE_SITE, vacuum};
 
 const STANDARD_SCRIPT: &str = include_str!("sites/tpcb.sql");
 

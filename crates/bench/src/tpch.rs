@@ -10,10 +10,10 @@ use tpchgen::generators::{
     RegionGenerator, SupplierGenerator,
 };
 
-use super::BenchArgs;
 use super::analytics::{self, Data, Engine, Lines, Measure, Workload};
 use super::report::Table;
 use super::servers::Server;
+use crate::args::BenchArgs;
 use crate::error::BenchError;
 
 const SCHEMA: &str = include_str!("tpch/schema.sql");

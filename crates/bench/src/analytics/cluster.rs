@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use super::results::{Row, are_permutations, difference};
 use super::workload::{LOADED, Workload, prepare};
 use super::{Data, Engine, load};
-use crate::BenchArgs;
+use crate::args::BenchArgs;
 use crate::error::BenchError;
 use crate::local_cluster::{check_count, retry_until_ok, spread_new_tables, wait_for_default_groups};
 use crate::report::Table;

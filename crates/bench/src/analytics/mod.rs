@@ -14,9 +14,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
-
-use crate::BenchArgs;
+use crate::args::{AnalyticsArgs, BenchArgs, Part};
 use crate::error::BenchError;
 use crate::report::Table;
 use crate::servers::Server;
@@ -33,30 +31,6 @@ const ROWS_PER_UPDATE: u32 = 50;
 /// The fraction of `--seconds` for which a query is repeated to measure its CPU time.
 const CPU_ROUND_DIVISOR: u32 = 20;
 
-/// The options of `tpch`, `tpcds` and `reports`.
-#[derive(Args, Debug)]
-#[command(next_help_heading = "Options of tpch, tpcds and reports")]
-pub struct AnalyticsArgs {
-    /// The parts to leave out
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "PARTS")]
-    skip: Vec<Part>,
-    /// The numbers of the queries to run [default: all]
-    #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
-    queries: Vec<usize>,
-    /// Keep the databases in this directory, and reuse those that it has
-    #[arg(long, value_name = "DIR")]
-    keep: Option<PathBuf>,
-    /// Create the secondary indexes after loading the rows
-    #[arg(long)]
-    indexes_last: bool,
-    /// The seconds after which Atoll and PostgreSQL cancel a query
-    #[arg(long, default_value_t = 60, value_name = "N")]
-    query_timeout: u32,
-    /// A Python with the packages duckdb and, for `tpcds`, duckdb-extension-tpcds
-    #[arg(long, default_value = "python3", value_name = "PROGRAM")]
-    pub python: PathBuf,
-}
-
 impl AnalyticsArgs {
     /// Returns the directory for the databases of a workload.
     fn root(&self, workload: &Workload, temporary: &Path) -> Result<PathBuf, BenchError> {
@@ -68,14 +42,6 @@ impl AnalyticsArgs {
             (1..).zip(&workload.queries).filter(|(n, _)| self.queries.is_empty() || self.queries.contains(n));
         selected.map(|(_, query)| query.clone()).collect()
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
-    Postgres,
-    Duckdb,
-    Restart,
-    Updates,
 }
 
 /// Runs a workload on servers of its own.

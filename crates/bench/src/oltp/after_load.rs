@@ -11,8 +11,7 @@ use super::deployment::Deployment;
 use super::results::ReadsAfterLoad;
 use super::tools::Tools;
 use super::usage;
-use super::workload::Workload;
-use crate::BenchArgs;
+use crate::args::{BenchArgs, Workload};
 use crate::error::BenchError;
 
 /// The longest run. A longer one would mostly measure the time after the background work.

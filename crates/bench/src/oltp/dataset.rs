@@ -2,7 +2,7 @@
 //!
 //! Invariant: each condition holds after any number of complete transactions at READ COMMITTED.
 
-use crate::BenchArgs;
+use crate::args::BenchArgs;
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::query_values;
 use crate::servers::Server;

@@ -4,29 +4,11 @@
 
 use std::path::Path;
 
-use clap::ValueEnum;
-
 use super::dataset::Dataset;
+use crate::args::Target;
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{check_count, query_values, retry_until_ok, start_default_cluster, start_spread_cluster};
 use crate::servers::Server;
-
-/// A system, and the server to which its clients connect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Target {
-    /// One PostgreSQL server
-    Postgres,
-    /// PostgreSQL with two standbys, one of which must confirm each commit
-    PostgresReplicated,
-    /// A standalone Atoll server
-    Standalone,
-    /// Three nodes with default settings, and clients at the node that leads the tables
-    Leader,
-    /// The same cluster, and clients at another node
-    Follower,
-    /// Three nodes, and 12 fragments per table over all groups
-    Sharded,
-}
 
 impl Target {
     pub(super) fn system(self) -> System {

@@ -12,56 +12,24 @@ mod tools;
 mod usage;
 mod workload;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use atoll_cli::term;
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 
-use crate::BenchArgs;
+use crate::args::{BenchArgs, Target, Workload};
 use crate::error::BenchError;
 use crate::pgbench::vacuum_and_checkpoint;
 use dataset::Dataset;
-use deployment::{Deployment, System, Target};
+use deployment::{Deployment, System};
 use results::{Load, Report, Round, SystemResults};
 use tools::Tools;
 use usage::Meter;
-use workload::Workload;
 
 /// The duration of the unmeasured run that precedes the rounds of a workload.
 const WARM_UP_SECONDS: u32 = 1;
 /// The longest measurement of an idle deployment.
 const MAX_IDLE_SECONDS: u32 = 5;
-
-/// The options of `oltp`.
-#[derive(Args, Debug)]
-#[command(next_help_heading = "Options of oltp")]
-pub struct OltpArgs {
-    /// The targets to measure [default: all]
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
-    targets: Vec<Target>,
-    /// The workloads to run [default: all]
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
-    workloads: Vec<Workload>,
-    /// Measure DDL with 10 and 2,000 tables, even if --workloads is given
-    #[arg(long)]
-    ddl: bool,
-    /// The rows in each of sysbench's two tables
-    #[arg(long, default_value_t = 50_000, value_name = "N", value_parser = clap::value_parser!(u32).range(100..))]
-    sysbench_rows: u32,
-    /// The number of TPC-C warehouses
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
-    warehouses: u32,
-    /// The longest wait for background work after a load, in seconds
-    #[arg(long, default_value_t = 60, value_name = "N")]
-    settle_seconds: u32,
-    /// The sysbench executable; without it, only the pgbench workloads run
-    #[arg(long, default_value = "sysbench", value_name = "PROGRAM")]
-    sysbench: PathBuf,
-    /// A checkout of Percona-Lab/sysbench-tpcc; without it, TPC-C is skipped
-    #[arg(long, value_name = "DIR")]
-    tpcc: Option<PathBuf>,
-}
 
 /// Runs the benchmark. Returns the results as Markdown, and false if a system failed or nothing could run.
 pub async fn run(args: &BenchArgs, memory: u64) -> Result<(String, bool), BenchError> {

@@ -9,11 +9,10 @@ use clap::ValueEnum;
 
 use super::dataset::Dataset;
 use super::ddl::{Latencies, STATEMENTS};
-use super::deployment::{System, Target};
+use super::deployment::System;
 use super::tools::Outcome;
 use super::usage::Usage;
-use super::workload::Workload;
-use crate::BenchArgs;
+use crate::args::{BenchArgs, Target, Workload};
 use crate::error::BenchError;
 use crate::report::{Table, median, ratio};
 

@@ -12,10 +12,10 @@ use tempfile::TempDir;
 
 use super::dataset::{Dataset, SYSBENCH_TABLES};
 use super::deployment::System;
-use super::workload::Workload;
+use crate::args::{BenchArgs, Workload};
 use crate::error::{BenchError, unexpected};
+use crate::pgbench;
 use crate::servers::{Server, postgres_bin};
-use crate::{BenchArgs, pgbench};
 
 const TPCC_WRAPPER: &str = "wrapper.lua";
 

@@ -1,23 +1,7 @@
 //! The workloads of the OLTP benchmark.
 
-use clap::ValueEnum;
-
 use super::dataset::Dataset;
-
-/// A workload. Those of one dataset are adjacent, with the read-only one first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Workload {
-    /// pgbench -S
-    Select,
-    /// pgbench's TPC-B script
-    Tpcb,
-    /// sysbench oltp_read_only
-    ReadOnly,
-    /// sysbench oltp_read_write
-    ReadWrite,
-    /// sysbench-tpcc
-    Tpcc,
-}
+use crate::args::Workload;
 
 impl Workload {
     pub(super) fn dataset(self) -> Dataset {

@@ -4,19 +4,25 @@
 //! - Scans read the catalog, which the statement does not change. Writes go to a copy of the table's heap.
 //! - A scan follows every hint of its request exactly, so that a wrong hint changes the result.
 
+use super::catalog::Definition;
 use super::functions;
 use super::heap::{self, Heap};
 use super::scope::Scope;
 use atoll_macros::dyn_async;
-use atoll_model::Result;
-use atoll_sql::algebra::{Order, Table, UniqueKey};
+use atoll_model::{Error, Result};
+use atoll_sql::algebra::{Order, Plan, Table, UniqueKey};
 use atoll_sql::catalog::Function;
-use atoll_sql::eval::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
+use atoll_sql::eval::{
+    Backend, Execution, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+};
 use atoll_sql::functions::Environment;
-use atoll_sql::types::Datum;
+use atoll_sql::syntax::tree::Expr;
+use atoll_sql::types::{Datum, Type};
+use futures::executor::block_on;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
 pub(super) struct StatementBackend<'a> {
     scope: &'a Scope<'a>,
@@ -139,5 +145,33 @@ impl TableRows for Rows {
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         Ok(std::mem::take(&mut self.rows))
+    }
+}
+
+impl Scope<'_> {
+    /// Runs a plan once for each list of parameters, and returns all result rows.
+    pub fn run(&mut self, plan: &Plan, parameter_lists: &[Vec<Datum>]) -> Result<Vec<Vec<Datum>>> {
+        let mut backend = StatementBackend::new(self);
+        let mut rows = Vec::new();
+        for parameters in parameter_lists {
+            let mut execution = Execution::new(plan, parameters, &mut backend, &*self)?;
+            while let Some(row) = block_on(execution.next_row())? {
+                self.check_interrupt()?;
+                rows.push(row);
+            }
+        }
+        let changes = backend.into_changes();
+        for (oid, heap) in changes {
+            let table = Arc::clone(self.catalog.get(oid)?.table()?.0);
+            self.catalog.redefine(oid, Definition::Table(table, Arc::new(heap)));
+        }
+        Ok(rows)
+    }
+
+    /// Evaluates an expression of the client's request, and converts it as for an assignment to `ty`.
+    pub fn evaluate(&mut self, expr: &Expr, ty: &Type) -> Result<Datum> {
+        let plan = self.context().value(expr, ty)?;
+        let value = self.run(&plan, &[Vec::new()])?.into_iter().flatten().next();
+        value.ok_or_else(|| Error::internal("an expression produced no value"))
     }
 }

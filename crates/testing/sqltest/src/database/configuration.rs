@@ -1,11 +1,12 @@
 //! The configuration parameters of a session.
 
-use super::unsupported;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::{DateStyle, IntervalStyle, Settings, TimeZone};
 use std::mem;
+
+use super::rejection::unsupported;
 
 /// The Boolean parameter that makes the database apply [`atoll_sql::algebra::Plan::optimize`]. The default is on.
 pub const OPTIMIZE_SETTING: &str = "atoll.optimize";

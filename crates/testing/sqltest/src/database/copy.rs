@@ -3,8 +3,10 @@
 //! Invariant: each row is stored by a bound INSERT, so it gets the same defaults and checks.
 
 use super::catalog::qualified_name;
+use super::names;
+use super::rejection::{reject, unsupported};
 use super::scope::Scope;
-use super::{CopyInput, Output, names, reject, unsupported};
+use super::session::{CopyInput, Output};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Column, ColumnDefault, Table};
 use atoll_sql::functions::Environment;

@@ -3,8 +3,10 @@
 //! Invariant: no remaining object uses or is owned by a dropped one.
 
 use super::catalog::{Definition, Object, SYSTEM_SCHEMA, TEMPORARY_SCHEMA};
+use super::rejection::{reject, unsupported};
 use super::scope::Scope;
-use super::{Output, index, names, reject, unsupported};
+use super::session::Output;
+use super::{index, names};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, QualifiedName};
 use std::collections::BTreeSet;

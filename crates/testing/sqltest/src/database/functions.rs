@@ -32,7 +32,7 @@ pub(super) fn lookup(function: &Function) -> Option<SessionFunction> {
 }
 
 pub(super) fn call(scope: &Scope<'_>, function: &Function, arguments: &[Datum]) -> Result<Datum> {
-    let code = lookup(function).ok_or_else(|| super::unsupported(&format!("function {function:?}")))?;
+    let code = lookup(function).ok_or_else(|| super::rejection::unsupported(&format!("function {function:?}")))?;
     code(scope, arguments)
 }
 

@@ -4,9 +4,10 @@
 
 use super::catalog::{Definition, qualified_name};
 use super::heap::Heap;
+use super::names;
+use super::rejection::{reject, unsupported};
 use super::scope::Scope;
 use super::table_builder::require_ordered;
-use super::{names, reject, unsupported};
 use atoll_model::Result;
 use atoll_sql::algebra::{Table, UniqueKey};
 use atoll_sql::functions::Environment;

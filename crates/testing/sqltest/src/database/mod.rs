@@ -9,119 +9,35 @@ mod backend;
 mod catalog;
 mod configuration;
 mod copy;
+mod create_sequence;
 mod dispatch;
 mod drop;
+mod execute;
 mod functions;
 mod heap;
 mod index;
 mod names;
+mod rejection;
 mod scope;
+mod select_into;
 mod sequence;
+mod session;
 mod table;
 mod table_builder;
 mod transaction;
 mod view;
 
-use atoll_e2e::rng::Rng;
-use atoll_model::{Error, ErrorKind, Result, clock};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::tree::{Name, Statement};
-use atoll_sql::types::{Datum, Field, Settings, TimestampTz, Type};
-use catalog::Catalog;
-use configuration::Configuration;
-use parking_lot::Mutex;
+use atoll_sql::syntax::tree::Statement;
+use atoll_sql::types::{Datum, Settings, TimestampTz};
 use scope::Scope;
-use std::collections::HashMap;
+use session::{Session, State, current_time};
 use std::sync::Arc;
 use transaction::Transaction;
 
 pub use configuration::OPTIMIZE_SETTING;
-
-/// Returns all data of a COPY FROM STDIN. The argument is the number of columns.
-pub type CopyInput<'a> = &'a mut dyn FnMut(usize) -> Result<Vec<u8>>;
-
-/// The result of a statement.
-#[derive(Debug)]
-pub struct Output {
-    /// The columns, if the statement returns rows.
-    pub columns: Option<Vec<Field>>,
-    /// The rows.
-    pub rows: Vec<Vec<Datum>>,
-    /// The command tag. It is empty for an empty statement.
-    pub tag: String,
-}
-
-impl Output {
-    fn command(tag: impl Into<String>) -> Self {
-        Output { columns: None, rows: Vec::new(), tag: tag.into() }
-    }
-}
-
-/// A statement that is ready to run. It is bound again for each execution.
-#[derive(Debug)]
-pub struct Prepared {
-    text: Arc<str>,
-    statement: Option<Statement>,
-    declared_types: Vec<Option<TypeId>>,
-    /// The types of the parameters.
-    pub parameters: Vec<Type>,
-    /// The result columns, if the statement was prepared by [`Database::prepare`] and returns rows.
-    pub columns: Option<Vec<Field>>,
-}
-
-impl Prepared {
-    /// Wraps a statement without parameters that was parsed from `text`. `None` is the empty statement.
-    pub fn new(text: Arc<str>, statement: Option<Statement>) -> Self {
-        Prepared { text, statement, declared_types: Vec::new(), parameters: Vec::new(), columns: None }
-    }
-}
-
-/// Everything that a rollback restores. Cloning it copies no tables.
-#[derive(Clone, Default)]
-struct State {
-    catalog: Catalog,
-    configuration: Configuration,
-    /// The configuration without the effects of SET LOCAL.
-    session_configuration: Configuration,
-}
-
-/// The state of a session that a rollback does not restore.
-struct Session {
-    user: Name,
-    database: Name,
-    prepared: Mutex<HashMap<Name, Arc<Prepared>>>,
-    /// The result of `currval` for each sequence.
-    sequence_values: Mutex<HashMap<u32, i64>>,
-    random: Mutex<Rng>,
-}
-
-impl Session {
-    fn new(user: &str, database: &str) -> Self {
-        Session {
-            user: user.into(),
-            database: database.into(),
-            prepared: Mutex::default(),
-            sequence_values: Mutex::default(),
-            random: Mutex::new(Rng::new(rand::random())),
-        }
-    }
-
-    fn prepared(&self, name: &str) -> Result<Arc<Prepared>> {
-        self.prepared.lock().get(name).cloned().ok_or_else(|| {
-            Error::new(ErrorKind::InvalidStatementName, format!("prepared statement \"{name}\" does not exist"))
-        })
-    }
-
-    fn add_prepared(&self, name: &str, prepared: Prepared) -> Result<()> {
-        let mut statements = self.prepared.lock();
-        if !name.is_empty() && statements.contains_key(name) {
-            let message = format!("prepared statement \"{name}\" already exists");
-            return Err(Error::new(ErrorKind::DuplicatePrepared, message));
-        }
-        statements.insert(name.into(), Arc::new(prepared));
-        Ok(())
-    }
-}
+pub use session::{CopyInput, Output, Prepared};
 
 /// A database with its current session.
 ///
@@ -200,7 +116,7 @@ impl Database {
         }
         let mut scope = self.scope(&prepared.text);
         let output = match statement {
-            Statement::Dml(_) => dispatch::run_prepared(&mut scope, prepared, parameters)?,
+            Statement::Dml(_) => execute::run_prepared(&mut scope, prepared, parameters)?,
             _ => dispatch::run_utility(&mut scope, statement, input)?,
         };
         let state = scope.into_state();
@@ -229,19 +145,13 @@ impl Database {
     }
 
     fn scope<'a>(&'a self, text: &'a str) -> Scope<'a> {
-        Scope::new(self.transaction.state.clone(), &self.session, text, self.settings(), self.statement_time)
+        Scope::new(
+            self.transaction.state.clone(),
+            &self.session,
+            text,
+            self.settings(),
+            self.statement_time,
+            |function| functions::lookup(function).is_some(),
+        )
     }
-}
-
-fn current_time() -> TimestampTz {
-    TimestampTz::from_unix_micros(clock::now())
-}
-
-/// Returns 0A000 for the first feature that is used.
-fn reject(features: &[(bool, &str)]) -> Result<()> {
-    features.iter().find(|(is_used, _)| *is_used).map_or(Ok(()), |(_, feature)| Err(unsupported(feature)))
-}
-
-fn unsupported(feature: &str) -> Error {
-    Error::unsupported(format!("{feature} is not supported by the test database"))
 }

@@ -1,20 +1,18 @@
 //! The snapshot on which one statement works, and its connection to the binder and the evaluator.
 
-use super::backend::StatementBackend;
 use super::catalog::{Catalog, Definition, TEMPORARY_SCHEMA};
 use super::configuration::Configuration;
-use super::{Session, State, current_time, functions, unsupported};
+use super::rejection::unsupported;
+use super::session::{Session, State, current_time};
 use atoll_e2e::rng::Rng;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{self, Plan, Table};
 use atoll_sql::bind::{Context, Extensions, Schema};
 use atoll_sql::catalog::{Function, TypeId};
-use atoll_sql::eval::Execution;
 use atoll_sql::functions::Environment;
 use atoll_sql::syntax;
-use atoll_sql::syntax::tree::{Dml, Expr, Name, Statement};
-use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
-use futures::executor::block_on;
+use atoll_sql::syntax::tree::{Dml, Name, Statement};
+use atoll_sql::types::{Settings, TimestampTz};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +27,7 @@ pub(super) struct Scope<'a> {
     search_path: Vec<Name>,
     statement_time: TimestampTz,
     deadline: Option<Instant>,
+    has_function: fn(&Function) -> bool,
 }
 
 impl<'a> Scope<'a> {
@@ -38,6 +37,7 @@ impl<'a> Scope<'a> {
         text: &'a str,
         settings: Settings,
         statement_time: TimestampTz,
+        has_function: fn(&Function) -> bool,
     ) -> Self {
         let State { catalog, configuration, session_configuration } = state;
         let timeout = u64::from(configuration.timeout_millis);
@@ -56,6 +56,7 @@ impl<'a> Scope<'a> {
             search_path,
             statement_time,
             deadline,
+            has_function,
         }
     }
 
@@ -99,32 +100,6 @@ impl<'a> Scope<'a> {
         };
         self.bind(sql, &statement, parameters).map_err(Error::without_position)
     }
-
-    /// Runs a plan once for each list of parameters, and returns all result rows.
-    pub fn run(&mut self, plan: &Plan, parameter_lists: &[Vec<Datum>]) -> Result<Vec<Vec<Datum>>> {
-        let mut backend = StatementBackend::new(self);
-        let mut rows = Vec::new();
-        for parameters in parameter_lists {
-            let mut execution = Execution::new(plan, parameters, &mut backend, &*self)?;
-            while let Some(row) = block_on(execution.next_row())? {
-                self.check_interrupt()?;
-                rows.push(row);
-            }
-        }
-        let changes = backend.into_changes();
-        for (oid, heap) in changes {
-            let table = Arc::clone(self.catalog.get(oid)?.table()?.0);
-            self.catalog.redefine(oid, Definition::Table(table, Arc::new(heap)));
-        }
-        Ok(rows)
-    }
-
-    /// Evaluates an expression of the client's request, and converts it as for an assignment to `ty`.
-    pub fn evaluate(&mut self, expr: &Expr, ty: &Type) -> Result<Datum> {
-        let plan = self.context().value(expr, ty)?;
-        let value = self.run(&plan, &[Vec::new()])?.into_iter().flatten().next();
-        value.ok_or_else(|| Error::internal("an expression produced no value"))
-    }
 }
 
 impl Schema for Scope<'_> {
@@ -148,7 +123,7 @@ impl Schema for Scope<'_> {
     }
 
     fn has_session_function(&self, function: &Function) -> bool {
-        functions::lookup(function).is_some()
+        (self.has_function)(function)
     }
 
     fn definition_settings(&self) -> Option<&Settings> {

@@ -2,15 +2,13 @@
 //!
 //! Invariant: all snapshots share a sequence's position, so a rollback does not return values to it.
 
-use super::catalog::Definition;
-use super::scope::Scope;
-use super::{names, unsupported};
+use super::rejection::unsupported;
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_sql::bind::Context;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::tree::{CreateSequence, SequenceOption};
+use atoll_sql::syntax::tree::SequenceOption;
 use parking_lot::Mutex;
 use std::mem;
-use std::sync::Arc;
 
 pub(super) struct Sequence {
     increment: i64,
@@ -24,14 +22,14 @@ pub(super) struct Sequence {
 
 impl Sequence {
     /// Creates a sequence whose type is `ty`, unless the options name another.
-    pub fn new(scope: &Scope<'_>, mut ty: TypeId, options: &[SequenceOption]) -> Result<Sequence> {
+    pub fn new(context: Context<'_>, mut ty: TypeId, options: &[SequenceOption]) -> Result<Sequence> {
         let (mut increment, mut minimum, mut maximum, mut start, mut cycle) = (1, None, None, None, false);
         for (index, option) in options.iter().enumerate() {
             if options[..index].iter().any(|earlier| mem::discriminant(earlier) == mem::discriminant(option)) {
                 return Err(Error::new(ErrorKind::Syntax, "conflicting or redundant options"));
             }
             match option {
-                SequenceOption::As(name) => ty = scope.context().type_name(name)?.id,
+                SequenceOption::As(name) => ty = context.type_name(name)?.id,
                 SequenceOption::Increment(value) => increment = *value,
                 SequenceOption::MinValue(value) => minimum = *value,
                 SequenceOption::MaxValue(value) => maximum = *value,
@@ -108,15 +106,4 @@ impl Sequence {
     fn contains(&self, value: i64) -> bool {
         (self.minimum..=self.maximum).contains(&value)
     }
-}
-
-/// Runs CREATE SEQUENCE.
-pub(super) fn create(scope: &mut Scope<'_>, statement: &CreateSequence) -> Result<()> {
-    let schema = names::schema_for(scope, &statement.name, statement.persistence)?;
-    if statement.if_not_exists && scope.catalog.find(&schema, &statement.name.name).is_some() {
-        return Ok(());
-    }
-    let sequence = Sequence::new(scope, TypeId::INT8, &statement.options)?;
-    scope.catalog.add(&schema, statement.name.name.clone(), Definition::Sequence(Arc::new(sequence)), None)?;
-    Ok(())
 }

@@ -1,17 +1,19 @@
 //! CREATE TABLE, SELECT INTO, ALTER TABLE and TRUNCATE.
 
 use super::catalog::{Definition, qualified_name};
+use super::rejection::{reject, unsupported};
 use super::scope::Scope;
+use super::select_into::add_result_columns;
+use super::session::Output;
 use super::table_builder::{NewKey, TableBuilder};
-use super::{Output, dispatch, names, reject, unsupported};
+use super::{execute, names};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Column, ColumnDefault};
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::{
-    AlterTable, ColumnDefinition, Constraint, ConstraintKind, CreateTable, Dml, LikeOption, Name, ObjectKind, OnCommit,
-    QualifiedName, SelectInto, TableAction, TableElement, TableQuery, TableReference, TableSource,
+    AlterTable, ColumnDefinition, Constraint, ConstraintKind, CreateTable, Dml, LikeOption, ObjectKind, OnCommit,
+    QualifiedName, TableAction, TableElement, TableQuery, TableReference, TableSource,
 };
-use atoll_sql::types::{Datum, Field};
 use std::sync::Arc;
 
 pub(super) fn create(scope: &mut Scope<'_>, statement: &CreateTable) -> Result<Output> {
@@ -50,11 +52,11 @@ fn create_from_query(scope: &mut Scope<'_>, mut builder: TableBuilder, query: &T
             let plan = scope.bind(scope.text, &Dml::Query(source.clone()), &[])?;
             reject(&[(!plan.parameters.is_empty(), "a parameter in CREATE TABLE AS")])?;
             let rows = if query.with_data { scope.run(&plan, &[Vec::new()])? } else { Vec::new() };
-            (dispatch::result_columns(&plan), rows)
+            (execute::result_columns(&plan), rows)
         }
         TableSource::Execute(execute) => {
             reject(&[(!query.with_data, "EXECUTE with NO DATA")])?;
-            let output = dispatch::run_execute(scope, execute)?;
+            let output = execute::run_execute(scope, execute)?;
             (output.columns.filter(|_| output.tag.starts_with("SELECT")), output.rows)
         }
     };
@@ -64,31 +66,6 @@ fn create_from_query(scope: &mut Scope<'_>, mut builder: TableBuilder, query: &T
     let tag = if query.with_data { format!("SELECT {}", rows.len()) } else { "CREATE TABLE AS".to_owned() };
     builder.finish(scope, rows)?;
     Ok(Output::command(tag))
-}
-
-/// Stores the result of SELECT INTO.
-pub(super) fn select_into(
-    scope: &mut Scope<'_>,
-    into: &SelectInto,
-    columns: Vec<Field>,
-    rows: Vec<Vec<Datum>>,
-) -> Result<()> {
-    let schema = names::schema_for(scope, &into.table, into.persistence)?;
-    let mut builder = TableBuilder::create(scope.catalog.allocate_oid(), schema, into.table.name.clone());
-    add_result_columns(&mut builder, columns, &[])?;
-    builder.finish(scope, rows)
-}
-
-/// Adds the columns of a query's result. The first ones are renamed to `aliases`.
-pub(super) fn add_result_columns(builder: &mut TableBuilder, columns: Vec<Field>, aliases: &[Name]) -> Result<()> {
-    if aliases.len() > columns.len() {
-        return Err(Error::new(ErrorKind::Syntax, "too many column names were specified"));
-    }
-    for (index, Field { name, ty }) in columns.into_iter().enumerate() {
-        let name = aliases.get(index).cloned().unwrap_or(name);
-        builder.push_column(Column { name, ty, not_null: false, default: None, collation: None })?;
-    }
-    Ok(())
 }
 
 /// Applies a LIKE clause.

@@ -4,9 +4,10 @@
 
 use super::catalog::{Definition, Object, qualified_name};
 use super::heap::Heap;
+use super::rejection::{reject, unsupported};
 use super::scope::Scope;
 use super::sequence::Sequence;
-use super::{functions, names, reject, unsupported};
+use super::{functions, names};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Column, ColumnDefault, ExprKind, Modify, Relation, Table, UniqueKey};
 use atoll_sql::catalog::{TypeId, Volatility};
@@ -149,7 +150,7 @@ impl TableBuilder {
     /// Creates a sequence that the table owns, and returns its object ID.
     fn add_sequence(&self, scope: &mut Scope<'_>, column: &str, ty: TypeId, options: &[SequenceOption]) -> Result<u32> {
         let Table { oid, schema, name, .. } = &self.table;
-        let definition = Definition::Sequence(Arc::new(Sequence::new(scope, ty, options)?));
+        let definition = Definition::Sequence(Arc::new(Sequence::new(scope.context(), ty, options)?));
         let name = names::generate(name, &[column], "seq", |name| scope.catalog.find(schema, name).is_some());
         scope.catalog.add(schema, name, definition, Some(*oid))
     }

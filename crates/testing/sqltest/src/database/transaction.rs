@@ -2,10 +2,12 @@
 //!
 //! Invariant: there is only one session, so all isolation levels behave alike.
 
-use super::{State, reject, unsupported};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::syntax::tree::{Name, Statement, TransactionControl, TransactionMode};
 use atoll_sql::types::TimestampTz;
+
+use super::rejection::{reject, unsupported};
+use super::session::State;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Status {

@@ -3,9 +3,10 @@
 //! Invariant: a view records the objects that its query names, and no view uses itself.
 
 use super::catalog::{Definition, Object, TEMPORARY_SCHEMA};
+use super::rejection::reject;
 use super::scope::Scope;
 use super::table_builder::TableBuilder;
-use super::{dispatch, functions, names, reject, table};
+use super::{execute, functions, names, select_into};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Relation, Table};
 use atoll_sql::syntax::tree::{CreateView, Dml, Persistence, Query};
@@ -37,7 +38,11 @@ pub(super) fn create(scope: &mut Scope<'_>, statement: &CreateView) -> Result<()
     reject(&[(plan.accesses.iter().any(|access| access.table.oid == oid), "a view that uses itself")])?;
 
     let mut builder = TableBuilder::create(oid, schema.clone(), name.clone());
-    table::add_result_columns(&mut builder, dispatch::result_columns(&plan).unwrap_or_default(), &statement.columns)?;
+    select_into::add_result_columns(
+        &mut builder,
+        execute::result_columns(&plan).unwrap_or_default(),
+        &statement.columns,
+    )?;
     let view = Table { view: Some(query), ..builder.table };
     if let Some(replaced) = &replaced {
         check_replacement(scope, replaced, &view)?;

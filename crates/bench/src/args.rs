@@ -1,0 +1,188 @@
+//! The arguments of `atoll bench`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+/// Arguments of `atoll bench`.
+#[derive(Args, Debug)]
+pub struct BenchArgs {
+    /// The benchmark to run
+    #[arg(value_enum)]
+    pub(crate) what: Benchmark,
+    /// Number of rounds per measurement
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) rounds: u32,
+    /// Duration of each pgbench or sysbench round in seconds
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) seconds: u32,
+    /// The pgbench scale factor: 100,000 accounts per unit
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) pgbench_scale: u32,
+    /// The TPC-H scale factor: 1 is about 1 GB
+    #[arg(long, default_value_t = 0.1, value_name = "N")]
+    pub(crate) tpch_scale: f64,
+    /// Run TPC-H on this many nodes, and compare their CPU time with a standalone server's
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=32))]
+    pub(crate) tpch_nodes: Option<u8>,
+    /// The TPC-DS scale factor: 1 is about 1 GB
+    #[arg(long, default_value_t = 0.1, value_name = "N")]
+    pub(crate) tpcds_scale: f64,
+    /// The scale factor of `reports`: 1 is a million rows
+    #[arg(long, default_value_t = 1.0, value_name = "N")]
+    pub(crate) reports_scale: f64,
+    /// The scale factor for the demo's reads: 1 is a million rows
+    #[arg(long, default_value_t = 1.0, value_name = "N")]
+    pub(crate) copy_scale: f64,
+    /// The directory of PostgreSQL's programs [default: version 15 under /usr/lib/postgresql, or else the newest]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) pg_bin: Option<PathBuf>,
+    /// The etcd executable; without it, `quorum` omits the etcd results
+    #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
+    pub(crate) etcd: PathBuf,
+    /// The garage executable, built with K2V; without it, `leaderless` omits the Garage results
+    #[arg(long, default_value = "garage", value_name = "PROGRAM")]
+    pub(crate) garage: PathBuf,
+    /// Duration of the node outage in `leaderless`, in seconds
+    #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) outage_seconds: u32,
+    #[command(flatten)]
+    pub(crate) analytics: AnalyticsArgs,
+    #[command(flatten)]
+    pub(crate) oltp: OltpArgs,
+}
+
+/// A benchmark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Benchmark {
+    /// All benchmarks except `oltp` and `tpcds`
+    All,
+    /// Point reads and TPC-B with PostgreSQL's own pgbench
+    Pgbench,
+    /// pgbench, sysbench and TPC-C on a standalone server and on clusters, compared with replicated PostgreSQL
+    Oltp,
+    /// Typical web queries that read a few rows of three small tables, on one site and on three
+    Everyday,
+    /// COPY of the demo's reads
+    Copy,
+    /// Backup and restore of TPC-H, compared with pg_dump and pg_restore, and pgbench with the change log
+    Backup,
+    /// An event consumer, compared with a hand-written one
+    Events,
+    /// A consumer from Kafka into PostgreSQL, compared with a hand-written one
+    Kafka,
+    /// Endpoints, compared with POST /query and with a web service in front of PostgreSQL
+    Endpoints,
+    /// Point reads with and without statistics, metrics and the console
+    Watching,
+    /// The 22 queries of TPC-H, also compared with DuckDB
+    Tpch,
+    /// The 99 queries of TPC-DS, from DuckDB's generator
+    Tpcds,
+    /// The dashboard and reporting queries of a shop, by CPU time, also compared with DuckDB
+    Reports,
+    /// Atoll over two PostgreSQL servers, compared with one server and with postgres_fdw over both
+    Sites,
+    /// Point reads through the nodes of a cluster, compared with a standalone server
+    Nodes,
+    /// Clusters of 3, 6 and 12 nodes: the share of the busiest node, and the requests for each transaction
+    Scale,
+    /// Replica groups: writes compared with etcd, failover time, and Cabinet compared with majority quorums
+    Quorum,
+    /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
+    Leaderless,
+}
+
+/// The options of `tpch`, `tpcds` and `reports`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Options of tpch, tpcds and reports")]
+pub struct AnalyticsArgs {
+    /// The parts to leave out
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "PARTS")]
+    pub(crate) skip: Vec<Part>,
+    /// The numbers of the queries to run [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
+    pub(crate) queries: Vec<usize>,
+    /// Keep the databases in this directory, and reuse those that it has
+    #[arg(long, value_name = "DIR")]
+    pub(crate) keep: Option<PathBuf>,
+    /// Create the secondary indexes after loading the rows
+    #[arg(long)]
+    pub(crate) indexes_last: bool,
+    /// The seconds after which Atoll and PostgreSQL cancel a query
+    #[arg(long, default_value_t = 60, value_name = "N")]
+    pub(crate) query_timeout: u32,
+    /// A Python with the packages duckdb and, for `tpcds`, duckdb-extension-tpcds
+    #[arg(long, default_value = "python3", value_name = "PROGRAM")]
+    pub(crate) python: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Part {
+    Postgres,
+    Duckdb,
+    Restart,
+    Updates,
+}
+
+/// The options of `oltp`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Options of oltp")]
+pub struct OltpArgs {
+    /// The targets to measure [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
+    pub(crate) targets: Vec<Target>,
+    /// The workloads to run [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
+    pub(crate) workloads: Vec<Workload>,
+    /// Measure DDL with 10 and 2,000 tables, even if --workloads is given
+    #[arg(long)]
+    pub(crate) ddl: bool,
+    /// The rows in each of sysbench's two tables
+    #[arg(long, default_value_t = 50_000, value_name = "N", value_parser = clap::value_parser!(u32).range(100..))]
+    pub(crate) sysbench_rows: u32,
+    /// The number of TPC-C warehouses
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) warehouses: u32,
+    /// The longest wait for background work after a load, in seconds
+    #[arg(long, default_value_t = 60, value_name = "N")]
+    pub(crate) settle_seconds: u32,
+    /// The sysbench executable; without it, only the pgbench workloads run
+    #[arg(long, default_value = "sysbench", value_name = "PROGRAM")]
+    pub(crate) sysbench: PathBuf,
+    /// A checkout of Percona-Lab/sysbench-tpcc; without it, TPC-C is skipped
+    #[arg(long, value_name = "DIR")]
+    pub(crate) tpcc: Option<PathBuf>,
+}
+
+/// A system, and the server to which its clients connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Target {
+    /// One PostgreSQL server
+    Postgres,
+    /// PostgreSQL with two standbys, one of which must confirm each commit
+    PostgresReplicated,
+    /// A standalone Atoll server
+    Standalone,
+    /// Three nodes with default settings, and clients at the node that leads the tables
+    Leader,
+    /// The same cluster, and clients at another node
+    Follower,
+    /// Three nodes, and 12 fragments per table over all groups
+    Sharded,
+}
+
+/// A workload. Those of one dataset are adjacent, with the read-only one first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Workload {
+    /// pgbench -S
+    Select,
+    /// pgbench's TPC-B script
+    Tpcb,
+    /// sysbench oltp_read_only
+    ReadOnly,
+    /// sysbench oltp_read_write
+    ReadWrite,
+    /// sysbench-tpcc
+    Tpcc,
+}
