@@ -154,25 +154,37 @@ const CONFINED: &[(&str, &[&str])] = &[
 /// The crates that assemble a server. They may depend on any of the heavy dependencies.
 const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 
-/// The permitted cycles: a folder, the modules that may take part (`*` for all), and the reason. Only recursion over
-/// one tree qualifies.
+/// The permitted cycles: a folder, the modules that take part, and the reason. Only recursion over one tree qualifies.
 const RECURSIVE: &[(&str, &str, &str)] = &[
     ("adapters/site/postgres", "exact values", "an array's elements are values"),
     ("e2e/diff/names", "condition scope", "generated conditions and FROM clauses contain each other"),
     ("model/text", "array self", "an array's elements are values"),
     ("node/transaction/write", "cascade self", "a write cascades to the child rows, whose writes cascade in turn"),
-    ("query/lower", "*", "lowering descends the algebra"),
+    (
+        "query/lower",
+        "aggregate collected relation row_aggregate self set_function subquery window",
+        "lowering descends the relations",
+    ),
+    (
+        "query/lower",
+        "arithmetic batch comparison context decimal expr function jsonb node value",
+        "lowering descends the expressions",
+    ),
     (
         "query/row",
-        "attempts backend batch block_range changes computed conflicts context environment nested point query \
-         recheck recursions shipping triggers virtual_tables",
-        "a statement runs nested statements, whose context contains the statements that wait for them",
+        "attempts backend batch computed conflicts flush nested query recursions shipping triggers",
+        "a statement evaluates its parts, index expressions, triggers and routines as statements",
     ),
     ("query/row", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
     ("session/routines", "plpgsql self sql_function statements", "a routine's statements call routines"),
     ("session/routines/plpgsql", "control loops", "the interpreter descends the statements"),
     ("sql/algebra", "computed expr modify relation routine table", "relations and expressions contain each other"),
-    ("sql/bind", "*", "the binder descends the syntax tree"),
+    (
+        "sql/bind",
+        "annotations binder calls changes clause expressions installed lenient policies queries rules scope self \
+         typing",
+        "the binder descends the syntax tree",
+    ),
     (
         "sql/bind/calls",
         "aggregate call candidates extension operator overload polymorphic routine type_call user_operators window",
@@ -191,34 +203,39 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
     ),
     ("sql/bind/typing", "coerce domain type_name", "the binder descends the syntax tree"),
     ("sql/bind/typing/collation", "derive operators", "collations are derived through subqueries"),
-    ("sql/eval", "*", "the evaluator descends the algebra, in which expressions contain subqueries"),
+    (
+        "sql/eval",
+        "aggregate cursor expression frame frame_aggregate identities join key_set limit lock machine matcher measure \
+         memo merge_join modify operators percentile rescan routine scalar scan sets sort sorter source spill spool \
+         subquery temporary_index window",
+        "the evaluator descends the algebra, in which expressions contain subqueries",
+    ),
     ("sql/functions/json/path", "evaluate predicate", "paths and predicates contain each other"),
     ("sql/syntax/deparse", "expr special", "the printer descends the syntax tree"),
     ("sql/syntax/deparse/layout", "expr query self", "the printer descends the syntax tree"),
-    ("sql/syntax/parser", "*", "the parser descends the grammar"),
-    ("sql/syntax/parser/statement", "*", "statements contain statements"),
+    (
+        "sql/syntax/parser",
+        "call clauses constant cursor dml expr from json lenient names predicate primary query select special \
+         statement types window with",
+        "the parser descends the grammar",
+    ),
+    (
+        "sql/syntax/parser/statement",
+        "alter alter_table backup create definition function grant layout object operator role self setting trigger \
+         utility",
+        "statements contain statements",
+    ),
     ("sql/syntax/plpgsql", "control statements", "the parser descends the grammar"),
-    ("sql/syntax/tree", "*", "statements, queries and expressions contain each other"),
-    ("sql/syntax/tree/statement", "*", "statements contain statements"),
-    ("sql/types", "*", "arrays, ranges and records contain values, and their types contain types"),
+    ("sql/syntax/tree", "dml expr json query self statement", "statements, queries and expressions contain each other"),
+    (
+        "sql/syntax/tree/statement",
+        "alter_table cluster definition function layout object role self table",
+        "statements contain statements",
+    ),
+    ("sql/types", "array datum extended range record", "arrays, ranges and records contain values"),
+    ("sql/types", "sql_type user_type", "domains and composite types contain types"),
     ("sql/types/text_format", "array range record self", "arrays, ranges and records contain values"),
     ("sqltest/random", "expr from query window", "generated queries and expressions contain each other"),
-];
-
-/// The folders that still have other cycles, in themselves or in their subfolders. Add no entries.
-const UNRESOLVED: &[&str] = &[
-    "adapters/site/embedded",
-    "adapters/transport/tcp",
-    "bench",
-    "model",
-    "query/catalogs",
-    "session/ddl/relations",
-    "session/statement",
-    "sql/catalog",
-    "sql/functions",
-    "sql/types/json",
-    "sql/types/numeric",
-    "sqltest/database",
 ];
 
 /// Crate families that must appear in only one version, because their types cross crate boundaries.
@@ -418,25 +435,21 @@ fn source_directory(name: &str) -> PathBuf {
 
 #[test]
 fn sibling_modules_have_no_import_cycles() -> TestResult {
-    let (mut violations, mut used_entries) = (vec![], BTreeSet::new());
+    let (mut violations, mut unused) = (vec![], RECURSIVE.to_vec());
     for (name, _) in ALLOWED {
         let name = name.trim_start_matches("atoll-");
         for cycle in imports::cycles(&source_directory(name))? {
             let folder = [vec![name.to_owned()], cycle.folder].concat().join("/");
-            let covers = |list: &str| {
-                list == "*" || cycle.modules.iter().all(|module| list.split(' ').any(|listed| listed == module))
-            };
-            let recursive = RECURSIVE.iter().find(|(listed, modules, _)| *listed == folder && covers(modules));
-            let unresolved = UNRESOLVED.iter().find(|prefix| folder.starts_with(**prefix));
-            match recursive.map(|entry| entry.0).or(unresolved.copied()) {
-                Some(entry) => used_entries.extend([entry]),
-                None => violations.push(format!("these modules of {folder} import each other: {:?}", cycle.modules)),
+            let modules = cycle.modules.join(" ");
+            match unused.iter().position(|entry| entry.0 == folder && entry.1 == modules) {
+                Some(index) => _ = unused.remove(index),
+                None => violations.push(format!("these modules of {folder} import each other: {modules}")),
             }
         }
     }
-    let entries = RECURSIVE.iter().map(|entry| entry.0).chain(UNRESOLVED.iter().copied());
-    let stale = entries.filter(|entry| !used_entries.contains(entry));
-    violations.extend(stale.map(|entry| format!("{entry} no longer has the listed cycle: remove its entry")));
+    for (folder, modules, _) in unused {
+        violations.push(format!("RECURSIVE lists a cycle that {folder} does not have: {modules}"));
+    }
     report(&violations)
 }
 
