@@ -8,7 +8,7 @@ use super::codec::{Digits, DisplayScale, Form};
 use super::context::Context;
 use super::expr::Scope;
 use super::node::{self, Node, built};
-use super::value::{Value, case};
+use super::value::{self, Value, case};
 use super::{decimal, relation, row_aggregate, set_function, window};
 use crate::read::{MAX, MIN, SUM, numeric};
 use atoll_model::SqlType;
@@ -83,7 +83,7 @@ fn group_rows(
     let ids: Vec<ColumnId> = keys.iter().map(|(id, _)| *id).collect();
     node.define(cx, keys)?;
     let values: Vec<Value> = ids.iter().map(|id| node.columns[id].clone()).collect();
-    node.keys(cx, &values)?.into_iter().for_each(|key| _ = node::position_or_push(&mut groups, key));
+    node.keys(cx, &values)?.into_iter().for_each(|key| _ = value::position_or_push(&mut groups, key));
     for (id, value) in ids.into_iter().zip(values).chain(carried) {
         let of_group =
             |expr| if groups.contains(&expr) { expr } else { node::name(cx, first_value(expr, vec![]), &mut outputs) };

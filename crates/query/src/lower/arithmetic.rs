@@ -6,11 +6,10 @@
 //! or a larger number has no result here, and is left to the evaluator.
 
 use super::batch::Batch;
-use super::codec::{Codec, Digits, DisplayScale, Form};
-use super::function::Output;
-use super::node::position_or_push;
+use super::codec::{Codec, Digits, DisplayScale, Form, Output};
+use super::operators;
 use super::shortcut::Shortcut;
-use super::{comparison, decimal};
+use super::value::position_or_push;
 use crate::read::numbers::Numbers;
 use crate::read::numeric;
 use atoll_model::SqlType;
@@ -163,14 +162,14 @@ impl Scope<'_> {
             }
             ("numeric_int8", [a]) => inner.unary(a, |a| Some(integer(a)?.into())),
             ("numeric_int4", [a]) => inner.unary(a, |a| Some(integer(a).filter(|a| i32::try_from(*a).is_ok())?.into())),
-            (name, [a]) if decimal::INTEGER_CASTS.contains(&name) => inner.numbers(a),
+            (name, [a]) if operators::INTEGER_CASTS.contains(&name) => inner.numbers(a),
             ("extract_timestamp" | "extract_timestamptz" | "extract_interval", [unit, a])
                 if unit.as_constant() == Some(&Datum::from("epoch"))
                     && let Some(seconds) = self.seconds(a) =>
             {
                 Some(seconds)
             }
-            (_, [a, b]) if let Some(outcomes) = comparison::operator(call).and_then(numeric::outcomes) => {
+            (_, [a, b]) if let Some(outcomes) = operators::operator(call).and_then(numeric::outcomes) => {
                 let (a, b) = match (a.ty.id, b.ty.id) {
                     (TypeId::NUMERIC, TypeId::NUMERIC) => (inner.numbers(a)?, inner.numbers(b)?),
                     (TypeId::INTERVAL, TypeId::INTERVAL) if let Some(both) = self.seconds(a).zip(self.seconds(b)) => {

@@ -3,8 +3,7 @@
 //! Invariant: the results are those of the row evaluator. A volatile expression is evaluated for each row. Any other
 //! may be computed on whole arrays, or once for all rows that it cannot tell apart.
 
-use super::codec::{self, Codec};
-use super::function::Output;
+use super::codec::{self, Codec, Output};
 use super::shortcut::Shortcut;
 use crate::read::{DistinctRows, map_error, words};
 use atoll_model::Result;

@@ -14,6 +14,14 @@ use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// What a function returns for each value of its expression.
+#[derive(PartialEq)]
+pub(super) enum Output {
+    Value(Codec),
+    /// The comparison key.
+    Key,
+}
+
 /// An SQL type and the form of its values.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Codec {

@@ -4,8 +4,8 @@
 //! comparison can prune fragments and bound an index.
 
 use super::codec::{DisplayScale, Form};
-use super::decimal;
 use super::expr::Scope;
+use super::operators::{INTEGER_CASTS, operator};
 use super::value::Value;
 use crate::datums;
 use crate::read::numeric;
@@ -15,23 +15,6 @@ use atoll_sql::catalog::{self, CastMethod, TypeId};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
-
-/// Returns the operator of a call that compares its two arguments.
-pub(super) fn operator(call: &FunctionCall) -> Option<Operator> {
-    let name = match call.function.implementation.split('_').collect::<Vec<_>>()[..] {
-        ["date" | "timestamp", name, "timestamptz"] | ["timestamptz", name, "date" | "timestamp"] | [name] => name,
-        _ => return None,
-    };
-    Some(match name {
-        "=" | "eq" => Operator::Eq,
-        "<>" | "ne" => Operator::NotEq,
-        "<" | "lt" => Operator::Lt,
-        "<=" | "le" => Operator::LtEq,
-        ">" | "gt" => Operator::Gt,
-        ">=" | "ge" => Operator::GtEq,
-        _ => return None,
-    })
-}
 
 /// Returns expressions that Arrow compares as the call compares its arguments.
 pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, Expr)> {
@@ -82,7 +65,7 @@ fn as_integers(scope: Scope<'_>, converted: &algebra::Expr, constant: &algebra::
     let (ExprKind::Call(call), Datum::Numeric(number)) = (&converted.kind, constant.as_constant()?) else {
         return None;
     };
-    decimal::INTEGER_CASTS.contains(&call.function.implementation).then_some(())?;
+    INTEGER_CASTS.contains(&call.function.implementation).then_some(())?;
     let integer = number.to_i64().ok().filter(|integer| number.compare(&(*integer).into()).is_eq())?;
     let value = scope.value(&call.arguments[0])?;
     literal(scope, &integer.into(), TypeId::INT8, &value).map(|constant| (value.expr, constant))

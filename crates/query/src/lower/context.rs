@@ -2,11 +2,10 @@
 //!
 //! Invariant: the work for a query is bounded, however often its common tables are inlined or its subtrees are tried.
 
-use super::function::Functions;
+use super::function::{Functions, SharedEnvironment};
 use crate::schema::Definitions;
 use atoll_sql::algebra::{self, ColumnId, CommonTable, CommonTableId, Relation};
 use atoll_sql::eval::{Constants, SessionCall};
-use atoll_sql::functions::Environment;
 use atoll_sql::types::{Datum, Type};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -19,8 +18,6 @@ const MAX_PART_OPERATORS: usize = 1_000;
 const MAX_PART_SUBQUERIES: usize = 64;
 /// Maximum nesting of the operators in one part. DataFusion's operators call each other recursively.
 const MAX_DEPTH: usize = 96;
-
-pub(super) type SharedEnvironment = Arc<dyn Environment + Send>;
 
 /// The columns of the common tables that the evaluator has computed before lowering.
 pub(crate) type ComputedTables = HashMap<CommonTableId, Vec<Vec<Datum>>>;

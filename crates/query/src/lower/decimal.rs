@@ -15,8 +15,6 @@ use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
 /// The number of integer digits that a result must have room for, unless it cannot need as many.
 const MIN_INTEGER_DIGITS: i32 = 18;
 
-pub(super) const INTEGER_CASTS: [&str; 3] = ["int2_numeric", "int4_numeric", "int8_numeric"];
-
 /// The fields of `extract` whose values are integers.
 #[rustfmt::skip]
 const INTEGER_FIELDS: &[&str] = &[

@@ -3,10 +3,11 @@
 //! Invariant: only operations that mean the same in Arrow become DataFusion's. Any other operation becomes, with
 //! everything below it, one [function](super::function) that the row evaluator computes.
 
-use super::codec::{Codec, DisplayScale, Form};
-use super::function::{Functions, Output};
-use super::node::position_or_push;
-use super::value::{self, Value};
+use super::codec::{Codec, DisplayScale, Form, Output};
+use super::function::Functions;
+use super::operators;
+use super::unify;
+use super::value::{self, Value, position_or_push};
 use super::{comparison, decimal};
 use crate::read::checked_arithmetic;
 use atoll_model::SqlType;
@@ -55,7 +56,7 @@ impl<'a> Scope<'a> {
     }
 
     fn by_rows(self, expr: &algebra::Expr) -> Option<Value> {
-        if let Some((rest, columns)) = super::jsonb::split(expr, self.columns, self.functions) {
+        if let Some((rest, columns)) = super::jsonb_split::split(expr, self.columns, self.functions) {
             return Scope { columns: &columns, functions: self.functions, depth: self.depth }.value(&rest);
         }
         let (mut own, mut read, mut needs_backend) = (expr.clone(), Vec::new(), false);
@@ -83,7 +84,7 @@ impl<'a> Scope<'a> {
             ExprKind::Any(call) => comparison::in_list(self, call, false)?,
             ExprKind::All(call) => comparison::in_list(self, call, true)?,
             ExprKind::CompareRows(calls) => comparison::rows(self, calls)?,
-            ExprKind::Call(call) => match (comparison::operator(call), call.function.implementation) {
+            ExprKind::Call(call) => match (operators::operator(call), call.function.implementation) {
                 (Some(operator), _) => self.compare(call, operator)?,
                 (_, "textlike") => comparison::like(self, call, false)?,
                 (_, "textnlike") => comparison::like(self, call, true)?,
@@ -133,7 +134,7 @@ impl<'a> Scope<'a> {
     }
 
     fn case(self, conditions: Vec<Expr>, results: Vec<Value>) -> Option<Value> {
-        let results = value::unify(results, self.functions).filter(|_| !conditions.is_empty())?;
+        let results = unify::unify(results, self.functions).filter(|_| !conditions.is_empty())?;
         let codec = results.first()?.codec.clone();
         // A site would take the result for text.
         if !codec.form.is_ordered() || matches!(codec.form, Form::Stored(SqlType::Uuid | SqlType::Char(_))) {
@@ -156,7 +157,7 @@ impl<'a> Scope<'a> {
                 let expr = value::case(&[is_negative], [negative(value.clone())?.expr, value.expr]);
                 Some(Value { expr, ..value })
             }
-            (_, [only]) if decimal::INTEGER_CASTS.contains(&name) => Some(decimal::from_integer(&self.value(only)?)),
+            (_, [only]) if operators::INTEGER_CASTS.contains(&name) => Some(decimal::from_integer(&self.value(only)?)),
             ("i2toi4" | "int28" | "int48" | "i2tod" | "i4tod" | "i8tod" | "ftod", [only]) => {
                 Some(Value::new(self.value(only)?.cast(&form), ty, form))
             }

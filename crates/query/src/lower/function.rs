@@ -4,32 +4,29 @@
 
 use super::arithmetic;
 use super::batch::Batch;
-use super::codec::Codec;
-use super::context::SharedEnvironment;
+use super::codec::{Codec, Form, Output};
 use super::value::Value;
 use crate::explain::{Printer, abbreviated};
-use crate::read::external;
-use atoll_sql::algebra::{self, ExprKind};
+use crate::read::{external, numeric};
+use atoll_model::SqlType;
+use atoll_sql::algebra::{self, ColumnId, ExprKind};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::functions::Environment;
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::{
-    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility, lit,
 };
 use std::cell::RefCell;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 /// The number of earlier functions among which an equal one is looked for.
 const MAX_COMPARED: usize = 32;
 
-/// What a function returns for each value of its expression.
-#[derive(PartialEq)]
-pub(super) enum Output {
-    Value(Codec),
-    /// The comparison key.
-    Key,
-}
+pub(super) type SharedEnvironment = Arc<dyn Environment + Send>;
 
 /// Creates the functions of one query.
 pub(super) struct Functions {
@@ -97,7 +94,7 @@ impl RowFunction {
             columns.push(abbreviated(arguments.get(next).cloned().unwrap_or_default()));
             next += codec.array_count();
         }
-        let column = |id: algebra::ColumnId| columns.get(id.index()).cloned().unwrap_or_default();
+        let column = |id: ColumnId| columns.get(id.index()).cloned().unwrap_or_default();
         let subquery = |_: &algebra::Subquery| String::new();
         let settings = self.environment.settings();
         Printer { parameters: &[], settings, column: &column, subquery: &subquery }.print(&self.expr)
@@ -131,7 +128,8 @@ impl ScalarUDFImpl for RowFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let arrays = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<Vec<_>>>()?;
-        let results = super::jsonb::evaluate(self, &arrays).unwrap_or_else(|| self.evaluate(&arrays, args.number_rows));
+        let results = super::jsonb::evaluate(&self.expr, &self.inputs, &self.output, &arrays, &*self.environment)
+            .unwrap_or_else(|| self.evaluate(&arrays, args.number_rows));
         results.map(ColumnarValue::Array).map_err(external)
     }
 }
@@ -154,5 +152,38 @@ impl Hash for RowFunction {
 impl fmt::Debug for RowFunction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
+    }
+}
+
+impl Value {
+    /// Returns an expression that Arrow compares as SQL compares this value.
+    pub fn key(&self, functions: &Functions) -> Expr {
+        match self.form() {
+            // The sum turns -0 into 0.
+            Form::Stored(SqlType::Float4) => self.expr.clone() + lit(0_f32),
+            Form::Stored(SqlType::Float8) => self.expr.clone() + lit(0_f64),
+            form if *form == Form::EXACT_NUMERIC => self.binary_key(functions),
+            form if form.is_ordered() => self.expr.clone(),
+            _ => self.binary_key(functions),
+        }
+    }
+
+    /// Returns a comparison key that is the same for all forms of the type.
+    pub fn binary_key(&self, functions: &Functions) -> Expr {
+        if self.codec.ty == TypeId::NUMERIC {
+            numeric::key(self.exact_numeric(functions))
+        } else {
+            self.convert(Output::Key, functions)
+        }
+    }
+
+    /// Returns a `numeric` in [`Form::EXACT_NUMERIC`].
+    pub fn exact_numeric(&self, functions: &Functions) -> Expr {
+        let codec = Codec { ty: TypeId::NUMERIC, form: Form::EXACT_NUMERIC };
+        if self.codec == codec { self.expr.clone() } else { self.convert(Output::Value(codec), functions) }
+    }
+
+    pub fn convert(&self, output: Output, functions: &Functions) -> Expr {
+        functions.call(algebra::Expr::column(ColumnId(0), self.codec.ty), &[self], output)
     }
 }

@@ -2,16 +2,11 @@
 //!
 //! Each value in a stored `jsonb` array is text or has the [binary form](atoll_model::jsonb). Column segments and
 //! kernels return the binary form, so a chain of kernels parses nothing.
-//!
-//! Invariant: an operator leaves the expression around it only if it cannot fail, so CASE still guards every error.
 
-use super::codec::{Codec, Form};
-use super::function::{Functions, Output, RowFunction};
-use super::node::position_or_push;
-use super::value::Value;
+use super::codec::{Codec, Form, Output};
 use atoll_model::jsonb::Encoder;
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType};
-use atoll_sql::algebra::{ColumnId, Expr, ExprKind, FunctionCall};
+use atoll_sql::algebra::{Expr, FunctionCall};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{JsonbKernel, JsonbResult};
 use atoll_sql::functions::Environment;
@@ -20,16 +15,11 @@ use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray, BooleanArray, Int32Array, NullBufferBuilder, StringArray,
 };
 use datafusion::arrow::buffer::{BooleanBuffer, Buffer, OffsetBuffer};
-use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The maximum number of kernels and columns below one expression. Their arrays are in memory together.
-const MAX_INPUTS: usize = 32;
 const ROWS_PER_INTERRUPT_CHECK: usize = 256;
 
-type Columns = HashMap<ColumnId, Value>;
-
-fn is_stored(codec: &Codec) -> bool {
+pub(super) fn is_stored(codec: &Codec) -> bool {
     matches!(&codec.form, Form::Stored(ty) if ty.is_jsonb())
 }
 
@@ -39,47 +29,18 @@ pub(super) fn result_codec(ty: &Type) -> Option<Codec> {
     if ty.id == TypeId::JSONB { Some(Codec { ty: ty.id, form }) } else { Codec::of(ty) }
 }
 
-/// Replaces the parts of an expression that have kernels with columns. Returns the rest and all columns that it reads.
-pub(super) fn split(expr: &Expr, columns: &Columns, functions: &Functions) -> Option<(Expr, Columns)> {
-    let stored = |id: ColumnId| columns.get(&id).filter(|value| is_stored(&value.codec));
-    expr.reads(|id| stored(id).is_some()).then_some(())?;
-    let (mut rest, mut parts, mut is_top) = (expr.clone(), Vec::<Expr>::new(), true);
-    rest.walk_mut(&mut |part| {
-        let has_kernel = JsonbKernel::of(part).is_some_and(|kernel| {
-            (is_top || !kernel.may_fail()) && kernel.operand().as_column().and_then(stored).is_some()
-        });
-        is_top = false;
-        if parts.len() <= MAX_INPUTS && (has_kernel || part.as_column().is_some()) {
-            let position = position_or_push(&mut parts, part.clone());
-            *part = Expr::column(ColumnId(position as u32), part.ty.clone());
-        }
-    });
-    (parts.len() <= MAX_INPUTS && parts.iter().any(|part| part.as_column().is_none())).then_some(())?;
-    let values = (0..).zip(parts).map(|(id, part)| Some((ColumnId(id), lower_part(part, columns, functions)?)));
-    Some((rest, values.collect::<Option<_>>()?))
-}
-
-/// Lowers a column, or a chain of operators on one.
-fn lower_part(mut part: Expr, columns: &Columns, functions: &Functions) -> Option<Value> {
-    let mut input = None;
-    part.walk_mut(&mut |own| {
-        if let ExprKind::Column(id) = &mut own.kind {
-            input = columns.get(&std::mem::replace(id, ColumnId(0)));
-        }
-    });
-    if part.as_column().is_some() {
-        return input.cloned();
-    }
-    let codec = result_codec(&part.ty)?;
-    Some(Value::new(functions.call(part, &[input?], Output::Value(codec.clone())), codec.ty, codec.form))
-}
-
-/// Computes a function that [`split`] has created.
-pub(super) fn evaluate(function: &RowFunction, arrays: &[ArrayRef]) -> Option<Result<ArrayRef>> {
-    let ([input], Output::Value(output)) = (function.inputs.as_slice(), &function.output) else { return None };
-    (is_stored(input) && result_codec(&function.expr.ty)? == *output).then_some(())?;
-    let kernel = JsonbKernel::of(&function.expr).filter(|kernel| kernel.operand().as_column().is_some())?;
-    Some(run(&kernel, &arrays[0], output.ty, &*function.environment).map(|(results, _)| results))
+/// Computes a function that `split` has created.
+pub(super) fn evaluate(
+    expr: &Expr,
+    inputs: &[Codec],
+    output: &Output,
+    arrays: &[ArrayRef],
+    environment: &dyn Environment,
+) -> Option<Result<ArrayRef>> {
+    let ([input], Output::Value(output)) = (inputs, output) else { return None };
+    (is_stored(input) && result_codec(&expr.ty)? == *output).then_some(())?;
+    let kernel = JsonbKernel::of(expr).filter(|kernel| kernel.operand().as_column().is_some())?;
+    Some(run(&kernel, &arrays[0], output.ty, environment).map(|(results, _)| results))
 }
 
 /// Returns the kernel for a column of a set-returning function whose first argument has the given codec.

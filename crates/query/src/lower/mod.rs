@@ -17,8 +17,11 @@ mod context;
 mod decimal;
 mod expr;
 mod function;
+mod index_use;
 mod jsonb;
+mod jsonb_split;
 mod node;
+mod operators;
 mod primitive;
 mod relation;
 mod row_aggregate;
@@ -26,6 +29,7 @@ mod set_function;
 mod shortcut;
 mod source;
 mod subquery;
+mod unify;
 mod value;
 mod window;
 pub(crate) mod wire;
@@ -35,11 +39,11 @@ pub(crate) use context::{ComputedTables, Inputs};
 pub(crate) use row_aggregate::ignores_order;
 pub use wire::LoweredFunctions;
 
-use atoll_sql::algebra::{self, BoundKind, ColumnId, Reach, Relation};
+use atoll_sql::algebra::{self, ColumnId, Relation};
 use atoll_sql::eval::ScanPreview;
-use atoll_sql::types::Datum;
 use context::Context;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
+use index_use::uses_index;
 
 /// A subtree of a query as a plan that has not been optimized yet.
 pub(crate) struct Part<'a> {
@@ -127,25 +131,6 @@ fn filtered_scan(cx: &mut Context<'_>, preview: &ScanPreview<'_>) -> Option<Filt
     Some(FilteredScan { scan: scan.clone(), conditions })
 }
 
-/// Returns true if the row evaluator finds the rows of a filtered scan through an index.
-fn uses_index(relation: &Relation) -> bool {
-    algebra::filtered_scan(relation).is_some_and(|(scan, conditions)| {
-        Reach::of(&scan.table, &algebra::bounds(scan, &conditions, &mut |_| true)) < Reach::Range
-    })
-}
-
-/// Returns true if a filtered scan is best served by an index with hidden columns, which only the row evaluator uses.
-fn needs_computed_index(relation: &Relation, parameters: &[Datum]) -> bool {
-    let scan = algebra::filtered_scan(relation).filter(|(scan, _)| !scan.table.computed.indexes.is_empty());
-    scan.is_some_and(|(scan, conditions)| {
-        let mut bounds = algebra::index_bounds(scan, &conditions, parameters);
-        // The values of a subquery or of an enclosing query can be many, and are better joined.
-        bounds.retain(|bound| !matches!(bound.kind, BoundKind::InSubquery(..)));
-        bounds.retain(|bound| !bound.kind.values().iter().any(|value| value.reads(|_| true)));
-        Reach::of(&scan.table, &bounds) < Reach::Range && !uses_index(relation)
-    })
-}
-
 fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
     cx.begin_part();
     let node = relation::closed(cx, relation)?.sorted();
@@ -153,7 +138,7 @@ fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
     for id in relation.columns() {
         // A scan omits the columns that nothing reads.
         let Some(value) = node.columns.get(&id) else { continue };
-        let arrays = value.exprs().map(|expr| node::position_or_push(&mut exprs, expr.clone())).collect();
+        let arrays = value.exprs().map(|expr| value::position_or_push(&mut exprs, expr.clone())).collect();
         columns.push(PartColumn { id, codec: value.codec.clone(), arrays });
     }
     let plan = node::project(node.plan, exprs)?;

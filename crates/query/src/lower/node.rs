@@ -126,14 +126,6 @@ pub(super) fn column(name: String) -> Expr {
     Expr::Column(Column::new_unqualified(name))
 }
 
-/// Returns the position of an item, after adding it if it is missing.
-pub(super) fn position_or_push<T: PartialEq>(items: &mut Vec<T>, item: T) -> usize {
-    items.iter().position(|own| *own == item).unwrap_or_else(|| {
-        items.push(item);
-        items.len() - 1
-    })
-}
-
 /// Leaves an operator that DataFusion rejects to the row evaluator.
 pub(super) fn built<T>(result: datafusion::common::Result<T>) -> Option<T> {
     result.inspect_err(|error| tracing::debug!(%error, "could not lower an operator")).ok()

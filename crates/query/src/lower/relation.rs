@@ -5,7 +5,8 @@
 
 use super::context::Context;
 use super::node::{self, Node, built};
-use super::value::{self, Value};
+use super::unify;
+use super::value::Value;
 use super::{aggregate, row_aggregate, set_function, source, subquery, window};
 use crate::read::guards;
 use atoll_sql::algebra::{self, ColumnId, CommonTableId, JoinKind, Relation, SetOperation, SetOperator, SortKey};
@@ -31,7 +32,7 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
     match relation {
         Relation::Scan(scan) => source::scan(cx, scan),
         Relation::Project(input, _) | Relation::With(input, _) => lower(cx, input),
-        Relation::Filter(..) if super::needs_computed_index(relation, &cx.inputs.parameters) => None,
+        Relation::Filter(..) if super::index_use::needs_computed_index(relation, &cx.inputs.parameters) => None,
         Relation::Filter(input, condition) => lower(cx, input).and_then(|node| filter(cx, node, &cx.fold(condition))),
         Relation::Map(input, columns) => {
             let mut node = lower(cx, input)?;
@@ -211,7 +212,7 @@ pub(super) fn union(cx: &mut Context<'_>, inputs: Vec<Node>, ids: &[ColumnId]) -
     let (mut outputs, mut columns) = (vec![Vec::new(); inputs.len()], Vec::new());
     for id in ids {
         let values = inputs.iter().map(|input| input.columns.get(id).cloned()).collect::<Option<_>>()?;
-        let values = value::unify(values, &cx.functions)?;
+        let values = unify::unify(values, &cx.functions)?;
         let mut names = Vec::new();
         columns.push((
             *id,

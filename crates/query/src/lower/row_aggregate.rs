@@ -8,10 +8,11 @@
 use super::batch::{self, Batch};
 use super::codec::{Codec, Form};
 use super::collected::Collected;
-use super::context::{Context, SharedEnvironment};
+use super::context::Context;
+use super::function::SharedEnvironment;
 use super::node::{self, Node, built};
 use super::relation;
-use super::value::Value;
+use super::value::{self, Value};
 use crate::read::external;
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, AggregateCall, ArgumentOrder, ExprKind, Order, Relation};
@@ -91,9 +92,9 @@ pub(super) fn lower(
     for ArgumentOrder { index, order } in call.order_by.iter().copied().chain(all) {
         let key = node.keys(cx, std::slice::from_ref(values.get(index)?))?.pop()?;
         let options = SortOptions { descending: order.descending, nulls_first: order.nulls_first };
-        keys.push((node::position_or_push(&mut exprs, key), options));
+        keys.push((value::position_or_push(&mut exprs, key), options));
     }
-    let filter = condition.map(|condition| node::position_or_push(&mut exprs, condition));
+    let filter = condition.map(|condition| value::position_or_push(&mut exprs, condition));
     let types = exprs.iter().map(|expr| built(expr.get_type(node.plan.schema()))).collect::<Option<Vec<_>>>()?;
     let function = AggregateUDF::from(RowAggregate(Arc::new(Definition {
         // The optimizer and the sites recognize aggregates by their names.

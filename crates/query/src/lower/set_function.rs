@@ -7,7 +7,8 @@
 
 use super::batch::{self, Batch};
 use super::codec::Codec;
-use super::context::{Context, SharedEnvironment};
+use super::context::Context;
+use super::function::SharedEnvironment;
 use super::node::{self, Node, built};
 use super::value::Value;
 use super::{jsonb, relation, row_aggregate};

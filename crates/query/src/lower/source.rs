@@ -3,7 +3,8 @@
 //! Invariant: an evaluated relation depends only on the statement's parameters and environment.
 
 use super::codec::{Codec, Form};
-use super::context::{Context, SharedEnvironment};
+use super::context::Context;
+use super::function::SharedEnvironment;
 use super::node::{Node, built};
 use super::primitive::Primitive;
 use super::value::Value;

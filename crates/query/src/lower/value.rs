@@ -3,11 +3,7 @@
 //! Invariant: the expression is NULL exactly if the SQL value is, whatever its form.
 
 use super::codec::{Codec, Digits, DisplayScale, Form};
-use super::decimal;
-use super::function::{Functions, Output};
-use crate::read::numeric;
 use atoll_model::SqlType;
-use atoll_sql::algebra::{self, ColumnId};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Type};
 use datafusion::common::ScalarValue;
@@ -74,53 +70,6 @@ impl Value {
             _ => cast(self.expr.clone(), ty),
         }
     }
-
-    /// Returns an expression that Arrow compares as SQL compares this value.
-    pub fn key(&self, functions: &Functions) -> Expr {
-        match self.form() {
-            // The sum turns -0 into 0.
-            Form::Stored(SqlType::Float4) => self.expr.clone() + lit(0_f32),
-            Form::Stored(SqlType::Float8) => self.expr.clone() + lit(0_f64),
-            form if *form == Form::EXACT_NUMERIC => self.binary_key(functions),
-            form if form.is_ordered() => self.expr.clone(),
-            _ => self.binary_key(functions),
-        }
-    }
-
-    /// Returns a comparison key that is the same for all forms of the type.
-    pub fn binary_key(&self, functions: &Functions) -> Expr {
-        if self.codec.ty == TypeId::NUMERIC {
-            numeric::key(self.exact_numeric(functions))
-        } else {
-            self.convert(Output::Key, functions)
-        }
-    }
-
-    /// Returns a `numeric` in [`Form::EXACT_NUMERIC`].
-    pub fn exact_numeric(&self, functions: &Functions) -> Expr {
-        let codec = Codec { ty: TypeId::NUMERIC, form: Form::EXACT_NUMERIC };
-        if self.codec == codec { self.expr.clone() } else { self.convert(Output::Value(codec), functions) }
-    }
-
-    pub fn convert(&self, output: Output, functions: &Functions) -> Expr {
-        functions.call(algebra::Expr::column(ColumnId(0), self.codec.ty), &[self], output)
-    }
-}
-
-/// Gives values of one type the same form.
-pub(super) fn unify(values: Vec<Value>, functions: &Functions) -> Option<Vec<Value>> {
-    let first = &values.first()?.codec;
-    if values.iter().all(|value| value.codec.form == first.form) {
-        return Some(values);
-    }
-    decimal::unify(&values, functions).or_else(|| {
-        let codec = Codec::encoded(first.ty)?;
-        let encode = |value: &Value| match value.form() {
-            Form::Encoded => value.clone(),
-            _ => Value::new(value.convert(Output::Value(codec.clone()), functions), codec.ty, Form::Encoded),
-        };
-        Some(values.iter().map(encode).collect())
-    })
 }
 
 /// Returns a CASE. If there is one more result than there are conditions, the last one is the ELSE result.
@@ -128,4 +77,12 @@ pub(super) fn case(conditions: &[Expr], results: impl IntoIterator<Item = Expr>)
     let mut results = results.into_iter().map(Box::new);
     let branches = conditions.iter().cloned().map(Box::new).zip(&mut results).collect();
     Expr::Case(Case::new(None, branches, results.next()))
+}
+
+/// Returns the position of an item, after adding it if it is missing.
+pub(super) fn position_or_push<T: PartialEq>(items: &mut Vec<T>, item: T) -> usize {
+    items.iter().position(|own| *own == item).unwrap_or_else(|| {
+        items.push(item);
+        items.len() - 1
+    })
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the functions that read further state of the session are never encoded.
 
-use crate::lower::context::SharedEnvironment;
+use crate::lower::function::SharedEnvironment;
 use crate::read::Interrupt;
 use atoll_model::{Result, clock};
 use atoll_sql::functions::Environment;

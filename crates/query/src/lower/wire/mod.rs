@@ -17,9 +17,8 @@ pub(crate) use environment::WireEnvironment;
 pub(crate) use relation::{DecodedRelation, References, read_relation, write_relation};
 pub(crate) use values::{read_item, read_value, write_item, write_value};
 
-use super::codec::{Codec, Digits, DisplayScale, Form};
-use super::context::SharedEnvironment;
-use super::function::{Output, RowFunction};
+use super::codec::{Codec, Digits, DisplayScale, Form, Output};
+use super::function::{RowFunction, SharedEnvironment};
 use super::primitive::Primitive;
 use crate::read::{FunctionCodec, Interrupt};
 use atoll_model::{Error, ErrorKind, Result, SqlType};

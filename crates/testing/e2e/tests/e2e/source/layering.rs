@@ -162,14 +162,10 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
     ("node/transaction/write", "cascade self", "a write cascades to the child rows, whose writes cascade in turn"),
     (
         "query/lower",
-        "aggregate collected relation row_aggregate self set_function subquery window",
+        "aggregate collected relation row_aggregate set_function subquery window",
         "lowering descends the relations",
     ),
-    (
-        "query/lower",
-        "arithmetic batch comparison context decimal expr function jsonb node value",
-        "lowering descends the expressions",
-    ),
+    ("query/lower", "comparison expr", "lowering descends the expressions"),
     (
         "query/row",
         "attempts backend batch computed conflicts flush nested query recursions shipping triggers",
