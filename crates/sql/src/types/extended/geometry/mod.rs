@@ -6,7 +6,7 @@ mod format;
 pub(crate) mod plane;
 mod shapes;
 
-use super::{Extended, Point};
+use super::Point;
 use crate::catalog::TypeId;
 use crate::types::{Datum, FromDatum};
 use plane::Xy;
@@ -73,8 +73,7 @@ macro_rules! shapes {
 
         impl<'a> FromDatum<'a> for &'a $name {
             fn from_datum(datum: &'a Datum) -> Option<Self> {
-                let Datum::Extended(Extended::Geometry(shape)) = datum else { return None };
-                if let Geometry::$name(value) = &**shape { Some(value) } else { None }
+                if let Geometry::$name(value) = <&Geometry>::from_datum(datum)? { Some(value) } else { None }
             }
         })*
     };

@@ -475,7 +475,7 @@ fn finds_import_cycles_in_every_folder() -> TestResult {
     fs::create_dir(source.path().join("b"))?;
     for (file, text) in [
         ("lib.rs", "mod a; mod b; mod c; pub use a::*;"),
-        ("a.rs", "use crate::{b::{B as Renamed}, c}; pub struct A(c::C);"),
+        ("a.rs", "use crate::{b::{B as Renamed}, c}; define! { pub struct A(c::C); }"),
         ("b/mod.rs", "mod inner; mod leaf; pub use leaf::Leaf; pub struct B(inner::Inner);"),
         ("b/inner.rs", "pub struct Inner(&'static super::B, crate::A);"),
         ("b/leaf.rs", "pub struct Leaf(super::B);"),

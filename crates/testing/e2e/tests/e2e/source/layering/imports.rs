@@ -181,7 +181,9 @@ impl Module {
             && !matches!(before, [.., "'", _]);
         let is_variable = !rest[0].starts_with(char::is_uppercase) && !matches!(rest, [_, "(" | "!" | "::", ..]);
         if is_definition {
-            self.definitions.extend(is_top_level.then(|| rest[0].to_owned()));
+            // A public type inside braces is the argument of a macro that defines it.
+            let is_visible = is_top_level || matches!(before, [.., "pub" | ")", "struct" | "enum"]);
+            self.definitions.extend(is_visible.then(|| rest[0].to_owned()));
         } else if !is_variable && !matches!(before, [.., "." | "::"]) {
             self.used_paths.insert(rest[..length].iter().step_by(2).map(ToString::to_string).collect());
         }
