@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::monitor::{IndexScans, IndexUsage};
 use atoll_model::{IndexId, RelationId};
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of counters beyond which a scan creates none. Temporary indexes could otherwise add them without limit.
@@ -62,4 +62,11 @@ pub fn report(cluster: &dyn Cluster, now: i64) -> IndexUsage {
         }
     }
     usage
+}
+
+/// Restarts the counts of the indexes of these tables at `now`.
+pub(crate) fn reset(tables: &BTreeSet<RelationId>, now: i64) {
+    for (_, counter) in COUNTERS.write().iter_mut().filter(|((table, _), _)| tables.contains(table)) {
+        *counter = Counter { scans: AtomicU64::new(0), since: Some(now) };
+    }
 }

@@ -19,6 +19,7 @@ pub mod changefeed;
 pub mod cluster;
 pub mod codec;
 pub mod copy;
+pub mod counters;
 pub mod cpu;
 pub mod digest;
 pub mod exchange;

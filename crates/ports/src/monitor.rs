@@ -3,6 +3,7 @@
 //! Invariant: nodes exchange these types in an encoding that is not self-describing, so their fields never change.
 
 use crate::advisory::AdvisoryKey;
+use crate::counters::CounterReport;
 use crate::supervisor::JobStatus;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, IndexId, NodeId, RelationId, Result};
@@ -48,6 +49,12 @@ pub trait Monitor: Send + Sync {
     /// Returns each node's counts of index scans.
     async fn index_usage(&self) -> NodeReports<IndexUsage>;
 
+    /// Returns each node's counts for databases and tables.
+    async fn counters(&self) -> NodeReports<CounterReport>;
+
+    /// Calls [`LocalMonitor::reset_counters`] on each node.
+    async fn reset_counters(&self, database: DatabaseId) -> NodeReports<()>;
+
     /// Returns each node's background jobs.
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)>;
 
@@ -74,6 +81,12 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Returns the counts of index scans.
     fn index_usage(&self) -> IndexUsage;
+
+    /// Returns the counts for databases and tables.
+    fn counters(&self) -> CounterReport;
+
+    /// Resets the counters of a database, and of its tables and indexes.
+    fn reset_counters(&self, database: DatabaseId);
 }
 
 /// An entry for every node of the cluster, including those that are down.

@@ -7,7 +7,8 @@ use crate::cluster::term::{NodeRequest, Resource};
 use crate::concurrency::table_locks;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_model::{DatabaseId, Error, ErrorKind, NodeId, Result};
+use atoll_ports::counters::CounterReport;
 use atoll_ports::monitor::{
     HistoryPeriod, IndexUsage, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources,
     SessionInfo, Signal, StatementHistory,
@@ -60,6 +61,11 @@ impl ClusterMonitor {
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
             MonitorRequest::StatementHistory => wire::encode(epoch, &local.statement_history()),
             MonitorRequest::IndexUsage => wire::encode(epoch, &local.index_usage()),
+            MonitorRequest::Counters => wire::encode(epoch, &local.counters()),
+            MonitorRequest::ResetCounters(database) => {
+                local.reset_counters(database);
+                wire::encode(epoch, &())
+            }
         }
     }
 
@@ -204,6 +210,16 @@ impl Monitor for ClusterMonitor {
     async fn index_usage(&self) -> NodeReports<IndexUsage> {
         let own = self.local().map(|local| local.index_usage());
         self.gather_all(own, MonitorRequest::IndexUsage).await
+    }
+
+    async fn counters(&self) -> NodeReports<CounterReport> {
+        let own = self.local().map(|local| local.counters());
+        self.gather_all(own, MonitorRequest::Counters).await
+    }
+
+    async fn reset_counters(&self, database: DatabaseId) -> NodeReports<()> {
+        let own = self.local().map(|local| local.reset_counters(database));
+        self.gather_all(own, MonitorRequest::ResetCounters(database)).await
     }
 
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)> {

@@ -174,6 +174,11 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn cached_results(&self) -> Vec<Row>;
     /// Implements `atoll.locate(…)`: returns the name of the fragment for a key whose values are in text format.
     fn locate<'a>(&'a self, table: &'a str, key: &'a [&'a str]) -> BoxFuture<'a, Result<Option<String>>>;
+    /// Checks that the current role may reset statistics.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    fn authorize_statistics_reset(&self) -> Result<()>;
     /// Implements `pg_stat_statements_reset()`.
     ///
     /// # Errors

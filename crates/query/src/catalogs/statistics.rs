@@ -3,10 +3,15 @@
 //! Invariant: a counter that Atoll does not keep is NULL. Zero counts only events that cannot happen in Atoll, such as
 //! the archiving of a WAL file.
 
+use super::class::table_size;
 use super::declare::{declare, list};
-use super::table::{Context, Declaration, async_table, o, t};
+use super::table::{Context, Declaration, async_table, o, t, time};
+use crate::rows::number;
+use crate::schema::is_embedded;
 use crate::system::members::TableEntry;
 use atoll_model::{Privileges, Row, Securable, Table, Value};
+use atoll_ports::counters::{CounterReport, Counts, Event, Subject};
+use atoll_ports::monitor::NodeReports;
 use atoll_sql::types::{Datum, TimestampTz};
 use futures::FutureExt as _;
 use std::iter::once;
@@ -17,6 +22,12 @@ const DATABASES: &str = "datid:oid datname:name numbackends:int4 xact_commit:int
     checksum_last_failure:timestamptz blk_read_time:float8 blk_write_time:float8 session_time:float8 \
     active_time:float8 idle_in_transaction_time:float8 sessions:int8 sessions_abandoned:int8 sessions_fatal:int8 \
     sessions_killed:int8 stats_reset:timestamptz";
+
+const TABLES: &str = "relid:oid schemaname:name relname:name seq_scan:int8 seq_tup_read:int8 idx_scan:int8 \
+    idx_tup_fetch:int8 n_tup_ins:int8 n_tup_upd:int8 n_tup_del:int8 n_tup_hot_upd:int8 n_live_tup:int8 \
+    n_dead_tup:int8 n_mod_since_analyze:int8 n_ins_since_vacuum:int8 last_vacuum:timestamptz \
+    last_autovacuum:timestamptz last_analyze:timestamptz last_autoanalyze:timestamptz vacuum_count:int8 \
+    autovacuum_count:int8 analyze_count:int8 autoanalyze_count:int8";
 
 pub(super) fn tables() -> Vec<Declaration> {
     let databases = async_table("pg_stat_database", DATABASES, |cx| database_rows(cx).boxed());
@@ -106,15 +117,75 @@ fn server_start(cx: &Context<'_>) -> Datum {
     cx.session.server_start().map(TimestampTz::from_unix_micros).into()
 }
 
-/// Counts the connections to each database on all nodes.
+/// Returns `pg_stat_user_tables`.
+pub(super) fn table_statistics() -> Declaration {
+    async_table("pg_stat_user_tables", TABLES, |cx| table_rows(cx).boxed())
+}
+
+/// Returns the name of each column, or `None` if the statement does not read it.
+fn read_columns(cx: &Context<'_>, columns: &'static str) -> Vec<Option<&'static str>> {
+    let columns = columns.split_whitespace().enumerate();
+    columns.map(|(position, column)| column.split(':').next().filter(|_| cx.read.contains(&position))).collect()
+}
+
+/// Returns the event that a column counts.
+fn event_of(column: &str) -> Option<Event> {
+    Some(match column {
+        "xact_commit" => Event::Commit,
+        "xact_rollback" => Event::Rollback,
+        "deadlocks" => Event::Deadlock,
+        "sessions" => Event::Session,
+        "tup_inserted" | "n_tup_ins" => Event::Insert,
+        "tup_updated" | "n_tup_upd" => Event::Update,
+        "tup_deleted" | "n_tup_del" => Event::Delete,
+        "seq_scan" => Event::SequentialScan,
+        "idx_scan" => Event::IndexScan,
+        _ => return None,
+    })
+}
+
+/// Returns the sum of the nodes' counts, or `None` unless every node has contributed.
+fn total(reports: &NodeReports<CounterReport>, subject: Subject) -> Option<Counts> {
+    reports.values().try_fold(Counts::default(), |sum, report| Some(sum.merge(report.as_ref().ok()?.get(&subject)?)))
+}
+
+fn counter(counts: Option<&Counts>, column: Option<&str>) -> Value {
+    counts.zip(column.and_then(event_of)).map_or(Value::Null, |(counts, event)| number(counts.get(event)))
+}
+
 async fn database_rows(cx: Context<'_>) -> Vec<Row> {
-    let monitor = cx.cluster.monitor();
-    let sessions = monitor.sessions().await;
+    let (monitor, columns) = (cx.cluster.monitor(), read_columns(&cx, DATABASES));
+    let (sessions, reports) = futures::future::join(monitor.sessions(), monitor.counters()).await;
     list(cx.catalog.databases().values().map(|database| {
         let clients = sessions.iter().filter(|session| session.database == database.id && session.process_id >= 0);
-        let count = Value::Int4(i32::try_from(clients.count()).unwrap_or(i32::MAX));
-        let mut row = vec![o(database.id.0), t(&database.name), count];
-        row.resize(DATABASES.split_whitespace().count(), Value::Null);
-        row
+        let clients = i32::try_from(clients.count()).unwrap_or(i32::MAX);
+        let counts = total(&reports, Subject::Database(database.id));
+        list(columns.iter().map(|column| match *column {
+            Some("datid") => o(database.id.0),
+            Some("datname") => t(&database.name),
+            Some("numbackends") => Value::Int4(clients),
+            Some("conflicts") => number(0),
+            Some("stats_reset") => time(counts.and_then(|counts| counts.reset_at)),
+            other => counter(counts.as_ref(), other),
+        }))
+    }))
+}
+
+async fn table_rows(cx: Context<'_>) -> Vec<Row> {
+    let (monitor, columns) = (cx.cluster.monitor(), read_columns(&cx, TABLES));
+    let reads_counters = columns.iter().any(|column| column.and_then(event_of).is_some());
+    let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
+    list(cx.reader.tables().map(|table| {
+        let counts = total(&reports, Subject::Table(table.id));
+        list(columns.iter().map(|column| match *column {
+            Some("relid") => o(table.id.0),
+            Some("schemaname") => t(cx.schema(&table.name)),
+            Some("relname") => t(table.name.as_str()),
+            Some("n_live_tup") => Value::Int8(table_size(&cx, table).0),
+            Some("n_mod_since_analyze") => Value::Int8(table_size(&cx, table).2),
+            // An external database chooses its own access paths.
+            Some("seq_scan" | "idx_scan") if !is_embedded(cx.catalog, table) => Value::Null,
+            other => counter(counts.as_ref(), other),
+        }))
     }))
 }

@@ -1,6 +1,6 @@
 //! The convenience views of `pg_catalog`: `pg_tables`, `pg_views`, `pg_indexes` and others.
 
-use super::class::{classes_of, table_size};
+use super::class::classes_of;
 use super::declare::declare;
 use super::table::Declaration;
 use crate::system::members::TableEntry;
@@ -26,14 +26,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         schemaname: name = cx.schema(&index.owner.table.name), tablename: name = &index.owner.name(),
         indexname: name = &index.name, tablespace: name, indexdef: text = print::index(cx.reader, &index, false, true),
     };
-    let table_statistics = declare! { pg_stat_user_tables(cx) for table in cx.reader.tables() =>
-        relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name,
-        seq_scan: int8, seq_tup_read: int8, idx_scan: int8, idx_tup_fetch: int8, n_tup_ins: int8, n_tup_upd: int8,
-        n_tup_del: int8, n_tup_hot_upd: int8, n_live_tup: int8 = table_size(cx, table).0, n_dead_tup: int8,
-        n_mod_since_analyze: int8 = table_size(cx, table).2, n_ins_since_vacuum: int8, last_vacuum: timestamptz,
-        last_autovacuum: timestamptz, last_analyze: timestamptz, last_autoanalyze: timestamptz, vacuum_count: int8,
-        autovacuum_count: int8, analyze_count: int8, autoanalyze_count: int8,
-    };
+    let table_statistics = super::statistics::table_statistics();
     let index_statistics = super::index_usage::index_statistics();
     let block_statistics = declare! { pg_statio_user_tables(cx) for table in cx.reader.tables() =>
         relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name,

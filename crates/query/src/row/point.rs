@@ -14,6 +14,7 @@ use super::stored_table::StoredTable;
 use crate::{datums, metrics};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
+use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::session::Execution;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::algebra::{Expr, ExprKind};
@@ -211,6 +212,7 @@ impl Run<'_> {
         }
         let fragments = if key.len() == stored.key.len() { stored.fragments_of(&key) } else { 0..0 };
         metrics::record_statement(fragments.len());
+        counters::record(Subject::Table(stored.table.id), Event::IndexScan);
         Ok((key, fragments))
     }
 

@@ -15,6 +15,7 @@ use crate::rows;
 use atoll_macros::dyn_async;
 use atoll_model::{Domain, IndexId, Result, Row, Table};
 use atoll_ports::cluster::FragmentRef;
+use atoll_ports::counters::Event;
 use atoll_ports::index_usage;
 use atoll_ports::site::{self, KeyRange, RowChunk, RowStream};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
@@ -124,6 +125,15 @@ enum PartState {
 }
 
 impl TableScan {
+    /// Returns how the scan counts in the table's statistics. Call it before the first rows are read.
+    pub(super) fn event(&self) -> Event {
+        let is_whole = |part: &Part| {
+            matches!(part.state, PartState::Unopened(KeyRange { lower: Bound::Unbounded, upper: Bound::Unbounded }))
+        };
+        let uses_index = self.reader.index.is_some() || !self.reader.order.is_empty() || !self.covers.is_empty();
+        Event::scan(uses_index || !self.parts.front().is_some_and(is_whole))
+    }
+
     pub(super) fn start(
         cx: &dyn ScanContext,
         stored: &Arc<StoredTable>,

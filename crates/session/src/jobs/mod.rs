@@ -22,10 +22,10 @@ mod temporary;
 
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, clock};
-use atoll_ports::index_usage;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::ticks;
+use atoll_ports::{counters, index_usage};
 use atoll_query::subscriptions;
 use metrics::describe_counter;
 use rounds::POLL_INTERVAL;
@@ -118,6 +118,7 @@ async fn schedule(engine: Weak<EngineShared>) {
                 engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
                 subscribed = subscriptions::list(&catalog);
+                counters::synchronize(&*engine.cluster);
                 index_usage::synchronize(&*engine.cluster, clock::now());
             }
             if let Ok(services) = engine.external.services() {

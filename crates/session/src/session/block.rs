@@ -12,6 +12,7 @@ use crate::shared::{ActivityHandle, EngineShared};
 use crate::statement::{SessionState, SessionView, StatementContext};
 use atoll_model::{Catalog, Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::session::Prepared;
 use atoll_ports::site::{BranchOptions, Isolation};
@@ -267,6 +268,7 @@ impl TransactionBlock {
         let committed = if commit {
             self.commit().await
         } else {
+            self.count_rollback();
             self.current.rollback();
             Ok(false)
         };
@@ -290,6 +292,32 @@ impl TransactionBlock {
 
     /// Commits the transaction, but keeps the settings and advisory locks that end with it.
     pub(super) async fn commit(&mut self) -> Result<bool> {
+        if self.current.txn().is_none() {
+            return Ok(true);
+        }
+        let committed = self.complete_and_commit().await;
+        self.count_outcome(committed)
+    }
+
+    /// Counts an event of a client's session in `pg_stat_database`.
+    pub(super) fn count(&self, event: Event) {
+        if self.state.process_id >= 0 {
+            counters::record(Subject::Database(self.identity().database), event);
+        }
+    }
+
+    fn count_outcome(&self, committed: Result<bool>) -> Result<bool> {
+        self.count(if matches!(committed, Ok(true)) { Event::Commit } else { Event::Rollback });
+        committed
+    }
+
+    fn count_rollback(&self) {
+        if self.current.txn().is_some() {
+            self.count(Event::Rollback);
+        }
+    }
+
+    async fn complete_and_commit(&mut self) -> Result<bool> {
         if let Some(txn) = self.current.txn() {
             txn.set_lock_timeout(self.settings.lock_timeout());
         }
@@ -371,13 +399,20 @@ impl TransactionBlock {
     }
 }
 
+impl Drop for TransactionBlock {
+    fn drop(&mut self) {
+        self.count_rollback();
+    }
+}
+
 impl Transactions for TransactionBlock {
     fn current(&mut self) -> Result<Arc<dyn Transaction>> {
         self.transaction()
     }
 
     async fn commit_current(&mut self) -> Result<()> {
-        self.commit_transaction().await.map(drop)
+        let committed = self.commit_transaction().await;
+        self.count_outcome(committed).map(drop)
     }
 
     fn rollback_current(&mut self) {

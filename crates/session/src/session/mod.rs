@@ -40,6 +40,7 @@ use crate::statement::{SessionState, StatementContext, interrupted};
 use crate::stats::{CallPlan, ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone};
+use atoll_ports::counters::Event;
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{
@@ -88,9 +89,10 @@ impl SqlSession {
         }
     }
 
-    /// Records the client's address for `pg_stat_activity`.
+    /// Records the client's address for `pg_stat_activity`, and counts its session.
     pub(crate) fn with_client(self, client: Option<std::net::SocketAddr>) -> Self {
         self.block.activity.set_client(client);
+        self.block.count(Event::Session);
         self
     }
 
@@ -131,8 +133,17 @@ impl SqlSession {
 
     /// Records that a statement has failed to parse or bind.
     fn reject(&mut self) {
+        if self.block.current.txn().is_none() {
+            self.block.count(Event::Rollback);
+        }
         self.state.shared.statement_stats.record_rejected();
         self.fail();
+    }
+
+    fn count_deadlock(&self, error: &Error) {
+        if error.kind() == ErrorKind::Deadlock {
+            self.block.count(Event::Deadlock);
+        }
     }
 
     /// Counts a client's failed command or commit in the history.
@@ -229,6 +240,7 @@ impl Session for SqlSession {
         }
         let mut execution = self.finish(portal, started_at, result).inspect_err(|error| {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
+            self.count_deadlock(error);
             self.fail();
         })?;
         if let Execution::Done { rows, .. } = execution
@@ -272,7 +284,10 @@ impl Session for SqlSession {
             control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
         };
         self.block.activity.set_idle(self.status(), self.block.settings());
-        result.inspect_err(|_| self.record_failure())
+        result.inspect_err(|error| {
+            self.count_deadlock(error);
+            self.record_failure();
+        })
     }
 
     fn needs_stored_response(&self, sql: &str) -> Result<bool> {

@@ -3,7 +3,8 @@
 //! Invariant: reports are complete. The node that shows them checks the reader's privileges.
 
 use super::EngineShared;
-use atoll_model::clock;
+use atoll_model::{DatabaseId, clock};
+use atoll_ports::counters::{self, CounterReport};
 use atoll_ports::index_usage;
 use atoll_ports::monitor::{HistoryPeriod, IndexUsage, LocalMonitor, Resources, SessionInfo, Signal, StatementHistory};
 
@@ -27,6 +28,14 @@ impl LocalMonitor for EngineShared {
     fn statement_history(&self) -> Option<StatementHistory> {
         let stats = &self.statement_stats;
         (!stats.is_disabled).then(|| stats.statement_history.report(clock::now()))
+    }
+
+    fn counters(&self) -> CounterReport {
+        counters::report(&*self.cluster)
+    }
+
+    fn reset_counters(&self, database: DatabaseId) {
+        counters::reset(&self.cluster.catalog(), database, clock::now());
     }
 
     fn index_usage(&self) -> IndexUsage {

@@ -214,8 +214,12 @@ impl SessionAccess for SessionView {
         })
     }
 
+    fn authorize_statistics_reset(&self) -> Result<()> {
+        privileges::check_administrator(self.authorization_context().current(), self.role(), "reset statistics")
+    }
+
     fn reset_statement_stats(&self) -> Result<()> {
-        privileges::check_administrator(self.authorization_context().current(), self.role(), "reset statistics")?;
+        self.authorize_statistics_reset()?;
         self.shared().statement_stats.clear();
         Ok(())
     }

@@ -277,6 +277,10 @@ pub(crate) enum MonitorRequest {
     StatementHistory,
     /// Response: `IndexUsage`.
     IndexUsage,
+    /// Response: `CounterReport`.
+    Counters,
+    /// Response: `()`.
+    ResetCounters(atoll_model::DatabaseId),
 }
 
 impl NodeRequest {
@@ -292,7 +296,11 @@ impl NodeRequest {
             NodeRequest::Notify(..) => 9,
             NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,
             NodeRequest::Monitor(
-                MonitorRequest::Jobs | MonitorRequest::StatementHistory | MonitorRequest::IndexUsage,
+                MonitorRequest::Jobs
+                | MonitorRequest::StatementHistory
+                | MonitorRequest::IndexUsage
+                | MonitorRequest::Counters
+                | MonitorRequest::ResetCounters(_),
             ) => 12,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,

@@ -27,6 +27,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
+use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
 use backfill::BackfillWriter;
@@ -87,7 +88,15 @@ impl<'w> Writer<'w> {
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
         self.row_version.stamp(table, &mut changes);
-        self.write_images(table, changes).await
+        let counts = Counts::of_changes(&changes);
+        self.write_images(table, changes).await.map(|()| self.count(table, &counts))
+    }
+
+    /// Adds written rows to the statistics of a table and its database.
+    fn count(&self, table: &Table, counts: &Counts) {
+        let database = self.catalog.definitions().schemas().database_of(table.name.schema());
+        counters::add(Subject::Table(table.id), counts);
+        counters::add(Subject::Database(database), counts);
     }
 
     /// Like [`Writer::write_rows`], without giving the rows a new version.
@@ -203,6 +212,7 @@ impl<'w> Writer<'w> {
         let exists = self.branches.detect_site_failure(replica.site, outcome)?;
         if exists {
             self.node.sites.get(replica.site)?.write_metrics.count_update();
+            self.count(table, &Counts::default().with(Event::Update));
         } else {
             snapshots.confirm_absence(&[replica.site]).await?;
         }
@@ -254,6 +264,7 @@ impl<'w> Writer<'w> {
             }
             self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
             self.catalog.check_current(table)?;
+            self.count(table, &Counts::of_changes(placed.iter().map(|own| &own.change)));
             self.write_placed(table, placed, depth).await
         })
     }

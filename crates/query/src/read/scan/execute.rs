@@ -8,6 +8,7 @@ use super::{FragmentScanExec, Partition, ScanReader};
 use crate::read::error::{external, map_error};
 use crate::read::lookup;
 use atoll_model::IndexId;
+use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::index_usage;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
@@ -99,6 +100,10 @@ fn with_jsonb_texts(batch: RecordBatch, is_jsonb: &[bool]) -> atoll_model::Resul
 
 /// Scans a partition using the planned access path.
 fn scan_ranges(scan: &FragmentScanExec, partition: &Partition, filter: &ScanFilter) -> Result<Batches> {
+    if std::ptr::eq(partition, &scan.partitions[0]) {
+        let event = Event::scan(scan.access.index.is_some() || scan.access.is_bounded());
+        counters::record(Subject::Table(scan.table().id), event);
+    }
     let ranges = partition.range.as_ref().map_or(scan.access.ranges.as_slice(), std::slice::from_ref);
     let requests = ranges.iter().map(|range| request(scan, scan.access.index, range.clone(), scan.limit));
     let streams = requests.map(|request| open(scan, partition.part, request, filter.clone()).map_err(external));
@@ -137,6 +142,9 @@ async fn look_up(scan: &FragmentScanExec, part: usize, filter: &ScanFilter) -> R
     };
     let batches = lookup::fetch(access.ranges.clone(), fetch, cost, scan.properties.output_ordering()).await?;
     let Some(batches) = batches else { return Ok(None) };
+    if part == 0 {
+        counters::record(Subject::Table(scan.table().id), Event::IndexScan);
+    }
     scan.lookup_path.get_or_init(|| access);
     batches.into_iter().map(|batch| filter.apply(batch, &scan.columns).map(Some).map_err(external)).collect()
 }

@@ -37,8 +37,9 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         }
         // As in PostgreSQL with its default, `track_functions = none`.
         _ if name.starts_with("pg_stat_get_") && name.contains("_function_") => |_, _| Ok(Datum::Null),
-        // The statistics have never been reset.
-        "pg_stat_get_db_stat_reset_time" => |_, _| Ok(Datum::Null),
+        "pg_stat_reset_single_function_counters" => {
+            |cx, _| cx.session.authorize_statistics_reset().map(|()| Datum::Void)
+        }
         "pg_ls_waldir" | "pg_stat_get_progress_info" => |_, call| Ok(call.records(Vec::new())),
         // No replication origin exists.
         "pg_replication_origin_oid" => |_, _| Ok(Datum::Null),

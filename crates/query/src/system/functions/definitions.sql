@@ -123,8 +123,31 @@ SELECT wait_event FROM pg_stat_activity WHERE pid = $1
 SELECT wait_event_type FROM pg_stat_activity WHERE pid = $1
 --: pg_stat_get_db_numbackends
 SELECT coalesce(max(numbackends), 0) FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_xact_commit
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(xact_commit) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_xact_rollback
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(xact_rollback) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_deadlocks
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(deadlocks) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_sessions
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(sessions) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_tuples_inserted
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_inserted) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_tuples_updated
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_updated) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_tuples_deleted
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_deleted) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_stat_reset_time
+SELECT stats_reset FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_tuples_inserted
+SELECT n_tup_ins FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_tuples_updated
+SELECT n_tup_upd FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_tuples_deleted
+SELECT n_tup_del FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_numscans
 SELECT idx_scan FROM pg_stat_all_indexes WHERE indexrelid = $1
+UNION ALL SELECT seq_scan FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_live_tuples
 SELECT n_live_tup FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_mod_since_analyze

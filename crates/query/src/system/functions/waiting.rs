@@ -22,6 +22,7 @@ pub(super) enum Operation {
     Advisory,
     Signal(Signal),
     BlockingPids,
+    ResetCounters,
     Locate,
     ExportSnapshot,
     ResolveTransaction,
@@ -38,6 +39,7 @@ impl Operation {
             "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
             "pg_blocking_pids" => Operation::BlockingPids,
             "pg_export_snapshot" => Operation::ExportSnapshot,
+            "pg_stat_reset" => Operation::ResetCounters,
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
@@ -61,10 +63,22 @@ impl Operation {
             Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
             Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
             Operation::ExportSnapshot => cx.session.export_snapshot().await.map(Datum::from),
+            Operation::ResetCounters => Box::pin(reset_counters(cx)).await,
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
         }
     }
+}
+
+async fn reset_counters(cx: &CallContext<'_>) -> Result<Datum> {
+    cx.session.authorize_statistics_reset()?;
+    let monitor = cx.session.monitor();
+    let reports = monitor.reset_counters(cx.identity.database).await;
+    if reports.values().any(Result::is_err) {
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, "could not reset the statistics on all nodes")
+            .hint("Try again when all nodes are running and upgraded."));
+    }
+    Ok(Datum::Void)
 }
 
 async fn set_value(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

@@ -1,4 +1,4 @@
-//! Tests `atoll.index_usage` and `pg_stat_user_indexes.idx_scan`.
+//! Tests `atoll.index_usage`, and the counters of indexes, tables and databases.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
@@ -16,7 +16,31 @@ const OBJECTS: &str = "
 
 const UNUSED: &str = "SELECT name FROM atoll.index_usage WHERE table_name = 't' AND is_unused ORDER BY 1";
 
+fn check_table_and_database_counts(servers: [&dyn Server; 3]) {
+    let admin = &mut connect(servers[0]);
+    run(admin, "CREATE TABLE counted (id int PRIMARY KEY, a int)");
+    run(admin, "INSERT INTO counted VALUES (0, 0)");
+    run(admin, "SELECT pg_stat_reset()");
+    for server in servers {
+        let client = &mut connect(server);
+        run(client, "BEGIN");
+        run(client, "INSERT INTO counted VALUES (1, 1), (2, 2), (3, 3)");
+        run(client, "UPDATE counted SET a = a + 1 WHERE id = 1");
+        run(client, "DELETE FROM counted WHERE a = 2");
+        run(client, "ROLLBACK");
+    }
+    let table = "SELECT n_tup_ins, n_tup_upd, pg_stat_get_tuples_deleted(relid), seq_scan >= 3, idx_scan \
+        FROM pg_stat_user_tables WHERE relname = 'counted'";
+    assert_eq!(rows(admin, table), ["9,3,6,t,3"]);
+    let database = "SELECT xact_commit > 0, pg_stat_get_db_xact_rollback(datid), sessions, tup_inserted, \
+        stats_reset IS NOT NULL FROM pg_stat_database WHERE datname = current_database()";
+    assert_eq!(rows(admin, database), ["t,3,3,9,t"]);
+    run(admin, "SELECT pg_stat_reset()");
+    assert_eq!(rows(admin, table), ["0,0,0,f,0"]);
+}
+
 fn check_counts(servers: [&dyn Server; 3]) {
+    check_table_and_database_counts(servers);
     let admin = &mut connect(servers[0]);
     OBJECTS.split(';').for_each(|sql| run(admin, sql));
     await_query_result(admin, UNUSED, &["joined", "referencing", "searched", "terms", "unused"]);
