@@ -38,6 +38,14 @@ pub enum Event {
     Deadlock,
     /// A client has connected.
     Session,
+    /// A client was connected for a microsecond.
+    SessionTime,
+    /// A client's statement ran for a microsecond.
+    ActiveTime,
+    /// A client was idle in a transaction for a microsecond.
+    IdleInTransactionTime,
+    /// ANALYZE has processed a table.
+    Analyze,
     /// A row was inserted.
     Insert,
     /// A row was updated.
@@ -63,6 +71,8 @@ pub struct Counts {
     events: [u64; EVENTS],
     /// The time of the last reset, in microseconds since the Unix epoch.
     pub reset_at: Option<i64>,
+    /// The time of the last ANALYZE.
+    pub analyzed_at: Option<i64>,
 }
 
 impl Counts {
@@ -78,15 +88,24 @@ impl Counts {
     /// Returns the counts with one more event.
     #[must_use]
     pub fn with(mut self, event: Event) -> Counts {
-        self.events[event as usize] += 1;
+        self.increase(event, 1);
         self
+    }
+
+    /// Adds to one counter.
+    pub fn increase(&mut self, event: Event, count: u64) {
+        self.events[event as usize] += count;
     }
 
     /// Returns the sum with another node's counts.
     #[must_use]
     pub fn merge(self, other: &Counts) -> Counts {
         let events = std::array::from_fn(|event| self.events[event] + other.events[event]);
-        Counts { events, reset_at: self.reset_at.max(other.reset_at) }
+        Counts {
+            events,
+            reset_at: self.reset_at.max(other.reset_at),
+            analyzed_at: self.analyzed_at.max(other.analyzed_at),
+        }
     }
 
     /// Returns the value of one counter.
@@ -102,6 +121,7 @@ pub type CounterReport = BTreeMap<Subject, Counts>;
 struct Entry {
     events: [AtomicU64; EVENTS],
     reset_at: Option<i64>,
+    analyzed_at: Option<i64>,
     /// False until [`synchronize`] has found the object in the catalog.
     is_committed: bool,
 }
@@ -114,7 +134,11 @@ impl Entry {
     }
 
     fn counts(&self) -> Counts {
-        Counts { events: self.events.each_ref().map(|total| total.load(Ordering::Relaxed)), reset_at: self.reset_at }
+        Counts {
+            events: self.events.each_ref().map(|total| total.load(Ordering::Relaxed)),
+            reset_at: self.reset_at,
+            analyzed_at: self.analyzed_at,
+        }
     }
 }
 
@@ -143,6 +167,12 @@ impl Drop for PendingScans {
 /// Counts one event.
 pub fn record(subject: Subject, event: Event) {
     add(subject, &Counts::default().with(event));
+}
+
+/// Counts an ANALYZE that has ended at `now`.
+pub fn record_analyze(table: RelationId, now: i64) {
+    record(Subject::Table(table), Event::Analyze);
+    ENTRIES.write().entry(Subject::Table(table)).and_modify(|entry| entry.analyzed_at = Some(now));
 }
 
 /// Counts several events.

@@ -5,7 +5,7 @@
 
 use super::class::table_size;
 use super::declare::{declare, list};
-use super::table::{Context, Declaration, async_table, o, t, time};
+use super::table::{Context, Declaration, async_table, o, optional_float, t, time};
 use crate::rows::number;
 use crate::schema::is_embedded;
 use crate::system::members::TableEntry;
@@ -138,6 +138,7 @@ fn event_of(column: &str) -> Option<Event> {
         "tup_inserted" | "n_tup_ins" => Event::Insert,
         "tup_updated" | "n_tup_upd" => Event::Update,
         "tup_deleted" | "n_tup_del" => Event::Delete,
+        "analyze_count" => Event::Analyze,
         "seq_scan" => Event::SequentialScan,
         "idx_scan" => Event::IndexScan,
         _ => return None,
@@ -160,10 +161,14 @@ async fn database_rows(cx: Context<'_>) -> Vec<Row> {
         let clients = sessions.iter().filter(|session| session.database == database.id && session.process_id >= 0);
         let clients = i32::try_from(clients.count()).unwrap_or(i32::MAX);
         let counts = total(&reports, Subject::Database(database.id));
+        let milliseconds = |event: Event| optional_float(counts.map(|counts| counts.get(event) as f64 / 1000.0));
         list(columns.iter().map(|column| match *column {
             Some("datid") => o(database.id.0),
             Some("datname") => t(&database.name),
             Some("numbackends") => Value::Int4(clients),
+            Some("session_time") => milliseconds(Event::SessionTime),
+            Some("active_time") => milliseconds(Event::ActiveTime),
+            Some("idle_in_transaction_time") => milliseconds(Event::IdleInTransactionTime),
             Some("conflicts") => number(0),
             Some("stats_reset") => time(counts.and_then(|counts| counts.reset_at)),
             other => counter(counts.as_ref(), other),
@@ -173,7 +178,8 @@ async fn database_rows(cx: Context<'_>) -> Vec<Row> {
 
 async fn table_rows(cx: Context<'_>) -> Vec<Row> {
     let (monitor, columns) = (cx.cluster.monitor(), read_columns(&cx, TABLES));
-    let reads_counters = columns.iter().any(|column| column.and_then(event_of).is_some());
+    let reads_counters =
+        columns.iter().any(|column| column.and_then(event_of).is_some() || *column == Some("last_analyze"));
     let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
     list(cx.reader.tables().map(|table| {
         let counts = total(&reports, Subject::Table(table.id));
@@ -183,6 +189,7 @@ async fn table_rows(cx: Context<'_>) -> Vec<Row> {
             Some("relname") => t(table.name.as_str()),
             Some("n_live_tup") => Value::Int8(table_size(&cx, table).0),
             Some("n_mod_since_analyze") => Value::Int8(table_size(&cx, table).2),
+            Some("last_analyze") => time(counts.and_then(|counts| counts.analyzed_at)),
             // An external database chooses its own access paths.
             Some("seq_scan" | "idx_scan") if !is_embedded(cx.catalog, table) => Value::Null,
             other => counter(counts.as_ref(), other),

@@ -6,7 +6,8 @@
 use crate::ddl;
 use crate::shared::EngineShared;
 use crate::statement::SessionState;
-use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable};
+use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable, clock};
+use atoll_ports::counters;
 use atoll_query::access::Identity;
 use atoll_query::system::Relations;
 use atoll_sql::syntax::tree::{Maintenance, OptionValue};
@@ -44,6 +45,8 @@ impl Analyzer<'_> {
             }
             if let Err(error) = sites.analyze(table).await {
                 self.session.notice("WARNING", "01000", format!("could not analyze \"{name}\": {}", error.message()));
+            } else {
+                counters::record_analyze(id, clock::now());
             }
         }
         Ok(())

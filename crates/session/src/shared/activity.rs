@@ -5,6 +5,7 @@
 use crate::settings::Settings;
 use crate::stats::normalized_text;
 use atoll_model::{DatabaseId, Error, ErrorKind, clock};
+use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, SessionInfo, Signal};
 use atoll_ports::session::{Canceller, TransactionStatus};
@@ -17,6 +18,9 @@ use std::time::Duration;
 
 /// Maximum length of a text in a session's report.
 const MAX_REPORTED_CHARS: usize = 8192;
+
+/// The time that a session accumulates before it adds to the shared counters.
+const MAX_UNREPORTED_MICROS: u64 = 1_000_000;
 
 /// The active sessions, by process ID.
 #[derive(Clone, Default)]
@@ -50,6 +54,8 @@ struct Activity {
     query_started_at: Option<i64>,
     state_changed_at: i64,
     transaction_started_at: Option<i64>,
+    /// The times that `pg_stat_database` does not include yet.
+    unreported: Counts,
 }
 
 /// A session's handle to its registry entry. Dropping it removes the entry.
@@ -77,6 +83,7 @@ impl Sessions {
             query_started_at: None,
             state_changed_at: now,
             transaction_started_at: None,
+            unreported: Counts::default(),
         };
         let entry = Arc::new(SessionEntry {
             process_id,
@@ -154,7 +161,9 @@ impl SessionEntry {
     /// and an implicit commit.
     fn end_state(&self) -> MutexGuard<'_, Activity> {
         let (now, mut activity) = (clock::now(), self.activity.lock());
-        let elapsed = Duration::from_micros((now - activity.state_changed_at).try_into().unwrap_or(0));
+        let micros = u64::try_from(now - activity.state_changed_at).unwrap_or(0);
+        self.count_time(&mut activity, micros);
+        let elapsed = Duration::from_micros(micros);
         let is_slow = activity.settings.slow_statement_threshold().is_some_and(|threshold| elapsed >= threshold);
         if is_slow && activity.state == SessionInfo::ACTIVE {
             let ended = activity.clone();
@@ -162,6 +171,25 @@ impl SessionEntry {
         }
         activity.state_changed_at = now;
         activity
+    }
+
+    fn count_time(&self, activity: &mut Activity, micros: u64) {
+        activity.unreported.increase(Event::SessionTime, micros);
+        if activity.state == SessionInfo::ACTIVE {
+            activity.unreported.increase(Event::ActiveTime, micros);
+        } else if activity.state != "idle" {
+            activity.unreported.increase(Event::IdleInTransactionTime, micros);
+        }
+        if activity.unreported.get(Event::SessionTime) >= MAX_UNREPORTED_MICROS {
+            self.report_times(activity);
+        }
+    }
+
+    fn report_times(&self, activity: &mut Activity) {
+        let times = std::mem::take(&mut activity.unreported);
+        if self.process_id >= 0 {
+            counters::add(Subject::Database(self.database), &times);
+        }
     }
 
     fn log_slow_statement(&self, activity: &Activity, elapsed: Duration) {
@@ -220,7 +248,7 @@ impl ActivityHandle {
 
 impl Drop for ActivityHandle {
     fn drop(&mut self) {
-        drop(self.entry.end_state());
+        self.entry.report_times(&mut self.entry.end_state());
         let mut entries = self.sessions.0.lock();
         // A later session may have the same process ID.
         if entries.get(&self.entry.process_id).is_some_and(|entry| Arc::ptr_eq(entry, &self.entry)) {

@@ -139,6 +139,16 @@ SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_updated) END FROM pg_stat_databa
 SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_deleted) END FROM pg_stat_database WHERE datid = $1
 --: pg_stat_get_db_stat_reset_time
 SELECT stats_reset FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_session_time
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(session_time) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_active_time
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(active_time) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_db_idle_in_transaction_time
+SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(idle_in_transaction_time) END FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_analyze_count
+SELECT analyze_count FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_last_analyze_time
+SELECT last_analyze FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_tuples_inserted
 SELECT n_tup_ins FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_tuples_updated

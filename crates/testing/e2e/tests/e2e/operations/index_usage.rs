@@ -35,6 +35,12 @@ fn check_table_and_database_counts(servers: [&dyn Server; 3]) {
     let database = "SELECT xact_commit > 0, pg_stat_get_db_xact_rollback(datid), sessions, tup_inserted, \
         stats_reset IS NOT NULL FROM pg_stat_database WHERE datname = current_database()";
     assert_eq!(rows(admin, database), ["t,3,3,9,t"]);
+    let times = "SELECT active_time > 0, idle_in_transaction_time > 0, session_time > active_time \
+        FROM pg_stat_database WHERE datname = current_database()";
+    await_query_result(admin, times, &["t,t,t"]);
+    run(admin, "ANALYZE counted");
+    let analyzed = "SELECT analyze_count, last_analyze IS NOT NULL FROM pg_stat_user_tables WHERE relname = 'counted'";
+    assert_eq!(rows(admin, analyzed), ["1,t"]);
     run(admin, "SELECT pg_stat_reset()");
     assert_eq!(rows(admin, table), ["0,0,0,f,0"]);
 }
