@@ -2,13 +2,12 @@
 //!
 //! Invariant: an event counts on one node, however many replicas it affects, so the sum over all nodes is the total.
 
-use crate::cluster::Cluster;
-use crate::index_usage;
 use crate::site::RowChange;
 use atoll_model::{Catalog, DatabaseId, RelationId};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of entries beyond which an event creates none. Temporary tables could otherwise add them without limit.
@@ -188,10 +187,10 @@ pub fn add(subject: Subject, counts: &Counts) {
 }
 
 /// Gives each object in the committed catalog an entry, and removes those of dropped objects.
-pub fn synchronize(cluster: &dyn Cluster) {
+pub fn synchronize(committed: impl FnOnce() -> Arc<Catalog>) {
     let mut entries = ENTRIES.write();
     // Read the catalog under the lock, so that it is no older than that of the previous call.
-    let catalog = cluster.catalog();
+    let catalog = committed();
     // A table may be loaded before its creation commits, so unknown tables stay while there is room.
     let has_room = entries.len() < MAX_ENTRIES / 2;
     entries.retain(|subject, entry| match subject {
@@ -206,18 +205,18 @@ pub fn synchronize(cluster: &dyn Cluster) {
 }
 
 /// Returns the counts of the objects in the committed catalog.
-pub fn report(cluster: &dyn Cluster) -> CounterReport {
-    synchronize(cluster);
+pub fn report(committed: impl FnOnce() -> Arc<Catalog>) -> CounterReport {
+    synchronize(committed);
     let entries = ENTRIES.read();
     entries.iter().filter(|(_, entry)| entry.is_committed).map(|(subject, entry)| (*subject, entry.counts())).collect()
 }
 
-/// Resets the counters of a database, and of its tables and indexes.
-pub fn reset(catalog: &Catalog, database: DatabaseId, now: i64) {
+/// Resets the counters of a database and of its tables, and returns those tables.
+pub fn reset(catalog: &Catalog, database: DatabaseId, now: i64) -> BTreeSet<RelationId> {
     let tables =
         catalog.tables().values().filter(|table| catalog.schemas().database_of(table.name.schema()) == database);
     let tables: BTreeSet<RelationId> = tables.map(|table| table.id).collect();
-    index_usage::reset(&tables, now);
-    let subjects = tables.into_iter().map(Subject::Table).chain([Subject::Database(database)]);
+    let subjects = tables.iter().copied().map(Subject::Table).chain([Subject::Database(database)]);
     ENTRIES.write().extend(subjects.map(|subject| (subject, Entry { reset_at: Some(now), ..Entry::default() })));
+    tables
 }

@@ -65,7 +65,7 @@ pub fn report(cluster: &dyn Cluster, now: i64) -> IndexUsage {
 }
 
 /// Restarts the counts of the indexes of these tables at `now`.
-pub(crate) fn reset(tables: &BTreeSet<RelationId>, now: i64) {
+pub fn reset(tables: &BTreeSet<RelationId>, now: i64) {
     for (_, counter) in COUNTERS.write().iter_mut().filter(|((table, _), _)| tables.contains(table)) {
         *counter = Counter { scans: AtomicU64::new(0), since: Some(now) };
     }

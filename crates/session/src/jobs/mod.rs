@@ -118,7 +118,7 @@ async fn schedule(engine: Weak<EngineShared>) {
                 engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
                 subscribed = subscriptions::list(&catalog);
-                counters::synchronize(&*engine.cluster);
+                counters::synchronize(|| engine.cluster.catalog());
                 index_usage::synchronize(&*engine.cluster, clock::now());
             }
             if let Ok(services) = engine.external.services() {

@@ -31,11 +31,13 @@ impl LocalMonitor for EngineShared {
     }
 
     fn counters(&self) -> CounterReport {
-        counters::report(&*self.cluster)
+        counters::report(|| self.cluster.catalog())
     }
 
     fn reset_counters(&self, database: DatabaseId) {
-        counters::reset(&self.cluster.catalog(), database, clock::now());
+        let now = clock::now();
+        let tables = counters::reset(&self.cluster.catalog(), database, now);
+        index_usage::reset(&tables, now);
     }
 
     fn index_usage(&self) -> IndexUsage {
