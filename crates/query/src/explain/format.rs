@@ -243,8 +243,9 @@ fn heading(node: &Node) -> String {
     if node.get(Property::ScanDirection) == Some("Backward") {
         text.push_str(" Backward");
     }
-    if let Some(index) = node.get(Property::IndexName) {
-        text.push_str(&format!(" using {}", quote_identifier(index)));
+    if let Some(indexes) = node.properties.get(&Property::IndexName) {
+        let names: Vec<_> = indexes.iter().map(|index| quote_identifier(index)).collect();
+        text.push_str(&format!(" using {}", names.join(", ")));
     }
     let target = [Property::RelationName, Property::CteName, Property::FunctionName];
     let target = target.into_iter().find_map(|property| node.get(property));

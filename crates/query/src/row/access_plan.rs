@@ -135,6 +135,21 @@ impl AccessPlan {
         order.truncate(if needs_few_rows || keys == request.order.len() { keys } else { 0 });
         AccessPlan { path, order: order.into_iter().map(|(_, order)| order).collect(), fixed_keys, covers }
     }
+
+    /// Returns a path for each alternative of an OR, or none unless they can replace a scan of all rows.
+    pub(super) fn union_paths(&self, cx: &dyn ScanContext, table: &Table, alternatives: &[Domains]) -> Vec<AccessPath> {
+        // Several scans need not share a snapshot at an external database.
+        if alternatives.is_empty() || self.path.is_bounded() || !self.covers.is_empty() || cx.is_external(table) {
+            return Vec::new();
+        }
+        let usable = with_usable_indexes(cx, table);
+        let path = |domains: &Domains| {
+            // A union stops when it has too many rows, so even a range with an open end is worth trying.
+            let others = usable.valid_indexes().filter_map(|index| whole_index(index, domains));
+            std::iter::once(AccessPath::choose(&usable, domains, u64::MAX)).chain(others).find(AccessPath::is_bounded)
+        };
+        alternatives.iter().map(path).collect::<Option<Vec<_>>>().unwrap_or_default()
+    }
 }
 
 /// Returns the index and the key prefix for restrictions that each give a column one value, as in most lookups of a

@@ -8,7 +8,7 @@ use super::plan::RowPlan;
 use crate::schema::Source;
 use atoll_model::{Fragment, Fragmentation};
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{self, Expr, Reach, Relation, Scan};
+use atoll_sql::algebra::{self, Disjunction, Expr, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
 
 /// A scan of this many rows exceeds the budget of a small query.
@@ -29,7 +29,10 @@ pub(super) fn is_required(plan: &RowPlan, cluster: &dyn Cluster, parameters: &[D
 pub(super) fn reads_all_rows(scan: &Scan, conditions: &[&Expr], parameters: &[Datum]) -> bool {
     // A partial index can skip most rows even without bounds on its keys.
     let has_partial_index = scan.table.computed.indexes.iter().any(|index| index.predicate.is_some());
-    !has_partial_index && Reach::of(&scan.table, &algebra::index_bounds(scan, conditions, parameters)) == Reach::Table
+    let bounds = algebra::index_bounds(scan, conditions, parameters);
+    !has_partial_index
+        && Reach::of(&scan.table, &bounds) == Reach::Table
+        && Disjunction::find(scan, conditions, &bounds, parameters).is_none()
 }
 
 /// Returns the scan of a query's outermost loop with its conditions, unless a LIMIT may end it early.

@@ -4,6 +4,7 @@
 
 pub(super) use super::access_plan::domains;
 use super::access_plan::{AccessPlan, Domains, choose_prefix, index_columns};
+use super::changes::compare_keys;
 use super::mixed_order::{self, Run, Runs, SortKey};
 use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
@@ -13,7 +14,7 @@ use crate::read::AccessPath;
 use crate::row_id;
 use crate::rows;
 use atoll_macros::dyn_async;
-use atoll_model::{Domain, IndexId, Result, Row, Table};
+use atoll_model::{Domain, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Event;
 use atoll_ports::index_usage;
@@ -21,7 +22,7 @@ use atoll_ports::site::{self, KeyRange, RowChunk, RowStream};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -38,6 +39,10 @@ const ROWS_PER_LOOKUP: u64 = 16;
 /// The bounds on the number of key ranges in one scan.
 const MIN_RANGE_LIMIT: u64 = 512;
 const MAX_RANGE_LIMIT: u64 = 1 << 20;
+/// The number of rows that a [`Union`] may read however small its table seems.
+const MIN_UNION_ROWS: u64 = 128;
+/// Maximum size of the rows of a [`Union`].
+const MAX_UNION_BYTES: usize = 4 << 20;
 
 pub(super) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
     let fragments = (0..table.fragments.len()).map(|position| cx.statistics(table, position));
@@ -75,6 +80,8 @@ pub(super) struct TableScan {
     is_concurrent: bool,
     /// The ranges of inverted indexes that may replace the parts, until the first rows are requested.
     covers: Vec<Cover>,
+    /// The ranges of an OR that may replace the parts, until the first rows are requested.
+    union: Option<Union>,
     /// See [`Cover::choose`].
     other_rows: Option<usize>,
     /// The rows that an inverted index has led to, if it can lead to one twice.
@@ -124,6 +131,80 @@ enum PartState {
     Finished,
 }
 
+/// The ranges of several indexes that together have all rows of a scan.
+struct Union {
+    /// Each range, with the position of its fragment and with its index.
+    ranges: Vec<(usize, Option<IndexId>, KeyRange)>,
+    /// The number of rows beyond which the scan is cheaper without these ranges.
+    max_rows: usize,
+}
+
+impl Union {
+    fn plan(
+        cx: &dyn ScanContext,
+        stored: &StoredTable,
+        request: &ScanRequest<'_>,
+        plan: &AccessPlan,
+        fragments: &[usize],
+    ) -> Option<Union> {
+        let alternatives: Vec<Domains> = request.alternatives.iter().map(|own| domains(stored, own)).collect();
+        let paths = plan.union_paths(cx, &stored.table, &alternatives);
+        if paths.is_empty() {
+            return None;
+        }
+        let mut ranges = Vec::new();
+        for (path, domains) in paths.iter().zip(&alternatives) {
+            let mut kept = stored.reduce(domains);
+            kept.retain(|position| fragments.contains(position));
+            for part in parts(&stored.table, path, &kept) {
+                let PartState::Unopened(range) = part.state else { return None };
+                ranges.push((part.fragment, path.index, range));
+            }
+        }
+        let rows = size(cx, &stored.table).rows;
+        // If `n` rows match, a scan that can end early reads about `wanted * rows / n` rows.
+        let wanted = request.expected_rows.filter(|_| request.order.is_empty() || !plan.order.is_empty());
+        let break_even = wanted.map_or(u64::MAX, |wanted| rows.saturating_mul(wanted as u64).isqrt());
+        let max_rows = break_even.min(rows / ROWS_PER_LOOKUP).max(MIN_UNION_ROWS) as usize;
+        (ranges.len() <= max_rows).then_some(Union { ranges, max_rows })
+    }
+
+    /// Returns one finished part for each fragment, in the reader's order, or `None` if there are too many rows.
+    async fn read(self, reader: &Reader) -> Result<Option<VecDeque<Part>>> {
+        let mut found: BTreeMap<usize, Vec<Row>> = BTreeMap::new();
+        let (mut count, mut bytes, batch_size) = (0_usize, 0_usize, MAX_BATCH_ROWS.min(self.max_rows + 1));
+        for (position, index, range) in self.ranges {
+            let (fragment, columns) = (reader.stored.fragment(position), reader.positions.clone());
+            index_usage::record_scan(fragment.table.id, index);
+            let request = site::ScanRequest { columns, index, range, reverse: false, limit: None, batch_size };
+            let mut chunks = reader.source.scan_rows(&fragment, request)?;
+            while let Some(chunk) = chunks.try_next().await? {
+                let rows = reader.rows_of(chunk)?;
+                count += rows.len();
+                bytes += rows.len() * size_of::<Row>() + rows.iter().flatten().map(Value::size).sum::<usize>();
+                if count > self.max_rows || bytes > MAX_UNION_BYTES {
+                    return Ok(None);
+                }
+                found.entry(position).or_default().extend(rows);
+            }
+        }
+        let mut parts = VecDeque::new();
+        for (fragment, found) in found {
+            let (mut ids, mut rows) = (HashSet::new(), Vec::<Row>::new());
+            for row in found {
+                if ids.insert(reader.id(fragment, &row)?) {
+                    rows.push(row);
+                }
+            }
+            rows.sort_by(|a, b| {
+                mixed_order::compare(&reader.order, a, b).then_with(|| compare_keys(reader.key(a), reader.key(b)))
+            });
+            parts.push_back(Part { fragment, state: PartState::Finished, rows: rows.into(), runs: Runs::default() });
+        }
+        Ok(Some(parts))
+    }
+}
+
 impl TableScan {
     /// Returns how the scan counts in the table's statistics. Call it before the first rows are read.
     pub(super) fn event(&self) -> Event {
@@ -144,8 +225,10 @@ impl TableScan {
             return scan;
         }
         let (table, visible, mut domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
-        let AccessPlan { path: access, order, fixed_keys, covers } = choose_access(cx, stored, request, &mut domains);
+        let plan = choose_access(cx, stored, request, &mut domains);
         let fragments = stored.reduce(&domains);
+        let union = Union::plan(cx, stored, request, &plan, &fragments);
+        let AccessPlan { path: access, order, fixed_keys, covers } = plan;
         let parts = parts(table, &access, &fragments);
         let sort_keys = &request.order[..if parts.len() <= MAX_MERGED_PARTS { order.len() } else { 0 }];
         let mut touched: Vec<usize> = parts.iter().map(|part| part.fragment).collect();
@@ -163,7 +246,8 @@ impl TableScan {
         let max_batch_rows = MAX_BATCH_ROWS / if is_concurrent { parts.len().min(MAX_CONCURRENT_PARTS) } else { 1 };
 
         let mut positions: Vec<usize> = request.columns.iter().map(|index| visible[*index]).collect();
-        positions.extend(stored.key.iter().filter(|_| request.identifies_rows || !covers.is_empty()));
+        positions
+            .extend(stored.key.iter().filter(|_| request.identifies_rows || !covers.is_empty() || union.is_some()));
         let first_sort_column = positions.len();
         positions.extend(sort_keys.iter().map(|(number, _)| stored.position(*number)));
         let order: Vec<SortKey> = (first_sort_column..positions.len()).zip(order).collect();
@@ -202,6 +286,7 @@ impl TableScan {
             is_eager,
             is_concurrent,
             covers,
+            union,
             other_rows,
             returned: None,
             fragments: touched.len(),
@@ -244,6 +329,7 @@ impl TableScan {
             is_eager,
             is_concurrent: false,
             covers,
+            union: None,
             other_rows: None,
             returned: None,
             fragments: 1,
@@ -338,6 +424,11 @@ impl TableRows for TableScan {
         if !self.covers.is_empty() {
             Box::pin(self.choose_cover()).await?;
         }
+        if let Some(union) = self.union.take()
+            && let Some(parts) = Box::pin(union.read(&self.reader)).await?
+        {
+            self.parts = parts;
+        }
         let (mut rows, mut usage) = (Vec::new(), Usage::default());
         loop {
             let batch = self.read().await?;
@@ -424,8 +515,12 @@ impl Reader {
         Ok(rows)
     }
 
+    fn key<'r>(&self, row: &'r Row) -> &'r [Value] {
+        &row[self.requested.len()..][..self.stored.key.len()]
+    }
+
     fn id(&self, fragment: usize, row: &Row) -> Result<RowId> {
-        row_id::encode(fragment, &row[self.requested.len()..][..self.stored.key.len()])
+        row_id::encode(fragment, self.key(row))
     }
 
     fn convert(&self, fragment: usize, row: Row) -> Result<StoredRow> {

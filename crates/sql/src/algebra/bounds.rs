@@ -121,6 +121,51 @@ pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datu
     found
 }
 
+/// Maximum number of alternatives in a [`Disjunction`].
+const MAX_ALTERNATIVES: usize = 32;
+
+/// An OR whose alternatives can each use an index.
+#[derive(Debug)]
+pub struct Disjunction<'a> {
+    /// The OR.
+    pub condition: &'a Expr,
+    /// The bounds of each alternative. Evaluating their values does not wait.
+    pub alternatives: Vec<Vec<Bound<'a>>>,
+}
+
+impl<'a> Disjunction<'a> {
+    /// Returns the OR with the least reach, unless the [`index_bounds`] of the conditions already narrow the scan.
+    pub fn find(scan: &Scan, conditions: &[&'a Expr], bounds: &[Bound<'_>], parameters: &[Datum]) -> Option<Self> {
+        if Reach::of(&scan.table, bounds) < Reach::Table {
+            return None;
+        }
+        let conjuncts = conditions.iter().copied().flat_map(Expr::conjuncts);
+        let found = conjuncts.filter_map(|condition| Self::of(scan, condition, parameters));
+        found.min_by_key(|own| own.alternatives.iter().map(|bounds| Reach::of(&scan.table, bounds)).max())
+    }
+
+    fn of(scan: &Scan, condition: &'a Expr, parameters: &[Datum]) -> Option<Self> {
+        let ExprKind::Or(operands) = &condition.kind else { return None };
+        let mut pending: Vec<&'a Expr> = operands.iter().rev().collect();
+        let mut alternatives = Vec::new();
+        while let Some(operand) = pending.pop() {
+            let mut bounds = index_bounds(scan, &[operand], parameters);
+            bounds.retain(|bound| {
+                bound.column != ROW_ADDRESS
+                    && !matches!(bound.kind, BoundKind::InSubquery(..) | BoundKind::Matches(..))
+                    && !bound.kind.values().iter().any(|value| value.may_wait())
+            });
+            match &operand.kind {
+                _ if alternatives.len() == MAX_ALTERNATIVES => return None,
+                _ if Reach::of(&scan.table, &bounds) < Reach::Table => alternatives.push(bounds),
+                ExprKind::Or(nested) => pending.extend(nested.iter().rev()),
+                _ => return None,
+            }
+        }
+        Some(Disjunction { condition, alternatives })
+    }
+}
+
 /// Returns the number under which a B-tree has the value of `expr` for all rows within the bounds.
 pub fn indexed_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters: &[Datum]) -> Option<usize> {
     let is_requested = |member: usize| bounds.iter().any(|bound| bound.column == member);

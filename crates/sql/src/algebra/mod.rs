@@ -29,8 +29,8 @@ mod visit;
 
 pub use crate::stack::Child;
 pub use bounds::{
-    Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, indexed_value,
-    lookup_key, scans,
+    Bound, BoundKind, Disjunction, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds,
+    indexed_value, lookup_key, scans,
 };
 pub use column_id::ColumnId;
 pub use computed::*;

@@ -45,6 +45,8 @@ pub struct ScanRequest<'r> {
     /// Conditions by [column](crate::algebra::Bound::column).
     /// A value has the column's type, except that integers can have another width.
     pub restrictions: Vec<(usize, Restriction)>,
+    /// Further restrictions from an OR. Unless this is empty, each wanted row satisfies one of the lists.
+    pub alternatives: Vec<Vec<(usize, Restriction)>>,
     /// The columns or computed values by which the rows will be sorted.
     pub order: Vec<(usize, Order)>,
     /// The number of rows after which the evaluator is likely to stop.

@@ -5,10 +5,10 @@ use super::buffer::{self, Usage, ValueSet};
 use super::join::HashedInput;
 use super::memo::Memo;
 use super::rescan::Rescan;
-use super::scan::ScanKey;
+use super::scan::{ScanBounds, ScanKey};
 use super::spool::Spool;
 use super::subquery::Members;
-use crate::algebra::{Bound, ColumnId, CommonTableId};
+use crate::algebra::{ColumnId, CommonTableId};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::Result;
@@ -45,7 +45,7 @@ pub(super) struct Machine<'a> {
     /// The lists of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: BTreeMap<usize, Option<ValueSet>>,
     /// The bounds of each scan that has been opened, and the number of its runs.
-    pub scans: BTreeMap<ScanKey, (Arc<[Bound<'a>]>, u64)>,
+    pub scans: BTreeMap<ScanKey, (Arc<ScanBounds<'a>>, u64)>,
     /// The scans that have or may get a temporary index.
     pub rescans: BTreeMap<ScanKey, Rescan>,
     /// The joins that have hashed their whole right input, by their address.

@@ -6,7 +6,7 @@ use super::backend::ScanRequest;
 use super::evaluator::evaluate_constant;
 use super::operators::Hints;
 use super::{join, scan};
-use crate::algebra::{self, Bound, BoundKind, Expr, Join, JoinKind, Relation, Scan, SubqueryKind};
+use crate::algebra::{self, Bound, BoundKind, Disjunction, Expr, Join, JoinKind, Relation, Scan, SubqueryKind};
 use crate::functions::Environment;
 use crate::types::Datum;
 
@@ -22,6 +22,8 @@ pub struct ScanPreview<'a> {
     pub known: Vec<Bound<'a>>,
     /// The bounds whose values come from other rows, from a subquery or from the session.
     pub deferred: Vec<Bound<'a>>,
+    /// The OR from which a run computes [`ScanRequest::alternatives`].
+    pub disjunction: Option<Disjunction<'a>>,
 }
 
 /// Returns the left and the right operands of the equalities by which a join hashes its rows.
@@ -109,7 +111,7 @@ fn preview<'a>(
     parameters: &[Datum],
     environment: &dyn Environment,
 ) -> ScanPreview<'a> {
-    let bounds = algebra::index_bounds(scan, &hints.conditions, parameters);
+    let scan::ScanBounds { bounds, disjunction } = scan::ScanBounds::new(scan, hints, parameters);
     let (order, expected_rows) = scan::requested_order(scan, &bounds, hints, parameters);
     let (mut restrictions, mut known, mut deferred) = (Vec::new(), Vec::new(), Vec::new());
     for bound in bounds {
@@ -126,7 +128,8 @@ fn preview<'a>(
     let key_column = hints.keys.first().and_then(|(column, _)| scan.columns.iter().position(|own| own == column));
     deferred.extend(key_column.zip(key).map(|(column, value)| Bound { column, kind: BoundKind::OneOf(vec![value]) }));
     let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
-    let request = ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows };
+    let request =
+        ScanRequest { table, columns, identifies_rows, restrictions, alternatives: Vec::new(), order, expected_rows };
     let conditions = hints.conditions.iter().copied().flat_map(Expr::conjuncts).collect();
-    ScanPreview { scan, request, conditions, known, deferred }
+    ScanPreview { scan, request, conditions, known, deferred, disjunction }
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a wrong table size costs only time. A build reads at most a fixed multiple of the cost so far.
 
-use super::backend::{LookupCost, ScanRequest, StoredRow, TableRows};
+use super::backend::{LookupCost, Restriction, ScanRequest, StoredRow, TableRows};
 use super::cursor::Cursor;
 use super::join::is_data_error;
 use super::machine::Machine;
@@ -118,8 +118,8 @@ pub(super) struct Cost {
     is_remote: bool,
     /// The factor by which the cost counts after [`BULK_RUNS`].
     bulk_factor: u64,
-    /// True if the scan searches or sorts by an index's computed value. A temporary index does not have that value.
-    uses_computed_value: bool,
+    /// True if the scan uses an index's computed value, or several indexes for an OR. A temporary index cannot.
+    needs_stored_index: bool,
     rows_read: Arc<AtomicU64>,
     /// The number of rows that a build is expected to read at least.
     min_rows: u64,
@@ -129,9 +129,12 @@ impl Cost {
     fn new(run: &Run<'_, '_>, lookup: LookupCost) -> Cost {
         let (table, is_computed) = (&*run.scan.table, |column: &usize| *column >= run.scan.columns.len());
         let mut varying = Vec::new();
-        for (nth, (column, _)) in run.request.restrictions.iter().enumerate() {
+        let mut is_union = !run.request.alternatives.is_empty() && !lookup.is_remote;
+        for (nth, (column, restriction)) in run.request.restrictions.iter().enumerate() {
             if !run.bounds.get(nth).is_some_and(temporary_index::is_fixed) {
                 varying.push(*column);
+                // A temporary index can search by this equality instead.
+                is_union &= !matches!(restriction, Restriction::OneOf(_));
             }
         }
         let is_lookup =
@@ -139,7 +142,7 @@ impl Cost {
         let (per_run, per_row, bulk_factor) = match Reach::of(table, run.bounds) {
             // Finding one row by its key is too cheap to risk an early build.
             Reach::Key => (lookup.rows / 2, 1, 1),
-            _ => (lookup.rows, if is_lookup { INDEXED_ROW_COST } else { 1 }, BULK_FACTOR),
+            _ => (lookup.rows, if is_lookup || is_union { INDEXED_ROW_COST } else { 1 }, BULK_FACTOR),
         };
         Cost {
             min_runs: if is_lookup { lookup.min_lookups } else { MIN_RUNS },
@@ -147,7 +150,8 @@ impl Cost {
             per_row,
             is_remote: lookup.is_remote,
             bulk_factor,
-            uses_computed_value: varying.iter().any(is_computed)
+            needs_stored_index: is_union
+                || varying.iter().any(is_computed)
                 || run.request.order.iter().any(|(column, _)| is_computed(column)),
             rows_read: Arc::default(),
             min_rows: 0,
@@ -169,7 +173,7 @@ impl Cost {
         let cost = runs * self.per_run + self.rows_read.load(Ordering::Relaxed) * self.per_row;
         let budget = match runs {
             // Each run may have to test all rows of the temporary index.
-            _ if self.uses_computed_value => cost / runs,
+            _ if self.needs_stored_index => cost / runs,
             BULK_RUNS.. => cost * self.bulk_factor,
             _ => cost,
         };
@@ -217,22 +221,22 @@ impl TableRows for Counted {
 mod tests {
     use super::*;
 
-    fn new_cost(is_remote: bool, uses_computed_value: bool) -> Cost {
+    fn new_cost(is_remote: bool, needs_stored_index: bool) -> Cost {
         Cost {
             min_runs: 64,
             per_run: 16,
             per_row: 1,
             is_remote,
             bulk_factor: BULK_FACTOR,
-            uses_computed_value,
+            needs_stored_index,
             rows_read: Arc::default(),
             min_rows: 0,
         }
     }
 
     /// Returns the runs at which builds for a remote table start, if each reads too many rows.
-    fn builds(reported_rows: u64, uses_computed_value: bool) -> Vec<u64> {
-        let mut cost = new_cost(true, uses_computed_value);
+    fn builds(reported_rows: u64, needs_stored_index: bool) -> Vec<u64> {
+        let mut cost = new_cost(true, needs_stored_index);
         (MIN_RUNS..10_000).filter(|runs| cost.allow_build(*runs, || reported_rows).is_some()).collect()
     }
 

@@ -8,25 +8,41 @@ use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::Hints;
 use super::{rescan, scalar, subquery};
-use crate::algebra::{self, Bound, BoundKind, ColumnId, Expr, Order, Relation, Sample, Scan};
+use crate::algebra::{self, Bound, BoundKind, ColumnId, Disjunction, Expr, Order, Relation, Sample, Scan};
 use crate::functions::{Environment, index_terms};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
 /// The address of a scan, and the numbers of its conditions and of a join's keys. Runs that agree in these have
 /// restrictions of the same form.
 pub(super) type ScanKey = (usize, usize, usize);
 
+/// What the conditions of a scan imply for all its runs.
+pub(super) struct ScanBounds<'a> {
+    pub bounds: Vec<Bound<'a>>,
+    pub disjunction: Option<Disjunction<'a>>,
+}
+
+impl<'a> ScanBounds<'a> {
+    pub fn new(scan: &Scan, hints: &Hints<'a>, parameters: &[Datum]) -> Self {
+        let bounds = algebra::index_bounds(scan, &hints.conditions, parameters);
+        let disjunction = Disjunction::find(scan, &hints.conditions, &bounds, parameters);
+        ScanBounds { bounds, disjunction }
+    }
+}
+
 pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let mut restrictions = Vec::new();
     let key = (std::ptr::from_ref(scan).addr(), hints.conditions.len(), hints.keys.len());
-    let (bounds, runs) =
-        m.scans.entry(key).or_insert_with(|| (algebra::index_bounds(scan, &hints.conditions, m.parameters).into(), 0));
+    let (shared, runs) =
+        m.scans.entry(key).or_insert_with(|| (Arc::new(ScanBounds::new(scan, &hints, m.parameters)), 0));
     *runs += 1;
-    let (bounds, number) = (bounds.clone(), *runs);
-    for bound in bounds.iter() {
+    let (shared, number) = (shared.clone(), *runs);
+    let bounds = shared.bounds.as_slice();
+    for bound in bounds {
         let restriction = match &bound.kind {
             BoundKind::InSubquery(subquery, value) => Box::pin(subquery::values(m, subquery, value)).await?.map(one_of),
             kind if kind.values().iter().any(|value| value.may_wait()) => {
@@ -40,16 +56,20 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
         };
         restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
     }
+    let alternatives = match &shared.disjunction {
+        Some(or) => or.alternatives.iter().map(|bounds| try_restrictions(m, bounds)).collect(),
+        None => Vec::new(),
+    };
     let may_copy = restrictions.len() == bounds.len() && !scan.identifies_rows && scan.sample.is_none();
-    let (order, expected_rows) = requested_order(scan, &bounds, &hints, m.parameters);
+    let (order, expected_rows) = requested_order(scan, bounds, &hints, m.parameters);
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
     let keys = order.len();
     let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
-    let request = ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows };
+    let request = ScanRequest { table, columns, identifies_rows, restrictions, alternatives, order, expected_rows };
     if may_copy && number >= rescan::MIN_RUNS {
-        return rescan::open(m, rescan::Run { key, scan, bounds: &bounds, request, number }).await;
+        return rescan::open(m, rescan::Run { key, scan, bounds, request, number }).await;
     }
     let cursor = stored(scan, m.backend.scan(request)?, keys);
     match &scan.sample {
@@ -88,11 +108,14 @@ pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()
     let scans = if m.backend.needs_announcements() { algebra::scans(root) } else { Vec::new() };
     for (scan, conditions) in scans.iter().filter(|_| scans.len() > 1) {
         let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
-        let restrictions = bounds.iter().filter_map(|bound| Some((bound.column, try_restriction(m, &bound.kind)?)));
-        let restrictions: Vec<_> = restrictions.collect();
+        let restrictions = try_restrictions(m, &bounds);
         m.backend.announce(&scan.table, &restrictions)?;
     }
     Ok(())
+}
+
+fn try_restrictions<'a>(m: &mut Machine<'a>, bounds: &[Bound<'a>]) -> Vec<(usize, Restriction)> {
+    bounds.iter().filter_map(|bound| Some((bound.column, try_restriction(m, &bound.kind)?))).collect()
 }
 
 /// Evaluates a bound that does not wait. An error is left to the condition, because another one may guard against it.

@@ -169,7 +169,8 @@ impl TemporaryIndex {
             checks.extend(scan.read.iter().position(|own| *own == column).zip(Check::new(restriction)));
             restrictions.push((column, restriction.clone()));
         }
-        let whole = ScanRequest { restrictions, order: Vec::new(), expected_rows: None, ..*request };
+        let whole =
+            ScanRequest { restrictions, alternatives: Vec::new(), order: Vec::new(), expected_rows: None, ..*request };
         let mut input = m.backend.scan(whole)?;
         let mut index = TemporaryIndex {
             layout,

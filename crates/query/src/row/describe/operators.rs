@@ -330,9 +330,9 @@ impl<'a> Describer<'a> {
         node.set_rows(plan.rows);
         node.read_rows = plan.read_rows;
         let Some(access) = &plan.access else { return };
-        if let Some((name, is_secondary)) = &access.index {
+        if let Some((names, is_secondary)) = &access.index {
             node.kind = Kind::IndexScan { is_secondary: *is_secondary };
-            node.set(Property::IndexName, name.as_str());
+            node.extend(Property::IndexName, names.iter().cloned());
             node.set(Property::ScanDirection, if access.is_backward { "Backward" } else { "Forward" });
         }
         let mut share = 1.0_f64;

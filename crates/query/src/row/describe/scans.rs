@@ -46,8 +46,8 @@ pub(super) struct ScanPlan<'a> {
 /// How a scan finds the rows of a stored table.
 pub(super) struct Access<'a> {
     pub table: Arc<Table>,
-    /// The name of the index, and true unless it is the primary key.
-    pub index: Option<(String, bool)>,
+    /// The names of the indexes, of which an OR can use several, and false for a plain scan of the primary key.
+    pub index: Option<(Vec<String>, bool)>,
     pub is_backward: bool,
     /// The number of leading sort keys that the index provides.
     pub sorted_keys: usize,
@@ -142,7 +142,9 @@ fn choose_access<'a>(cx: &RunContext, stored: &StoredTable, preview: &ScanPrevie
     for bound in &preview.deferred {
         access_plan::assume_bound(stored, bound.column, &bound.kind, &mut domains);
     }
-    let AccessPlan { mut path, order, covers, .. } = scan::choose_access(cx, stored, request, &mut domains);
+    let plan = scan::choose_access(cx, stored, request, &mut domains);
+    let union = describe_union(cx, stored, preview, &plan);
+    let AccessPlan { mut path, order, covers, .. } = plan;
     let column_of =
         |bound: &Bound<'_>| (bound.column != ROW_ADDRESS).then(|| stored.restricted_column(bound.column).id);
 
@@ -181,9 +183,14 @@ fn choose_access<'a>(cx: &RunContext, stored: &StoredTable, preview: &ScanPrevie
     };
     let order = &order[..if parts <= scan::MAX_MERGED_PARTS && inverted.is_none() { order.len() } else { 0 }];
     let uses_index = path.index.is_some() || path.is_bounded() || !order.is_empty();
+    let mut index = uses_index.then(|| (vec![path.index_name(table).to_owned()], path.index.is_some()));
+    if let Some((position, names)) = union {
+        index_conditions.insert(position);
+        index = Some((names, true));
+    }
     Access {
         table: stored.table.clone(),
-        index: uses_index.then(|| (path.index_name(table).to_owned(), path.index.is_some())),
+        index,
         is_backward: order.first().is_some_and(|first| first.descending),
         sorted_keys: if is_lookup { request.order.len() } else { order.len() },
         max_rows,
@@ -193,6 +200,26 @@ fn choose_access<'a>(cx: &RunContext, stored: &StoredTable, preview: &ScanPrevie
         kept,
         fragments: stored.reduce(&[]).len(),
     }
+}
+
+/// Returns the position of the OR by which a scan finds its rows, and the names of the indexes that it reads.
+fn describe_union(
+    cx: &RunContext,
+    stored: &StoredTable,
+    preview: &ScanPreview<'_>,
+    plan: &AccessPlan,
+) -> Option<(usize, Vec<String>)> {
+    let or = preview.disjunction.as_ref()?;
+    let mut alternatives = vec![access_plan::Domains::new(); or.alternatives.len()];
+    for (bounds, domains) in or.alternatives.iter().zip(&mut alternatives) {
+        for bound in bounds {
+            access_plan::assume_bound(stored, bound.column, &bound.kind, domains);
+        }
+    }
+    let paths = plan.union_paths(cx, &stored.table, &alternatives);
+    let names: BTreeSet<String> = paths.iter().map(|path| path.index_name(&stored.table).to_owned()).collect();
+    let position = preview.conditions.iter().position(|own| std::ptr::eq(*own, or.condition))?;
+    (!names.is_empty()).then(|| (position, names.into_iter().collect()))
 }
 
 /// Finds the condition from which a bound was derived.

@@ -269,3 +269,22 @@ fn text_of_nested_expressions_stays_short() {
     run(client, "SET atoll.small_plans = off");
     assert!(rows(client, &format!("EXPLAIN VERBOSE {query}")).concat().len() < 100_000);
 }
+
+#[test]
+fn or_reads_the_union_of_indexes() {
+    let server = Atoll::start();
+    let client = &mut shop(&server);
+    let scan = "Index Scan using by_customer, orders_pkey on orders";
+    for sql in [
+        "SELECT total FROM orders WHERE customer = 8 OR id = 9",
+        "SELECT (SELECT sum(total) FROM orders o WHERE customer = c.id OR o.id = city) FROM customers c WHERE id = 7",
+        "UPDATE orders SET total = 0 WHERE customer = 8 OR id = 9",
+        "DELETE FROM orders WHERE customer = 8 OR id = 9",
+    ] {
+        assert_shows(client, ESTIMATED, sql, &[scan, "Index Cond: ", " OR "]);
+    }
+    // A scan of all rows would remove 495.
+    let sql = "SELECT id FROM orders WHERE (customer = 8 OR id IN (7, 9)) AND total <> 0";
+    assert_shows(client, MEASURED, sql, &[scan, "rows=5 ", "Rows Removed by Filter: 1\n"]);
+    assert_shows(client, ESTIMATED, "SELECT id FROM orders WHERE customer = 8 OR total = 9", &["Seq Scan"]);
+}
