@@ -115,7 +115,7 @@ fn is_self_contained(relation: &Relation) -> bool {
 
 pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
     let ids = is_self_contained(relation).then(|| relation.columns())?;
-    let (codecs, schema) = layout(cx, &ids)?;
+    let (codecs, schema) = layout(cx, &ids, &[])?;
     let rows = EvaluatedRows {
         relation: Arc::new(relation.clone()),
         all_columns: cx.column_types.len(),
@@ -133,7 +133,7 @@ pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Nod
 
 /// Lowers a scan of one of the [`ComputedTables`](super::ComputedTables).
 pub(super) fn computed(cx: &mut Context<'_>, table: &algebra::CommonTable, ids: &[ColumnId]) -> Option<Node> {
-    let (codecs, schema) = layout(cx, ids)?;
+    let (codecs, schema) = layout(cx, ids, &table.column_names)?;
     let columns = codecs.iter().zip(cx.inputs.computed_tables.get(&table.id)?);
     let arrays = columns.map(|(codec, values)| codec.encode(values).ok()).collect::<Option<Vec<_>>>()?;
     let batch = RecordBatch::try_new(schema.clone(), arrays).ok()?;
@@ -143,10 +143,18 @@ pub(super) fn computed(cx: &mut Context<'_>, table: &algebra::CommonTable, ids: 
     leaf_with_columns(cx.table_name(table.name.as_str()), Arc::new(provider), ids, codecs)
 }
 
-/// Chooses the arrays for columns that the evaluator computes.
-fn layout(cx: &mut Context<'_>, ids: &[ColumnId]) -> Option<(Vec<Codec>, SchemaRef)> {
+/// Chooses the arrays for columns that the evaluator computes. Any `names` follow the generated ones, for EXPLAIN.
+fn layout(
+    cx: &mut Context<'_>,
+    ids: &[ColumnId],
+    names: &[atoll_sql::syntax::tree::Name],
+) -> Option<(Vec<Codec>, SchemaRef)> {
     let codecs = ids.iter().map(|id| Codec::of(&cx.column_types[id.index()])).collect::<Option<Vec<_>>>()?;
-    let fields: Vec<Field> = codecs.iter().map(|codec| Field::new(cx.new_name(), codec.form.arrow(), true)).collect();
+    let mut fields = Vec::<Field>::new();
+    for (position, codec) in codecs.iter().enumerate() {
+        let suffix = names.get(position).map(|name| format!(":{name}")).unwrap_or_default();
+        fields.push(Field::new(format!("{}{suffix}", cx.new_name()), codec.form.arrow(), true));
+    }
     Some((codecs, Arc::new(Schema::new(fields))))
 }
 

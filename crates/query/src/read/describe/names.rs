@@ -161,7 +161,11 @@ impl Names<'_> {
     /// Names columns that no operator computes. Those of VALUES and of functions have only generated names.
     fn stored_columns(self, schema: &DFSchema) -> Vec<String> {
         let named = schema.columns().into_iter().enumerate().map(|(position, column)| {
-            let name = if column.name.starts_with('#') { format!("column{}", position + 1) } else { column.name };
+            let name = match column.name.strip_prefix('#').map(|generated| generated.split_once(':')) {
+                Some(Some((_, written))) => written.to_owned(),
+                Some(None) => format!("column{}", position + 1),
+                None => column.name.clone(),
+            };
             self.column(column.relation.as_ref().map(|table| table.table()), &name)
         });
         named.collect()

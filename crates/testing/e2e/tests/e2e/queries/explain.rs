@@ -288,3 +288,14 @@ fn or_reads_the_union_of_indexes() {
     assert_shows(client, MEASURED, sql, &[scan, "rows=5 ", "Rows Removed by Filter: 1\n"]);
     assert_shows(client, ESTIMATED, "SELECT id FROM orders WHERE customer = 8 OR total = 9", &["Seq Scan"]);
 }
+
+#[test]
+fn computed_recursion_keeps_its_column_names() {
+    let server = Atoll::start();
+    let client = &mut shop(&server);
+    run(client, "CREATE TABLE visits AS SELECT g % 100 AS customer FROM generate_series(1, 12000) g");
+    run(client, "ANALYZE visits");
+    let sql = "WITH RECURSIVE r(n) AS (SELECT id FROM customers UNION ALL SELECT n + 50 FROM r WHERE n < 5)
+        SELECT count(*) FROM r JOIN visits ON customer = n";
+    assert_shows(client, ESTIMATED, sql, &["Executor: batches", "Hash Cond: ", "r.n"]);
+}
