@@ -27,6 +27,9 @@ use futures::future::BoxFuture;
 use std::fmt;
 use std::sync::Arc;
 
+/// Computes the result of a function from its arguments, without the cost of a call.
+pub type InlineFunction = Box<dyn Fn(&[Datum]) -> Result<Datum> + Send + Sync>;
+
 /// The default of the setting `search_path`.
 pub const DEFAULT_SEARCH_PATH: &str = "\"$user\", public";
 
@@ -202,6 +205,9 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`, and those of the function.
     fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>>;
+    /// Returns the body of an immutable SQL function that the role may call, if it is one expression that does not
+    /// wait. The body is valid during the statement, unless that changes the settings or the catalog.
+    fn inline_function(&self, call: &RoutineCall) -> Option<InlineFunction>;
     /// Runs a trigger function. Returns its row if it fires for each row, before the change or instead of it.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ use super::nested::{Frame, LockedRows};
 use super::nesting::WaitingStatement;
 use super::plan::{RowPlan, WriteTiming};
 use super::recheck::MatchedRows;
+use super::scalar::InlinedCalls;
 use super::scan::{self, TableScan};
 use super::shipping::{self, Shipped, ShippedRows, Shipper};
 use super::usage::Usage;
@@ -51,6 +52,8 @@ pub(super) struct TransactionBackend<'a> {
     /// Present if the statement has ON CONFLICT.
     conflicts: Option<Conflicts>,
     identities: Identities,
+    /// Present unless functions or settings can change between calls, or the calls are not those of the plan.
+    inlined: Option<InlinedCalls>,
     system_tables: SystemTables,
     fragments_read: usize,
     scan_counts: PendingScans,
@@ -85,6 +88,7 @@ impl<'a> TransactionBackend<'a> {
             locked_rows: LockedRows::default(),
             conflicts: plan.updates_on_conflict.map(Conflicts::new),
             identities: Identities::default(),
+            inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
             system_tables: SystemTables::default(),
             fragments_read: 0,
             scan_counts: PendingScans::default(),
@@ -104,6 +108,7 @@ impl<'a> TransactionBackend<'a> {
         plan.declare_reads(&*cx.txn, false);
         let mut backend = TransactionBackend::new(plan, cx, false);
         backend.is_abandoned = true;
+        backend.inlined = None;
         backend
     }
 
@@ -422,6 +427,12 @@ impl Backend for TransactionBackend<'_> {
         arguments: Vec<Datum>,
         is_implicit: bool,
     ) -> Result<Vec<Datum>> {
+        if !is_implicit
+            && let Some(inlined) = &mut self.inlined
+            && let Some(result) = inlined.evaluate(self.cx, call, &arguments)
+        {
+            return result.map(|value| vec![value]);
+        }
         let frame = self.frame();
         let _suspension = frame.suspend_for(call, &mut self.changes);
         self.cx.session_for(is_implicit).call_routine(call, arguments).await

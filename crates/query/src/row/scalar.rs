@@ -5,15 +5,57 @@
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
+use crate::access::InlineFunction;
 use atoll_model::Result;
-use atoll_sql::algebra::Relation;
+use atoll_sql::algebra::{Expr, Relation, RoutineCall};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
+use std::collections::BTreeMap;
+
+/// The call from which a function is inlined. Fewer calls do not repay the work.
+const INLINE_FROM_CALL: u64 = 8;
 
 /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
 pub fn evaluate_scalar(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Option<Result<Datum>> {
+    only_expression(plan).map(|expr| eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(plan, cx)))
+}
+
+/// Like [`evaluate_scalar`], but returns a function of the routine's variables.
+pub fn inline_scalar(plan: &RowPlan, cx: &RunContext) -> Option<InlineFunction> {
+    let expr = Expr::clone(only_expression(plan)?);
+    let indexes = plan.algebra.variables.iter().map(|variable| variable.field.is_none().then_some(variable.index));
+    let indexes = indexes.collect::<Option<Vec<usize>>>()?;
+    let environment = StatementEnvironment::new(plan, cx);
+    Some(Box::new(move |variables: &[Datum]| {
+        let parameters: Vec<Datum> = indexes.iter().map(|index| variables[*index].clone()).collect();
+        eval::evaluate_constant(&expr, &parameters, &environment)
+    }))
+}
+
+fn only_expression(plan: &RowPlan) -> Option<&Expr> {
     let Relation::Project(input, kept) = &plan.algebra.root else { return None };
     let Relation::Map(source, computed) = &**input else { return None };
     let (Relation::Unit, [(_, expr)], [_]) = (&**source, computed.as_slice(), kept.as_slice()) else { return None };
-    (!expr.may_wait()).then(|| eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(plan, cx)))
+    (!expr.may_wait()).then_some(expr)
+}
+
+/// The number of runs and the inlined body of each call in a statement, by the call's address.
+#[derive(Default)]
+pub(super) struct InlinedCalls(BTreeMap<usize, (u64, Option<InlineFunction>)>);
+
+impl InlinedCalls {
+    /// Counts a call, and returns its result if its function is inlined.
+    pub(super) fn evaluate(
+        &mut self,
+        cx: &RunContext,
+        call: &RoutineCall,
+        arguments: &[Datum],
+    ) -> Option<Result<Datum>> {
+        let (runs, body) = self.0.entry(std::ptr::from_ref(call).addr()).or_default();
+        *runs += 1;
+        if *runs == INLINE_FROM_CALL {
+            *body = cx.session.inline_function(call);
+        }
+        body.as_ref().map(|body| body(arguments))
+    }
 }

@@ -24,7 +24,7 @@ use atoll_model::{
     Error, ErrorKind, Privileges, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, Securable, TypeRef,
 };
 use atoll_ports::session::Execution;
-use atoll_query::access::TriggerCall;
+use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
 use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
@@ -58,6 +58,22 @@ impl RoutineRunner for Routines {
             });
         }
         Box::pin(invoke(cx, routine, arguments, Caller::Statement))
+    }
+
+    /// Errors are left to the ordinary call that follows.
+    fn inline(&self, view: SessionView, routine: &Routine) -> Option<InlineFunction> {
+        let cx = StatementContext::new(view);
+        let definition = cx.catalog().routines().get(&RelationId(routine.oid)).cloned()?;
+        let has_own_settings = definition.security_definer || !definition.settings.is_empty();
+        if has_own_settings || definition.volatility != RoutineVolatility::Immutable {
+            return None;
+        }
+        check_execute(&cx, &definition).ok()?;
+        let frame = Frame::new(&cx, None).ok()?;
+        let compiled = cached(&frame.cx, routine, &definition, None).ok()?;
+        let Code::Sql { statements, text, is_stored } = &compiled.code else { return None };
+        let body = sql_function::Body { statements, text, is_stored: *is_stored, plans: &compiled.plans };
+        sql_function::inline(&frame, routine, &body)
     }
 
     fn trigger<'a>(&self, view: SessionView, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {

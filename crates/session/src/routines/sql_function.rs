@@ -7,7 +7,8 @@ use super::frame::Frame;
 use super::statements::{self, Names, Output, Source};
 use crate::statement::routines::PlanSlot;
 use atoll_model::Result;
-use atoll_query::routines;
+use atoll_query::access::InlineFunction;
+use atoll_query::{routines, row};
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::Statement;
@@ -18,6 +19,37 @@ pub(super) struct Body<'a> {
     pub text: &'a str,
     pub is_stored: bool,
     pub plans: &'a [PlanSlot],
+}
+
+/// Returns a body that only selects one expression of the result type.
+pub(super) fn inline(frame: &Frame<'_>, routine: &Routine, body: &Body<'_>) -> Option<InlineFunction> {
+    let [statement @ Statement::Dml(_)] = body.statements else { return None };
+    let values: Vec<Typed> = routine.arguments().map(|own| Typed::new(Datum::Null, own.ty.clone())).collect();
+    // The fields of a record can differ between calls.
+    let mut types = values.iter().map(|value| value.ty.id).chain([routine.result.id]);
+    if routine.returns_set || types.any(|id| id == TypeId::RECORD || id == TypeId::VOID) {
+        return None;
+    }
+    let collations = &routine.collation.clone().map(|own| vec![Some(own); values.len()]).unwrap_or_default();
+    let source = Source {
+        statement,
+        text: body.text,
+        part: None,
+        slot: &body.plans[0],
+        names: Names::Parameters(routine, body.is_stored),
+        values: &values,
+        collations,
+        row_ids: RowIds::None,
+    };
+    let (cached, _) = statements::prepare(frame, &source).ok()?;
+    if cached.columns.as_ref()?.fields.first()?.ty != routine.result {
+        return None;
+    }
+    let evaluate = row::inline_scalar(&cached.plan, &frame.run)?;
+    let place = format!("SQL function \"{}\" statement 1", routine.name);
+    Some(Box::new(move |arguments: &[Datum]| {
+        evaluate(arguments).map_err(|error| error.within(place.clone()).without_position())
+    }))
 }
 
 pub(super) async fn run(

@@ -134,7 +134,7 @@ fn top_level_only(command: &str) -> Error {
 }
 
 /// Returns the authorized plan of a statement, and the values of its parameters.
-fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
+pub(super) fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
     let (cx, identity) = (&frame.cx, frame.cx.identity());
     let is_valid = |plan: &RowPlan| {
         plan.is_valid_for(&cx.catalog(), identity)

@@ -16,7 +16,8 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_query::access::{
-    AdvisoryCall, RandomGenerator, SessionAccess, SettingDescription, StatementTotals, Totals, TriggerCall,
+    AdvisoryCall, InlineFunction, RandomGenerator, SessionAccess, SettingDescription, StatementTotals, Totals,
+    TriggerCall,
 };
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -250,6 +251,10 @@ impl SessionAccess for SessionView {
 
     fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>> {
         self.routines.function(self.clone(), &call.routine, arguments)
+    }
+
+    fn inline_function(&self, call: &RoutineCall) -> Option<InlineFunction> {
+        self.routines.inline(self.clone(), &call.routine)
     }
 
     fn call_trigger<'a>(&'a self, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {

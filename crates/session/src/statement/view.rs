@@ -6,7 +6,7 @@ use crate::settings::Settings;
 use crate::shared::EngineShared;
 use atoll_model::{Result, Row};
 use atoll_ports::cluster::Transaction;
-use atoll_query::access::TriggerCall;
+use atoll_query::access::{InlineFunction, TriggerCall};
 use atoll_sql::algebra::Routine;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -21,6 +21,8 @@ pub(crate) trait RoutineRunner: Sync {
         routine: &'a Routine,
         arguments: Vec<Datum>,
     ) -> BoxFuture<'a, Result<Vec<Datum>>>;
+
+    fn inline(&self, view: SessionView, routine: &Routine) -> Option<InlineFunction>;
 
     fn trigger<'a>(&self, view: SessionView, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
 }
