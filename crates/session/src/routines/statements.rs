@@ -13,7 +13,7 @@ use atoll_model::{Error, ErrorKind, Result, Value};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::access::SessionAccess;
-use atoll_query::row::{BindOptions, NestedResult, RowPlan, RowTracker};
+use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
@@ -123,6 +123,18 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Like [`run`] for a query of one expression that does not wait. Returns `None` for other statements.
+pub(super) fn try_evaluate(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Option<Typed>> {
+    if !matches!(source.statement, Statement::Dml(Dml::Query(_))) {
+        return Ok(None);
+    }
+    frame.apply_pending_settings();
+    let (cached, parameters) = prepare(frame, source)?;
+    let Some([column]) = cached.columns.as_ref().map(|columns| columns.fields.as_slice()) else { return Ok(None) };
+    let value = row::evaluate_scalar(&cached.plan, &frame.run, &parameters).transpose()?;
+    Ok(value.map(|value| Typed::new(value, column.ty.clone())))
 }
 
 fn non_volatile(command: &str) -> Error {

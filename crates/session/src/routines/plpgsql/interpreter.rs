@@ -121,22 +121,20 @@ impl<'a> Interpreter<'a> {
 
     /// Like [`Interpreter::run`], and tracks the table rows behind the result.
     pub async fn run_tracked(&mut self, sql: &Sql, max_rows: Option<usize>, row_ids: RowIds) -> Result<Output> {
-        let source = Source {
-            statement: &sql.statement,
-            text: &sql.text,
-            part: sql.part.as_deref(),
-            slot: &self.body.plans[sql.id],
-            names: Names::Program(self.body.program, sql.scope),
-            values: &self.variables,
-            collations: self.body.collations,
-            row_ids,
-        };
+        let source = source_of(&self.body, sql, &self.variables, row_ids);
         let result = statements::run(&mut self.frame, &source, max_rows).await;
         result.map_err(|error| if sql.is_expression { error } else { within_statement(error, &sql.text) })
     }
 
     pub async fn evaluate(&mut self, sql: &Sql) -> Result<Typed> {
-        let Output { columns, mut rows, .. } = self.run(sql, Some(2)).await?;
+        if sql.is_expression {
+            let source = source_of(&self.body, sql, &self.variables, RowIds::None);
+            if let Some(value) = statements::try_evaluate(&mut self.frame, &source)? {
+                return Ok(value);
+            }
+        }
+        // Boxing keeps this future small for the expressions that do not wait.
+        let Output { columns, mut rows, .. } = Box::pin(self.run(sql, Some(2))).await?;
         match columns.as_ref().map_or(&[][..], |columns| columns.fields.as_slice()) {
             [_] if rows.len() > 1 => Err(Error::new(ErrorKind::Cardinality, "query returned more than one row")),
             [column] => Ok(Typed::new(rows.pop().and_then(|mut row| row.pop()), column.ty.clone())),
@@ -210,4 +208,17 @@ impl<'a> Interpreter<'a> {
 pub(super) fn within_statement(error: Error, text: &str) -> Error {
     let may_be_secret = atoll_sql::syntax::may_contain_password(text);
     if may_be_secret { error } else { error.within(format!("SQL statement \"{text}\"")) }
+}
+
+fn source_of<'s>(body: &'s Body<'_>, sql: &'s Sql, values: &'s [Typed], row_ids: RowIds) -> Source<'s> {
+    Source {
+        statement: &sql.statement,
+        text: &sql.text,
+        part: sql.part.as_deref(),
+        slot: &body.plans[sql.id],
+        names: Names::Program(body.program, sql.scope),
+        values,
+        collations: body.collations,
+        row_ids,
+    }
 }
