@@ -513,10 +513,10 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
 fn may_be_large(plan: &RowPlan) -> bool {
     // A statement with effects cannot start again, so it is judged by its form alone.
     let is_small = if plan.has_effects || plan.writes() {
-        reach(&plan.algebra.root, &plan.sources, MAX_LOOKUPS) <= Reach::Prefix
+        reach(&plan.algebra.root, &plan.sources, &plan.catalog, MAX_LOOKUPS) <= Reach::Prefix
     } else {
         stored_scans(&plan.algebra.root, &plan.sources).len() <= 1
-            && reach(&plan.algebra.root, &plan.sources, 1) == Reach::Key
+            && reach(&plan.algebra.root, &plan.sources, &plan.catalog, 1) == Reach::Key
     };
     // The two executors give a row different IDs, so two changes would not recognize it.
     !plan.locks_rows && !is_small && !plan.writes_in_with && plan.allows_batches()

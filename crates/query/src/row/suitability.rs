@@ -20,7 +20,7 @@ pub(super) fn reads_start_of_index(plan: &RowPlan) -> bool {
     }));
     let mut leading = scan.table.indexes.iter().skip(1).filter_map(|index| index.first());
     (is_computed_key || leading.any(|at| Some(scan.columns[*at]) == first))
-        && reach(&plan.algebra.root, &plan.sources, MAX_LOOKUPS) > Reach::Prefix
+        && reach(&plan.algebra.root, &plan.sources, &plan.catalog, MAX_LOOKUPS) > Reach::Prefix
         && plan.table(&scan.table).is_ok_and(|stored| crate::schema::is_embedded(&plan.catalog, &stored.table))
 }
 
