@@ -41,6 +41,10 @@ const MIN_RANGE_LIMIT: u64 = 512;
 const MAX_RANGE_LIMIT: u64 = 1 << 20;
 /// The number of rows that a [`Union`] may read however small its table seems.
 const MIN_UNION_ROWS: u64 = 128;
+/// The number of rows that the [`Union`] of a query may read, before that query probably restarts in batches.
+const MAX_QUERY_UNION_ROWS: u64 = 4096;
+/// The cost of a range on another node, in lookups.
+const LOOKUPS_PER_ROUND_TRIP: u64 = 16;
 /// Maximum size of the rows of a [`Union`].
 const MAX_UNION_BYTES: usize = 4 << 20;
 
@@ -152,21 +156,27 @@ impl Union {
         if paths.is_empty() {
             return None;
         }
-        let mut ranges = Vec::new();
+        let (mut ranges, mut lookups) = (Vec::new(), 0_u64);
         for (path, domains) in paths.iter().zip(&alternatives) {
             let mut kept = stored.reduce(domains);
             kept.retain(|position| fragments.contains(position));
             for part in parts(&stored.table, path, &kept) {
                 let PartState::Unopened(range) = part.state else { return None };
+                lookups += if cx.is_remote(&stored.fragment(part.fragment)) { LOOKUPS_PER_ROUND_TRIP } else { 1 };
                 ranges.push((part.fragment, path.index, range));
             }
         }
-        let rows = size(cx, &stored.table).rows;
-        // If `n` rows match, a scan that can end early reads about `wanted * rows / n` rows.
-        let wanted = request.expected_rows.filter(|_| request.order.is_empty() || !plan.order.is_empty());
-        let break_even = wanted.map_or(u64::MAX, |wanted| rows.saturating_mul(wanted as u64).isqrt());
-        let max_rows = break_even.min(rows / ROWS_PER_LOOKUP).max(MIN_UNION_ROWS) as usize;
-        (ranges.len() <= max_rows).then_some(Union { ranges, max_rows })
+        let scan_cost = size(cx, &stored.table).rows / ROWS_PER_LOOKUP;
+        let break_even = match request.expected_rows.filter(|_| request.order.is_empty() || !plan.order.is_empty()) {
+            // A range often has most rows, as in keyset pagination.
+            Some(_) if paths.iter().any(|path| path.equality_columns == 0) => 0,
+            // If `n` rows match, a scan that can end early costs about `wanted * scan_cost / n`.
+            Some(wanted) => scan_cost.saturating_mul(wanted as u64).isqrt().min(scan_cost),
+            None => scan_cost,
+        };
+        let limit = if request.identifies_rows { u64::MAX } else { MAX_QUERY_UNION_ROWS };
+        let max_rows = break_even.clamp(MIN_UNION_ROWS, limit);
+        (lookups <= max_rows).then_some(Union { ranges, max_rows: max_rows as usize })
     }
 
     /// Returns one finished part for each fragment, in the reader's order, or `None` if there are too many rows.
@@ -212,7 +222,7 @@ impl TableScan {
             matches!(part.state, PartState::Unopened(KeyRange { lower: Bound::Unbounded, upper: Bound::Unbounded }))
         };
         let uses_index = self.reader.index.is_some() || !self.reader.order.is_empty() || !self.covers.is_empty();
-        Event::scan(uses_index || !self.parts.front().is_some_and(is_whole))
+        Event::scan(uses_index || self.union.is_some() || !self.parts.front().is_some_and(is_whole))
     }
 
     pub(super) fn start(
