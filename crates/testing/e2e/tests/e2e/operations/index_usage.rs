@@ -2,7 +2,7 @@
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
-use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use std::io;
 
 const OBJECTS: &str = "
@@ -86,6 +86,32 @@ fn every_kind_of_scan_counts() {
 }
 
 #[test]
+fn tables_count_cascades_unions_and_batch_scans() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    for sql in [
+        "CREATE TABLE parent (id int PRIMARY KEY)",
+        "CREATE TABLE child (id int PRIMARY KEY, p int REFERENCES parent ON DELETE CASCADE)",
+        "CREATE INDEX ON child (p)",
+        "INSERT INTO parent VALUES (1), (2)",
+        "INSERT INTO child VALUES (1, 1), (2, 1), (3, 2)",
+        "SELECT pg_stat_reset()",
+        "DELETE FROM parent WHERE id = 1",
+        "SELECT * FROM child WHERE id = 1 OR p = 2",
+        "SET atoll.small_plans = off",
+        "SELECT sum(p) FROM child",
+        "CREATE ROLE reader",
+        "SET ROLE reader",
+    ] {
+        run(client, sql);
+    }
+    assert_eq!(expect_sql_error(client, "SELECT pg_stat_reset()").0, "42501");
+    run(client, "RESET ROLE");
+    let counts = "SELECT n_tup_del, idx_scan, seq_scan FROM pg_stat_user_tables WHERE relname = 'child'";
+    assert_eq!(rows(client, counts), ["2,1,1"]);
+}
+
+#[test]
 fn counts_need_all_nodes_and_start_again_with_one() -> io::Result<()> {
     let mut cluster = Cluster::start(3);
     check_counts([cluster.node(1), cluster.node(2), cluster.node(3)]);
@@ -96,6 +122,9 @@ fn counts_need_all_nodes_and_start_again_with_one() -> io::Result<()> {
     };
     cluster.kill(3);
     has_usage(&cluster, "scans IS NULL AND is_unused IS NULL AND problem = 'node 3: no response'")?;
+    cluster.eventually("partial sums are hidden", |client| {
+        Ok(client.query("SELECT count(xact_commit) FROM pg_stat_database")?.scalar() == Some("0"))
+    })?;
     cluster.restart(3)?;
     has_usage(&cluster, &format!("scans = 0 AND is_unused AND since > '{killed_at}'"))
 }

@@ -5,7 +5,7 @@ use atoll_e2e::bank::is_transient;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::sql_helpers::{connect, rows, run};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::{Client, Error};
 use std::time::{Duration, Instant};
 
@@ -266,4 +266,25 @@ fn concurrency_on_a_postgresql_site() {
 fn concurrency_on_a_mariadb_site() {
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     run_scenarios_on_external_site("mysql", &mariadb.fresh_database().expect("database should be created"));
+}
+
+#[test]
+fn union_of_indexes_notices_concurrent_changes() {
+    let server = Atoll::start();
+    let deployment = Deployment::of_atoll(vec![&server as &dyn Server], "WITH (fragments = 2)");
+    let (mut first, mut second) = (deployment.create_table("t", 3), deployment.connect());
+    run(&mut first, "CREATE INDEX ON t (n)");
+    // Row 1 still matches by its key, and row 2 no longer matches.
+    let query = "UPDATE t SET n = n + 1 WHERE id = 1 OR n = 0 RETURNING id, n";
+    let mut changed = deployment.run_blocked("UPDATE t SET n = 5 WHERE id < 3", query);
+    changed.sort();
+    assert_eq!(changed, ["1,6", "3,1"]);
+
+    // Each transaction inserts into another range of the union.
+    for client in [&mut first, &mut second] {
+        run(client, "BEGIN ISOLATION LEVEL SERIALIZABLE");
+        assert!(rows(client, "SELECT id FROM t WHERE id = 7 OR n = 8").is_empty());
+    }
+    run(&mut first, "INSERT INTO t VALUES (9, 8); COMMIT");
+    assert_eq!(expect_sql_error(&mut second, "INSERT INTO t VALUES (7, 0); COMMIT").0, "40001");
 }
