@@ -18,6 +18,7 @@ use crate::background::splits::SplitManager;
 use crate::background::{dropped_indexes, dropped_sites, purge};
 use crate::cluster::minority::MinorityState;
 use crate::cluster::role::ClusterRole;
+use crate::cluster::term::wire::Access;
 use crate::cluster::term::{Resource, member};
 use crate::concurrency::active_transactions::ActiveTransactions;
 use crate::concurrency::admission::Admission;
@@ -45,7 +46,7 @@ use crate::snapshots;
 use crate::transaction::{Txn, prepared};
 use admin::Admin;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, Error, FragmentId, NodeId, Result, SiteId};
+use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId};
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::change_log::ChangeCapture;
@@ -383,6 +384,10 @@ impl Cluster for Node {
 
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {
         Txn::begin(&self.context, options)
+    }
+
+    fn blocks_readers(&self, relation: RelationId) -> bool {
+        !self.context.reader_gates.of(Access::Read(relation)).is_empty()
     }
 
     fn is_cluster_coordinator(&self) -> bool {

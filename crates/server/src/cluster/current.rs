@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, FragmentId};
+use atoll_model::{Catalog, FragmentId, RelationId};
 use atoll_node::Node;
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::cluster::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
@@ -43,6 +43,10 @@ impl Cluster for CurrentNode {
 
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {
         self.0.load().begin(options)
+    }
+
+    fn blocks_readers(&self, relation: RelationId) -> bool {
+        self.0.load().blocks_readers(relation)
     }
 
     fn is_cluster_coordinator(&self) -> bool {

@@ -48,6 +48,7 @@ use atoll_ports::session::{
     StoredResponse, TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
+use atoll_query::row::RowPlan;
 use block::{Replay, TransactionBlock};
 use bound::{Bound, Portal, Syntax};
 use cursor::Cursors;
@@ -131,6 +132,29 @@ impl SqlSession {
         Ok(self.block.context(txn, self.cursors.rows()))
     }
 
+    /// Returns the plan of a statement that returns rows, if `LOCK` blocks the readers of one of its tables.
+    fn blocked_plan(&self, prepared: &Prepared) -> Option<Arc<RowPlan>> {
+        let plan = Portal::new(prepared, &[]).ok()?.bound.plan.as_ref()?;
+        let cluster = &self.state.shared.cluster;
+        let is_blocked = !prepared.columns.is_empty()
+            && plan.accesses().iter().any(|access| cluster.blocks_readers(RelationId(access.table.oid)));
+        is_blocked.then(|| plan.clone())
+    }
+
+    /// Waits until the tables of a plan can be read. Leaves no new transaction open, so the statement can still retry.
+    async fn wait_for_tables(&mut self, sql: &Arc<str>, plan: &RowPlan) -> Result<()> {
+        let SqlSession { state, block, .. } = self;
+        block.activity.set_active(sql, block.settings(), block.current.start_time());
+        block.start_timer();
+        let (is_first, timeout) = (block.current.txn().is_none(), block.settings().statement_timeout());
+        let txn = block.transaction()?;
+        interruptible(pin!(plan.lock_for_reading(&*txn)), interrupted(&state.canceller, timeout)).await?;
+        if is_first {
+            block.current.rollback();
+        }
+        Ok(())
+    }
+
     /// Records that a statement has failed to parse or bind.
     fn reject(&mut self) {
         if self.block.current.txn().is_none() {
@@ -181,7 +205,8 @@ impl Session for SqlSession {
     }
 
     fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
-        Preparer::new(&self.block, &self.cursors).cached(statement, param_types)
+        let cached = Preparer::new(&self.block, &self.cursors).cached(statement, param_types);
+        cached.filter(|prepared| self.blocked_plan(prepared).is_none())
     }
 
     fn can_prepare_inline(&self, statement: &Parsed) -> bool {
@@ -211,7 +236,13 @@ impl Session for SqlSession {
 
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
         self.block.apply_pending_settings();
-        let result = Preparer::new(&self.block, &self.cursors).prepare(statement, param_types);
+        let mut result = Preparer::new(&self.block, &self.cursors).prepare(statement.clone(), param_types);
+        // The lock's holder may change the result columns, which are fixed once the statement is prepared.
+        if let Some(plan) = result.as_ref().ok().and_then(|prepared| self.blocked_plan(prepared)) {
+            let waited = Box::pin(self.wait_for_tables(&statement.sql, &plan)).await;
+            let waited = waited.inspect_err(|error| self.count_deadlock(error));
+            result = waited.and_then(|()| Preparer::new(&self.block, &self.cursors).prepare(statement, param_types));
+        }
         result.inspect_err(|_| self.reject())
     }
 

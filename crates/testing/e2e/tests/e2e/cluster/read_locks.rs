@@ -28,7 +28,7 @@ fn check_locks(locking: &dyn Server, reading: &dyn Server) {
     std::thread::scope(|scope| {
         scope.spawn(|| assert_eq!(rows(reader, "TABLE t"), ["2"]));
         await_query_result(admin, HAS_WAITER, &["t"]);
-        run(locker, "TRUNCATE t; INSERT INTO t VALUES (2); COMMIT");
+        run(locker, "TRUNCATE t; INSERT INTO t VALUES (2); ALTER TABLE t RENAME id TO n; COMMIT");
     });
 
     run(reader, "BEGIN; TABLE u");
