@@ -82,8 +82,9 @@ async fn new_row<'a>(m: &mut Machine<'a>, values: &'a [Expr]) -> Result<Vec<Datu
 }
 
 fn is_call_on_constants(expr: &Expr) -> bool {
-    matches!(&expr.kind, ExprKind::Call(call) if call.arguments.iter().all(|own| own.as_constant().is_some()))
-        && expr.is_constant()
+    // A shared plan has parameters in place of the literals.
+    let is_given = |own: &Expr| matches!(own.kind, ExprKind::Constant(_) | ExprKind::Parameter(_));
+    matches!(&expr.kind, ExprKind::Call(call) if call.arguments.iter().all(is_given)) && expr.is_constant()
 }
 
 /// Returns the row to update or delete, unless the statement has already changed it.
