@@ -90,7 +90,12 @@ pub(super) fn attach(
         });
         bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, own.name.clone()), text });
     }
-    // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint.
+    for trigger in catalog.triggers().of(child.id) {
+        copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
+    }
+    copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)?;
+    // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint. It comes last,
+    // so that it takes no name of a declared constraint.
     for own in column::visible(child).filter(|own| own.not_null) {
         let (binder, table) = preview.table_after(bound, &table.name)?;
         if !column::find(table, &own.name)?.not_null {
@@ -99,10 +104,7 @@ pub(super) fn attach(
             alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
         }
     }
-    for trigger in catalog.triggers().of(child.id) {
-        copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
-    }
-    copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
+    Ok(())
 }
 
 /// Returns the PARTITION BY clause of a fragment, or else of the table.
