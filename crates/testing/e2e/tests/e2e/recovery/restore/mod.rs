@@ -242,4 +242,9 @@ fn regclass_columns_keep_naming_their_objects() {
         assert_eq!(rows(client, "SELECT *, pg_typeof(rel) FROM tracked"), [expected]);
         assert_eq!(rows(client, "SELECT rel FROM tracked WHERE cardinality(types) = 1"), ["part"]);
     }
+    // Events cannot be updated when an ID changes, so topics store names.
+    run(client, "CREATE TOPIC mentions (rel regclass)");
+    run(client, "ALTER TABLE mentions ADD types regtype[]");
+    let types = "SELECT pg_typeof((SELECT rel FROM mentions)), pg_typeof((SELECT types FROM mentions))";
+    assert_eq!(rows(client, types), ["text,text[]"]);
 }
