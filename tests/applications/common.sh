@@ -33,6 +33,8 @@ finish() {
     fi
 }
 trap finish EXIT
+# Otherwise `finish` would see status 0 after a signal, and report success.
+trap 'exit 1' HUP INT TERM
 
 # Repeats a command until it succeeds, for at most two minutes.
 eventually() {
