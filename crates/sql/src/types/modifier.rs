@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn supported_types_have_a_variant() -> Result<()> {
-        for (name, expected) in [("_regclass", true), ("_record", true), ("int2vector", true), ("_polygon", false)] {
+        for (name, expected) in [("_regclass", true), ("_record", true), ("int2vector", true), ("_gtsvector", false)] {
             assert_eq!(ty(name, &[])?.is_supported(), expected, "{name}");
         }
         Ok(())
