@@ -30,7 +30,7 @@ impl Moments {
         if previous.count > 0.0 {
             self.squares += increment(deviation, self.count * previous.count);
         }
-        let is_infinite = self.sum.is_infinite() || self.squares.is_infinite();
+        let is_infinite = previous.count > 0.0 && (self.sum.is_infinite() || self.squares.is_infinite());
         if is_infinite && previous.sum.is_finite() && value.is_finite() {
             return Err(overflow());
         }
@@ -92,7 +92,8 @@ impl Moments {
     /// Divides `total` by the degrees of freedom, if there are any.
     fn per_value(&self, total: f64, sample: bool) -> Option<f64> {
         let degrees_of_freedom = if sample { self.count - 1.0 } else { self.count };
-        (degrees_of_freedom > 0.0).then(|| total / degrees_of_freedom)
+        let has_none = if sample { self.count <= 1.0 } else { self.count == 0.0 };
+        (!has_none).then(|| total / degrees_of_freedom)
     }
 }
 
