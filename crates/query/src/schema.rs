@@ -10,7 +10,7 @@ mod rules;
 mod tables;
 mod visibility;
 
-pub use computed::is_embedded;
+pub use crate::system::definitions::is_embedded;
 pub(crate) use computed::is_searchable;
 pub use rules::applicable_policies;
 pub(crate) use rules::transition_table;

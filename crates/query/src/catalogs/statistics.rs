@@ -7,7 +7,7 @@ use super::class::table_size;
 use super::declare::{declare, list};
 use super::table::{Context, Declaration, async_table, o, optional_float, t, time};
 use crate::rows::number;
-use crate::schema::is_embedded;
+use crate::system::definitions::is_embedded;
 use crate::system::members::TableEntry;
 use atoll_model::{Privileges, Row, Securable, Table, Value};
 use atoll_ports::counters::{CounterReport, Counts, Event, Subject};

@@ -2,6 +2,7 @@
 //!
 //! Invariant: bounds refer to a hidden column by its position in the stored row, plus the number of visible columns.
 
+use crate::system::definitions::is_embedded;
 use atoll_model::{Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, Table};
 use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
@@ -10,11 +11,6 @@ use atoll_sql::syntax::{build, parse_expression};
 use std::sync::Arc;
 
 use crate::datums;
-
-/// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
-pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
-    table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.sites().is_stored_embedded(*site))
-}
 
 /// A table whose expressions are being bound.
 pub(super) struct ComputedBinder<'a> {

@@ -132,6 +132,11 @@ pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values
     }
 }
 
+/// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
+pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
+    table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.sites().is_stored_embedded(*site))
+}
+
 /// Returns true if a table's fragments were declared explicitly.
 pub fn has_declared_fragments(catalog: &Catalog, table: &Table) -> bool {
     matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
