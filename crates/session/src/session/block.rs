@@ -123,6 +123,15 @@ impl TransactionBlock {
         }
     }
 
+    /// Returns true if taking the transaction's snapshot may replace [`TransactionBlock::catalog`] with a newer one.
+    pub(super) fn has_stale_catalog(&self) -> bool {
+        let Some(txn) = self.current.txn() else { return false };
+        txn.options().isolation != Isolation::ReadCommitted
+            && !self.current.is_failed()
+            && !txn.has_fixed_snapshot()
+            && txn.catalog().version() < txn.latest_catalog().version()
+    }
+
     /// Returns the latest committed catalog, with the session's private objects and the transaction's changes.
     fn latest_catalog(&self) -> Arc<Catalog> {
         self.current.txn().map_or_else(|| self.state.committed_catalog(), |txn| txn.latest_catalog())

@@ -155,6 +155,30 @@ impl SqlSession {
         Ok(())
     }
 
+    /// Takes the snapshot, and prepares a statement again with its catalog. `result` is that of the stale catalog.
+    async fn prepare_in_snapshot(
+        &mut self,
+        result: Result<Arc<Prepared>>,
+        statement: Parsed,
+        param_types: &[Option<ParameterType>],
+    ) -> Result<Arc<Prepared>> {
+        // Commands take the snapshot after their locks, if at all.
+        if statement.tree.downcast_ref().is_some_and(|tree| !Syntax::is_dml(tree)) {
+            return result;
+        }
+        let txn = self.block.transaction()?;
+        // A table must gain `xmin` before the snapshot is taken.
+        if let Ok(prepared) = &result
+            && let Some(plan) = &Portal::new(prepared, &[])?.bound.plan
+            && plan.table_without_versions(&*txn).is_some()
+        {
+            return Ok(prepared.clone());
+        }
+        let timeout = self.block.settings().statement_timeout();
+        interruptible(pin!(txn.fix_snapshot()), interrupted(&self.state.canceller, timeout)).await?;
+        Preparer::new(&self.block, &self.cursors).prepare(statement, param_types)
+    }
+
     /// Records that a statement has failed to parse or bind.
     fn reject(&mut self) {
         if self.block.current.txn().is_none() {
@@ -206,7 +230,7 @@ impl Session for SqlSession {
 
     fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
         let cached = Preparer::new(&self.block, &self.cursors).cached(statement, param_types);
-        cached.filter(|prepared| self.blocked_plan(prepared).is_none())
+        cached.filter(|prepared| !self.block.has_stale_catalog() && self.blocked_plan(prepared).is_none())
     }
 
     fn can_prepare_inline(&self, statement: &Parsed) -> bool {
@@ -240,8 +264,11 @@ impl Session for SqlSession {
         // The lock's holder may change the result columns, which are fixed once the statement is prepared.
         if let Some(plan) = result.as_ref().ok().and_then(|prepared| self.blocked_plan(prepared)) {
             let waited = Box::pin(self.wait_for_tables(&statement.sql, &plan)).await;
-            let waited = waited.inspect_err(|error| self.count_deadlock(error));
-            result = waited.and_then(|()| Preparer::new(&self.block, &self.cursors).prepare(statement, param_types));
+            waited.inspect_err(|error| self.count_deadlock(error)).inspect_err(|_| self.reject())?;
+            result = Preparer::new(&self.block, &self.cursors).prepare(statement.clone(), param_types);
+        }
+        if self.block.has_stale_catalog() {
+            result = Box::pin(self.prepare_in_snapshot(result, statement, param_types)).await;
         }
         result.inspect_err(|_| self.reject())
     }

@@ -235,6 +235,25 @@ fn prepared_statements_follow_schema_changes() {
 }
 
 #[test]
+fn first_query_sees_schema_changes_since_begin() {
+    on_both_servers(|server| {
+        let (mut client, mut admin) = (connect(server), connect(server));
+        for level in ["REPEATABLE READ", "SERIALIZABLE"] {
+            for query in ["TABLE t", "SELECT id, added FROM t WHERE id = 1"] {
+                run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)");
+                // Fill the plan cache.
+                run(&mut client, "TABLE t");
+                run(&mut client, &format!("BEGIN ISOLATION LEVEL {level}"));
+                run(&mut admin, "ALTER TABLE t ADD COLUMN added int DEFAULT 7");
+                assert_eq!(rows(&mut client, query), ["1,7"], "{level}: {query}");
+                run(&mut client, "COMMIT");
+                run(&mut admin, "DROP TABLE t");
+            }
+        }
+    });
+}
+
+#[test]
 fn plan_cache_does_not_freeze_the_current_time() {
     const SQL: &str = "SELECT 'now'::timestamptz, 'now'::timestamptz = now()";
     on_both_servers(|server| {
