@@ -216,8 +216,8 @@ impl<'a> Security<'a> {
         }
     }
 
-    /// Returns true if CREATEROLE gives no control over `role`, because it [may become an
-    /// administrator](Security::may_become_administrator), or is a predefined role or a member of one.
+    /// Returns true if CREATEROLE gives no control over `role`, because it may become an administrator, or
+    /// is a predefined role or a member of one.
     pub fn is_protected_role(self, role: &str) -> bool {
         self.may_become_administrator(role) || self.reachable_roles(role, |_, _| true).into_iter().any(is_predefined)
     }
