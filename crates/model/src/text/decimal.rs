@@ -5,7 +5,7 @@
 
 use super::error::invalid_text;
 use super::float::{is_space, split_digits, split_exponent, split_sign};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, Sink};
 
 /// PostgreSQL's limits on the digits before and after the decimal point.
 const MAX_INTEGER_DIGITS: i64 = 131_072;
@@ -66,15 +66,11 @@ impl Decimal {
         Some(Decimal { negative, point: digits.len() as i64 - scale, digits, scale })
     }
 
-    /// Returns the digit at an index of `digits`, which continue with zeros in both directions.
-    fn digit(&self, index: i64) -> char {
-        usize::try_from(index).ok().and_then(|index| self.digits.get(index)).map_or('0', |digit| char::from(*digit))
-    }
-
     /// Rounds half away from zero.
     fn round(&mut self, scale: i64) {
-        let rounds_up = self.digit(self.point + scale) >= '5';
-        self.digits.truncate(usize::try_from(self.point + scale).unwrap_or(0));
+        let kept = usize::try_from(self.point + scale).ok();
+        let rounds_up = kept.and_then(|kept| self.digits.get(kept)).is_some_and(|digit| *digit >= b'5');
+        self.digits.truncate(kept.unwrap_or(0));
         self.scale = scale;
         if !rounds_up {
             return;
@@ -94,17 +90,33 @@ impl Decimal {
     }
 
     fn to_text(&self) -> String {
-        let mut text = String::from(if self.negative && !self.digits.is_empty() { "-" } else { "" });
-        if self.reaches(0) {
-            text.extend((0..self.point).map(|index| self.digit(index)));
-        } else {
-            text.push('0');
-        }
-        if self.scale > 0 {
-            text.push('.');
-            text.extend((0..self.scale).map(|index| self.digit(self.point + index)));
-        }
+        let (mut text, digits) = (String::new(), String::from_utf8_lossy(&self.digits));
+        let scale = if digits.is_empty() { 0 } else { digits.len() as i64 - self.point };
+        write_decimal(self.negative && !digits.is_empty(), &digits, scale, self.scale, &mut text);
         text
+    }
+}
+
+/// Writes the number `digits / 10^scale`, padded to `decimals` fractional digits. All representations of `numeric` are
+/// printed here. `digits` must have no redundant leading zeros, and a positive `scale` must not exceed `decimals`.
+#[inline]
+pub fn write_decimal<S: Sink>(negative: bool, digits: &str, scale: i64, decimals: i64, out: &mut S) {
+    let write_zeros = |count: i64, out: &mut S| (0..count).for_each(|_| out.push('0'));
+    let (integer, fraction) = digits.split_at(digits.len().saturating_sub(scale.max(0) as usize));
+    if negative {
+        out.push('-');
+    }
+    if matches!(integer, "" | "0") {
+        out.push('0');
+    } else {
+        out.push_str(integer);
+        write_zeros(-scale, out);
+    }
+    if decimals > 0 {
+        out.push('.');
+        write_zeros(scale - fraction.len() as i64, out);
+        out.push_str(fraction);
+        write_zeros(decimals - scale.max(0), out);
     }
 }
 

@@ -30,7 +30,7 @@ pub use datetime::{
     parse_timestamptz, timestamp_from_postgres, timestamp_to_postgres, write_date, write_interval, write_time,
     write_timestamp, write_timestamptz,
 };
-pub use decimal::NumericLiteral;
+pub use decimal::{NumericLiteral, write_decimal};
 pub use error::invalid_text;
 pub use float::{parse_f32, parse_f64, write_canonical_f32 as write_f32, write_canonical_f64 as write_f64};
 pub use inet::Inet;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a value is an `i128` of at most 38 digits with a scale. Rounding is half away from zero.
 
-use super::NumericLiteral;
+use super::decimal::{NumericLiteral, write_decimal};
 use crate::types::UNCONSTRAINED_SCALE;
 use crate::{Error, ErrorKind, Result};
 
@@ -138,45 +138,15 @@ pub fn write_numeric(unscaled: i128, scale: i8, digits: Option<i8>, out: &mut Ve
     {
         return write_numeric(rounded, digits, Some(digits), out);
     }
-    if unscaled < 0 {
-        out.push(b'-');
-    }
     let mut buffer = itoa::Buffer::new();
-    let text = buffer.format(unscaled.unsigned_abs()).as_bytes();
-    if scale <= 0 {
-        out.extend_from_slice(text);
-        if unscaled != 0 {
-            out.resize(out.len() + usize::from(scale.unsigned_abs()), b'0');
-        }
-        if let Some(digits @ 1..) = digits {
-            out.push(b'.');
-            out.resize(out.len() + usize::from(digits.unsigned_abs()), b'0');
-        }
-        return;
+    let mut text = buffer.format(unscaled.unsigned_abs());
+    let mut scale = i64::from(scale);
+    if digits.is_none() {
+        let length = text.bytes().rposition(|digit| digit != b'0').map_or(0, |last| last + 1);
+        scale = if unscaled == 0 { 0 } else { scale - (text.len() - length) as i64 };
+        text = &text[..length];
     }
-    let scale = usize::from(scale.unsigned_abs());
-    let (whole, zeros, fraction) = match text.len().checked_sub(scale) {
-        Some(split) if split > 0 => (&text[..split], 0, &text[split..]),
-        _ => (&b"0"[..], scale - text.len(), text),
-    };
-    out.extend_from_slice(whole);
-    match digits {
-        Some(digits) => {
-            let digits = usize::from(digits.unsigned_abs());
-            out.push(b'.');
-            out.resize(out.len() + zeros, b'0');
-            out.extend_from_slice(fraction);
-            out.resize(out.len() + digits.saturating_sub(scale), b'0');
-        }
-        None => {
-            let significant_digits = fraction.iter().rposition(|b| *b != b'0').map_or(0, |last| last + 1);
-            if significant_digits > 0 {
-                out.push(b'.');
-                out.resize(out.len() + zeros, b'0');
-                out.extend_from_slice(&fraction[..significant_digits]);
-            }
-        }
-    }
+    write_decimal(unscaled < 0, text, scale, digits.map_or(scale, i64::from), out);
 }
 
 #[cfg(test)]
@@ -203,6 +173,8 @@ mod tests {
             ("1.5e-3", None, "0.0015"),
             (".5", None, "0.5"),
             ("5.", None, "5"),
+            ("-1200", None, "-1200"),
+            ("12", Some((3, -2)), "0"),
             ("0", Some((5, 0)), "0"),
             ("-7", Some((5, 0)), "-7"),
             ("12345", Some((3, -2)), "12300"),

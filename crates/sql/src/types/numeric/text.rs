@@ -3,13 +3,11 @@
 //! Invariant: parsing the output restores both the value and its scale.
 
 use super::decimal::Decimal;
-use super::digits::Digits;
 use super::{Numeric, Repr, assemble, overflow};
 use crate::types::float;
 use atoll_model::Result;
-use atoll_model::text::NumericLiteral;
+use atoll_model::text::{NumericLiteral, write_decimal};
 use std::fmt;
-use std::iter::repeat_n;
 
 /// An exponent of this magnitude is an overflow even if the digits are zero.
 const EXPONENT_LIMIT: i64 = (1 << 30) - 1;
@@ -68,39 +66,13 @@ pub(super) fn from_float(value: f64, precision: usize) -> Result<Numeric> {
     assemble(value < 0.0, digits, exponent, (-exponent).max(0))
 }
 
-pub(super) fn write(value: &Numeric, out: &mut String) {
-    if value.is_negative() {
-        out.push('-');
-    }
-    match value.0 {
-        Repr::NaN => out.push_str("NaN"),
-        Repr::Infinity { .. } => out.push_str("Infinity"),
-        _ => value.with_digits(|digits| write_digits(digits, out)),
-    }
-}
-
-fn write_digits(digits: Digits<'_>, out: &mut String) {
-    let scale = digits.scale as usize;
-    let (integer, fraction) = digits.text.split_at(digits.text.len().saturating_sub(scale));
-    out.push_str(if integer.is_empty() { "0" } else { integer });
-    if scale > 0 {
-        out.push('.');
-        out.extend(repeat_n('0', scale - fraction.len()));
-        out.push_str(fraction);
-    }
-}
-
 /// Formats the absolute value as `d.ddde+xx`. As in PostgreSQL, a significand that rounds to 10 is not normalized.
 pub(super) fn scientific(value: Decimal, decimals: i32) -> String {
     let exponent = value.with_digits(|digits| digits.exponent());
     let significand = Decimal::new(value.mantissa, value.scale + exponent);
     let rounded = significand.round(decimals.min(significand.scale));
     let mut out = String::new();
-    rounded.with_digits(|digits| write_digits(digits, &mut out));
-    if rounded.scale == 0 && decimals > 0 {
-        out.push('.');
-    }
-    out.extend(repeat_n('0', (decimals - rounded.scale) as usize));
+    rounded.with_digits(|digits| write_decimal(false, digits.text, digits.scale.into(), decimals.into(), &mut out));
     format!("{out}e{exponent:+03}")
 }
 
@@ -125,7 +97,12 @@ impl Numeric {
 
     /// Appends the text format.
     pub fn write(&self, out: &mut String) {
-        write(self, out);
+        let scale = i64::from(self.scale());
+        match self.0 {
+            Repr::NaN => out.push_str("NaN"),
+            Repr::Infinity { negative } => out.push_str(if negative { "-Infinity" } else { "Infinity" }),
+            _ => self.with_digits(|digits| write_decimal(self.is_negative(), digits.text, scale, scale, out)),
+        }
     }
 
     /// Returns the absolute value of a finite number in scientific notation, with the given number of decimals.
