@@ -13,6 +13,42 @@ pub use string::{decode_code_points, quoted_size, unescape, write_quoted};
 
 use crate::Result;
 
+/// The number of spaces by which [`write_container`] indents each level.
+pub const INDENT: usize = 4;
+
+/// Writes an array or object in the text format of `jsonb`. The items of an object have keys. `indent` is the
+/// indentation of the current line, or `None` to write no line breaks.
+#[inline]
+pub fn write_container<'a, T>(
+    [open, close]: [char; 2],
+    items: impl Iterator<Item = (Option<&'a str>, T)>,
+    write_value: impl Fn(T, Option<usize>, &mut String),
+    indent: Option<usize>,
+    out: &mut String,
+) {
+    let break_line = |indent: Option<usize>, out: &mut String| {
+        if let Some(indent) = indent {
+            out.push('\n');
+            out.extend(std::iter::repeat_n(' ', indent));
+        }
+    };
+    let inner = indent.map(|indent| indent + INDENT);
+    out.push(open);
+    for (position, (key, value)) in items.enumerate() {
+        if position > 0 {
+            out.push_str(if indent.is_some() { "," } else { ", " });
+        }
+        break_line(inner, out);
+        if let Some(key) = key {
+            write_quoted(key, out);
+            out.push_str(": ");
+        }
+        write_value(value, inner, out);
+    }
+    break_line(indent, out);
+    out.push(close);
+}
+
 /// The top-level components of a `json` value, as slices of the original text.
 #[derive(Debug, PartialEq, Eq)]
 pub enum JsonParts<'a> {

@@ -4,7 +4,7 @@
 //! The bytes from [`Json::key`] sort in the same order as the values and are equal for equal values.
 
 use super::decimal;
-use super::json::{Document, Escapes, Kind, Node, write_quoted};
+use super::json::{Document, Escapes, Kind, Node, write_container, write_quoted};
 use crate::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ const MAX_ADDED_DIGITS: u64 = 32 << 20;
 /// Those of [`Json::parse`].
 pub fn normalise_jsonb(text: &str) -> Result<String> {
     let mut out = String::with_capacity(text.len() + text.len() / 8);
-    Json::parse(text)?.write(&mut out);
+    Json::parse(text)?.write(None, &mut out);
     Ok(out)
 }
 
@@ -130,29 +130,18 @@ impl Json {
         })
     }
 
-    fn write(&self, out: &mut String) {
+    fn write(&self, indent: Option<usize>, out: &mut String) {
         match self {
             Json::Null => out.push_str("null"),
             Json::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
             Json::Number(digits) => out.push_str(digits),
             Json::Text(text) => write_quoted(text, out),
             Json::Array(items) => {
-                out.push('[');
-                for (index, item) in items.iter().enumerate() {
-                    out.push_str(if index > 0 { ", " } else { "" });
-                    item.write(out);
-                }
-                out.push(']');
+                write_container(['[', ']'], items.iter().map(|item| (None, item)), Json::write, indent, out);
             }
             Json::Object(members) => {
-                out.push('{');
-                for (index, (key, value)) in members.iter().enumerate() {
-                    out.push_str(if index > 0 { ", " } else { "" });
-                    write_quoted(&key.0, out);
-                    out.push_str(": ");
-                    value.write(out);
-                }
-                out.push('}');
+                let items = members.iter().map(|(key, value)| (Some(key.0.as_str()), value));
+                write_container(['{', '}'], items, Json::write, indent, out);
             }
         }
     }
@@ -241,7 +230,7 @@ impl fmt::Display for Json {
     /// Formats the value as PostgreSQL does.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
-        self.write(&mut text);
+        self.write(None, &mut text);
         f.write_str(&text)
     }
 }

@@ -5,14 +5,8 @@ use std::fmt;
 
 use super::{Jsonb, encode_text, write_quoted};
 use crate::stack::grow;
+use atoll_model::text::json::{INDENT, write_container};
 use atoll_model::{Result, check_value_size};
-
-const INDENT: usize = 4;
-
-/// Writes `value` on one line.
-pub(super) fn write(value: &Jsonb, out: &mut String) {
-    write_value(value, None, out);
-}
 
 /// Returns the text of `jsonb_pretty`.
 ///
@@ -50,48 +44,20 @@ fn write_value(value: &Jsonb, indent: Option<usize>, out: &mut String) {
         Jsonb::Number(number) => number.write(out),
         Jsonb::String(text) => write_quoted(text, out),
         Jsonb::Array(elements) => {
-            grow(|| write_items(['[', ']'], elements.iter().map(|element| (None, element)), indent, out));
+            let items = elements.iter().map(|element| (None, element));
+            grow(|| write_container(['[', ']'], items, write_value, indent, out));
         }
         Jsonb::Object(members) => {
-            grow(|| write_items(['{', '}'], members.iter().map(|(key, value)| (Some(&**key), value)), indent, out));
+            let items = members.iter().map(|(key, value)| (Some(&**key), value));
+            grow(|| write_container(['{', '}'], items, write_value, indent, out));
         }
-    }
-}
-
-fn write_items<'a>(
-    [open, close]: [char; 2],
-    items: impl Iterator<Item = (Option<&'a str>, &'a Jsonb)>,
-    indent: Option<usize>,
-    out: &mut String,
-) {
-    let inner = indent.map(|indent| indent + INDENT);
-    out.push(open);
-    for (position, (key, value)) in items.enumerate() {
-        if position > 0 {
-            out.push_str(if indent.is_some() { "," } else { ", " });
-        }
-        break_line(inner, out);
-        if let Some(key) = key {
-            write_quoted(key, out);
-            out.push_str(": ");
-        }
-        write_value(value, inner, out);
-    }
-    break_line(indent, out);
-    out.push(close);
-}
-
-fn break_line(indent: Option<usize>, out: &mut String) {
-    if let Some(indent) = indent {
-        out.push('\n');
-        out.extend(std::iter::repeat_n(' ', indent));
     }
 }
 
 impl Jsonb {
     /// Writes the text format.
     pub fn write(&self, out: &mut String) {
-        write(self, out);
+        write_value(self, None, out);
     }
 
     /// Appends the binary format.
