@@ -8,7 +8,6 @@ use crate::read::external;
 use atoll_model::{ExactType, SqlType};
 use atoll_ports::query::Aggregate;
 use atoll_sql::types::Numeric;
-use atoll_sql::types::numeric::SmallNumeric;
 use datafusion::arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringBuilder};
 use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use datafusion::arrow::datatypes::DataType;
@@ -178,35 +177,23 @@ impl Step {
         };
         for (row, next) in numbers.values.iter().copied().enumerate() {
             let Some(position) = target(row).filter(|_| numbers.is_valid(row)) else { continue };
-            if let Some(result) = &mut results[position]
-                && let Some(small) = result.small()
-                && let Some(combined) = self.apply_small(small, next)
-            {
-                *result = combined.into();
-            } else {
-                self.apply(&mut results[position], next.into()).map_err(external)?;
-            }
+            self.apply(&mut results[position], next.into()).map_err(external)?;
         }
         Ok(())
     }
 
     #[inline(always)]
-    fn apply_small(self, result: SmallNumeric, next: SmallNumeric) -> Option<SmallNumeric> {
-        match self {
-            Step::Sum => result.checked_add(next),
-            Step::Min => Some(if result.compare(next)?.is_lt() { result } else { next }),
-            Step::Max => Some(if result.compare(next)?.is_gt() { result } else { next }),
-        }
-    }
-
     fn apply(self, result: &mut Option<Numeric>, next: Numeric) -> atoll_model::Result<()> {
-        // Of two equal numbers, PostgreSQL's `min` and `max` keep the later one.
-        *result = Some(match (self, result.take()) {
-            (Step::Sum, Some(sum)) => sum.add(&next)?,
-            (Step::Min, Some(min)) if min.compare(&next).is_lt() => min,
-            (Step::Max, Some(max)) if max.compare(&next).is_gt() => max,
-            _ => next,
-        });
+        match (self, result.as_mut()) {
+            (Step::Sum, Some(sum)) => match sum.small().zip(next.small()).and_then(|(a, b)| a.checked_add(b)) {
+                Some(small) => *sum = small.into(),
+                None => *sum = sum.add(&next)?,
+            },
+            // Of two equal numbers, PostgreSQL's `min` and `max` keep the later one.
+            (Step::Min, Some(min)) if min.compare(&next).is_lt() => {}
+            (Step::Max, Some(max)) if max.compare(&next).is_gt() => {}
+            _ => *result = Some(next),
+        }
         Ok(())
     }
 }

@@ -150,6 +150,7 @@ impl Numeric {
     }
 
     /// Compares as SQL does. NaN equals itself and is greater than all other values.
+    #[inline]
     pub fn compare(&self, other: &Numeric) -> Ordering {
         if let Some(order) = self.if_small(other, SmallNumeric::compare) {
             return order;
