@@ -277,6 +277,12 @@ impl Error {
     pub fn outcome(&self) -> Outcome {
         self.0.outcome
     }
+    /// Returns true if the error is the statement's own, and not caused by a failure in the cluster or concurrent DDL.
+    pub fn is_caused_by_statement(&self) -> bool {
+        !matches!(self.kind(), ErrorKind::CoordinatorChanged | ErrorKind::SiteUnavailable | ErrorKind::AdminShutdown)
+            && self.outcome() == Outcome::Determinate
+            && !self.is_before_any_effect()
+    }
 }
 
 /// An error that keeps all its fields when it is serialized.

@@ -315,6 +315,11 @@ impl ErrorKind {
     pub fn is_conflict(self) -> bool {
         matches!(self, Self::SerializationFailure | Self::Deadlock | Self::LockTimeout)
     }
+
+    /// Returns true if a site, a node or the coordinator is out of service.
+    pub fn is_outage(self) -> bool {
+        matches!(self, Self::SiteUnavailable | Self::AdminShutdown | Self::CannotConnectNow | Self::CoordinatorChanged)
+    }
 }
 
 /// Serializes the stable code, so that nodes of different versions can exchange errors. An unknown code is deserialized

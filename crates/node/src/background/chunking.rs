@@ -23,9 +23,8 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     use ErrorKind::*;
     let kind = error.kind();
     kind.is_conflict()
-        || matches!(kind, SiteUnavailable | AdminShutdown | CannotConnectNow | CoordinatorChanged)
-        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory)
-        || matches!(kind, StatementCompletionUnknown | UniqueViolation)
+        || kind.is_outage()
+        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory | StatementCompletionUnknown | UniqueViolation)
 }
 
 /// Adapts the number of rows per chunk, so that chunks and other transactions do not block each other for long.

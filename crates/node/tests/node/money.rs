@@ -33,14 +33,7 @@ struct WorkloadStats {
 
 /// Returns true if the error is retryable or caused by a site that is down.
 fn is_retryable(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::SerializationFailure
-            | ErrorKind::Deadlock
-            | ErrorKind::LockTimeout
-            | ErrorKind::SiteUnavailable
-            | ErrorKind::StatementCompletionUnknown
-    )
+    kind.is_conflict() || matches!(kind, ErrorKind::SiteUnavailable | ErrorKind::StatementCompletionUnknown)
 }
 
 fn start_workload(

@@ -53,10 +53,7 @@ async fn read_rows(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i
 }
 
 fn is_retryable(error: &Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::SerializationFailure | ErrorKind::Deadlock | ErrorKind::LockTimeout | ErrorKind::SiteUnavailable
-    )
+    error.kind().is_conflict() || error.kind() == ErrorKind::SiteUnavailable
 }
 
 /// A writer that owns a subset of the keys and tracks their expected values.

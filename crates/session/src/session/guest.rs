@@ -9,7 +9,7 @@ use crate::settings::Settings;
 use crate::shared::{EngineShared, PlanKey};
 use crate::statement::routines::RoutineCache;
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{CompleteError, Error, ErrorKind, Outcome, Result, Value};
+use atoll_model::{CompleteError, Error, Result, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::pacing;
@@ -157,7 +157,7 @@ fn answer(state: &SessionState, result: Result<Execution>) -> Option<CallAnswer>
             Ok(CallOutput::Rows(rows))
         }
         // A position would refer to the statement, and not to the client's query string.
-        Err(error) if is_final(&error) => Err(CompleteError::from(error.without_position())),
+        Err(error) if error.is_caused_by_statement() => Err(CompleteError::from(error.without_position())),
         _ => return None,
     };
     let notices = std::mem::take(&mut *state.notices.lock()).into_iter().map(|notice| {
@@ -165,11 +165,4 @@ fn answer(state: &SessionState, result: Result<Execution>) -> Option<CallAnswer>
         CallNotice { severity: severity.to_owned(), sqlstate, message, hint, detail }
     });
     Some(CallAnswer { result, notices: notices.collect(), sequences: std::mem::take(&mut *state.sequences.lock()) })
-}
-
-/// Returns true if an error is the statement's own, and not that of this node or of concurrent DDL.
-fn is_final(error: &Error) -> bool {
-    !matches!(error.kind(), ErrorKind::CoordinatorChanged | ErrorKind::SiteUnavailable | ErrorKind::AdminShutdown)
-        && error.outcome() == Outcome::Determinate
-        && !error.is_before_any_effect()
 }

@@ -5,7 +5,7 @@
 use super::lease::RETRY_DELAY;
 use super::wire::{self, NodeRequest, term_ended};
 use super::{ElectedCoordinator, RPC_TIMEOUT, Term};
-use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
+use atoll_model::ErrorKind::{CoordinatorChanged, SiteUnavailable};
 use atoll_model::{Error, NodeId, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -39,8 +39,6 @@ async fn call_active(term: &Term, request: &NodeRequest, limit: Duration) -> Res
     let (epoch, is_repeatable) = (term.links.epoch(), request.is_repeatable());
     let wrapped = NodeRequest::ForCoordinator(wire::encode_request(epoch, request)?.to_vec());
     let message = wire::encode_request(epoch, &wrapped)?;
-    let is_failure =
-        |error: &Error| matches!(error.kind(), SiteUnavailable | CannotConnectNow | AdminShutdown | CoordinatorChanged);
     loop {
         let coordinator = term.links.coordinator();
         let response = tokio::select! {
@@ -51,7 +49,7 @@ async fn call_active(term: &Term, request: &NodeRequest, limit: Duration) -> Res
         match response.and_then(|response| wire::decode::<Response>(epoch, &response)) {
             Ok(Some(Err(error))) if is_repeatable && error.kind() == CoordinatorChanged => {}
             Ok(Some(result)) => return result.map(Bytes::from),
-            Err(error) if !is_failure(&error) => return Err(error),
+            Err(error) if !error.kind().is_outage() => return Err(error),
             Err(error) if !is_repeatable => return Err(term_ended().detail(error.message())),
             Ok(None) | Err(_) => {}
         }

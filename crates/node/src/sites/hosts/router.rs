@@ -100,8 +100,8 @@ impl Destination {
     pub(super) fn is_host_failure(&self, error: &Error) -> bool {
         match (&self.local, error.kind()) {
             (Some(group), ErrorKind::CoordinatorChanged | ErrorKind::SerializationFailure) => group.is_stopped(),
-            (None, ErrorKind::CoordinatorChanged | ErrorKind::CannotConnectNow | ErrorKind::AdminShutdown) => true,
             (None, ErrorKind::SiteUnavailable) => !is_group_outage(error),
+            (None, kind) => kind.is_outage(),
             _ => false,
         }
     }

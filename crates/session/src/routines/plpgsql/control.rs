@@ -5,7 +5,7 @@
 use super::interpreter::{Flow, Interpreter, Place};
 use super::{commands, current_row, loops, messages, returns};
 use crate::routines::convert::Typed;
-use atoll_model::{Error, ErrorKind, Outcome, Result};
+use atoll_model::{Error, Result};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::stack::Recursion;
 use atoll_sql::syntax::plpgsql::{Block, Branch, Exceptions, Statement, StatementKind};
@@ -106,13 +106,6 @@ async fn block(i: &mut Interpreter<'_>, block: &Block) -> Result<Flow> {
     Ok(if matches!(flow, Flow::Exit(label) if label == block.label) { Flow::Next } else { flow })
 }
 
-/// Returns false for a failure of the cluster. The session may retry it, and WHEN OTHERS would hide an outage.
-fn can_be_caught(error: &Error) -> bool {
-    !matches!(error.kind(), ErrorKind::CoordinatorChanged | ErrorKind::SiteUnavailable | ErrorKind::AdminShutdown)
-        && error.outcome() == Outcome::Determinate
-        && !error.is_before_any_effect()
-}
-
 async fn with_handlers(i: &mut Interpreter<'_>, body: &[Statement], exceptions: &Exceptions) -> Result<Flow> {
     let subtransaction = i.frame.begin_subtransaction().await?;
     let error = match statements(i, body).await {
@@ -124,7 +117,8 @@ async fn with_handlers(i: &mut Interpreter<'_>, body: &[Statement], exceptions: 
     };
     // Without a handler, an enclosing block or the session rolls back further.
     let handler = exceptions.handlers.iter().find(|(all, _)| all.iter().any(|one| one.matches(error.sqlstate())));
-    let Some((_, handler)) = handler.filter(|_| can_be_caught(&error)) else { return Err(error) };
+    // The session may retry a failure of the cluster, and WHEN OTHERS would hide an outage.
+    let Some((_, handler)) = handler.filter(|_| error.is_caused_by_statement()) else { return Err(error) };
     i.frame.end_subtransaction(subtransaction, false).await;
     i.variables[exceptions.sqlstate].value = error.sqlstate().into();
     i.variables[exceptions.sqlerrm].value = error.message().into();
