@@ -1,9 +1,15 @@
-//! The size of chunks and the errors to retry, for the backfills of both replicas and repartitions.
+//! The driver of the backfills of replicas and repartitions. It sizes and paces their chunks, and retries failed steps.
 //!
 //! Invariant: a chunk has at least one row, so a backfill can always advance.
 
-use atoll_model::{Error, ErrorKind};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::pacing::Pacer;
+use atoll_ports::supervisor::JobHandle;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
 /// Number of rows in the first chunk.
 const INITIAL_CHUNK_ROWS: usize = 500;
@@ -17,6 +23,55 @@ const TARGET_CHUNK_DURATION: Duration = Duration::from_millis(40);
 
 /// Upper bound on the measured fixed cost of a chunk. A single-row chunk that takes longer has waited for a lock.
 const MAX_OVERHEAD: Duration = Duration::from_secs(1);
+
+/// A task that copies rows in steps, on behalf of a manager `M`.
+#[dyn_async]
+pub(super) trait Backfill<M> {
+    async fn step(&mut self, manager: &M, sizer: BatchSizer) -> Result<StepOutcome>;
+
+    /// Reports the error of a step, and gives up if it is permanent. Returns the minimum delay before the next step.
+    async fn handle_error(&mut self, manager: &M, error: Error) -> Duration;
+}
+
+pub(super) enum StepOutcome {
+    /// A chunk was committed. It could block writers for the given time.
+    Chunk(Duration),
+    /// Another transaction has locked the first row of the chunk.
+    Locked,
+    Continue,
+    RetryAfter(Duration),
+    End,
+}
+
+/// Runs a backfill until it ends or its manager is dropped. `wake` cuts short the delay before a retry.
+pub(super) async fn run<M>(mut task: impl Backfill<M>, manager: Weak<M>, wake: Arc<Notify>, job: JobHandle) {
+    let (mut sizer, mut pacer) = (BatchSizer::default(), Pacer::default());
+    while let Some(manager) = manager.upgrade() {
+        let (started_at, mut retry_delay) = (Instant::now(), None);
+        match task.step(&manager, sizer).await {
+            Ok(StepOutcome::Chunk(duration)) => {
+                sizer.record_duration(duration);
+                pacer.pause_after(started_at.elapsed()).await;
+            }
+            Ok(StepOutcome::Locked) => sizer.shrink_to_one(),
+            Ok(StepOutcome::Continue) => {}
+            Ok(StepOutcome::RetryAfter(delay)) => retry_delay = Some(delay),
+            Ok(StepOutcome::End) => return,
+            Err(error) => {
+                if is_transient(&error) {
+                    sizer.shrink();
+                }
+                let backoff = job.record_failure(&error);
+                retry_delay = Some(task.handle_error(&manager, error).await.max(backoff));
+            }
+        }
+        drop(manager);
+        match retry_delay {
+            Some(delay) => _ = timeout(delay, wake.notified()).await,
+            None => job.record_success(),
+        }
+    }
+}
 
 /// Returns true if a task that copies rows should try again after the error.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -53,7 +108,7 @@ impl BatchSizer {
     }
 
     /// Adjusts the size after a chunk that completed in `elapsed`.
-    pub(crate) fn record_duration(&mut self, elapsed: Duration) {
+    fn record_duration(&mut self, elapsed: Duration) {
         if self.rows == 1 {
             self.overhead = elapsed.min(MAX_OVERHEAD);
         }
@@ -67,12 +122,12 @@ impl BatchSizer {
     }
 
     /// Shrinks the next chunk to one row, because another transaction has locked its first row.
-    pub(crate) fn shrink_to_one(&mut self) {
+    fn shrink_to_one(&mut self) {
         self.rows = 1;
     }
 
     /// Shrinks the next chunk after a transient error.
-    pub(crate) fn shrink(&mut self) {
+    fn shrink(&mut self) {
         self.rows = (self.rows / 4).max(1);
     }
 }

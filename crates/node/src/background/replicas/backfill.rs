@@ -6,20 +6,19 @@
 use super::checkpoint::{self, BackfillCheckpoint, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
 use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
-use crate::background::chunking::{BatchSizer, is_transient};
+use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
 use crate::cluster::term::term_ended;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
-use atoll_ports::pacing::Pacer;
 use atoll_ports::site::BranchOptions;
-use atoll_ports::supervisor::JobHandle;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -59,59 +58,33 @@ fn colocated_members(definitions: &IndexedCatalog, (fragment, site): ReplicaKey)
     group.iter().filter_map(|id| definitions.tables().get(id)).filter_map(member).collect()
 }
 
-/// Runs a backfill until its replicas serve or it is cancelled. After a permanent error, only waits for cancellation.
-pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey, job: JobHandle) {
-    job.set_name(&format!("fragment {} on site {}", replica.0, replica.1));
-    let (mut sizer, mut pacer) = (BatchSizer::default(), Pacer::default());
-    loop {
-        let (state_changed, delay) = {
-            let Some(manager) = manager.upgrade() else { return };
-            let delay = match step(&manager, replica, &mut sizer, &mut pacer).await {
-                Ok(StepOutcome::Continue) => {
-                    job.record_success();
-                    Duration::ZERO
-                }
-                Ok(StepOutcome::RetryAfter(delay)) => delay,
-                Ok(StepOutcome::End) => return finish_task(&manager, replica),
-                Err(error) if is_transient(&error) => {
-                    let delay = job.record_failure(&error);
-                    record_error(&manager, replica, error, false);
-                    sizer.shrink();
-                    delay
-                }
-                Err(error) => {
-                    tracing::error!(fragment = %replica.0, site = %replica.1, %error, "could not backfill replica");
-                    let delay = job.record_failure(&error);
-                    record_error(&manager, replica, error, true);
-                    // Notify the sessions that wait for the move. This task starts its own wait afterwards, so it does
-                    // not wake itself.
-                    manager.node.serving.step_finished.notify_waiters();
-                    // There is nothing more to do until the move is cancelled.
-                    delay.max(RETRY_DELAY)
-                }
-            };
-            (manager.node.serving.step_finished.clone(), delay)
-        };
-        if !delay.is_zero() {
-            let _ = tokio::time::timeout(delay, state_changed.notified()).await;
+/// Runs until its replicas serve or it is cancelled. After a permanent error, it only waits for cancellation.
+pub(super) struct ReplicaTask(pub(super) ReplicaKey);
+
+#[dyn_async]
+impl Backfill<ReplicaManager> for ReplicaTask {
+    async fn step(&mut self, manager: &ReplicaManager, sizer: BatchSizer) -> Result<StepOutcome> {
+        step(manager, self.0, sizer).await
+    }
+
+    async fn handle_error(&mut self, manager: &ReplicaManager, error: Error) -> Duration {
+        let replica = self.0;
+        if is_transient(&error) {
+            record_error(manager, replica, error, false);
+            return Duration::ZERO;
         }
+        tracing::error!(fragment = %replica.0, site = %replica.1, %error, "could not backfill replica");
+        record_error(manager, replica, error, true);
+        // Notify the sessions that wait for the move. This task starts its own wait later, so it does not wake itself.
+        manager.node.serving.step_finished.notify_waiters();
+        RETRY_DELAY
     }
 }
 
-enum StepOutcome {
-    Continue,
-    RetryAfter(Duration),
-    End,
-}
-
-async fn step(
-    manager: &ReplicaManager,
-    replica: ReplicaKey,
-    sizer: &mut BatchSizer,
-    pacer: &mut Pacer,
-) -> Result<StepOutcome> {
+async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: BatchSizer) -> Result<StepOutcome> {
     let members = colocated_members(&manager.node.catalog.current.load(), replica);
     if members.is_empty() {
+        finish_task(manager, replica);
         return Ok(StepOutcome::End);
     }
     if manager
@@ -141,7 +114,7 @@ async fn step(
                 .await?;
                 return Ok(StepOutcome::Continue);
             }
-            let outcome = match chunk::run(&manager.node, member.target, &checkpoint, *sizer).await {
+            let outcome = match chunk::run(&manager.node, member.target, &checkpoint, sizer).await {
                 Err(error) if recreate::suggests_outdated_table(&error) => {
                     return restart_with_new_table(manager, member, error).await;
                 }
@@ -149,16 +122,12 @@ async fn step(
             };
             return match outcome {
                 ChunkOutcome::Done(progress) => {
-                    sizer.record_duration(started_at.elapsed());
+                    let duration = started_at.elapsed();
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
-                    pacer.pause_after(started_at.elapsed()).await;
-                    Ok(StepOutcome::Continue)
+                    Ok(StepOutcome::Chunk(duration))
                 }
-                ChunkOutcome::Locked => {
-                    sizer.shrink_to_one();
-                    Ok(StepOutcome::Continue)
-                }
+                ChunkOutcome::Locked => Ok(StepOutcome::Locked),
                 ChunkOutcome::Cancelled => Ok(StepOutcome::Continue),
                 ChunkOutcome::Differs(error) if member.pending.stale => {
                     tracing::error!(%error, "replica still differs after catch-up; repeating the catch-up");

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::repair::{self, report_lost_site};
 use super::{POLL_INTERVAL, ReplicaManager, backfill, recreate, stale};
+use crate::background::chunking;
 use crate::shared::context::CatalogObserver;
 use crate::sites::ownership::DataLossHandler;
 
@@ -44,7 +45,11 @@ fn start_tasks(manager: &Arc<ReplicaManager>) {
         if manager.tasks.lock().insert(replica) {
             let object = catalog.placement().fragment_by_id(replica.0).map(|(table, _)| table.id);
             let (id, weak) = (JobId { object, ..JobId::from("backfill") }, Arc::downgrade(manager));
-            manager.node.role.spawn_as_coordinator(id, move |job| backfill::run(weak.clone(), replica, job));
+            let wake = manager.node.serving.step_finished.clone();
+            manager.node.role.spawn_as_coordinator(id, move |job| {
+                job.set_name(&format!("fragment {} on site {}", replica.0, replica.1));
+                chunking::run(backfill::ReplicaTask(replica), weak.clone(), wake.clone(), job)
+            });
         }
     }
 }

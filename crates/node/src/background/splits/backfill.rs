@@ -10,20 +10,19 @@
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
-use crate::background::chunking::{BatchSizer, is_transient};
+use crate::background::chunking::{Backfill, BatchSizer, StepOutcome, is_transient};
 use crate::rows::{self, Key};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::maintenance_options;
 use crate::sites::route;
 use crate::transaction::Txn;
+use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock};
 use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
-use atoll_ports::pacing::Pacer;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
-use atoll_ports::supervisor::JobHandle;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -104,13 +103,43 @@ pub(super) struct RepartitionTask {
     root: Arc<Table>,
     id: RepartitionId,
     steps: VecDeque<TaskStep>,
-    sizer: BatchSizer,
-    pacer: Pacer,
     /// Time since which a site has been down.
     down_since: Option<Instant>,
     /// The time at which the task first waited for clients.
     waiting_since: Option<Instant>,
     drain: Drain,
+}
+
+#[dyn_async]
+impl Backfill<SplitManager> for RepartitionTask {
+    async fn step(&mut self, manager: &SplitManager, sizer: BatchSizer) -> Result<StepOutcome> {
+        let catalog = manager.node.catalog.latest();
+        if !self.is_in_progress(&catalog) {
+            manager.end_task(&self.root, self.id, &catalog);
+            return Ok(StepOutcome::End);
+        }
+        let (started_at, is_chunk) = (Instant::now(), matches!(self.steps.front(), Some(TaskStep::Copy { .. })));
+        self.advance(manager, sizer).await?;
+        self.down_since = None;
+        Ok(if is_chunk { StepOutcome::Chunk(started_at.elapsed()) } else { StepOutcome::Continue })
+    }
+
+    async fn handle_error(&mut self, manager: &SplitManager, error: Error) -> Duration {
+        manager.update_progress(self.id, |info| info.last_error = Some(error.message().to_owned()));
+        let gives_up = match (self.steps.front(), error.kind()) {
+            (Some(TaskStep::Abort(_)), _) => false,
+            // Another attempt would block the writers again, and fail in the same way.
+            (Some(TaskStep::FillAndSwitch), ErrorKind::DiskFull | ErrorKind::OutOfMemory) => true,
+            (_, ErrorKind::SiteUnavailable) => self.is_target_down_too_long(&manager.node).await,
+            _ => !is_transient(&error),
+        };
+        if gives_up {
+            self.steps = [TaskStep::Abort(error)].into();
+        } else {
+            self.repeat_verification(&manager.node.catalog.latest());
+        }
+        Duration::ZERO
+    }
 }
 
 impl RepartitionTask {
@@ -133,31 +162,9 @@ impl RepartitionTask {
             root: root.clone(),
             id: repartition,
             steps,
-            sizer: BatchSizer::default(),
-            pacer: Pacer::default(),
             down_since: None,
             waiting_since: None,
             drain: Drain::default(),
-        }
-    }
-
-    pub(super) async fn run(mut self, manager: Weak<SplitManager>, job: JobHandle) {
-        job.set_name(self.root.name.as_str());
-        loop {
-            let Some(manager) = manager.upgrade() else { return };
-            let catalog = manager.node.catalog.latest();
-            if !self.is_in_progress(&catalog) {
-                return manager.end_task(&self.root, self.id, &catalog);
-            }
-            let Err(error) = self.step(&manager).await else {
-                job.record_success();
-                self.down_since = None;
-                continue;
-            };
-            let delay = job.record_failure(&error);
-            self.handle_error(&manager, error).await;
-            drop(manager);
-            tokio::time::sleep(delay).await;
         }
     }
 
@@ -167,23 +174,6 @@ impl RepartitionTask {
             .get(&self.root.id)
             .and_then(|root| root.target_fragments().first())
             .is_some_and(|f| f.id == self.id)
-    }
-
-    async fn handle_error(&mut self, manager: &SplitManager, error: Error) {
-        manager.update_progress(self.id, |info| info.last_error = Some(error.message().to_owned()));
-        self.sizer.shrink();
-        let gives_up = match (self.steps.front(), error.kind()) {
-            (Some(TaskStep::Abort(_)), _) => false,
-            // Another attempt would block the writers again, and fail in the same way.
-            (Some(TaskStep::FillAndSwitch), ErrorKind::DiskFull | ErrorKind::OutOfMemory) => true,
-            (_, ErrorKind::SiteUnavailable) => self.is_target_down_too_long(&manager.node).await,
-            _ => !is_transient(&error),
-        };
-        if gives_up {
-            self.steps = [TaskStep::Abort(error)].into();
-        } else {
-            self.repeat_verification(&manager.node.catalog.latest());
-        }
     }
 
     /// Discards the completed verifications if a target is in a replica group. A group can lose commits and resume
@@ -222,14 +212,10 @@ impl RepartitionTask {
     }
 
     /// Runs the next step. A failed step stays at the front of the queue.
-    async fn step(&mut self, manager: &SplitManager) -> Result<()> {
+    async fn advance(&mut self, manager: &SplitManager, sizer: BatchSizer) -> Result<()> {
         let next_steps = match self.steps.front() {
             Some(TaskStep::Copy { table, fragment_index, range }) => {
-                let started_at = Instant::now();
-                let next_steps = self.copy(manager, *table, *fragment_index, range.clone()).await?;
-                self.sizer.record_duration(started_at.elapsed());
-                self.pacer.pause_after(started_at.elapsed()).await;
-                next_steps
+                self.copy(manager, *table, *fragment_index, range.clone(), sizer).await?
             }
             Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
                 let (first, rest) = keys.split_at(1);
@@ -277,6 +263,7 @@ impl RepartitionTask {
         id: RelationId,
         fragment_index: usize,
         mut range: KeyRange,
+        sizer: BatchSizer,
     ) -> Result<Vec<TaskStep>> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
@@ -285,7 +272,7 @@ impl RepartitionTask {
         let source = route::first_replica(&table, fragment_index)?;
         let branch = txn.branches().branch_at(source.site).await?;
         let min_rows = if self.root.is_spreading_automatically() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
-        let run = rows::read_run_in(&*branch, &source, &range, self.sizer.rows().max(min_rows)).await?;
+        let run = rows::read_run_in(&*branch, &source, &range, sizer.rows().max(min_rows)).await?;
         if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
             // Writers copy the rows that they append from now on. The task might never catch up with them.
             range.upper = rows::last_key(&*branch, &source).await?.map_or(Bound::Unbounded, Bound::Included);

@@ -10,6 +10,7 @@ use atoll_ports::supervisor::{self, JobId};
 use futures::future::try_join_all;
 
 use super::{SplitManager, backfill, converge, execute, hot, layout, load, spread};
+use crate::background::chunking;
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::CatalogObserver;
 use crate::shared::meter;
@@ -54,7 +55,8 @@ impl SplitManager {
                 } else {
                     let task = backfill::RepartitionTask::new(catalog, &head, id);
                     role.spawn_as_coordinator(JobId::of("repartition", head.id), move |job| {
-                        task.clone().run(manager.clone(), job)
+                        job.set_name(head.name.as_str());
+                        chunking::run(task.clone(), manager.clone(), Arc::default(), job)
                     });
                 }
             }
