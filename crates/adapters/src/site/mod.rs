@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `limits`, `name`, `pool` | site options, error messages and connection pools |
 //! | `index_columns`, `predicate`, `changes`, `columns` | indexes, index conditions, grouped row changes, Arrow columns |
+//! | `external` | the methods that the sites of all external databases have in common |
 //! | `branch`, `locks` | transaction state, savepoints and value locks at an external database |
 //! | `rollbacks` | rollbacks that run in the background |
 //! | `ddl_checks` | checks for schema changes that no external database supports |
@@ -29,6 +30,7 @@ mod columns;
 mod ddl_checks;
 mod drift;
 pub mod embedded;
+mod external;
 mod index_columns;
 mod limits;
 mod locks;

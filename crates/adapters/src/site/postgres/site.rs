@@ -11,6 +11,7 @@ use super::requests::PostgresBranch;
 use super::shared::SharedSite;
 use super::{introspect, member, ownership_markers, reads};
 use crate::site::clock::Clock;
+use crate::site::external::common_site_methods;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::PendingRollbacks;
@@ -27,6 +28,7 @@ use atoll_ports::site::{
     PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
+use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -92,30 +94,10 @@ impl fmt::Debug for PostgresSite {
 
 #[dyn_async]
 impl Site for PostgresSite {
-    fn id(&self) -> SiteId {
-        self.id
-    }
+    common_site_methods!();
 
     fn engine(&self) -> SiteEngine {
         SiteEngine::Postgres
-    }
-
-    fn participant(&self) -> ParticipantId {
-        self.participant
-    }
-
-    fn is_down(&self) -> bool {
-        // Either pool may have detected the failure first: statements use the main pool, and finishing transactions may
-        // use the control pool.
-        self.shared.pool.is_down() || self.shared.control.is_down()
-    }
-
-    fn capacity(&self) -> Option<Capacity> {
-        Some(self.shared.options.limits.capacity())
-    }
-
-    fn round_trip(&self) -> Option<Duration> {
-        self.shared.pool.round_trip()
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
@@ -127,30 +109,7 @@ impl Site for PostgresSite {
         reads::read(&self.shared, &*self.shared.layout(replica)?, key, requested_columns).await
     }
 
-    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
-        let sample = sampling::by_scan(self, replica, effort).await;
-        self.shared.fetch_statistics(replica.fragment).await?;
-        Ok(sampling::with_size(sample?, self, replica))
-    }
-
-    fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let cached = self.shared.statistics.get_or_refresh(fragment, |runtime| {
-            let shared = self.shared.clone();
-            runtime.spawn(async move {
-                if let Err(error) = shared.fetch_statistics(fragment).await {
-                    tracing::debug!(site = shared.name.0, %error, "could not fetch table statistics");
-                }
-            });
-        });
-        // Other clients may write to the site unnoticed, so `change_version` must differ on every call.
-        FragmentStatistics { change_version: self.shared.clock().0, ..cached }
-    }
-
     fn supports_update_row(&self) -> bool {
-        true
-    }
-
-    fn supports_query_pushdown(&self) -> bool {
         true
     }
 
@@ -194,10 +153,6 @@ impl Site for PostgresSite {
             ));
         }
         introspect::tables(&conn, &quote(schema)).await
-    }
-
-    async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
-        Ok(self.prepared().await?.into_iter().map(|branch| branch.name).collect())
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
@@ -249,33 +204,6 @@ impl Site for PostgresSite {
             Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(FinishOutcome::Missing),
             Err(error) => Err(error),
         }
-    }
-
-    async fn read_ownership_marker(&self, name: &str) -> Result<StoredOwnershipMarker> {
-        schema_claim::read_marker(&*self.shared, name).await
-    }
-
-    async fn swap_ownership_marker(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-        self.shared.control.with_control_timeout(ownership_markers::swap(&self.shared, name, old, new)).await
-    }
-
-    fn set_cluster(&self, cluster: ClusterId) {
-        self.shared.cluster.get_or_init(|| cluster);
-    }
-
-    async fn claim_schema(&self) -> Result<()> {
-        schema_claim::claim(&*self.shared).await
-    }
-
-    async fn check_member(&self) -> Result<()> {
-        self.shared.control.with_control_timeout(member::check_server(&self.shared)).await
-    }
-
-    async fn check_member_table(&self, replica: &Replica) -> Result<()> {
-        self.shared
-            .control
-            .with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(replica)?))
-            .await
     }
 
     async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
