@@ -8,7 +8,7 @@ use atoll_model::text::{self, Inet, Interval};
 use atoll_model::{Error, ErrorKind, OutputFormats, Result, SqlType, Zone};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Datum, Settings};
+use atoll_sql::types::{Datum, Numeric, Settings};
 use std::convert::Infallible;
 
 /// The wire format of a value.
@@ -114,9 +114,9 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
                 Some(_) => (v, scale),
                 None => trim_trailing_zeros(v, scale),
             };
-            write_numeric(v, scale, out);
+            Numeric::from_decimal(v, scale).encode(out);
         }
-        (SqlType::Numeric(_), Cell::Int(v)) => write_numeric(i128::from(v), 0, out),
+        (SqlType::Numeric(_), Cell::Int(v)) => Numeric::from_scaled(i128::from(v), 0).encode(out),
         (SqlType::Bytea, Cell::Bytes(v)) => out.extend_from_slice(v),
         (SqlType::Date, Cell::Date(v)) => out.extend_from_slice(&text::date_to_postgres(v).to_be_bytes()),
         (SqlType::Time(_), Cell::Time(v)) => out.extend_from_slice(&v.to_be_bytes()),
@@ -167,40 +167,6 @@ fn trim_trailing_zeros(mut v: i128, mut scale: i8) -> (i128, i8) {
         (v, scale) = (v / 10, scale - 1);
     }
     (v, scale)
-}
-
-/// Writes a `numeric` as base-10000 digits, most significant first, aligned at the decimal point.
-fn write_numeric(v: i128, scale: i8, out: &mut Vec<u8>) {
-    let display_scale = i16::from(scale.max(0));
-    let mut groups = [0i16; 24];
-    let mut count = 0;
-    let mut magnitude = v.unsigned_abs();
-    // Pad the fractional digits to whole groups of four. A negative scale adds zeros before the decimal point.
-    let (mut pad, mut weight) = if scale >= 0 {
-        ((4 - display_scale % 4) % 4, -((display_scale + 3) / 4) - 1)
-    } else {
-        (i16::from(scale.unsigned_abs()) % 4, i16::from(scale.unsigned_abs()) / 4 - 1)
-    };
-    // The first (least significant) group takes `4 - pad` digits, followed by `pad` zeros.
-    while magnitude > 0 && count < groups.len() {
-        let factor = 10u128.pow(pad.unsigned_abs().into());
-        let take = 10_000 / factor;
-        groups[count] = ((magnitude % take) * factor) as i16;
-        magnitude /= take;
-        pad = 0;
-        count += 1;
-        weight += 1;
-    }
-    let trailing = groups[..count].iter().take_while(|g| **g == 0).count();
-    let digits = &groups[trailing..count];
-    let weight = if digits.is_empty() { 0 } else { weight };
-    out.extend_from_slice(&(digits.len() as i16).to_be_bytes());
-    out.extend_from_slice(&weight.to_be_bytes());
-    out.extend_from_slice(&(if v < 0 { 0x4000u16 } else { 0 }).to_be_bytes());
-    out.extend_from_slice(&display_scale.to_be_bytes());
-    for group in digits.iter().rev() {
-        out.extend_from_slice(&group.to_be_bytes());
-    }
 }
 
 fn write_binary_array(ty: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {

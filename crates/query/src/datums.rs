@@ -220,10 +220,7 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
                 let minimal = minimal_scale(unscaled, scale);
                 (unscaled, scale) = (unscaled / 10_i128.pow(scale.abs_diff(minimal).into()), minimal);
             }
-            match u16::try_from(scale) {
-                Ok(scale) => Numeric::from_scaled(unscaled, scale).into(),
-                Err(_) => Numeric::parse(&format!("{unscaled}e{}", scale.unsigned_abs()))?.into(),
-            }
+            Numeric::from_decimal(unscaled, scale).into()
         }
         (Value::Exact(value), SqlType::Exact(ExactType::Numeric(_))) => Numeric::parse(value.text())?.into(),
         (Value::Exact(value), SqlType::Exact(ExactType::Jsonb)) => Jsonb::parse(value.text())?.into(),

@@ -83,6 +83,15 @@ impl Numeric {
         Numeric::inline(mantissa, scale).unwrap_or_else(|| Numeric::pack(Decimal::new(mantissa, scale)))
     }
 
+    /// Like [`Numeric::from_scaled`] for an Arrow decimal, whose scale may be negative.
+    #[inline]
+    pub fn from_decimal(mantissa: i128, scale: i8) -> Numeric {
+        match u16::try_from(scale) {
+            Ok(scale) => Numeric::from_scaled(mantissa, scale),
+            Err(_) => Numeric::pack(Decimal::new(mantissa, scale.into()).round(0)),
+        }
+    }
+
     /// Returns the value times `10^scale`, if that is an integer that fits.
     pub fn to_scaled(&self, scale: u16) -> Option<i128> {
         let scaled = self.rescale(i32::from(scale), Rounding::Truncate);
