@@ -5,11 +5,12 @@
 //!
 //! Invariant: after a restart, nothing in the catalog refers to the old ID.
 
+use super::errors::invalid;
 use crate::catalog::objects::names::no_relation;
 use crate::catalog::objects::{limits, names};
 use crate::{
-    Catalog, ColumnId, Error, ErrorKind, Generated, NamedObject, NewSequence, PersistentMap, RelationId, RelationName,
-    Result, Sequence, Tag,
+    Catalog, ColumnId, Generated, NamedObject, NewSequence, PersistentMap, RelationId, RelationName, Result, Sequence,
+    Tag,
 };
 use std::sync::Arc;
 
@@ -83,18 +84,17 @@ pub(super) fn create_sequence(
     names::check(&new.name)?;
     catalog.names.check_unused(&new.name)?;
     limits::check("sequences", catalog.sequences.len(), limits::MAX_RELATIONS)?;
-    let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
     if new.increment == 0 {
-        return invalid("INCREMENT must not be zero".into());
+        return Err(invalid("INCREMENT must not be zero"));
     }
     if new.min >= new.max {
-        return invalid(format!("MINVALUE ({}) must be less than MAXVALUE ({})", new.min, new.max));
+        return Err(invalid(format!("MINVALUE ({}) must be less than MAXVALUE ({})", new.min, new.max)));
     }
     if new.start < new.min {
-        return invalid(format!("START value ({}) cannot be less than MINVALUE ({})", new.start, new.min));
+        return Err(invalid(format!("START value ({}) cannot be less than MINVALUE ({})", new.start, new.min)));
     }
     if new.start > new.max {
-        return invalid(format!("START value ({}) cannot be greater than MAXVALUE ({})", new.start, new.max));
+        return Err(invalid(format!("START value ({}) cannot be greater than MAXVALUE ({})", new.start, new.max)));
     }
     let id = RelationId(catalog.fresh_id()?);
     let sequence = Sequence {

@@ -313,6 +313,11 @@ impl<'a> Placement<'a> {
         })
     }
 
+    /// Looks up several sites, with the errors of [`Self::site_named`].
+    pub(crate) fn sites_named(self, names: &[String]) -> Result<Vec<SiteId>> {
+        names.iter().map(|name| self.site_named(name)).collect()
+    }
+
     /// Returns true if a child row and the parent row that it references are always in corresponding fragments. Such
     /// fragments have the same position in their tables and are on the same sites.
     pub fn is_foreign_key_co_located(self, child: &Table, parent: &Table, key: &ForeignKey) -> bool {

@@ -17,10 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The default number of replicas of a quorum table.
 const DEFAULT_QUORUM_REPLICAS: u32 = 3;
 
-pub(super) fn sites_named(catalog: &Catalog, names: &[String]) -> Result<Vec<SiteId>> {
-    names.iter().map(|name| catalog.placement().site_named(name)).collect()
-}
-
 /// Checks the invariants of this module.
 pub(crate) fn check_groups(catalog: &Catalog, before: &Catalog, checked: &Catalog) -> Result<()> {
     // Check only new or altered groups. An existing group may legitimately fail the check: when a standalone server
@@ -111,7 +107,7 @@ impl GroupAllocator {
     }
 
     pub(crate) fn allocate_table(&mut self, table: &mut NewTable) -> Result<()> {
-        let specified_sites = sites_named(&self.catalog, &table.sites)?;
+        let specified_sites = self.catalog.placement().sites_named(&table.sites)?;
         let all_sites_are_groups =
             !specified_sites.is_empty() && specified_sites.iter().all(|site| self.catalog.sites.is_group(*site));
         let is_placed = all_sites_are_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });

@@ -30,7 +30,7 @@ pub fn allocate_to_groups(catalog: &Catalog, command: &mut CatalogCommand) -> Re
         | CatalogCommand::CreateMaterialized { table, .. } => allocator.allocate_table(table)?,
         CatalogCommand::CreateFragment { table, fragment } => {
             let is_quorum = catalog.table(&*table).is_some_and(|table| table.replication == Replication::Quorum);
-            let sites = groups::sites_named(catalog, &fragment.sites)?;
+            let sites = catalog.placement().sites_named(&fragment.sites)?;
             if is_quorum && !sites.iter().all(|site| catalog.sites.is_group(*site)) {
                 fragment.sites = vec![allocator.find_or_create(&sites, &BTreeMap::new())?];
             }

@@ -13,7 +13,7 @@ use crate::catalog::apply::errors::prerequisite_error;
 use crate::catalog::objects::tables::layout::can_mark_stale;
 use crate::{
     Catalog, CatalogVersion, Error, ErrorKind, Fragment, PendingReplica, RelationId, RelationName, Result, SiteId,
-    Sites, Tables,
+    Tables,
 };
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ pub(crate) fn begin_move(
     if !moved.replicas.contains(&source) && !moved.stale_replicas.contains_key(&source) {
         return Err(prerequisite_error(format!(
             "fragment \"{fragment}\" has no serving replica on site \"{}\"",
-            name_of(&catalog.sites, source)
+            catalog.sites.name_of(source)
         )));
     }
     if moved.all_replicas().any(|site| site == target) {
@@ -120,7 +120,7 @@ pub(crate) fn mark_site_stale(catalog: &mut Catalog, site: &str, lost: bool) -> 
         }
     }
     let no_replica_error =
-        || prerequisite_error(format!("no replica on site \"{}\" can be marked stale", name_of(&catalog.sites, site)));
+        || prerequisite_error(format!("no replica on site \"{}\" can be marked stale", catalog.sites.name_of(site)));
     if changed { Ok(()) } else { Err(no_replica_error()) }
 }
 
@@ -139,7 +139,7 @@ pub(crate) fn rejoin(catalog: &mut Catalog, site: &str) -> Result<()> {
         }
     }
     let no_replica_error =
-        || prerequisite_error(format!("no replica on site \"{}\" is marked stale", name_of(&catalog.sites, site)));
+        || prerequisite_error(format!("no replica on site \"{}\" is marked stale", catalog.sites.name_of(site)));
     if changed { Ok(()) } else { Err(no_replica_error()) }
 }
 
@@ -164,10 +164,6 @@ pub(crate) fn check_replicas_up_to_date(tables: &Tables, before: &Catalog) -> Re
 /// Returns the version that the catalog will have after the current command.
 pub(super) fn next_version(catalog: &Catalog) -> CatalogVersion {
     CatalogVersion(catalog.version.0 + 1)
-}
-
-fn name_of(sites: &Sites, site: SiteId) -> &str {
-    sites.get(&site).map_or("?", |s| s.name.as_str())
 }
 
 /// Takes a serving or joining replica out of service until it has caught up.

@@ -2,6 +2,7 @@
 
 use crate::catalog::apply::dependencies;
 use crate::catalog::apply::dependencies::dependent_objects_error;
+use crate::catalog::apply::errors::invalid;
 use crate::catalog::objects::{limits, names};
 use crate::{Catalog, Error, ErrorKind, GroupOptions, OptionChange, Result, Site, SiteEngine, SiteId};
 use std::collections::BTreeMap;
@@ -41,7 +42,7 @@ pub(crate) fn alter_site(catalog: &mut Catalog, name: &str, changes: &[OptionCha
         }
     };
     if site.engine == SiteEngine::Embedded {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot change the options of an embedded site")
+        return Err(invalid("cannot change the options of an embedded site")
             .hint("Use MOVE FRAGMENT … TO … to move its rows to another site."));
     }
     let site = Arc::make_mut(site);
@@ -51,8 +52,7 @@ pub(crate) fn alter_site(catalog: &mut Catalog, name: &str, changes: &[OptionCha
             OptionChange::Drop(option) => (option, None),
         };
         if site.engine == SiteEngine::S3 && option == "prefix" {
-            return Err(Error::new(
-                ErrorKind::InvalidParameterValue,
+            return Err(invalid(
                 "cannot change option \"prefix\" because it determines the location of stored objects",
             ));
         }
@@ -118,16 +118,12 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
         SiteEngine::Embedded => {
             for (option, value) in options {
                 if option != Site::NODE {
-                    return Err(Error::new(
-                        ErrorKind::InvalidParameterValue,
-                        format!("unrecognized site option \"{option}\""),
-                    )
-                    .detail(
+                    return Err(invalid(format!("unrecognized site option \"{option}\"")).detail(
                         "The only option of an embedded site is \"node\", which names the cluster node that hosts it.",
                     ));
                 }
                 if value.parse::<u16>().is_err() {
-                    return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid node ID \"{value}\""))
+                    return Err(invalid(format!("invalid node ID \"{value}\""))
                         .hint("Use SELECT node FROM atoll.nodes to list the nodes."));
                 }
             }
@@ -135,11 +131,8 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
         // The other options are validated when the site is opened.
         SiteEngine::Postgres | SiteEngine::Mysql => {
             if !options.contains_key("url") {
-                return Err(Error::new(
-                    ErrorKind::InvalidParameterValue,
-                    format!("option \"url\" is required for engine {}", engine.name()),
-                )
-                .hint(format!("Specify OPTIONS (url '{}://user:password@host/database').", engine.name())));
+                return Err(invalid(format!("option \"url\" is required for engine {}", engine.name()))
+                    .hint(format!("Specify OPTIONS (url '{}://user:password@host/database').", engine.name())));
             }
         }
         SiteEngine::Quorum => drop(GroupOptions::parse(options)?),
@@ -165,7 +158,7 @@ fn check_s3_options(options: &BTreeMap<String, String>) -> Result<()> {
     }
     if let Some(key) = ["access_key", "secret_key", "session_token"].iter().find(|key| options.contains_key(**key)) {
         let message = format!("options \"metadata_endpoint\" and \"{key}\" cannot be used together");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        return Err(invalid(message));
     }
     check_option_names(SiteEngine::S3, options, &["url", "prefix"], &optional, example)
 }
@@ -177,7 +170,6 @@ fn check_option_names(
     optional: &[&str],
     example: &str,
 ) -> Result<()> {
-    let invalid = |message| Error::new(ErrorKind::InvalidParameterValue, message);
     let (engine, valid_options) = (engine.name(), [required, optional].concat());
     if let Some(option) = options.keys().find(|option| !valid_options.contains(&option.as_str())) {
         return Err(invalid(format!("unrecognized site option \"{option}\""))

@@ -42,7 +42,7 @@ pub(crate) fn create_table(catalog: &mut Catalog, new: &NewTable) -> Result<()> 
     for unique in &new.uniques {
         indexes::add_index(&mut catalog.names, &mut table, unique)?;
     }
-    let sites = new.sites.iter().map(|s| catalog.placement().site_named(s)).collect::<Result<Vec<_>>>()?;
+    let sites = catalog.placement().sites_named(&new.sites)?;
     let allocation = if catalog.placement().places_on_default_groups(new) {
         let may_spread = new.may_start_unspread && catalog.placement().starts_tables_together();
         Allocation { may_spread, ..Allocation::DEFAULT_GROUPS }

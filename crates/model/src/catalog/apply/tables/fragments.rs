@@ -9,6 +9,7 @@
 
 use super::adopt;
 use super::columns::{check_indexable, derived_column_type, hashes_alike, value_has_type};
+use crate::catalog::apply::errors::{check_all_serve, invalid};
 use crate::catalog::objects::{limits, names};
 use crate::{
     Allocation, Catalog, ColumnId, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, NamedObject,
@@ -31,10 +32,7 @@ pub(super) fn fragment_table(
 ) -> Result<()> {
     let sites = resolve_allocation(catalog, allocation)?;
     if new.fragments.is_some() && !matches!(new.fragmentation, NewFragmentation::Default | NewFragmentation::Hash(_)) {
-        return Err(Error::new(
-            ErrorKind::InvalidParameterValue,
-            "option \"fragments\" is only valid for hash-fragmented tables",
-        ));
+        return Err(invalid("option \"fragments\" is only valid for hash-fragmented tables"));
     }
     if new.adopted.is_some() && new.fragmentation != NewFragmentation::Replicated {
         return Err(table_definition_error("only an unfragmented table can be adopted as a whole")
@@ -103,18 +101,15 @@ pub(crate) fn resolve_allocation(catalog: &Catalog, allocation: &Allocation) -> 
         allocation.sites.clone()
     };
     if sites.iter().collect::<BTreeSet<_>>().len() < sites.len() {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "a site is specified more than once"));
+        return Err(invalid("a site is specified more than once"));
     }
     if sites.is_empty() {
         return Err(Error::new(ErrorKind::UndefinedObject, "there is no embedded site")
             .hint("Create one with CREATE SITE, or specify sites using WITH (sites = '…')."));
     }
     if allocation.replicas == 0 || allocation.replicas as usize > sites.len() {
-        return Err(Error::new(
-            ErrorKind::InvalidParameterValue,
-            format!("cannot place {} replicas on {} sites", allocation.replicas, sites.len()),
-        )
-        .hint("\"replicas\" must be at least 1, and at most the number of sites."));
+        return Err(invalid(format!("cannot place {} replicas on {} sites", allocation.replicas, sites.len()))
+            .hint("\"replicas\" must be at least 1, and at most the number of sites."));
     }
     Ok(sites)
 }
@@ -129,10 +124,7 @@ fn hash_fragments(
     // The cast cannot overflow, because there are at most `limits::MAX_SITES` sites.
     let modulus = count.unwrap_or(sites.len() as u32);
     if modulus == 0 || modulus as usize > limits::MAX_FRAGMENTS {
-        return Err(Error::new(
-            ErrorKind::InvalidParameterValue,
-            format!("\"fragments\" must be between 1 and {}", limits::MAX_FRAGMENTS),
-        ));
+        return Err(invalid(format!("\"fragments\" must be between 1 and {}", limits::MAX_FRAGMENTS)));
     }
     for remainder in 0..modulus {
         table.fragments.push(Fragment {
@@ -155,7 +147,7 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
         return Err(Error::new(ErrorKind::InvalidTableDefinition, "a table cannot be derived from itself"));
     }
     if !new.sites.is_empty() || new.replicas != 1 {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot specify the placement of a derived table")
+        return Err(invalid("cannot specify the placement of a derived table")
             .hint("A derived table uses its parent's sites. Omit \"sites\" and \"replicas\"."));
     }
     let parent = catalog.table_named(parent)?;
@@ -188,21 +180,12 @@ fn derive(catalog: &mut Catalog, table: &mut Table, new: &NewTable, parent: &Rel
     };
     table.columns[position].ty = column_type;
     if new.on_replica_down != Default::default() && new.on_replica_down != parent.on_replica_down {
-        return Err(Error::new(
-            ErrorKind::InvalidParameterValue,
-            "on_replica_down of a derived table must match that of its parent",
-        )
-        .hint("Omit \"on_replica_down\"."));
+        return Err(invalid("on_replica_down of a derived table must match that of its parent")
+            .hint("Omit \"on_replica_down\"."));
     }
     table.on_replica_down = parent.on_replica_down;
     table.fragmentation = Fragmentation::Derived { parent: parent.id, column: id, parent_column, direct };
-    if parent.fragments.iter().any(|f| !f.joining.is_empty() || !f.stale_replicas.is_empty()) {
-        return Err(Error::new(
-            ErrorKind::NotInPrerequisiteState,
-            format!("table \"{}\" has replicas that are being backfilled or are stale", parent.name),
-        )
-        .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
-    }
+    check_all_serve(&parent)?;
     for fragment in &parent.fragments {
         let id = FragmentId(catalog.fresh_id()?);
         let derived = derived_fragment(&table.name, &parent.name, id, fragment, direct, table.fragments.len());
@@ -242,7 +225,7 @@ pub(crate) fn create_fragment(catalog: &mut Catalog, table: &RelationName, new: 
         let allocation = catalog.allocations.get(&table.id).cloned().unwrap_or(Allocation::new(vec![], 1));
         round_robin_sites(&resolve_allocation(catalog, &allocation)?, table.fragments.len(), allocation.replicas)
     } else {
-        let sites = new.sites.iter().map(|s| catalog.placement().site_named(s)).collect::<Result<Vec<_>>>()?;
+        let sites = catalog.placement().sites_named(&new.sites)?;
         resolve_allocation(catalog, &Allocation::new(sites, 1))?
     };
     let adopted =

@@ -4,7 +4,7 @@
 
 use crate::catalog::apply::errors::invalid;
 use crate::catalog::apply::placement::groups::GroupAllocator;
-use crate::catalog::apply::placement::{groups, repartition_plan};
+use crate::catalog::apply::placement::repartition_plan;
 use crate::catalog::apply::tables::fragments::round_robin_sites;
 use crate::{Allocation, Catalog, Fragment, GroupOptions, LayoutRequest, Replication, Result, SiteId, Table};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,7 @@ impl<'a> Allocator<'a> {
         request: &'a LayoutRequest,
         is_unfragmented: bool,
     ) -> Result<Self> {
-        let (named, used) = (groups::sites_named(catalog, &request.sites)?, used_sites(table));
+        let (named, used) = (catalog.placement().sites_named(&request.sites)?, used_sites(table));
         let is_default = catalog.placement().is_default_table(table)
             && (used.is_empty() || used.iter().any(|site| catalog.sites.is_default_group(*site)));
         if request.on_default_groups || (is_default && agrees_with_default(catalog, request)) {
@@ -163,7 +163,7 @@ impl<'a> Allocator<'a> {
             }
         }
         for (set, declared) in sets.iter_mut().zip(&self.request.declared).filter(|(_, new)| !new.sites.is_empty()) {
-            *set = groups::sites_named(self.catalog, &declared.sites)?;
+            *set = self.catalog.placement().sites_named(&declared.sites)?;
         }
         let options = self.group_options();
         for (target, set) in targets.iter_mut().zip(sets) {
