@@ -1,7 +1,9 @@
 //! Turns the change log on and off, and allocates its outboxes.
 //!
-//! Invariant: an outbox remains until its site is dropped or the log is turned off, because it may hold changes of
-//! fragments that have moved away.
+//! Invariants:
+//! - While the log is on, every site that receives writes of a logged table has an outbox.
+//! - An outbox remains until its site is dropped or the log is turned off, because it may hold changes of fragments
+//!   that have moved away.
 
 use crate::{Catalog, ChangeLog, FragmentId, RelationId, Result, SiteId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,6 @@
 //! Sets and copies comments, and removes those of dropped objects.
+//!
+//! Invariant: no comment or storage parameter outlives its object.
 
 use crate::catalog::objects::object::comment_keys;
 use crate::{Catalog, ObjectId, RelationName, Result, TableProperties};

@@ -320,6 +320,9 @@ impl<'a> Placement<'a> {
 
     /// Returns true if a child row and the parent row that it references are always in corresponding fragments. Such
     /// fragments have the same position in their tables and are on the same sites.
+    ///
+    /// This holds under any write, as long as the tables' fragmentation is unchanged. Other foreign keys are enforced
+    /// too, but checking them may involve more fragments.
     pub fn is_foreign_key_co_located(self, child: &Table, parent: &Table, key: &ForeignKey) -> bool {
         if key.options.compared.is_some() {
             return false;

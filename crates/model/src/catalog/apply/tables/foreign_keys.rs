@@ -1,7 +1,6 @@
 //! Validates foreign keys.
 //!
-//! Invariant: rows that are reported as co-located stay co-located under any write, as long as the tables'
-//! fragmentation is unchanged. Other foreign keys are enforced too, but checking them may involve more fragments.
+//! Invariant: a foreign key references a unique key of its parent.
 
 use super::indexes;
 use crate::catalog::apply::errors::duplicate_constraint_error;
