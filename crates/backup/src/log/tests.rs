@@ -220,12 +220,15 @@ async fn completes_an_empty_segment_after_a_crash() -> Result<()> {
 #[tokio::test]
 async fn catalogs_are_deltas_that_outlive_earlier_periods() -> Result<()> {
     let ((_, _, archive), mut rng) = (Database::open(1), StdRng::seed_from_u64(1));
-    let (mut writer, mut catalog, mut written) = (catalogs::CatalogWriter::default(), Catalog::initial(), vec![]);
+    let (mut writer, mut written) = (catalogs::CatalogWriter::default(), vec![]);
+    let mut stored = serde_json::to_value(Catalog::initial()).expect("a catalog is serializable");
     for time in 0..20 {
         for _ in 0..if time == 0 { 1000 } else { 1 } {
-            let (name, attributes) = (rng.random::<u128>().to_string(), Default::default());
-            catalog = catalog.apply(&atoll_model::CatalogCommand::CreateRole { name, attributes })?;
+            let (relation, owner) = (rng.random::<u32>().to_string(), rng.random::<u64>().to_string());
+            stored["access"]["owners"][relation] = owner.into();
         }
+        stored["version"] = serde_json::json!(time + 1);
+        let catalog: Catalog = serde_json::from_str(&stored.to_string()).expect("the catalog is valid");
         writer.write(&archive, stamp(time), catalog.clone()).await?;
         let bytes = archive.find(&archive.catalog_name(stamp(time))).await?.map_or(0, |entry| entry.bytes);
         assert_eq!(bytes > 5000, time % 8 == 0, "{bytes} bytes at {time}");

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_acls_like_postgresql() {
+    fn formats_acls_like_postgresql() -> serde_json::Result<()> {
         let entry = |grantee: Option<&str>, privileges, grantable| AccessEntry {
             grantee: grantee.map(Into::into),
             grantor: "ann".into(),
@@ -96,8 +96,13 @@ mod tests {
             entry(None, Privileges::USAGE, Privileges::NONE),
             entry(Some("a b"), Privileges::SCHEMA, Privileges::CREATE),
         ];
-        assert_eq!(list.each_ref().map(format_entry), ["=U/ann", "\"a b\"=UC*/ann"]);
+        let public = Securable::Schema(atoll_model::SchemaId::PUBLIC);
+        let mut stored = serde_json::to_value(Catalog::initial())?;
+        stored["access"]["schema"] = serde_json::to_value(list)?;
+        let catalog: Catalog = serde_json::from_str(&stored.to_string())?;
+        assert_eq!(format_acl(&catalog, public), Some(vec!["=U/ann".to_owned(), "\"a b\"=UC*/ann".to_owned()]));
         assert!(parse_privileges(Privileges::TABLE, "select, INSERT with grant option").is_ok());
         assert!(parse_privileges(Privileges::TABLE, "usage").is_err());
+        Ok(())
     }
 }
