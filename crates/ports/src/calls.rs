@@ -5,6 +5,7 @@
 
 use crate::branch_options::BranchOptions;
 use crate::codec::ParameterType;
+use crate::connection::Addresses;
 use crate::group::Blob;
 use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,8 @@ pub struct CallStatement {
     pub settings: CallSettings,
     /// The session's process ID.
     pub process_id: i32,
+    /// The addresses of the session's connection.
+    pub addresses: Option<Addresses>,
     /// The start of the transaction, in microseconds since the Unix epoch.
     pub transaction_start: i64,
     /// The start of the statement, in the same unit.

@@ -18,6 +18,7 @@ pub mod change_log;
 pub mod changefeed;
 pub mod cluster;
 pub mod codec;
+pub mod connection;
 pub mod copy;
 pub mod counters;
 pub mod cpu;

@@ -8,6 +8,7 @@
 use crate::calls::{CallAnswer, CallStatement, SequenceDraws};
 use crate::cluster::{ReplicaAccess, Transaction};
 pub use crate::codec::{ParameterType, TypeCodec};
+use crate::connection::ClientConnection;
 use crate::copy::{CopyDestination, CopySource};
 use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
@@ -124,8 +125,8 @@ pub struct Startup {
     pub settings: Vec<(String, String)>,
     /// The process ID that the listener reports to clients, also returned by `pg_backend_pid()`.
     pub process_id: i32,
-    /// The address of a wire protocol client.
-    pub client: Option<std::net::SocketAddr>,
+    /// The connection of a wire protocol client.
+    pub client: Option<ClientConnection>,
 }
 
 /// The credentials that authenticate a user.

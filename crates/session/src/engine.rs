@@ -92,7 +92,7 @@ impl Database for SqlEngine {
         let open = |settings: Arc<Settings>, notices: Vec<Notice>| -> Result<Box<dyn Session>> {
             let session = SqlSession::new(&self.shared, startup.process_id, settings, notices);
             self.check_connection_limits(&catalog, role, database)?;
-            Ok(Box::new(session.with_client(startup.client)))
+            Ok(Box::new(session.with_client(startup.client.clone())))
         };
         let key = (catalog.version(), database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {

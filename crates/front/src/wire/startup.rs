@@ -14,6 +14,7 @@ use super::stream::ClientStream;
 use crate::client::Client;
 use crate::params::utf8;
 use atoll_model::{Error, ErrorKind};
+use atoll_ports::connection::ClientConnection;
 use atoll_ports::scram::{Verifier, random};
 use atoll_ports::session::{Credentials, Database, Startup};
 use bytes::{Bytes, BytesMut};
@@ -36,6 +37,7 @@ const MAX_SASL_BYTES: usize = 16 << 10;
 pub(super) struct PendingConnection {
     pub(super) stream: ClientStream,
     pub(super) client: Client,
+    connection: ClientConnection,
     /// The startup packet or cancel request, without its length field.
     packet: Bytes,
     /// Input received after the packet.
@@ -61,9 +63,9 @@ pub(super) async fn start(
     database: &dyn Database,
     server: &Server,
 ) -> Result<StartupOutcome, (Stop, Box<Channel>)> {
-    let PendingConnection { stream, client, packet, input, binding } = pending;
+    let PendingConnection { stream, client, connection, packet, input, binding } = pending;
     let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown, &server.abort));
-    match negotiate(&mut channel, client, database, server, &packet, binding.as_deref()).await {
+    match negotiate(&mut channel, client, connection, database, server, &packet, binding.as_deref()).await {
         Ok(Some((session, process_id, permit))) => {
             channel.limit = server.limits.max_message_bytes;
             let connection = Connection {
@@ -120,7 +122,8 @@ impl PendingConnection {
             let is_encryption_request = matches!(code, SSL_REQUEST | GSS_REQUEST);
             if !is_encryption_request {
                 let client = Client { address, tls: matches!(stream, ClientStream::Tls(_)) };
-                return Ok(PendingConnection { stream, client, packet, input, binding });
+                let connection = stream.describe(address)?;
+                return Ok(PendingConnection { stream, client, connection, packet, input, binding });
             }
             match (stream, &server.tls) {
                 (ClientStream::Plain(mut socket), Some(tls)) if code == SSL_REQUEST => {
@@ -148,6 +151,7 @@ type Established = (Box<dyn atoll_ports::session::Session>, i32, OwnedSemaphoreP
 async fn negotiate(
     channel: &mut Channel,
     client: Client,
+    connection: ClientConnection,
     database: &dyn Database,
     server: &Server,
     packet: &[u8],
@@ -187,7 +191,7 @@ async fn negotiate(
         server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many_clients_error()))?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
-    startup.client = Some(client.address);
+    startup.client = Some(connection);
     let session = database.connect(startup).await.map_err(Stop::Fatal)?;
     let secret = i32::from_be_bytes(random().map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?);
     server.register(process_id, secret, session.canceller());

@@ -19,6 +19,7 @@ pub use triggers::{TransitionTable, TriggerCall};
 
 use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::connection::Addresses;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, Monitor};
 use atoll_sql::algebra::RoutineCall;
@@ -104,6 +105,8 @@ pub enum BackupView {
 
 /// The interface through which functions and system views access the current session.
 pub trait SessionAccess: Send + Sync + fmt::Debug {
+    /// Returns the addresses of the connection, if the session has a wire protocol client.
+    fn addresses(&self) -> Option<Addresses>;
     /// Implements `pg_backend_pid()`.
     fn process_id(&self) -> i32;
     /// Implements `txid_current()`.

@@ -40,6 +40,7 @@ use crate::statement::{SessionState, StatementContext, interrupted};
 use crate::stats::{CallPlan, ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone};
+use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::mailbox::Mailbox;
@@ -90,8 +91,9 @@ impl SqlSession {
         }
     }
 
-    /// Records the client's address for `pg_stat_activity`, and counts its session.
-    pub(crate) fn with_client(self, client: Option<std::net::SocketAddr>) -> Self {
+    /// Records the client's connection, and counts its session.
+    pub(crate) fn with_client(self, client: Option<ClientConnection>) -> Self {
+        *self.state.addresses.lock() = client.as_ref().map(|client| client.addresses);
         self.block.activity.set_client(client);
         self.block.count(Event::Session);
         self

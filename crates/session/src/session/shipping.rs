@@ -87,6 +87,7 @@ pub(super) async fn run(
         types: portal.types.to_vec(),
         settings: block.settings().for_call(),
         process_id: state.process_id,
+        addresses: *state.addresses.lock(),
         transaction_start: block.current.start_time(),
         statement_start: clock::now(),
         sequences: state.sequences.lock().clone(),

@@ -5,13 +5,13 @@
 use crate::settings::Settings;
 use crate::stats::normalized_text;
 use atoll_model::{DatabaseId, Error, ErrorKind, clock};
+use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, SessionInfo, Signal};
 use atoll_ports::session::{Canceller, TransactionStatus};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -45,7 +45,7 @@ struct SessionEntry {
 
 #[derive(Clone)]
 struct Activity {
-    client: Option<SocketAddr>,
+    client: Option<ClientConnection>,
     state: &'static str,
     /// The current or most recent statement.
     query: Arc<str>,
@@ -144,7 +144,7 @@ impl SessionEntry {
             user: self.user.to_string(),
             database: self.database,
             application: shorten(activity.settings.get("application_name").unwrap_or_default()),
-            client: activity.client,
+            client: activity.client.as_ref().map(|client| client.addresses.client),
             state: activity.state.into(),
             query: shorten(&activity.query),
             transaction_id: activity.transaction_started_at.map(|_| self.transaction_id.load(Ordering::Relaxed)),
@@ -205,8 +205,8 @@ impl SessionEntry {
 }
 
 impl ActivityHandle {
-    /// Records the client's address.
-    pub(crate) fn set_client(&self, client: Option<SocketAddr>) {
+    /// Records the client's connection.
+    pub(crate) fn set_client(&self, client: Option<ClientConnection>) {
         self.entry.activity.lock().client = client;
     }
 

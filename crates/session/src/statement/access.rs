@@ -13,6 +13,7 @@ use atoll_model::{
     SIGNAL_BACKEND_ROLE, Securable, Sequence, SiteId, Table,
 };
 use atoll_ports::cluster::Transaction;
+use atoll_ports::connection::Addresses;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_query::access::{
@@ -28,6 +29,10 @@ use std::sync::Arc;
 impl SessionAccess for SessionView {
     fn process_id(&self) -> i32 {
         self.session.process_id
+    }
+
+    fn addresses(&self) -> Option<Addresses> {
+        *self.session.addresses.lock()
     }
 
     fn transaction_id(&self) -> u64 {

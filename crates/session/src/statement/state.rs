@@ -14,6 +14,7 @@ use crate::stats::LockWaits;
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::calls::{SequenceDraws, SequenceValues};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::connection::Addresses;
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{Canceller, Notice};
@@ -32,6 +33,8 @@ pub(crate) struct SessionState {
     pub(crate) shared: Arc<EngineShared>,
     /// Negative for an internal session.
     pub(crate) process_id: i32,
+    /// Present for a wire protocol client.
+    pub(crate) addresses: Mutex<Option<Addresses>>,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Arc<SessionClock>,
@@ -63,6 +66,7 @@ impl SessionState {
         SessionState {
             shared: shared.clone(),
             process_id,
+            addresses: Mutex::default(),
             canceller: Arc::default(),
             mailbox: Arc::default(),
             clock: Arc::default(),

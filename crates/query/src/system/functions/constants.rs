@@ -18,11 +18,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         | "has_parameter_privilege"
         | "has_server_privilege"
         | "has_tablespace_privilege" => |_, _| Ok(true.into()),
-        "inet_client_addr"
-        | "inet_client_port"
-        | "inet_server_addr"
-        | "inet_server_port"
-        | "pg_get_partition_constraintdef"
+        "pg_get_partition_constraintdef"
         | "pg_get_statisticsobjdef"
         | "pg_get_statisticsobjdef_columns"
         | "pg_get_statisticsobjdef_expressions" => |_, _| Ok(Datum::Null),

@@ -7,7 +7,8 @@ use crate::system::settings;
 use crate::uuids;
 use atoll_model::{Error, ErrorKind, Result, SchemaId};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Array, Datum, TimestampTz, Uuid};
+use atoll_sql::types::{Array, Datum, Inet, TimestampTz, Uuid};
+use std::net::SocketAddr;
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
@@ -27,6 +28,10 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "cursor_address" => {
             |cx, call| cx.session.cursor_address(call.argument(0)?, atoll_model::RelationId(call.argument(1)?))
         }
+        "inet_client_addr" => |cx, _| cx.session.addresses().map_or(Ok(Datum::Null), |ends| inet(ends.client)),
+        "inet_server_addr" => |cx, _| cx.session.addresses().map_or(Ok(Datum::Null), |ends| inet(ends.server)),
+        "inet_client_port" => |cx, _| Ok(cx.session.addresses().map(|ends| i32::from(ends.client.port())).into()),
+        "inet_server_port" => |cx, _| Ok(cx.session.addresses().map(|ends| i32::from(ends.server.port())).into()),
         "pg_trigger_depth" => |cx, _| Ok(Datum::Int4(cx.session.trigger_depth() as i32)),
         "row_security_active" => |cx, call| {
             let table = atoll_model::RelationId(objects::relation(cx, call.argument(0)?)?);
@@ -66,6 +71,10 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         _ => return None,
     };
     Some(code)
+}
+
+fn inet(address: SocketAddr) -> Result<Datum> {
+    Inet::parse(&address.ip().to_canonical().to_string(), false).map(Datum::Inet)
 }
 
 fn temporary_schema(cx: &CallContext<'_>) -> Option<SchemaId> {

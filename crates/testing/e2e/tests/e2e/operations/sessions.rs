@@ -52,6 +52,25 @@ fn check_lock_waits(servers: [&dyn Server; 3]) {
     assert_eq!(rows(admin, "SELECT unnest(setconfig) FROM pg_db_role_setting"), ["log_min_duration_statement=0"]);
 }
 
+/// Checks that each session stores its own addresses, although all run the same statements.
+fn check_addresses(servers: [&dyn Server; 3]) {
+    let setup = "CREATE TABLE audit (pid int DEFAULT pg_backend_pid(), client inet DEFAULT inet_client_addr(),
+          port int DEFAULT inet_client_port(), server text);
+        CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql
+          AS $$ BEGIN new.server := host(inet_server_addr()) || ':' || inet_server_port(); RETURN new; END $$;
+        CREATE TRIGGER stamp BEFORE INSERT ON audit FOR EACH ROW EXECUTE FUNCTION stamp()";
+    run(&mut connect(servers[0]), setup);
+    for server in servers {
+        let (client, address) = (&mut connect(server), server.address());
+        run(client, "INSERT INTO audit DEFAULT VALUES");
+        let stored = "SELECT server, (client, port) = (client_addr, client_port) \
+            FROM audit JOIN pg_stat_activity USING (pid) WHERE pid = pg_backend_pid()";
+        assert_eq!(rows(client, stored), [format!("{address},t")]);
+        let own = process_id(client);
+        assert!(rows(client, "SELECT pid FROM audit WHERE port = inet_client_port()").contains(&own));
+    }
+}
+
 fn check_idle_timeouts(server: &dyn Server) {
     let (inside, outside) = (&mut connect(server), &mut connect(server));
     run(inside, "SET idle_in_transaction_session_timeout = 20");
@@ -67,6 +86,7 @@ fn check_idle_timeouts(server: &dyn Server) {
 fn standalone_server_behaves_like_postgres() {
     for server in [&PostgreSql::start() as &dyn Server, &Atoll::start()] {
         check_lock_waits([server; 3]);
+        check_addresses([server; 3]);
         check_idle_timeouts(server);
     }
 }
@@ -85,6 +105,7 @@ fn views_and_signals_cover_all_nodes_in_every_term() -> io::Result<()> {
         })?;
     }
     check_lock_waits([cluster.node(1), cluster.node(2), cluster.node(3)]);
+    check_addresses([cluster.node(1), cluster.node(2), cluster.node(3)]);
 
     let admin = &mut connect(cluster.node(1));
     run(admin, "CREATE DATABASE shop");
