@@ -12,6 +12,8 @@ use std::sync::Arc;
 pub struct CopySource {
     /// The names and contents of the files, or `None` if the client sends one.
     pub files: Option<Vec<(String, ObjectBytes)>>,
+    /// The size of `files`, or zero.
+    pub total_bytes: u64,
     /// True if a Parquet file may have columns that are not copied.
     pub allows_extra_columns: bool,
     /// Holds the Parquet file that is being read, because its metadata is at its end.

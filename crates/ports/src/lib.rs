@@ -33,6 +33,7 @@ pub mod monitor;
 pub mod objects;
 pub mod pacing;
 mod prepared_name;
+pub mod progress;
 pub mod publisher;
 pub mod query;
 pub mod repair;

@@ -3,7 +3,9 @@
 //! Invariant: nodes exchange these types in an encoding that is not self-describing, so their fields never change.
 
 use crate::advisory::AdvisoryKey;
+use crate::connection::ClientConnection;
 use crate::counters::CounterReport;
+use crate::progress::{Command, ProgressState};
 use crate::supervisor::JobStatus;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, IndexId, NodeId, RelationId, Result};
@@ -24,6 +26,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns all sessions with their blockers. This also queries external databases.
     async fn sessions_with_blockers(&self) -> Vec<SessionInfo>;
+
+    /// Returns the connections and the progress of each node's sessions.
+    async fn session_details(&self) -> NodeReports<Vec<SessionDetails>>;
 
     /// Returns the sessions that have this process ID, or all.
     ///
@@ -66,6 +71,9 @@ pub trait Monitor: Send + Sync {
 pub trait LocalMonitor: Send + Sync {
     /// Returns one session or all, with their advisory locks.
     fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo>;
+
+    /// Returns the connections and the progress of all sessions.
+    fn session_details(&self) -> Vec<SessionDetails>;
 
     /// Signals a session. Its start time distinguishes it from a later session with the same process ID.
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool;
@@ -163,6 +171,21 @@ impl SessionInfo {
     pub fn awaited_lock(&self) -> Option<LockInfo> {
         self.locks.iter().find(|lock| !lock.is_granted).copied()
     }
+}
+
+/// The state of a session that release 0.3 does not report.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SessionDetails {
+    /// The process ID.
+    pub process_id: i32,
+    /// The user that connected.
+    pub user: String,
+    /// The database.
+    pub database: DatabaseId,
+    /// The connection of a wire protocol client.
+    pub client: Option<ClientConnection>,
+    /// The running command, if it reports its progress.
+    pub progress: Option<(Command, ProgressState)>,
 }
 
 /// A lock that is held or awaited.

@@ -12,6 +12,7 @@ use crate::connection::ClientConnection;
 use crate::copy::{CopyDestination, CopySource};
 use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
+use crate::progress::{Progress, ProgressState};
 pub use crate::scan::BatchStream;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -488,6 +489,8 @@ pub enum Execution {
         columns: Vec<ResultColumn>,
         /// `None` if the client receives plain rows.
         destination: Option<Box<CopyDestination>>,
+        /// The listener updates it, and keeps it until the COPY ends.
+        progress: Progress,
         /// The rows.
         stream: BatchStream,
     },
@@ -513,6 +516,8 @@ pub struct CopyIn {
     pub schema: SchemaRef,
     /// The sink that receives the batches.
     pub sink: Box<dyn RowSink>,
+    /// The caller updates it, and keeps it until the COPY ends.
+    pub progress: Progress,
     /// The table, and the bytes of data after which the caller should use [`Session::restart_copy`].
     pub spread_after: Option<(RelationId, u64)>,
 }
@@ -525,6 +530,9 @@ pub trait RowSink: Send {
     /// # Errors
     /// The first error in any row, such as a constraint violation. The whole COPY is then discarded.
     async fn push(&mut self, batch: RecordBatch) -> Result<()>;
+
+    /// Sets the numbers of rows that have been accepted and excluded so far.
+    fn report(&self, state: &mut ProgressState);
 
     /// Completes the COPY and returns the number of rows.
     ///

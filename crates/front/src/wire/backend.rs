@@ -245,17 +245,18 @@ pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: 
     });
 }
 
-/// Writes a `CopyData` message with one row.
+/// Writes a `CopyData` message with one row. Returns the size of its data.
 ///
 /// # Errors
 /// 54000 if the row is too large, or any error from encoding it. The partial message is removed from `out`.
-pub(super) fn copy_data(out: &mut Vec<u8>, row: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+pub(super) fn copy_data(out: &mut Vec<u8>, row: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<u64> {
     let length_offset = begin_message(out, b'd');
     if let Err(error) = row(out) {
         out.truncate(length_offset - 1);
         return Err(error);
     }
-    finish_message(out, length_offset)
+    finish_message(out, length_offset)?;
+    Ok((out.len() - length_offset - 4) as u64)
 }
 
 /// The severity of an error response.

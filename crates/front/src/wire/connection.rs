@@ -276,8 +276,8 @@ impl Connection {
                 Ok(StatementKind::from_tag(tag))
             }
             Execution::CopyIn(copy) => self.copy_in(*copy).await,
-            Execution::CopyOut { options, columns, destination, stream } => {
-                self.copy_out(&options, &columns, destination, stream).await
+            Execution::CopyOut { options, columns, destination, progress, stream } => {
+                self.copy_out(&options, &columns, destination, progress, stream).await
             }
             Execution::Batches { columns, stream, tag, .. } => {
                 if describe {

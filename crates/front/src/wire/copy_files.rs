@@ -13,10 +13,11 @@ use crate::copy::import::{Imported, Importer};
 use atoll_model::{Error, Result};
 use atoll_ports::copy::{CopyDestination, CopySource};
 use atoll_ports::objects::ObjectBytes;
+use atoll_ports::progress::Progress;
 use atoll_ports::session::{BatchStream, CopyFormat, CopyOptions, ResultColumn};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::mpsc;
@@ -56,6 +57,11 @@ fn client_file() -> (mpsc::Sender<Result<Bytes>>, ObjectBytes) {
     (sender, stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed())
 }
 
+/// Counts the bytes of a file as they are read.
+fn counted(bytes: ObjectBytes, progress: Progress) -> ObjectBytes {
+    bytes.inspect_ok(move |chunk| progress.update(|state| state.bytes += chunk.len() as u64)).boxed()
+}
+
 impl Connection {
     /// Passes the rows of files to `pipeline`, and returns the notices about skipped rows.
     pub(super) async fn import(
@@ -65,7 +71,7 @@ impl Connection {
         decoder: Decoder,
         pipeline: &mut CopyPipeline,
     ) -> Result<Vec<String>, Stop> {
-        let CopySource { files, allows_extra_columns, spool, interrupted } = source;
+        let CopySource { files, total_bytes, allows_extra_columns, spool, interrupted } = source;
         let (sender, results) = mpsc::channel(1);
         let mut import = Import { upload: None, pending: None, results, interrupted };
         let files = files.unwrap_or_else(|| {
@@ -73,6 +79,8 @@ impl Connection {
             import.upload = Some(upload);
             vec![(String::new(), bytes)]
         });
+        pipeline.progress.update(|state| state.total_bytes = total_bytes);
+        let files = files.into_iter().map(|(name, bytes)| (name, counted(bytes, pipeline.progress.clone()))).collect();
         let (is_parquet, runtime) = (format == CopyFormat::Parquet, self.workers.runtime());
         Importer { decoder, is_parquet, allows_extra_columns, spool, runtime, sender }.start(files)?;
         loop {
@@ -103,11 +111,15 @@ impl Connection {
         options: &CopyOptions,
         columns: &[ResultColumn],
         destination: CopyDestination,
+        progress: Progress,
         batches: BatchStream,
     ) -> Result<u64, Stop> {
         let CopyDestination { file, compression } = destination;
         let rows = Arc::new(AtomicU64::new(0));
         let bytes = encode_file(options, columns, compression, self.session.zone(), batches, rows.clone())?;
+        let (encoded, bytes) = (rows.clone(), counted(bytes, progress.clone()));
+        let report = move |_: &Bytes| progress.update(|state| state.rows = encoded.load(Ordering::Relaxed));
+        let bytes: ObjectBytes = bytes.inspect_ok(report).boxed();
         if let Some((store, name)) = file {
             let upload = self.workers.run(async move { store.write(&name, bytes).await });
             self.channel.drive(&self.canceller, upload).await??;

@@ -9,6 +9,7 @@ use super::workers::Workers;
 use arrow_array::RecordBatch;
 use atoll_model::memory::{BUDGET, Reservation};
 use atoll_model::{Error, Result};
+use atoll_ports::progress::Progress;
 use atoll_ports::session::{RowSink, Session};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -43,13 +44,19 @@ pub(super) struct CopyPipeline {
     context: String,
     workers: Workers,
     replay: Option<Replay>,
+    pub(super) progress: Progress,
 }
 
 impl CopyPipeline {
     /// Creates an idle pipeline.
-    pub(super) fn new(sink: Box<dyn RowSink>, workers: Workers, restart_after: Option<u64>) -> Self {
+    pub(super) fn new(
+        sink: Box<dyn RowSink>,
+        workers: Workers,
+        restart_after: Option<u64>,
+        progress: Progress,
+    ) -> Self {
         let replay = restart_after.map(|remaining| Replay { remaining, ..Replay::default() });
-        CopyPipeline { sink: Some(sink), task: None, context: String::new(), workers, replay }
+        CopyPipeline { sink: Some(sink), task: None, context: String::new(), workers, replay, progress }
     }
 
     /// Counts the client's data. Returns true if it is time for [`CopyPipeline::restart`].
@@ -83,8 +90,10 @@ impl CopyPipeline {
         let Some(mut sink) = self.sink.take() else { return Err(task_failed().into()) };
         self.replay = self.replay.take().and_then(|replay| replay.with(&batch, &context));
         self.context = context;
+        let progress = self.progress.clone();
         self.task = Some(self.workers.spawn(async move {
             let result = sink.push(batch).await;
+            progress.update(|state| sink.report(state));
             (sink, result)
         }));
         Ok(())

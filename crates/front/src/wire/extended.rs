@@ -214,8 +214,8 @@ impl Connection {
                         (StatementKind::from_tag(tag), None)
                     }
                     Execution::CopyIn(copy) => (self.copy_in(*copy).await?, None),
-                    Execution::CopyOut { options, columns, destination, stream } => {
-                        (self.copy_out(&options, &columns, destination, stream).await?, None)
+                    Execution::CopyOut { options, columns, destination, progress, stream } => {
+                        (self.copy_out(&options, &columns, destination, progress, stream).await?, None)
                     }
                     Execution::Batches { columns, stream, tag, .. } => {
                         (StatementKind::from_tag(tag), Some(Cursor::batches(columns, stream, tag)))

@@ -15,6 +15,7 @@ use crate::copy::{Decoder, encode};
 use crate::metrics::StatementKind;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::copy::CopyDestination;
+use atoll_ports::progress::Progress as CopyProgress;
 use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, Notice, ResultColumn};
 use futures::StreamExt;
 
@@ -105,11 +106,14 @@ impl Connection {
         options: &CopyOptions,
         columns: &[ResultColumn],
         destination: Option<Box<CopyDestination>>,
+        progress: CopyProgress,
         mut stream: BatchStream,
     ) -> Result<StatementKind, Stop> {
         let rows = match destination {
-            Some(destination) => Box::pin(self.export(options, columns, *destination, stream)).await?,
-            None => self.copy_out_rows(options, columns, &mut stream).await?,
+            Some(destination) => {
+                Box::pin(self.export(options, columns, *destination, progress.clone(), stream)).await?
+            }
+            None => self.copy_out_rows(options, columns, &progress, &mut stream).await?,
         };
         self.metrics.record_rows(rows);
         self.channel.complete("COPY", Some(rows));
@@ -120,14 +124,16 @@ impl Connection {
         &mut self,
         options: &CopyOptions,
         columns: &[ResultColumn],
+        progress: &CopyProgress,
         stream: &mut BatchStream,
     ) -> Result<u64, Stop> {
         backend::copy_response(&mut self.channel.out, b'H', columns.len(), options.format);
         // Clients expect PostgreSQL's framing: a header line is a separate message, but the binary header is sent with
         // the data that follows.
         let mut header = options.format == CopyFormat::Binary;
+        let mut bytes = 0;
         if options.header {
-            backend::copy_data(&mut self.channel.out, |out| {
+            bytes += backend::copy_data(&mut self.channel.out, |out| {
                 encode::write_header(options, columns, out);
                 Ok(())
             })?;
@@ -139,7 +145,7 @@ impl Connection {
             let current = columns_of(&batch, columns)?;
             for row in 0..batch.num_rows() {
                 let cells = current.iter().map(|column| column.cell(row));
-                backend::copy_data(&mut self.channel.out, |out| {
+                bytes += backend::copy_data(&mut self.channel.out, |out| {
                     if std::mem::take(&mut header) {
                         encode::write_header(options, columns, out);
                     }
@@ -148,6 +154,7 @@ impl Connection {
                 self.channel.send_if_large().await?;
             }
             sent += batch.num_rows() as u64;
+            progress.update(|state| (state.rows, state.bytes) = (sent, bytes));
             if self.canceller.is_cancelled() {
                 return Err(query_canceled_error().into());
             }
@@ -173,7 +180,7 @@ impl Connection {
     }
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
-        let CopyIn { now, source, input, options, table, columns, schema, sink, spread_after } = copy;
+        let CopyIn { now, source, input, options, table, columns, schema, sink, progress, spread_after } = copy;
         let (width, format) = (columns.len(), options.format);
         let decoder = Decoder::new(options, table, columns, schema)?
             .with_input(input)
@@ -185,7 +192,8 @@ impl Connection {
             self.channel.mark_all_due();
             self.channel.send_due().await?;
         }
-        let mut pipeline = CopyPipeline::new(sink, self.workers.clone(), spread_after.map(|(_, bytes)| bytes));
+        let restart_after = spread_after.map(|(_, bytes)| bytes);
+        let mut pipeline = CopyPipeline::new(sink, self.workers.clone(), restart_after, progress);
         let read = match source {
             Some(source) => Box::pin(self.import(source, format, decoder, &mut pipeline)).await,
             None => self.copy_data(decoder, &mut pipeline).await,
@@ -213,6 +221,7 @@ impl Connection {
             let frame = self.channel.next_copy_frame(&self.canceller).await?;
             match copy_message(&frame)? {
                 CopyMessage::Data(mut data) => {
+                    pipeline.progress.update(|state| state.bytes += data.len() as u64);
                     self.count_copy_data(pipeline, data.len()).await?;
                     while let Some(batch) = decoder.decode(&mut data)? {
                         self.channel.drive(&self.canceller, pipeline.push(batch, decoder.context())).await??;

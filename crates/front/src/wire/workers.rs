@@ -61,8 +61,8 @@ impl Workers {
             Execution::Batches { columns, schema, stream, tag } => {
                 Execution::Batches { columns, schema, stream: self.offload_stream(stream), tag }
             }
-            Execution::CopyOut { options, columns, destination, stream } => {
-                Execution::CopyOut { options, columns, destination, stream: self.offload_stream(stream) }
+            Execution::CopyOut { options, columns, destination, progress, stream } => {
+                Execution::CopyOut { options, columns, destination, progress, stream: self.offload_stream(stream) }
             }
             other => other,
         }

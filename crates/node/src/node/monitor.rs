@@ -11,7 +11,7 @@ use atoll_model::{DatabaseId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::counters::CounterReport;
 use atoll_ports::monitor::{
     HistoryPeriod, IndexUsage, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources,
-    SessionInfo, Signal, StatementHistory,
+    SessionDetails, SessionInfo, Signal, StatementHistory,
 };
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
@@ -56,6 +56,7 @@ impl ClusterMonitor {
             MonitorRequest::Signal { process_id, started_at, signal } => {
                 wire::encode(epoch, &local.signal(process_id, started_at, signal))
             }
+            MonitorRequest::SessionDetails => wire::encode(epoch, &local.session_details()),
             MonitorRequest::Resources => wire::encode(epoch, &local.resources()),
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
@@ -173,6 +174,11 @@ impl Monitor for ClusterMonitor {
             session.blocked_by.extend(blockers);
         }
         sessions
+    }
+
+    async fn session_details(&self) -> NodeReports<Vec<SessionDetails>> {
+        let own = self.local().map(|local| local.session_details());
+        self.gather_all(own, MonitorRequest::SessionDetails).await
     }
 
     async fn find_sessions(&self, process_id: Option<i32>) -> Result<Vec<SessionInfo>> {

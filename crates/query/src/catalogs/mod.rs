@@ -28,6 +28,7 @@ mod maps;
 mod moves;
 mod nodes;
 mod operators;
+mod progress;
 mod relations;
 mod resources;
 mod role_dependencies;
@@ -117,6 +118,8 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, unsupported::tables(unsupported::LABELS_AND_RULES)),
         (PG_CATALOG, vec![transactions::prepared()]),
         (PG_CATALOG, unsupported::tables(unsupported::LATER_DEFINITIONS)),
+        (PG_CATALOG, vec![sessions::ssl()]),
+        (PG_CATALOG, unsupported::tables(unsupported::AFTER_SSL)),
         (PG_CATALOG, vec![large_objects::metadata()]),
         (PG_CATALOG, unsupported::tables(unsupported::OTHER_DEFINITIONS)),
         (INFORMATION_SCHEMA, information_schema::tables()),
@@ -140,6 +143,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (INFORMATION_SCHEMA, unsupported::tables(unsupported::STANDARD_VIEWS)),
         (PG_CATALOG, subscriptions::states()),
         (ATOLL, subscriptions::atoll_views()),
+        (PG_CATALOG, progress::tables()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

@@ -7,7 +7,7 @@ use crate::access::{HIDDEN_TEXT, toggle_database};
 use crate::rows::number;
 use atoll_model::{Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
-use atoll_ports::monitor::{LockInfo, LockTarget, SessionInfo};
+use atoll_ports::monitor::{LockInfo, LockTarget, NoReport, SessionInfo};
 use atoll_sql::syntax::may_contain_password;
 use futures::FutureExt as _;
 
@@ -22,6 +22,9 @@ const WAIT_COLUMNS: [usize; 2] = [14, 15];
 const LOCKS: &str = "locktype:text database:oid relation:oid page:int4 tuple:int2 virtualxid:text transactionid:xid \
     classid:oid objid:oid objsubid:int2 virtualtransaction:text pid:int4 mode:text granted:bool fastpath:bool \
     waitstart:timestamptz";
+
+const SSL: &str = "pid:int4 ssl:bool version:text cipher:text bits:int4 client_dn:text client_serial:numeric \
+    issuer_dn:text";
 
 const SESSIONS: &str = "node:int8 pid:int4 user_name:text database:text application:text client:text state:text \
     state_change:timestamptz transaction_id:int8 transaction_start:timestamptz blocked_by:int4[] query:text";
@@ -42,6 +45,36 @@ pub(super) fn tables() -> Vec<Declaration> {
 /// Returns the views in the schema `atoll`.
 pub(super) fn atoll_views() -> Vec<Declaration> {
     vec![async_table("sessions", SESSIONS, |cx| rows(cx, true, |cx, session| vec![session_row(cx, session)]).boxed())]
+}
+
+/// Returns `pg_stat_ssl`. As in PostgreSQL, it has the sessions for which `pg_stat_activity` shows a client.
+pub(super) fn ssl() -> Declaration {
+    async_table("pg_stat_ssl", SSL, |cx| ssl_rows(cx).boxed())
+}
+
+async fn ssl_rows(cx: Context<'_>) -> Vec<Row> {
+    let monitor = cx.cluster.monitor();
+    let reports = monitor.session_details().await;
+    let mut rows: Vec<Row> = vec![];
+    for session in reports.values().flatten().flatten().filter(|session| cx.session.sees_activity_of(&session.user)) {
+        let Some(client) = &session.client else { continue };
+        let mut row = vec![Value::Int4(session.process_id), b(client.tls.is_some())];
+        if let Some(tls) = &client.tls {
+            row.extend([t(&tls.version), t(&tls.cipher), Value::Int4(tls.bits)]);
+        }
+        rows.push(row);
+    }
+    if reports.values().any(|report| matches!(report, Err(NoReport::NotUpgraded))) {
+        for session in monitor.sessions().await {
+            let is_unknown = matches!(reports.get(&session.node), Some(Err(NoReport::NotUpgraded)));
+            if is_unknown && session.client.is_some() && cx.session.sees_activity_of(&session.user) {
+                rows.push(vec![Value::Int4(session.process_id)]);
+            }
+        }
+    }
+    let width = SSL.split_whitespace().count();
+    rows.iter_mut().for_each(|row| row.resize(width, Value::Null));
+    rows
 }
 
 async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &SessionInfo) -> Vec<Row>) -> Vec<Row> {

@@ -70,10 +70,10 @@ pub(super) const LATER_DEFINITIONS: &[(&str, &str)] = &[
          flush_lsn:pg_lsn replay_lsn:pg_lsn write_lag:interval flush_lag:interval replay_lag:interval \
          sync_priority:int4 sync_state:text reply_time:timestamptz",
     ),
-    (
-        "pg_stat_ssl",
-        "pid:int4 ssl:bool version:text cipher:text bits:int4 client_dn:text client_serial:numeric issuer_dn:text",
-    ),
+];
+
+/// Further tables of `pg_catalog`, whose OIDs follow that of `pg_stat_ssl`.
+pub(super) const AFTER_SSL: &[(&str, &str)] = &[
     ("pg_stat_gssapi", "pid:int4 gss_authenticated:bool principal:text encrypted:bool"),
     (
         "pg_ts_parser",
@@ -129,12 +129,6 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
     ("pg_replication_origin_status", "local_id:oid external_id:text remote_lsn:pg_lsn local_lsn:pg_lsn"),
     ("pg_shmem_allocations", "name:text off:int8 size:int8 allocated_size:int8"),
     (
-        "pg_stat_progress_analyze",
-        "pid:int4 datid:oid datname:name relid:oid phase:text sample_blks_total:int8 sample_blks_scanned:int8 \
-         ext_stats_total:int8 ext_stats_computed:int8 child_tables_total:int8 child_tables_done:int8 \
-         current_child_table_relid:oid",
-    ),
-    (
         "pg_stat_progress_basebackup",
         "pid:int4 phase:text backup_total:int8 backup_streamed:int8 tablespaces_total:int8 tablespaces_streamed:int8",
     ),
@@ -143,17 +137,6 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
         "pid:int4 datid:oid datname:name relid:oid command:text phase:text cluster_index_relid:oid \
          heap_tuples_scanned:int8 heap_tuples_written:int8 heap_blks_total:int8 heap_blks_scanned:int8 \
          index_rebuild_count:int8",
-    ),
-    (
-        "pg_stat_progress_copy",
-        "pid:int4 datid:oid datname:name relid:oid command:text type:text bytes_processed:int8 bytes_total:int8 \
-         tuples_processed:int8 tuples_excluded:int8",
-    ),
-    (
-        "pg_stat_progress_create_index",
-        "pid:int4 datid:oid datname:name relid:oid index_relid:oid command:text phase:text lockers_total:int8 \
-         lockers_done:int8 current_locker_pid:int8 blocks_total:int8 blocks_done:int8 tuples_total:int8 \
-         tuples_done:int8 partitions_total:int8 partitions_done:int8",
     ),
     (
         "pg_stat_progress_vacuum",

@@ -18,6 +18,7 @@ use crate::{datums, rows};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Generated, Result, Row, SiteEngine, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_ports::progress::ProgressState;
 use atoll_ports::session::RowSink;
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
 use atoll_sql::algebra::{Action, Expr, Relation};
@@ -265,6 +266,10 @@ impl RowSink for BulkInsert {
         self.cx.txn.postpone_self_references(&self.table.table);
         let written = self.write_batches(&[batch]).await;
         written.map_err(|error| super::redact_violation(error, &*self.cx.txn, &self.plan.identity, &self.plan.targets))
+    }
+
+    fn report(&self, state: &mut ProgressState) {
+        state.rows = self.rows;
     }
 
     async fn finish(self: Box<Self>) -> Result<u64> {

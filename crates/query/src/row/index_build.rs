@@ -10,6 +10,7 @@ use crate::rows;
 use crate::schema::Definitions;
 use atoll_model::{Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use atoll_sql::syntax::tree::{Query, Select};
 use datafusion::arrow::array::Array as _;
@@ -51,19 +52,21 @@ impl<'a> IndexBuild<'a> {
     ///
     /// # Errors
     /// Also 40001 if the snapshot lacks committed rows.
-    pub async fn update_all(&self) -> Result<()> {
+    pub async fn update_all(&self, progress: &Progress) -> Result<()> {
         let txn = &self.cx.txn;
         txn.lock_definitions(std::slice::from_ref(self.table)).await?;
         txn.check_sees_all_rows(self.table).await?;
         for position in 0..self.table.fragments.len() {
             let mut rows = self.chunk(position, None).await?;
             while let Some(last) = rows.last().map(|row| self.table.key_of(row)) {
+                let count = rows.len() as u64;
                 let (old, new) = self.changes(rows).await?;
                 if !old.is_empty() {
                     let (fragment, keys) = (self.fragment(position), self.keys(&old));
                     txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
                     self.write(old, new).await?;
                 }
+                progress.update(|state| state.rows += count);
                 rows = self.chunk(position, Some(last)).await?;
             }
         }
@@ -71,20 +74,20 @@ impl<'a> IndexBuild<'a> {
     }
 
     /// Updates the next rows of a fragment, apart from those that other transactions have locked. Returns the last key
-    /// that was read, and the keys that were skipped.
+    /// that was read, the number of rows that were read, and the keys that were skipped.
     ///
     /// # Errors
     /// Also 40001 if the table's definition has changed.
-    pub async fn update_chunk(&self, position: usize, after: Option<Key>) -> Result<(Option<Key>, Vec<Key>)> {
+    pub async fn update_chunk(&self, position: usize, after: Option<Key>) -> Result<(Option<Key>, u64, Vec<Key>)> {
         self.cx.txn.lock_table(self.table, TableLock::Write).await?;
         let mut rows = self.chunk(position, after).await?;
-        let last = rows.last().map(|row| self.table.key_of(row));
+        let (last, count) = (rows.last().map(|row| self.table.key_of(row)), rows.len() as u64);
         if self.index.invalid {
             rows.retain(|row| self.index.is_pending(self.table, row));
         } else {
             rows = self.changes(rows).await?.0;
         }
-        Ok((last, self.update_rows(position, self.keys(&rows), LockWait::SkipLocked).await?))
+        Ok((last, count, self.update_rows(position, self.keys(&rows), LockWait::SkipLocked).await?))
     }
 
     /// Locks and updates rows of a fragment. Returns the keys that were skipped.

@@ -30,6 +30,12 @@ fn owners(catalog: &Catalog, first: u32, oid: u32) -> impl Iterator<Item = Table
     ids.filter_map(move |id| TableEntry::find(catalog, id))
 }
 
+/// Returns the OID of the table or partition for which an index was declared, and the OID of the index.
+pub fn index_oids(catalog: &Catalog, table: RelationId, name: &str) -> Option<(u32, u32)> {
+    let owner = TableEntry::declaring(catalog, table, name)?;
+    owner.indexes().into_iter().find(|index| index.stored_name == name).map(|index| (owner.oid(), index.oid))
+}
+
 /// A table or one of its partitions.
 #[derive(Clone, Copy)]
 pub(crate) struct TableEntry<'a> {

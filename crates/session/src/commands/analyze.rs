@@ -8,6 +8,7 @@ use crate::shared::EngineShared;
 use crate::statement::SessionState;
 use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable, clock};
 use atoll_ports::counters;
+use atoll_ports::progress::Command;
 use atoll_query::access::Identity;
 use atoll_query::system::Relations;
 use atoll_sql::syntax::tree::{Maintenance, OptionValue};
@@ -40,6 +41,7 @@ impl Analyzer<'_> {
                 );
                 continue;
             }
+            let _progress = self.session.commands.start(Command::Analyze, id.0);
             if is_on(arguments, "verbose") {
                 self.session.notice("INFO", "00000", format!("analyzing \"{name}\""));
             }

@@ -2,21 +2,28 @@
 //!
 //! Invariant: the expressions run with the privileges of the table's owner, as in PostgreSQL.
 
+use super::index_progress;
 use crate::ddl;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table, TableChange};
+use atoll_ports::progress::{IndexCommand, Progress};
 use atoll_ports::session::Execution;
 use atoll_query::row::IndexBuild;
 use atoll_sql::syntax::tree::{Name, QualifiedName, Reindex};
 use std::sync::Arc;
 
 /// Builds the index that a command has just added to the catalog `before`.
-pub(super) async fn backfill(cx: &StatementContext, before: &Catalog, command: &CatalogCommand) -> Result<()> {
+pub(super) async fn backfill(
+    cx: &StatementContext,
+    before: &Catalog,
+    command: &CatalogCommand,
+    progress: &Progress,
+) -> Result<()> {
     let CatalogCommand::CreateIndex { table: name, .. } = command else { return Ok(()) };
     let Some(table) = cx.catalog().table(name).cloned() else { return Ok(()) };
     let is_new = |index: &&Index| before.table(name).is_none_or(|old| !old.indexes.contains(index));
     let Some(index) = table.indexes.last().filter(is_new) else { return Ok(()) };
-    build(cx, &table, index).await
+    build(cx, &table, index, progress).await
 }
 
 /// Evaluates the expressions of indexes again. Entries need no other maintenance.
@@ -31,13 +38,19 @@ pub(super) async fn reindex(cx: &StatementContext, reindex: &Reindex) -> Result<
     // Replacing an index changes its table's definition.
     targets.sort_by_key(|(_, index)| index.invalid);
     for (table, index) in targets {
-        if index.invalid { replace(cx, &table, &index).await? } else { build(cx, &table, &index).await? }
+        let progress = index_progress::start(cx, IndexCommand::Reindex, Some(&*table));
+        index_progress::set_index(&progress, &cx.catalog(), &table, &index);
+        if index.invalid {
+            replace(cx, &table, &index, &progress).await?;
+        } else {
+            build(cx, &table, &index, &progress).await?;
+        }
     }
     Ok(Execution::Done { tag: "REINDEX", rows: None })
 }
 
 /// Drops an index and creates it again.
-async fn replace(cx: &StatementContext, table: &Table, index: &Index) -> Result<()> {
+async fn replace(cx: &StatementContext, table: &Table, index: &Index, progress: &Progress) -> Result<()> {
     cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
     let create = CatalogCommand::CreateIndex { table: table.name.clone(), index: table.new_index(index) };
     let before = cx.catalog();
@@ -45,14 +58,15 @@ async fn replace(cx: &StatementContext, table: &Table, index: &Index) -> Result<
     if let Some(change) = table.partition_member(&index.name).cloned().map(TableChange::AddPartitionMember) {
         cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await?;
     }
-    backfill(cx, &before, &create).await
+    backfill(cx, &before, &create, progress).await
 }
 
-async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Index) -> Result<()> {
+async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Index, progress: &Progress) -> Result<()> {
     if index.hidden.is_empty() || index.invalid {
         return Ok(());
     }
-    Box::pin(start_build(cx, table, index)?.update_all()).await
+    index_progress::begin_pass(progress, cx, table);
+    Box::pin(start_build(cx, table, index)?.update_all(progress)).await
 }
 
 pub(super) fn start_build<'a>(

@@ -6,6 +6,7 @@ use super::copy_files;
 use crate::statement::StatementContext;
 use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Table, text};
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
+use atoll_ports::progress::Command;
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
 use atoll_query::{datums, object_names, rows};
@@ -51,10 +52,17 @@ pub(crate) async fn run(
         options.force_quote = forced_columns(option, options.format, &columns)?;
         options.force_quote.sort_unstable();
     }
+    let table = if matches!(relation, CopyRelation::Table { .. }) { table_oid(&plan) } else { 0 };
+    let progress = cx.view.session.commands.start(Command::Copy { is_from: false, is_file: file.is_some() }, table);
     let stream = cx.cancellable(row::run_to_batches(plan, cx.run_context(), parameters).await?);
     let file = file.map(|file| (file.store, file.path));
     let destination = is_file.then(|| Box::new(CopyDestination { file, compression }));
-    Ok(Execution::CopyOut { options, columns, destination, stream })
+    Ok(Execution::CopyOut { options, columns, destination, progress, stream })
+}
+
+/// Returns the OID of the table or partition that a COPY names.
+fn table_oid(plan: &RowPlan) -> u32 {
+    plan.accesses().first().map_or(0, |access| access.table.oid)
 }
 
 fn check_width(format: CopyFormat, columns: &[ResultColumn]) -> Result<()> {
@@ -120,6 +128,7 @@ async fn copy_from(
             BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?.within(&plan),
         )
     };
+    let is_file = source.as_ref().is_some_and(|source| source.files.is_some());
     Ok(Execution::CopyIn(Box::new(CopyIn {
         now: cx.view.transaction_start,
         source,
@@ -129,6 +138,7 @@ async fn copy_from(
         columns,
         schema,
         sink,
+        progress: cx.view.session.commands.start(Command::Copy { is_from: true, is_file }, table_oid(&plan)),
         spread_after,
     })))
 }

@@ -79,14 +79,16 @@ pub(super) async fn source(
     path: Option<SitePath>,
     allows_extra_columns: bool,
 ) -> Result<CopySource> {
-    let mut files = None;
+    let (mut files, mut total_bytes) = (None, 0);
     if let Some(SitePath { store, path }) = path {
         let entries = find(&*store, &path).await?;
+        total_bytes = entries.iter().map(|entry| entry.bytes).sum::<u64>();
         files = Some(entries.into_iter().map(|entry| (entry.name.clone(), contents(store.clone(), entry))).collect());
     }
     let (canceller, timeout) = (cx.view.session.canceller.clone(), cx.settings().statement_timeout());
     Ok(CopySource {
         files,
+        total_bytes,
         allows_extra_columns,
         spool: Arc::new(SpillSpool { shared: cx.shared.clone(), file: Mutex::new(None) }),
         interrupted: Box::pin(async move { interrupted(&canceller, timeout).await }),

@@ -11,6 +11,7 @@ pub(crate) mod copy;
 mod copy_files;
 mod data_steps;
 mod deferred;
+mod index_progress;
 pub(crate) mod large_load;
 mod large_objects;
 mod lock_table;

@@ -3,7 +3,9 @@
 //! Invariant: privileges are checked before any lock is taken, and again before the first step. The generated queries
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
-use super::{computed, data_steps, deferred, large_objects, locks, object_ids, ownership, unreplicated};
+use super::{
+    computed, data_steps, deferred, index_progress, large_objects, locks, object_ids, ownership, unreplicated,
+};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -65,6 +67,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let truncation = Some(command).filter(|_| tag == "TRUNCATE TABLE");
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
                 let before = cx.catalog();
+                let progress = index_progress::start_step(cx, command);
                 ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
                 Box::pin(large_objects::follow_role(cx, command)).await?;
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
@@ -73,7 +76,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 deferred::check_no_pending_events(cx, &before, command, tag)?;
                 deferred::warn_of_immediate_keys(cx, &before, command);
                 data_steps::check_mergeable(cx, command)?;
-                Box::pin(computed::backfill(cx, &before, command)).await?;
+                Box::pin(computed::backfill(cx, &before, command, &progress)).await?;
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;
                 if tag == "CREATE TABLE" {
                     unreplicated::notify(cx, command);

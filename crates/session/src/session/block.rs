@@ -56,6 +56,7 @@ impl TransactionBlock {
                 &settings,
                 &state.canceller,
                 &state.mailbox,
+                &state.commands,
                 Box::new(state.advisory.lister()),
             ),
             replay: None,

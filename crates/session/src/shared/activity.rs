@@ -8,7 +8,8 @@ use atoll_model::{DatabaseId, Error, ErrorKind, clock};
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
-use atoll_ports::monitor::{LockInfo, SessionInfo, Signal};
+use atoll_ports::monitor::{LockInfo, SessionDetails, SessionInfo, Signal};
+use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::{Canceller, TransactionStatus};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
@@ -37,6 +38,7 @@ struct SessionEntry {
     started_at: i64,
     canceller: Arc<Canceller>,
     mailbox: Arc<Mailbox>,
+    commands: Arc<RunningCommands>,
     locks: LockLister,
     activity: Mutex<Activity>,
     /// The ID of the current or most recent transaction.
@@ -72,6 +74,7 @@ impl Sessions {
         settings: &Arc<Settings>,
         canceller: &Arc<Canceller>,
         mailbox: &Arc<Mailbox>,
+        commands: &Arc<RunningCommands>,
         locks: LockLister,
     ) -> ActivityHandle {
         let now = clock::now();
@@ -91,6 +94,7 @@ impl Sessions {
             database: settings.identity().database,
             started_at: now,
             mailbox: mailbox.clone(),
+            commands: commands.clone(),
             locks,
             canceller: canceller.clone(),
             activity: Mutex::new(activity),
@@ -121,6 +125,19 @@ impl Sessions {
         }
         entry.canceller.cancel();
         true
+    }
+
+    /// Returns the connections and the progress of all sessions.
+    pub(super) fn details(&self) -> Vec<SessionDetails> {
+        let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        let details = entries.iter().map(|entry| SessionDetails {
+            process_id: entry.process_id,
+            user: entry.user.to_string(),
+            database: entry.database,
+            progress: entry.commands.report(),
+            client: entry.activity.lock().client.clone(),
+        });
+        details.collect()
     }
 
     /// Describes one session or all, in the order of their process IDs.

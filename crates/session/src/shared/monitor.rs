@@ -6,11 +6,17 @@ use super::EngineShared;
 use atoll_model::{DatabaseId, clock};
 use atoll_ports::counters::{self, CounterReport};
 use atoll_ports::index_usage;
-use atoll_ports::monitor::{HistoryPeriod, IndexUsage, LocalMonitor, Resources, SessionInfo, Signal, StatementHistory};
+use atoll_ports::monitor::{
+    HistoryPeriod, IndexUsage, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
+};
 
 impl LocalMonitor for EngineShared {
     fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
         self.sessions.list(process_id)
+    }
+
+    fn session_details(&self) -> Vec<SessionDetails> {
+        self.sessions.details()
     }
 
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {

@@ -17,6 +17,7 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
+use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::RandomGenerator;
@@ -37,6 +38,7 @@ pub(crate) struct SessionState {
     pub(crate) addresses: Mutex<Option<Addresses>>,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) commands: Arc<RunningCommands>,
     pub(crate) clock: Arc<SessionClock>,
     pub(crate) advisory: AdvisoryLocks,
     pub(crate) lock_waits: LockWaits,
@@ -69,6 +71,7 @@ impl SessionState {
             addresses: Mutex::default(),
             canceller: Arc::default(),
             mailbox: Arc::default(),
+            commands: Arc::default(),
             clock: Arc::default(),
             nesting: Arc::default(),
             temporary: std::sync::OnceLock::new(),

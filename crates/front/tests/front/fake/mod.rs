@@ -6,6 +6,7 @@ use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{Schema, SchemaRef};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Value};
+use atoll_ports::progress::ProgressState;
 use atoll_ports::scram;
 use atoll_ports::session::{
     Canceller, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice, ParameterType, Parsed,
@@ -179,6 +180,8 @@ impl RowSink for Sink {
         self.batches.push(batch);
         Ok(())
     }
+    fn report(&self, _: &mut ProgressState) {}
+
     async fn finish(self: Box<Self>) -> Result<u64> {
         let rows = self.batches.iter().map(|b| b.num_rows() as u64).sum();
         self.fake.copied.lock().extend(self.batches);
@@ -336,6 +339,7 @@ impl Session for FakeSession {
                     columns,
                     schema,
                     sink,
+                    progress: Default::default(),
                     spread_after: None,
                     source: None,
                 })))
@@ -343,7 +347,8 @@ impl Session for FakeSession {
             s if s.starts_with("COPY t TO") => {
                 let (columns, _) = series_columns();
                 let stream = futures::stream::iter([Ok(series(0, 25))]).boxed();
-                Ok(Execution::CopyOut { options: copy_options(s), columns, destination: None, stream })
+                let progress = Default::default();
+                Ok(Execution::CopyOut { options: copy_options(s), columns, destination: None, progress, stream })
             }
             other => Err(Error::new(ErrorKind::Syntax, format!("the fake database does not support \"{other}\""))),
         }

@@ -281,6 +281,8 @@ pub(crate) enum MonitorRequest {
     Counters,
     /// Response: `()`.
     ResetCounters(atoll_model::DatabaseId),
+    /// Response: `Vec<SessionDetails>`.
+    SessionDetails,
 }
 
 impl NodeRequest {
@@ -297,6 +299,7 @@ impl NodeRequest {
             NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,
             NodeRequest::Monitor(
                 MonitorRequest::Jobs
+                | MonitorRequest::SessionDetails
                 | MonitorRequest::StatementHistory
                 | MonitorRequest::IndexUsage
                 | MonitorRequest::Counters

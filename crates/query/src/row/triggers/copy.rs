@@ -13,6 +13,7 @@ use crate::{rows, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::TableLock;
+use atoll_ports::progress::ProgressState;
 use atoll_ports::session::RowSink;
 use atoll_sql::algebra;
 use atoll_sql::catalog::TypeId;
@@ -35,6 +36,8 @@ pub struct TriggeredCopy {
     rows: Vec<Vec<Datum>>,
     usage: Usage,
     count: u64,
+    /// The number of rows that were not inserted, if there is a WHERE clause.
+    excluded: Option<u64>,
 }
 
 impl TriggeredCopy {
@@ -98,7 +101,8 @@ impl TriggeredCopy {
         if !is_one_statement {
             cx.txn.postpone_self_references(table);
         }
-        Ok(TriggeredCopy { cx, plan, table: table.clone(), input, columns, is_one_statement, rows, usage, count })
+        let (table, excluded) = (table.clone(), filter.map(|_| 0));
+        Ok(TriggeredCopy { cx, plan, table, input, columns, is_one_statement, rows, usage, count, excluded })
     }
 
     /// Returns the statement that inserts the rows. The caller must authorize it, because it may read columns.
@@ -107,10 +111,13 @@ impl TriggeredCopy {
     }
 
     async fn insert(&mut self) -> Result<()> {
+        let given = self.rows.len() as u64;
         let rows = Arc::new(std::mem::take(&mut self.rows));
         self.cx.transition_tables = vec![TransitionTable { table: self.input.clone(), rows }];
         self.usage = Usage::default();
-        self.count += attempts::run(&self.plan, &self.cx, &[], None).await?.count;
+        let inserted = attempts::run(&self.plan, &self.cx, &[], None).await?.count;
+        self.count += inserted;
+        self.excluded = self.excluded.map(|earlier| earlier + given.saturating_sub(inserted));
         Ok(())
     }
 }
@@ -131,6 +138,11 @@ impl RowSink for TriggeredCopy {
             self.rows.push(values.chain(markers).collect::<Result<_>>()?);
         }
         if self.is_one_statement { Ok(()) } else { self.insert().await }
+    }
+
+    fn report(&self, state: &mut ProgressState) {
+        state.rows = self.count + self.rows.len() as u64;
+        state.excluded_rows = self.excluded.unwrap_or(0);
     }
 
     async fn finish(self: Box<Self>) -> Result<u64> {

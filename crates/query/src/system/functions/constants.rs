@@ -36,7 +36,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_stat_reset_single_function_counters" => {
             |cx, _| cx.session.authorize_statistics_reset().map(|()| Datum::Void)
         }
-        "pg_ls_waldir" | "pg_stat_get_progress_info" => |_, call| Ok(call.records(Vec::new())),
+        "pg_ls_waldir" => |_, call| Ok(call.records(Vec::new())),
         // No replication origin exists.
         "pg_replication_origin_oid" => |_, _| Ok(Datum::Null),
         "pg_replication_origin_session_is_setup" => |_, _| Ok(false.into()),

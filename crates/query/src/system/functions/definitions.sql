@@ -95,8 +95,8 @@ END
 SELECT datid, pid, usesysid, application_name, state, query, wait_event_type, wait_event, xact_start, query_start,
        backend_start, state_change, client_addr, client_hostname, client_port,
        (backend_xid::text::int8 & 4294967295)::text::xid, backend_xmin::text::xid, backend_type,
-       NULL::bool, NULL, NULL, NULL::int, NULL, NULL::numeric, NULL, false, NULL, false, leader_pid, query_id
-FROM pg_stat_activity WHERE $1 IS NULL OR pid = $1
+       ssl, version, cipher, bits, client_dn, client_serial, issuer_dn, false, NULL, false, leader_pid, query_id
+FROM pg_stat_activity LEFT JOIN pg_stat_ssl USING (pid) WHERE $1 IS NULL OR pid = $1
 --: pg_stat_get_backend_idset
 SELECT pid FROM pg_stat_activity
 --: pg_stat_get_backend_pid

@@ -11,6 +11,7 @@ mod describe;
 mod indexes;
 mod objects;
 mod privileges;
+mod progress;
 pub mod routines;
 mod session;
 mod sizes;

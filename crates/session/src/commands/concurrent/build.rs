@@ -5,10 +5,12 @@
 
 use super::phase;
 use crate::commands::computed::start_build;
+use crate::commands::index_progress;
 use crate::statement::StatementContext;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Index, IndexId, RelationId, Result, Table, TableChange,
 };
+use atoll_ports::progress::{IndexPhase, Progress};
 use atoll_ports::site::LockWait;
 use std::sync::Arc;
 
@@ -30,14 +32,19 @@ impl Target {
     }
 
     /// Runs the remaining phases of the build.
-    pub(super) async fn complete(self, cx: &StatementContext) -> Result<()> {
-        if !self.resolve(&cx.shared.cluster.catalog())?.1.is_ready() {
+    pub(super) async fn complete(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
+        let enter = |phase: IndexPhase| progress.update(|state| state.phase = phase);
+        let (table, index) = self.resolve(&cx.shared.cluster.catalog())?;
+        index_progress::set_index(progress, &cx.shared.cluster.catalog(), &table, &index);
+        if !index.is_ready() {
             let build = |cx: StatementContext| async move {
                 let (table, index) = self.resolve(&cx.catalog())?;
                 if index.is_ready() { Ok(()) } else { cx.txn.build_external_index(&table, index.id).await }
             };
             phase::shared(cx, build).await?;
+            enter(IndexPhase::WaitingToBuild);
             self.advance(cx, false).await?;
+            enter(IndexPhase::Building);
         }
         let has_pending_rows = |cx: StatementContext| async move {
             let (table, index) = self.resolve(&cx.catalog())?;
@@ -45,8 +52,10 @@ impl Target {
         };
         // A pass misses a row that moves to a key or a fragment that it has already read.
         while phase::shared(cx, has_pending_rows).await? {
-            self.update_rows(cx).await?;
+            self.update_rows(cx, progress).await?;
+            enter(IndexPhase::Validating);
         }
+        enter(IndexPhase::WaitingToValidate);
         self.advance(cx, true).await
     }
 
@@ -66,26 +75,27 @@ impl Target {
     }
 
     /// Makes one pass over the rows. It takes the fragments by their IDs, so it also covers those that splits create.
-    pub(super) async fn update_rows(self, cx: &StatementContext) -> Result<()> {
+    pub(super) async fn update_rows(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
+        index_progress::begin_pass(progress, cx, &self.resolve(&cx.view.session.committed_catalog())?.0);
         let mut last = None;
         loop {
             let (table, _) = self.resolve(&cx.view.session.committed_catalog())?;
             last = table.fragments.iter().map(|fragment| fragment.id).filter(|id| Some(*id) > last).min();
             let Some(fragment) = last else { return Ok(()) };
-            self.update_fragment(cx, fragment).await?;
+            self.update_fragment(cx, fragment, progress).await?;
         }
     }
 
-    async fn update_fragment(self, cx: &StatementContext, fragment: FragmentId) -> Result<()> {
+    async fn update_fragment(self, cx: &StatementContext, fragment: FragmentId, progress: &Progress) -> Result<()> {
         let mut after = None;
         loop {
             let start = &after;
             let update_chunk = |cx: StatementContext| async move {
                 let (table, index) = self.resolve(&cx.catalog())?;
-                let Some(position) = table.fragment_position(fragment) else { return Ok((None, vec![])) };
+                let Some(position) = table.fragment_position(fragment) else { return Ok((None, 0, vec![])) };
                 start_build(&cx, &table, &index)?.update_chunk(position, Option::clone(start)).await
             };
-            let (last, skipped) = phase::shared(cx, update_chunk).await?;
+            let (last, count, skipped) = phase::shared(cx, update_chunk).await?;
             // A transaction that waits for a row holds no other, so it causes no deadlock.
             for key in &skipped {
                 let update_row = |cx: StatementContext| async move {
@@ -95,6 +105,7 @@ impl Target {
                 };
                 phase::shared(cx, update_row).await?;
             }
+            progress.update(|state| state.rows += count);
             if last.is_none() {
                 return Ok(());
             }

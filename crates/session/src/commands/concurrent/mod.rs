@@ -7,11 +7,12 @@ mod build;
 mod phase;
 
 use super::outcome::{done, with_table_schema};
-use super::{data_steps, steps};
+use super::{data_steps, index_progress, locks, steps};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, Error, RelationName, Result, SiteEngine, Table};
+use atoll_ports::progress::{IndexCommand, IndexPhase};
 use atoll_ports::session::{Execution, Notice};
 use atoll_sql::syntax::tree::{Reindex, Statement, TableAction};
 use build::Target;
@@ -50,7 +51,7 @@ pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str
         |binder: &Binder<'_>| ddl::bind(statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"));
     let result = match statement {
         Statement::Reindex(statement) => reindex(cx, statement).await.map(|()| done("REINDEX")),
-        Statement::CreateIndex(_) => create_index(cx, text, &bind).await.map(|()| done("CREATE INDEX")),
+        Statement::CreateIndex(_) => create_index(cx, statement, text, &bind).await.map(|()| done("CREATE INDEX")),
         _ => validate(cx, text, &bind).await.map(|()| done("ALTER TABLE")),
     };
     result.map_err(|error| with_table_schema(cx, statement, error))
@@ -70,9 +71,13 @@ async fn bind_after_writers(cx: &StatementContext, text: &str, bind: Bind<'_>) -
     Ok(bound)
 }
 
-async fn create_index(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<()> {
+async fn create_index(cx: &StatementContext, statement: &Statement, text: &str, bind: Bind<'_>) -> Result<()> {
+    let progress =
+        &index_progress::start(cx, IndexCommand::CreateConcurrently, locks::target(cx, statement).as_deref());
     let declare = |cx: StatementContext| async move {
+        progress.update(|state| state.phase = IndexPhase::WaitingToBuild);
         let mut bound = bind_after_writers(&cx, text, bind).await?;
+        progress.update(|state| state.phase = IndexPhase::Building);
         let mut indexed = None;
         for step in &mut bound.steps {
             if let DdlStep::Apply(CatalogCommand::CreateIndex { table, index }) = step {
@@ -85,7 +90,7 @@ async fn create_index(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Resu
         Ok(table.and_then(|table| Some(Target { table: table.id, index: table.indexes.last()?.id })))
     };
     let Some(target) = phase::exclusive(cx, declare).await? else { return Ok(()) };
-    target.complete(cx).await.map_err(|error| match error.hint_text() {
+    target.complete(cx, progress).await.map_err(|error| match error.hint_text() {
         Some(_) => error,
         None => error.hint("The index is invalid. Drop it, or complete it with REINDEX INDEX CONCURRENTLY."),
     })
@@ -118,10 +123,12 @@ fn has_external_member(catalog: &Catalog, table: &Table) -> bool {
 async fn reindex(cx: &StatementContext, statement: &Reindex) -> Result<()> {
     for (table, index) in cx.with_binder(|binder| ddl::reindex_targets(binder, statement))? {
         let target = Target { table: table.id, index: index.id };
+        let progress = index_progress::start(cx, IndexCommand::ReindexConcurrently, Some(&*table));
+        index_progress::set_index(&progress, &cx.catalog(), &table, &index);
         if index.invalid {
-            target.complete(cx).await?;
+            target.complete(cx, &progress).await?;
         } else if !index.hidden.is_empty() {
-            target.update_rows(cx).await?;
+            target.update_rows(cx, &progress).await?;
         }
     }
     Ok(())

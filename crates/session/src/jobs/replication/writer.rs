@@ -109,14 +109,16 @@ pub(super) struct RowCopy(Box<CopyIn>);
 
 impl RowCopy {
     pub(super) async fn push(&mut self, tuples: Vec<Tuple>) -> Result<()> {
-        let CopyIn { columns, schema, sink, .. } = &mut *self.0;
+        let CopyIn { columns, schema, sink, progress, .. } = &mut *self.0;
         let mut stored = Vec::with_capacity(tuples.len());
         for tuple in tuples {
             stored.push(stored_row(tuple, columns)?);
         }
         let types: Vec<SqlType> = columns.iter().map(|column| column.ty.clone()).collect();
         let batch = rows::to_batch(schema, &types, &stored)?;
-        sink.push(batch).await
+        sink.push(batch).await?;
+        progress.update(|state| sink.report(state));
+        Ok(())
     }
 
     pub(super) async fn finish(self) -> Result<()> {

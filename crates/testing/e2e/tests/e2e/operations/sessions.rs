@@ -71,6 +71,54 @@ fn check_addresses(servers: [&dyn Server; 3]) {
     }
 }
 
+/// Checks the progress of commands that wait for an advisory lock at row 20,000.
+fn check_progress(observer: &dyn Server, server: &dyn Server) {
+    let (admin, worker) = (&mut connect(observer), &mut connect(server));
+    let setup = "CREATE FUNCTION pause() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_xact_lock(8)';
+        CREATE FUNCTION gate(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+          AS 'BEGIN IF n = 20000 THEN PERFORM public.pause(); END IF; RETURN n; END';
+        CREATE TABLE loaded (id int PRIMARY KEY CHECK (gate(id) > 0))";
+    run(admin, setup);
+    let ssl = format!("SELECT ssl, cipher FROM pg_stat_ssl WHERE pid = {}", process_id(worker));
+    assert_eq!(rows(admin, &ssl), ["f,-"]);
+
+    let data = (1..=20_000).map(|id: i32| id.to_string()).collect::<Vec<_>>().join("\n");
+    let sql = "COPY loaded FROM STDIN WHERE id % 16 = 0";
+    let copy = "SELECT relid::regclass, command, type, bytes_processed > 0, tuples_processed > 0, \
+        tuples_excluded > tuples_processed FROM pg_stat_progress_copy";
+    let info = "SELECT param5, param6 FROM pg_stat_get_progress_info('copy')";
+    std::thread::scope(|scope| {
+        let holder = &mut connect(observer);
+        run(holder, "SELECT pg_advisory_lock(8)");
+        scope.spawn(|| worker.copy_in(sql, data.as_bytes()).map(drop).expect("COPY should succeed"));
+        await_query_result(admin, copy, &["loaded,COPY FROM,PIPE,t,t,t"]);
+        assert_eq!(rows(admin, info), ["1,3"]);
+        run(holder, "SET ROLE ann");
+        assert_eq!(rows(holder, copy), ["-,-,-,-,-,-"]);
+        assert_eq!(rows(holder, info), ["-,-"]);
+        assert!(rows(holder, &ssl).is_empty());
+    });
+    assert!(rows(admin, copy).is_empty());
+
+    // PostgreSQL counts blocks during its scan.
+    let index = "SELECT relid::regclass, command, nullif(index_relid, 0)::regclass FROM pg_stat_progress_create_index \
+        WHERE phase LIKE 'building index%' AND (tuples_done = 1024 OR blocks_done > 0)";
+    for (sql, expected) in [
+        ("CREATE INDEX gated ON loaded (gate(id))", "loaded,CREATE INDEX,-"),
+        ("REINDEX INDEX gated", "loaded,REINDEX,gated"),
+        ("CREATE INDEX CONCURRENTLY later ON loaded (gate(id))", "loaded,CREATE INDEX CONCURRENTLY,later"),
+    ] {
+        std::thread::scope(|scope| {
+            let holder = &mut connect(observer);
+            run(holder, "SELECT pg_advisory_lock(8)");
+            scope.spawn(|| run(worker, sql));
+            await_query_result(admin, index, &[expected]);
+        });
+        assert!(rows(admin, "TABLE pg_stat_progress_create_index").is_empty());
+    }
+    assert_eq!(expect_sql_error(admin, "SELECT * FROM pg_stat_get_progress_info('x')").0, "22023");
+}
+
 fn check_idle_timeouts(server: &dyn Server) {
     let (inside, outside) = (&mut connect(server), &mut connect(server));
     run(inside, "SET idle_in_transaction_session_timeout = 20");
@@ -87,6 +135,7 @@ fn standalone_server_behaves_like_postgres() {
     for server in [&PostgreSql::start() as &dyn Server, &Atoll::start()] {
         check_lock_waits([server; 3]);
         check_addresses([server; 3]);
+        check_progress(server, server);
         check_idle_timeouts(server);
     }
 }
@@ -106,6 +155,7 @@ fn views_and_signals_cover_all_nodes_in_every_term() -> io::Result<()> {
     }
     check_lock_waits([cluster.node(1), cluster.node(2), cluster.node(3)]);
     check_addresses([cluster.node(1), cluster.node(2), cluster.node(3)]);
+    check_progress(cluster.node(1), cluster.node(2));
 
     let admin = &mut connect(cluster.node(1));
     run(admin, "CREATE DATABASE shop");
@@ -177,6 +227,14 @@ fn tls_can_be_required_and_certificates_are_reloaded() -> io::Result<()> {
     assert!(shell("app:secret", hosted, "SELECT 1")? && !shell("atoll", hosted, "SELECT 1")?);
     let bound = url("app:secret", "sslmode=require&channel_binding=require");
     assert!(Command::new("psql").args(["-Xc", "SELECT 1", &bound]).status()?.success());
+
+    let state = "SELECT s.ssl, version, cipher = sslcipher, bits >= 128 FROM pg_stat_ssl s \
+        JOIN pg_stat_get_activity(pg_backend_pid()) USING (pid)";
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let limited = url("atoll", &format!("sslmode=require&ssl_max_protocol_version={version}"));
+        let output = Command::new("psql").args(["-XAtc", state, &limited]).output()?;
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("t|{version}|t|t\n"));
+    }
     Ok(())
 }
 

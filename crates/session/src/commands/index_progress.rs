@@ -1,0 +1,31 @@
+//! Reports index builds to `pg_stat_progress_create_index`.
+//!
+//! Invariant: the counts of rows are those of the latest pass over the table.
+
+use crate::statement::StatementContext;
+use atoll_model::{Catalog, CatalogCommand, Index, Table};
+use atoll_ports::progress::{Command, IndexCommand, IndexPhase, Progress};
+use atoll_query::system::index_oids;
+
+pub(super) fn start(cx: &StatementContext, command: IndexCommand, table: Option<&Table>) -> Progress {
+    cx.view.session.commands.start(Command::Index(command), table.map_or(0, |table| table.id.0))
+}
+
+/// Reports a step of DDL if it creates an index.
+pub(super) fn start_step(cx: &StatementContext, command: &CatalogCommand) -> Progress {
+    let CatalogCommand::CreateIndex { table, .. } = command else { return Progress::default() };
+    start(cx, IndexCommand::Create, cx.catalog().table(table).map(|table| &**table))
+}
+
+pub(super) fn set_index(progress: &Progress, catalog: &Catalog, table: &Table, index: &Index) {
+    if let Some(oids) = index_oids(catalog, table.id, &index.name) {
+        progress.update(|state| (state.relation, state.index) = oids);
+    }
+}
+
+/// Reports the start of a pass over the rows of a table.
+pub(super) fn begin_pass(progress: &Progress, cx: &StatementContext, table: &Table) {
+    let sites = cx.shared.cluster.sites();
+    let total: u64 = table.fragments.iter().map(|fragment| sites.statistics(table, fragment.id).rows).sum();
+    progress.update(|state| (state.phase, state.rows, state.total_rows) = (IndexPhase::Building, 0, total));
+}
