@@ -106,9 +106,13 @@ impl MinorityState {
 }
 
 pub(crate) fn no_majority_error() -> Error {
+    needs_majority_error("change the catalog or sequences")
+}
+
+pub(super) fn needs_majority_error(action: &str) -> Error {
     Error::new(
         ErrorKind::CannotConnectNow,
-        "cannot change the catalog or sequences while this node reaches no majority of the cluster",
+        format!("cannot {action} while this node reaches no majority of the cluster"),
     )
     .hint(
         "Run \"atoll status\" to see which nodes are reachable. Rows that are stored only on this node can still be \

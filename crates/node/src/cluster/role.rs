@@ -146,6 +146,11 @@ impl ClusterRole {
         if self.minority.is_some() { Err(no_majority_error()) } else { Ok(()) }
     }
 
+    /// Like [`ClusterRole::check_majority`], for an action other than a change of the catalog or a sequence.
+    pub(crate) fn check_majority_to(&self, action: &str) -> Result<()> {
+        if self.minority.is_some() { Err(super::minority::needs_majority_error(action)) } else { Ok(()) }
+    }
+
     /// Sends a request to the other nodes and appends their responses to `local`. Nodes that do not respond are
     /// skipped.
     pub(crate) async fn gather_from_peers<T: DeserializeOwned>(

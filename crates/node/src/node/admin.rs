@@ -33,7 +33,7 @@ impl Maintenance for Admin {
     }
 
     async fn prepared_transactions(&self) -> Result<Vec<PreparedTransaction>> {
-        self.node.role.check_majority()?;
+        self.node.role.check_majority_to("list prepared transactions")?;
         let records = prepared_registry::list(&*self.node.home.branch().await?)?;
         Ok(records.into_iter().map(|record| record.info).collect())
     }

@@ -48,7 +48,7 @@ async fn run_detached(work: BoxFuture<'static, Result<()>>) -> Result<()> {
 
 /// Returns a transaction that holds the lock of a record.
 async fn lock_record(node: &Arc<NodeContext>, lock: RelationId) -> Result<Arc<Txn>> {
-    node.role.check_majority()?;
+    node.role.check_majority_to("change prepared transactions")?;
     let holder = Txn::begin(node, BranchOptions::default());
     holder.locker().acquire(lock, TableLock::Exclusive).await?;
     Ok(holder)

@@ -282,6 +282,8 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
         let error = client.query("CREATE TABLE u (id int)").expect_err("DDL should require a majority");
         Ok(error.to_string().contains("cannot change the catalog or sequences"))
     })?;
+    let error = cluster.node(1).connect()?.query("TABLE pg_prepared_xacts").expect_err("the list may be stale");
+    assert!(error.to_string().contains("cannot list prepared transactions"), "{error}");
 
     let (mut successful_writes, started) = (0, Instant::now());
     for id in 1..=400 {
