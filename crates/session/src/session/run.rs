@@ -150,8 +150,8 @@ impl Runner<'_> {
         may_ship: bool,
     ) -> Result<Option<Execution>> {
         txn.begin_statement().await?;
-        if let Some(plan) = portal.bound.plan.as_ref().filter(|plan| plan.table_without_versions(&**txn).is_some()) {
-            return Box::pin(self.add_row_versions(txn, plan, is_first)).await.map(|()| None);
+        if self.ensure_row_versions(txn, portal, is_first).await? {
+            return Ok(None);
         }
         // Other statements take the snapshot when they first need it, which is after their locks.
         if portal.bound.dml_plan().is_some() && txn.options().isolation != Isolation::ReadCommitted {
@@ -164,9 +164,8 @@ impl Runner<'_> {
             rebound = Preparer { block: self.block, cursors: self.cursors, catalog: catalog.clone() }.rebind(portal)?;
             self.rebound = Some(rebound.clone());
             portal.bound = &rebound;
-            if let Some(plan) = portal.bound.plan.as_ref().filter(|plan| plan.table_without_versions(&**txn).is_some())
-            {
-                return Box::pin(self.add_row_versions(txn, plan, is_first)).await.map(|()| None);
+            if self.ensure_row_versions(txn, portal, is_first).await? {
+                return Ok(None);
             }
         }
         self.authorize(portal.bound, catalog)?;
@@ -184,17 +183,24 @@ impl Runner<'_> {
         self.run_locally(txn, portal, is_first).await.map(Some)
     }
 
-    /// Makes the next table whose `xmin` a plan reads store that column.
-    async fn add_row_versions(&mut self, txn: &Arc<dyn Transaction>, plan: &RowPlan, is_first: bool) -> Result<()> {
-        let Some(table) = plan.table_without_versions(&**txn) else { return Ok(()) };
+    /// Makes the next table whose `xmin` a statement reads store that column. Returns false if all of them do.
+    async fn ensure_row_versions(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        portal: Portal<'_>,
+        is_first: bool,
+    ) -> Result<bool> {
+        let Some(plan) = &portal.bound.plan else { return Ok(false) };
+        let Some(table) = plan.table_without_versions(&**txn) else { return Ok(false) };
         let cx = self.context(txn);
         cx.authorize(plan)?;
-        if !is_first {
-            return row_versions::add_in_block(&cx, &table).await;
+        if is_first {
+            Box::pin(row_versions::add_separately(&cx, table.id, txn.options().lock_timeout)).await?;
+            self.block.current.rollback();
+        } else {
+            Box::pin(row_versions::add_in_block(&cx, &table)).await?;
         }
-        row_versions::add_separately(&cx, table.id, txn.options().lock_timeout).await?;
-        self.block.current.rollback();
-        Ok(())
+        Ok(true)
     }
 
     async fn run_locally(
