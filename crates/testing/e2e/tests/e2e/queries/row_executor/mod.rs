@@ -7,6 +7,7 @@ mod concurrency;
 mod large_inputs;
 mod repeated_scans;
 
+use atoll_e2e::cluster::Cluster;
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
@@ -236,8 +237,7 @@ fn prepared_statements_follow_schema_changes() {
 
 #[test]
 fn first_query_sees_schema_changes_since_begin() {
-    on_both_servers(|server| {
-        let (mut client, mut admin) = (connect(server), connect(server));
+    let check = |mut client: Client, mut admin: Client| {
         for level in ["REPEATABLE READ", "SERIALIZABLE"] {
             for query in ["TABLE t", "SELECT id, added FROM t WHERE id = 1"] {
                 run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)");
@@ -250,7 +250,10 @@ fn first_query_sees_schema_changes_since_begin() {
                 run(&mut admin, "DROP TABLE t");
             }
         }
-    });
+    };
+    on_both_servers(|server| check(connect(server), connect(server)));
+    let cluster = Cluster::start(3);
+    check(connect(cluster.node(2)), connect(cluster.node(3)));
 }
 
 #[test]
