@@ -42,7 +42,7 @@ pub struct DataDirectory {
 pub struct PreparedTransaction {
     /// The identifier that the client has chosen.
     pub gid: String,
-    /// The transaction's number on the node that ran it.
+    /// The transaction's public ID if it has one, or else its number on the node that ran it.
     pub transaction: u64,
     /// The time at which it was prepared, in microseconds since the Unix epoch.
     pub prepared_at: i64,

@@ -38,6 +38,11 @@ impl Maintenance for Admin {
         Ok(records.into_iter().map(|record| record.info).collect())
     }
 
+    async fn transaction_status(&self, id: u64) -> Result<Option<&'static str>> {
+        self.node.role.check_majority_to("look up the status of a transaction")?;
+        self.node.statuses.look_up(&self.node.home, id).await
+    }
+
     async fn finish_prepared(&self, gid: &str, role: &str, database: DatabaseId, commit: bool) -> Result<()> {
         prepared::finish(&self.node, gid, role, database, commit).await
     }

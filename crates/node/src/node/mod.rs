@@ -40,10 +40,11 @@ use crate::shared::prepared_lookup::PreparedLookup;
 use crate::shared::publish;
 use crate::shared::sequences::Sequences;
 use crate::shared::serving::ServingReplicas;
+use crate::shared::transaction_status::TransactionStatuses;
 use crate::sites::groups;
 use crate::sites::registry::{Environment, Sites};
 use crate::snapshots;
-use crate::transaction::{Txn, prepared};
+use crate::transaction::{Txn, outcomes, prepared};
 use admin::Admin;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId};
@@ -163,6 +164,7 @@ impl Node {
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state });
         let context = Arc::new(NodeContext {
+            statuses: TransactionStatuses::new(me.number),
             home: Home { site: home, term },
             catalog: CatalogManager::new(role.clone(), catalog, purges),
             serving: ServingReplicas::new(role.clone()),
@@ -221,6 +223,10 @@ impl Node {
             let weak_context = Arc::downgrade(&context);
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));
         }
+        let weak_context = Arc::downgrade(&context);
+        context.role.spawn_while_coordinator("transaction outcomes", move |job, epoch| {
+            outcomes::clean_up(weak_context.clone(), job, epoch)
+        });
         let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
         Arc::new(Node {
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),

@@ -113,6 +113,7 @@ impl RpcHandler for Node {
             NodeRequest::CloseReaderGate(gate) => wire::encode(epoch, &crate::transaction::close_gate(node, gate)?),
             NodeRequest::AwaitReaderGate(gate) => wire::encode(epoch, &node.reader_gates.poll(gate).await),
             NodeRequest::ReaderGates => wire::encode(epoch, &node.reader_gates.all()),
+            NodeRequest::TransactionStatus(id) => wire::encode(epoch, &node.statuses.local_status(id)),
             NodeRequest::ResetLoads => {
                 node.meters.reset();
                 wire::encode(epoch, &())

@@ -12,6 +12,7 @@ use super::prepared_lookup::PreparedLookup;
 use super::sequence_ranges::SequenceRanges;
 use super::sequences::Sequences;
 use super::serving::ServingReplicas;
+use super::transaction_status::TransactionStatuses;
 use crate::cluster::role::ClusterRole;
 use crate::concurrency::active_transactions::ActiveTransactions;
 use crate::concurrency::admission::Admission;
@@ -52,6 +53,7 @@ pub(crate) struct NodeContext {
     pub(crate) meters: Meters,
     pub(crate) writer_gate: WriterGate,
     pub(crate) prepared: PreparedLookup,
+    pub(crate) statuses: TransactionStatuses,
     pub(crate) reader_gates: Arc<ReaderGates>,
     pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,

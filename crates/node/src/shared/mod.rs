@@ -14,3 +14,4 @@ pub(crate) mod publish;
 pub(crate) mod sequence_ranges;
 pub(crate) mod sequences;
 pub(crate) mod serving;
+pub(crate) mod transaction_status;

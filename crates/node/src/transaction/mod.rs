@@ -9,7 +9,7 @@
 //! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `private` |
-//! | commit and change log | `commit`, `prepared`, `capture` |
+//! | commit and change log | `commit`, `outcomes`, `prepared`, `capture` |
 //!
 //! Invariants:
 //!
@@ -32,6 +32,7 @@ mod handlers;
 mod leaderless;
 mod lock_set;
 mod locks;
+pub(crate) mod outcomes;
 mod pending_catalog;
 mod placement;
 mod port;
@@ -84,6 +85,7 @@ pub(crate) struct Txn {
     this: Weak<Txn>,
     node: Arc<NodeContext>,
     id: u64,
+    public_id: OnceLock<u64>,
     options: BranchOptions,
     /// True while writes are rejected, although the branches may have written earlier.
     is_read_only: AtomicBool,
@@ -144,6 +146,7 @@ impl Txn {
                 this: this.clone(),
                 node: node.clone(),
                 id,
+                public_id: OnceLock::new(),
                 options,
                 is_read_only: AtomicBool::new(options.read_only),
                 started_at: Instant::now(),
@@ -193,6 +196,9 @@ impl Txn {
         self.lock_set.release(&self.node.table_locks);
         self.parent_cache.lock().clear();
         self.branch_set.release_admission();
+        if let Some(id) = self.public_id.get() {
+            self.node.statuses.release(*id);
+        }
         self.node.active.end(self.id);
     }
 }

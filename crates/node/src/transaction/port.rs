@@ -7,7 +7,7 @@ use super::lock_set;
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::{self, spread};
-use super::{Savepoint, Txn, timestamp, views};
+use super::{Savepoint, Txn, outcomes, timestamp, views};
 use crate::cluster::term::wire::Access;
 use crate::cluster::term::{self, Resource};
 use crate::concurrency::active_transactions::ActiveTransaction;
@@ -20,8 +20,8 @@ use atoll_model::{
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
-    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SharedLock, SnapshotAt,
-    SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
+    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, Release, ReplicaAccess, RowRules, SharedLock,
+    SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
 };
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::interrupt::uninterruptible;
@@ -40,6 +40,22 @@ use std::sync::atomic::Ordering;
 impl Transaction for Txn {
     fn id(&self) -> u64 {
         self.branch_set.guest().map_or(self.id, |guest| guest.scope.transaction)
+    }
+
+    fn public_id(&self) -> u64 {
+        *self.public_id.get_or_init(|| {
+            let role = &self.node.role;
+            let can_track = role.minority.is_none() && role.all_nodes_run(Release::V0_4);
+            can_track.then(|| self.node.statuses.assign()).flatten().unwrap_or(self.id)
+        })
+    }
+
+    fn has_public_id(&self) -> bool {
+        self.public_id.get().is_some()
+    }
+
+    async fn mark_outcome_unknown(&self) -> Result<()> {
+        outcomes::mark_unknown(self).await
     }
 
     fn row_version(&self) -> u32 {
@@ -497,13 +513,13 @@ impl Txn {
             ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
         let commands = self.channel_commands.lock().take();
         let timestamp = if commands.is_empty() {
-            self.committer().commit_branches(branches, ddl).await?
+            outcomes::commit(self, branches, ddl).await?
         } else {
             // The task delivers the notifications even if the client stops waiting for the commit.
             let txn = self.this.upgrade().ok_or_else(transaction_ended_error)?;
             let task = tokio::spawn(async move {
                 let cluster = txn.node.role.term.as_deref().map(|term| (term, txn.node.coordinator.me()));
-                txn.node.notifications.commit(txn.committer().commit_branches(branches, ddl), commands, cluster).await
+                txn.node.notifications.commit(outcomes::commit(&txn, branches, ddl), commands, cluster).await
             });
             task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")).indeterminate())??
         };

@@ -16,6 +16,7 @@ use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
 use crate::shared::change_log::CommitTicket;
 use crate::shared::context::NodeContext;
+use crate::shared::transaction_status;
 use crate::sites::groups::decisions::commit_time;
 use atoll_model::{
     CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock,
@@ -73,8 +74,9 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     let logged = txn.capture().write_all().await?;
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
     let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
+    let transaction = txn.public_id.get().copied().unwrap_or(txn.id);
     let record = PreparedRecord {
-        info: PreparedTransaction { gid, transaction: txn.id, prepared_at: clock::now(), owner, database },
+        info: PreparedTransaction { gid, transaction, prepared_at: clock::now(), owner, database },
         node: me,
         name: registry::held_name(lock, me, txn.id)?,
         participants: voters(txn).iter().map(|(participant, _)| *participant).collect(),
@@ -87,7 +89,9 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     let (branches, _) = txn.finish().ok_or_else(transaction_ended_error)?;
     run_detached(Box::pin(async move {
         let _holder = holder;
+        txn.node.statuses.begin_commit(transaction);
         let result = prepare_held_branches(&txn.node, &record, branches).await;
+        txn.node.statuses.end_commit(transaction, &result);
         txn.release(None);
         result
     }))
@@ -241,6 +245,9 @@ async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> 
     let node = &holder.node;
     let _ticket = if record.decision.is_none() { decide(holder, record).await? } else { None };
     record.apply(|participant| node.coordinator.site(participant)).await?;
+    if transaction_status::is_tracked(record.info.transaction) {
+        transaction_status::store(&node.home, record.info.transaction, true).await?;
+    }
     registry::store(&*node.home.site, &record.info.gid, None).await
 }
 

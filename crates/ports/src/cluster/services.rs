@@ -190,6 +190,12 @@ pub trait Maintenance: Send + Sync {
     /// `CannotConnectNow` or `CoordinatorChanged` if this node reaches no majority.
     async fn prepared_transactions(&self) -> Result<Vec<PreparedTransaction>>;
 
+    /// Implements `pg_xact_status`. Returns `None` if the outcome is no longer known.
+    ///
+    /// # Errors
+    /// `InvalidParameterValue` for an ID in the future, and those of [`Maintenance::prepared_transactions`].
+    async fn transaction_status(&self, id: u64) -> Result<Option<&'static str>>;
+
     /// Commits or rolls back a prepared transaction, for a role that is connected to `database`.
     ///
     /// # Errors

@@ -63,6 +63,18 @@ pub trait Transaction: Send + Sync {
     /// Returns the transaction's ID, for views and logs.
     fn id(&self) -> u64;
 
+    /// Returns the ID for `pg_current_xact_id()`. The first call assigns it, and makes the commit store its outcome.
+    fn public_id(&self) -> u64;
+
+    /// Returns true if [`Transaction::public_id`] has been called.
+    fn has_public_id(&self) -> bool;
+
+    /// Keeps `pg_xact_status` from reporting an abort, for a transaction whose effects do not depend on its commit.
+    ///
+    /// # Errors
+    /// Any error from the home site.
+    async fn mark_outcome_unknown(&self) -> Result<()>;
+
     /// Returns the `xmin` of the rows that the transaction writes.
     fn row_version(&self) -> u32;
 

@@ -113,6 +113,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn transaction_id(&self) -> u64;
     /// Implements `txid_current_if_assigned()`: returns the ID if the transaction has written or has reported it.
     fn assigned_transaction_id(&self) -> Option<u64>;
+    /// Implements `txid_status(…)`.
+    fn transaction_status(&self, id: u64) -> BoxFuture<'_, Result<Option<&'static str>>>;
     /// Implements `current_query()`.
     fn current_query(&self) -> Option<Arc<str>>;
     /// Implements `now()`: returns the transaction start time in microseconds since the Unix epoch.

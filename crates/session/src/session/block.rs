@@ -338,6 +338,7 @@ impl TransactionBlock {
         {
             // The transaction only sends events to a broker and has no other writes, so there is nothing to commit.
             // Roll it back instead, because a commit could fail.
+            txn.mark_outcome_unknown().await.inspect_err(|_| self.current.rollback())?;
             self.current.rollback();
             return uninterruptible(Box::pin(self.shared().external.send(outgoing?))).await.map(|()| true);
         }

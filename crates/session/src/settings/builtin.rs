@@ -141,6 +141,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("synchronous_commit", "on"),
     ("temp_buffers", "8MB"),
     ("TimeZone", "UTC"),
+    ("track_commit_timestamp", "off"),
     ("transaction_deferrable", "off"),
     ("transaction_isolation", "read committed"),
     ("transaction_read_only", "off"),
@@ -167,6 +168,7 @@ pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
     "server_encoding",
     "server_version",
     "server_version_num",
+    "track_commit_timestamp",
 ];
 
 /// The settings that only a superuser can change.

@@ -24,7 +24,7 @@ impl Settings {
             None => "string",
         };
         let context = match name {
-            "max_connections" | "max_prepared_transactions" => "postmaster",
+            "max_connections" | "max_prepared_transactions" | "track_commit_timestamp" => "postmaster",
             _ if READ_ONLY_SETTINGS.contains(&name) => "internal",
             _ if SUPERUSER_SETTINGS.contains(&name) => "superuser",
             _ => "user",

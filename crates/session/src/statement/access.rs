@@ -36,12 +36,15 @@ impl SessionAccess for SessionView {
     }
 
     fn transaction_id(&self) -> u64 {
-        *self.session.reported_transaction.lock().insert(self.txn.id())
+        self.txn.public_id()
     }
 
     fn assigned_transaction_id(&self) -> Option<u64> {
-        let is_reported = *self.session.reported_transaction.lock() == Some(self.txn.id());
-        (is_reported || self.txn.has_writes()).then(|| self.transaction_id())
+        (self.txn.has_public_id() || self.txn.has_writes()).then(|| self.txn.public_id())
+    }
+
+    fn transaction_status(&self, id: u64) -> BoxFuture<'_, Result<Option<&'static str>>> {
+        Box::pin(async move { self.shared().cluster.maintenance().transaction_status(id).await })
     }
 
     fn current_query(&self) -> Option<Arc<str>> {

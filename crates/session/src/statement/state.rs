@@ -53,8 +53,6 @@ pub(crate) struct SessionState {
     pub(crate) raised_bytes: AtomicUsize,
     /// The notices that have not been sent to the client yet.
     pub(crate) notices: Mutex<Vec<Notice>>,
-    /// The latest result of `txid_current()`.
-    pub(crate) reported_transaction: Mutex<Option<u64>>,
     pub(crate) sequences: Mutex<SequenceValues>,
     /// The values that a shipped call has drawn. If it is declined, the session's own attempt reuses them.
     pub(crate) draws: Mutex<SequenceDraws>,
@@ -84,7 +82,6 @@ impl SessionState {
             declared_rows: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
             notices: Mutex::new(notices),
-            reported_transaction: Mutex::default(),
             sequences: Mutex::default(),
             draws: Mutex::default(),
             poll_deadline: None,

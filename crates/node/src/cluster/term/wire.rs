@@ -225,6 +225,8 @@ pub(crate) enum NodeRequest {
     AwaitReaderGate(Gate),
     /// Lists the closed gates. Response: `(bool, Vec<Gate>)`, with false if gates of other nodes may be missing.
     ReaderGates,
+    /// Asks about one of the node's public transaction IDs. Response: `LocalStatus`.
+    TransactionStatus(u64),
 }
 
 /// A use of a relation that a gate can stop.
@@ -310,7 +312,7 @@ impl NodeRequest {
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
             NodeRequest::Hosts(_) => 11,
-            NodeRequest::StopWriters(_) | NodeRequest::CpuCounters => 12,
+            NodeRequest::StopWriters(_) | NodeRequest::CpuCounters | NodeRequest::TransactionStatus(_) => 12,
             NodeRequest::DrainUntimedCommits | NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => {
                 12
             }

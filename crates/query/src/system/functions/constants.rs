@@ -2,7 +2,7 @@
 
 use super::context::Code;
 use crate::system::VERSION;
-use atoll_model::Error;
+use atoll_model::{Error, ErrorKind};
 use atoll_sql::types::Datum;
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
@@ -26,6 +26,11 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_current_wal_flush_lsn" | "pg_current_wal_insert_lsn" | "pg_current_wal_lsn" => |_, call| {
             Err(Error::unsupported(format!("function {}() is not supported", call.function.name))
                 .detail("Atoll has no single write-ahead log."))
+        },
+        // As in PostgreSQL with its default, `track_commit_timestamp = off`.
+        "pg_last_committed_xact" | "pg_xact_commit_timestamp" | "pg_xact_commit_timestamp_origin" => |_, _| {
+            Err(Error::new(ErrorKind::NotInPrerequisiteState, "could not get commit timestamp data")
+                .detail("The configuration parameter \"track_commit_timestamp\" is always off."))
         },
         // As on a primary server of PostgreSQL.
         "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" | "pg_last_xact_replay_timestamp" => {

@@ -26,6 +26,7 @@ pub(super) enum Operation {
     ResetCounters,
     Locate,
     ExportSnapshot,
+    TransactionStatus,
     ResolveTransaction,
 }
 
@@ -41,6 +42,7 @@ impl Operation {
             "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
             "pg_blocking_pids" => Operation::BlockingPids,
             "pg_export_snapshot" => Operation::ExportSnapshot,
+            "pg_xact_status" | "txid_status" => Operation::TransactionStatus,
             "pg_stat_reset" => Operation::ResetCounters,
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
@@ -67,6 +69,10 @@ impl Operation {
             Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
             Operation::ExportSnapshot => cx.session.export_snapshot().await.map(Datum::from),
             Operation::ResetCounters => Box::pin(reset_counters(cx)).await,
+            Operation::TransactionStatus => {
+                let id: i64 = call.argument(0)?;
+                cx.session.transaction_status(id.cast_unsigned()).await.map(Datum::from)
+            }
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
         }
