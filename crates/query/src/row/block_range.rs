@@ -4,31 +4,32 @@
 //! a row's address follows from its key, and can exceed both. The server cannot tell whether a range is the client's
 //! last, because the size that the client has read may be stale.
 //!
-//! Invariant: if a client has computed the end of a range, instead of reading it from a row, no row lies beyond it.
-//! The exception is the form of DuckDB and Airbyte, which always leave their last range open.
+//! Invariant: if a client supplies the end of a range, no row lies beyond it. The exception is the COPY statement of
+//! DuckDB's scanner, which always leaves its last range open.
 
 use super::RowPlan;
 use super::context::RunContext;
 use super::stored_table::StoredTable;
 use crate::row_address::{self, PAGE_BYTES, SLOTS_PER_BLOCK, ZERO_SLOT};
-use crate::{datums, row_id, rows};
+use crate::{row_id, rows};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, SqlType, Value};
+use atoll_model::{Error, Result};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{KeyRange, ScanRequest};
-use atoll_sql::algebra::{self, ColumnId, Expr, ExprKind, ROW_ADDRESS, Relation};
+use atoll_sql::algebra::{self, ColumnId, Expr, ExprKind, FunctionCall, ROW_ADDRESS, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Restriction, StoredRow, TableRows};
 use atoll_sql::types::{Datum, Tid};
 use futures::TryStreamExt;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The greatest offset of a row in a page of PostgreSQL.
 const MAX_HEAP_OFFSET: u64 = 291;
 /// The starts of the names of the functions that use the text of an address only to identify or hash its row.
-const IDENTITY_FUNCTIONS: [&str; 8] =
-    ["texteq", "textne", "textcat", "textanycat", "anytextcat", "concat", "md5", "hashtext"];
+const IDENTITY_FUNCTIONS: [&str; 6] = ["texteq", "textne", "record_eq", "record_ne", "md5", "hashtext"];
+/// The same for the functions whose result contains that text.
+const CONCATENATIONS: [&str; 4] = ["textcat", "textanycat", "anytextcat", "concat"];
 
 /// Makes a scan run an [`EndCheck`] before it returns a row, if its restrictions call for one.
 pub(super) fn checked(
@@ -41,7 +42,8 @@ pub(super) fn checked(
     let Some(end) = RangeEnd::of(restrictions) else { return rows };
     let bytes = |at: usize| cx.cluster.sites().statistics(&stored.table, stored.table.fragments[at].id).bytes;
     let pages = || stored.reduce(&[]).into_iter().map(bytes).sum::<u64>().div_ceil(PAGE_BYTES);
-    if chunk_end(restrictions).is_some_and(|block| block < pages()) || compares_only_rows(plan) || is_turned_off(cx) {
+    let has_next_range = chunk_end(restrictions).is_some_and(|block| is_duckdb_scan(cx) && block < pages());
+    if has_next_range || compares_only_rows(plan) || is_turned_off(cx) {
         return rows;
     }
     for position in stored.reduce(&[]) {
@@ -50,6 +52,12 @@ pub(super) fn checked(
     let hides_rows = plan.accesses().iter().any(|access| access.is_barrier);
     let check = EndCheck { txn: cx.txn.clone(), stored: stored.clone(), end, hides_rows };
     Box::new(CheckedRows { check: Some(check), rows })
+}
+
+/// DuckDB sets no `application_name`, so only the text of its statement identifies it.
+fn is_duckdb_scan(cx: &RunContext) -> bool {
+    let parts = ["WHERE ctid BETWEEN '(", ",0)'::tid AND '(", ") TO STDOUT (FORMAT ", "binary"];
+    cx.session.current_query().is_some_and(|sql| parts.into_iter().all(|part| sql.contains(part)))
 }
 
 fn is_turned_off(cx: &RunContext) -> bool {
@@ -87,32 +95,39 @@ fn has_hidden_range(plan: &RowPlan) -> bool {
             _ => return false,
         };
         conjuncts.into_iter().any(|part| {
-            computed.selects_blocks(part)
+            computed.content(part) == Content::Part
                 || (has_bound && !restricts_scan(operator, part) && has_upper_bound(part, false, &may_be_row))
         })
     };
     plan.algebra.root.operators().into_iter().any(hides_range)
 }
 
-/// The columns that subqueries compute from the addresses of rows.
-#[derive(Default)]
-struct AddressColumns {
-    /// Those with a whole address, or its text.
-    whole: BTreeSet<ColumnId>,
-    /// Those with a part of one, such as the block number.
-    parts: BTreeSet<ColumnId>,
+/// What a value contains of the address of a row.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Content {
+    #[default]
+    Nothing,
+    /// The address, or its text.
+    Whole,
+    /// Something that may depend on the block number alone, as in `(ctid::text::point)[0]`.
+    Part,
 }
+
+/// The columns that a plan computes from the addresses of rows.
+#[derive(Default)]
+struct AddressColumns(BTreeMap<ColumnId, Content>);
 
 impl AddressColumns {
     fn of(root: &Relation) -> Self {
         let (mut found, operators) = (AddressColumns::default(), root.operators());
         loop {
             let mut has_grown = false;
-            for operator in &operators {
-                let Relation::Map(_, columns) = operator else { continue };
-                for (column, expr) in columns {
-                    has_grown |= found.is_whole(expr) && found.whole.insert(*column);
-                    has_grown |= found.selects_blocks(expr) && found.parts.insert(*column);
+            for operator in operators.iter().rev() {
+                for (column, content) in found.outputs(operator, &operators) {
+                    if content > found.column(column) {
+                        found.0.insert(column, content);
+                        has_grown = true;
+                    }
                 }
             }
             if !has_grown {
@@ -121,35 +136,81 @@ impl AddressColumns {
         }
     }
 
-    fn is_whole(&self, mut expr: &Expr) -> bool {
-        while let ExprKind::Convert(_, operand) = &expr.kind {
-            expr = operand;
-        }
-        algebra::addressed_row(expr).is_some() || expr.as_column().is_some_and(|id| self.whole.contains(&id))
+    fn column(&self, id: ColumnId) -> Content {
+        self.0.get(&id).copied().unwrap_or_default()
     }
 
-    /// Returns true if an expression takes the text of an address apart, or treats it as more than an identity.
-    fn is_part(&self, expr: &Expr) -> bool {
-        let is_text = |argument: &Expr| argument.ty.id != TypeId::TID && self.is_whole(argument);
-        match &expr.kind {
-            ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => {
-                call.arguments.iter().any(is_text)
-                    && !IDENTITY_FUNCTIONS.iter().any(|name| call.function.name.starts_with(name))
+    /// Returns the columns that one of the plan's `operators` defines.
+    fn outputs(&self, operator: &Relation, operators: &[&Relation]) -> Vec<(ColumnId, Content)> {
+        let computed = |(column, expr): &(ColumnId, Expr)| (*column, self.content(expr));
+        let copied = |input: &Relation| {
+            operator
+                .columns()
+                .into_iter()
+                .zip(input.columns().into_iter().map(|id| self.column(id)))
+                .collect::<Vec<_>>()
+        };
+        let aggregated = |call: &FunctionCall| match call.arguments.first() {
+            Some(argument) if call.function.name != "count" => self.content(argument),
+            _ => Content::Nothing,
+        };
+        let mut outputs = Vec::new();
+        match operator {
+            Relation::Map(_, columns) => outputs.extend(columns.iter().map(computed)),
+            Relation::Aggregate(_, aggregate) => {
+                outputs.extend(aggregate.keys.iter().map(computed));
+                outputs.extend(aggregate.calls.iter().map(|(column, call)| (*column, aggregated(&call.call))));
             }
-            _ => {
-                (expr.ty.id == TypeId::POINT && self.is_whole(expr))
-                    || expr.as_column().is_some_and(|id| self.parts.contains(&id))
+            Relation::Window(_, window) => {
+                outputs.extend(window.calls.iter().map(|(column, call)| (*column, aggregated(&call.call))));
             }
+            Relation::SetOperation(_) | Relation::Recursion(_) => {
+                operator.for_each_input(&mut |input| outputs.extend(copied(input)));
+            }
+            Relation::CommonTableScan { id, .. } => {
+                for other in operators {
+                    let Relation::With(_, tables) = other else { continue };
+                    outputs.extend(
+                        tables.iter().filter(|table| table.id == *id).flat_map(|table| copied(&table.relation)),
+                    );
+                }
+            }
+            Relation::Values { columns, rows } => {
+                for row in rows {
+                    outputs.extend(columns.iter().zip(row).map(|(column, expr)| (*column, self.content(expr))));
+                }
+            }
+            Relation::Functions { calls, ordinality } => {
+                let content = calls.iter().map(|call| self.content(&call.expr)).max().unwrap_or_default();
+                let columns = operator.columns().into_iter().filter(|column| Some(*column) != *ordinality);
+                outputs.extend(columns.map(|column| (column, content)));
+            }
+            _ => {}
         }
+        outputs
     }
 
-    /// Returns true if an expression reads a block number, as in `(ctid::text::point)[0]`. Remainders cover all rows.
-    fn selects_blocks(&self, expr: &Expr) -> bool {
-        let reads_part = |expr: &Expr| expr.any(&mut |part| self.is_part(part));
-        reads_part(expr)
-            && !expr.any(&mut |expr| {
-                matches!(&expr.kind, ExprKind::Call(call) if call.function.name.ends_with("mod")) && reads_part(expr)
-            })
+    fn content(&self, expr: &Expr) -> Content {
+        let name = match &expr.kind {
+            ExprKind::Column(id) => return self.column(*id),
+            _ if algebra::addressed_row(expr).is_some() => return Content::Whole,
+            ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => Some(call.function.name),
+            _ => None,
+        };
+        // The remainders of a division cover all rows, whatever the size of the table.
+        if name.is_some_and(|name| name.ends_with("mod")) {
+            return Content::Nothing;
+        }
+        let is_in = |starts: &[&str]| name.is_some_and(|name| starts.iter().any(|start| name.starts_with(start)));
+        let through = |operand: &Expr| match self.content(operand) {
+            Content::Whole if is_in(&IDENTITY_FUNCTIONS) => Content::Nothing,
+            Content::Whole if expr.ty.id == TypeId::POINT => Content::Part,
+            Content::Whole if name.is_some() && !has_address_type(operand) && !is_in(&CONCATENATIONS) => Content::Part,
+            // A comparison of addresses, or the length of an array of them.
+            Content::Whole if matches!(expr.ty.id, TypeId::BOOL | TypeId::INT4) => Content::Nothing,
+            content => content,
+        };
+        expr.operands().into_iter().map(through).max().unwrap_or_default()
     }
 }
 
@@ -179,12 +240,20 @@ fn has_upper_bound(condition: &Expr, is_negated: bool, may_be_row: &dyn Fn(&Expr
     }
 }
 
-fn is_supplied_address(expr: &Expr) -> bool {
+fn has_address_type(expr: &Expr) -> bool {
     expr.ty.id.element().unwrap_or(expr.ty.id) == TypeId::TID
-        && matches!(expr.kind, ExprKind::Constant(_) | ExprKind::Parameter(_) | ExprKind::Convert(..))
 }
 
-/// Returns the last block of a range as DuckDB and Airbyte write it. Both bounds have offset 0 and lie at multiples of
+fn is_supplied_address(expr: &Expr) -> bool {
+    has_address_type(expr)
+        && algebra::addressed_row(expr).is_none()
+        && matches!(
+            expr.kind,
+            ExprKind::Constant(_) | ExprKind::Parameter(_) | ExprKind::Convert(..) | ExprKind::Call(_)
+        )
+}
+
+/// Returns the last block of a range as DuckDB writes it. Both bounds have offset 0 and lie at multiples of
 /// the range's length, and the upper one is inclusive.
 fn chunk_end(restrictions: &[(usize, Restriction)]) -> Option<u64> {
     let (mut lower, mut upper) = (None, None);
@@ -214,8 +283,6 @@ fn compares_only_rows(plan: &RowPlan) -> bool {
 struct RangeEnd {
     /// The first slot that the client may never read.
     slot: u64,
-    /// The slot of the upper bound, unless the bound has a form that clients compute.
-    bound_row: Option<u64>,
 }
 
 impl RangeEnd {
@@ -244,13 +311,12 @@ impl RangeEnd {
         Some(match first_block {
             // The client's previous range has ended at the same offset, which leaves a gap before this one.
             Some(first @ 1..) => RangeEnd::after(first - 1, last),
-            _ if is_inclusive && offset == MAX_HEAP_OFFSET => end,
-            _ => RangeEnd { bound_row: row_address::slot_at(address), ..end },
+            _ => end,
         })
     }
 
     fn after(block: u64, offset: u64) -> RangeEnd {
-        RangeEnd { slot: block * SLOTS_PER_BLOCK + offset, bound_row: None }
+        RangeEnd { slot: block * SLOTS_PER_BLOCK + offset }
     }
 }
 
@@ -266,7 +332,7 @@ fn lists_pages(addresses: &[Datum]) -> bool {
     offsets.into_iter().eq(1..=MAX_HEAP_OFFSET)
 }
 
-/// The check that a range ends at a row, or that no row lies beyond it.
+/// The check that no row lies beyond a range.
 struct EndCheck {
     txn: Arc<dyn Transaction>,
     stored: Arc<StoredTable>,
@@ -277,7 +343,7 @@ struct EndCheck {
 
 impl EndCheck {
     async fn run(&self) -> Result<()> {
-        if !self.hides_rows && (self.ends_at_row().await? || !self.has_rows_beyond().await?) {
+        if !self.hides_rows && !self.has_rows_beyond().await? {
             return Ok(());
         }
         Err(Error::unsupported(format!("cannot divide table \"{}\" into ranges of ctid", self.stored.table.name))
@@ -288,29 +354,11 @@ impl EndCheck {
             ))
     }
 
-    async fn ends_at_row(&self) -> Result<bool> {
-        let Some(key) = self.bound_key() else { return Ok(false) };
-        for position in self.stored.reduce(&[]) {
-            if self.first_slot(position, KeyRange::prefix(vec![key.clone()]), false).await?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Returns the key of the row from which the upper bound may come.
-    fn bound_key(&self) -> Option<Value> {
-        let [column] = *self.stored.key.as_slice() else { return None };
-        let ty = &self.stored.table.columns[column].ty;
-        let slot = self.end.bound_row.filter(|_| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8))?;
-        datums::equal_stored(&Datum::Int8(row_address::first_key(slot)), ty)
-    }
-
     async fn has_rows_beyond(&self) -> Result<bool> {
         // Negative keys have the last blocks, so both ends of each fragment count.
         for position in self.stored.reduce(&[]) {
             for reverse in [false, true] {
-                if self.first_slot(position, KeyRange::ALL, reverse).await?.is_some_and(|slot| slot >= self.end.slot) {
+                if self.first_slot(position, reverse).await?.is_some_and(|slot| slot >= self.end.slot) {
                     return Ok(true);
                 }
             }
@@ -318,10 +366,11 @@ impl EndCheck {
         Ok(false)
     }
 
-    /// Returns the slot of a fragment's first row in a range of keys. Keys of several columns share slot 0.
-    async fn first_slot(&self, position: usize, range: KeyRange, reverse: bool) -> Result<Option<u64>> {
+    /// Returns the slot of a fragment's first or last row. Keys of several columns share slot 0.
+    async fn first_slot(&self, position: usize, reverse: bool) -> Result<Option<u64>> {
         let columns = self.stored.key.clone();
-        let request = ScanRequest { columns, index: None, range, reverse, limit: Some(1), batch_size: 1 };
+        let request =
+            ScanRequest { columns, index: None, range: KeyRange::ALL, reverse, limit: Some(1), batch_size: 1 };
         let (_, batches) = self.txn.scan(&self.stored.fragment(position), request)?;
         let batches: Vec<_> = batches.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
