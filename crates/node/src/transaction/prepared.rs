@@ -346,14 +346,14 @@ async fn complete_commits(node: &Arc<NodeContext>) -> Result<()> {
     result
 }
 
-/// Only the client may end its transaction, so the growth of the groups' logs can be reported but not limited.
+/// Only the client may end its transaction, so a forgotten one is only reported.
 fn check_age(info: &PreparedTransaction) -> Result<()> {
     if clock::now() - info.prepared_at < MAX_AGE_MINUTES * 60_000_000 {
         return Ok(());
     }
     let message = format!("transaction \"{}\" has been prepared for more than {MAX_AGE_MINUTES} minutes", info.gid);
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
-        .detail("It holds locks, and keeps its replica groups from trimming their logs.")
+        .detail("It holds locks, and blocks DDL, moves and splits of its tables.")
         .hint("End it with COMMIT PREPARED or ROLLBACK PREPARED."))
 }
 

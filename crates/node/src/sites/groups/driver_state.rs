@@ -64,7 +64,7 @@ pub(super) struct DriverState {
     recent_parts: VecDeque<(Index, u64)>,
     batch_memory: Reservation,
     /// Total bytes of this epoch's batches.
-    written_bytes: u64,
+    pub(super) written_bytes: u64,
     /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
     size_samples: VecDeque<(u64, Index)>,
     commit_waiters: VecDeque<(Index, oneshot::Sender<Index>)>,
@@ -482,6 +482,19 @@ mod tests {
         assert!(state.is_batch_due(members[0]));
         state.log.handle_response(members[1], &Request::Seal, MemberResponse::Fenced);
         assert!(!members.into_iter().any(|member| state.is_batch_due(member)));
+    }
+
+    #[test]
+    fn repeated_prepare_moves_the_checkpoint() -> Result<()> {
+        let mut state = aligned_state([1, 2, 3].map(SiteId));
+        let prepare = Entry::Prepare(PreparedName::new("atoll_1")?, Arc::default());
+        for (is_prepare, checkpoint) in [(true, 0), (false, 0), (true, 2), (false, 2)] {
+            state.enqueue(is_prepare.then(|| prepare.clone()), vec![], oneshot::channel().0);
+            state.create_batch(u64::MAX)?;
+            let header = state.recent_batches.back().expect("a batch was created").1.header()?;
+            assert_eq!((header.checkpoint, header.resolved_through()), (checkpoint, checkpoint));
+        }
+        Ok(())
     }
 
     #[test]

@@ -118,7 +118,7 @@ pub(super) enum Entry {
 }
 
 /// The vote of a transaction, with the marker that it has written on the leader that cast the vote.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Ballot {
     pub(super) vote: Vote,
     pub(super) marker: CommitMarker,

@@ -67,6 +67,7 @@ mod errors;
 mod follower;
 mod footprint;
 mod handover;
+mod held;
 mod inquiry;
 mod leader;
 mod log_reader;

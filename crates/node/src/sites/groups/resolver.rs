@@ -5,6 +5,7 @@
 //! Test: `lost_commit_responses_are_resolved`.
 
 use super::commit::Resolution;
+use super::held;
 use super::inquiry::Inquiry;
 use super::leader::Leader;
 use super::supervised::SupervisedGroup;
@@ -15,7 +16,7 @@ use atoll_ports::site::FinishOutcome;
 use atoll_ports::ticks;
 use atoll_protocol::Gid;
 use atoll_protocol::parallel::{Tally, Verdict};
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(super) async fn run(group: &SupervisedGroup, leader: &Arc<Leader>) {
     if !leader.handle.driver.is_on_nodes {
         return std::future::pending().await;
     }
-    join(recover_overdue(leader), settle_outcomes(group, leader)).await;
+    join3(recover_overdue(leader), settle_outcomes(group, leader), held::run(leader)).await;
 }
 
 async fn recover_overdue(leader: &Arc<Leader>) {

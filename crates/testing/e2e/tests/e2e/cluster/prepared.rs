@@ -77,6 +77,30 @@ fn prepared_transactions_survive_loss_of_their_node() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn prepared_transactions_move_to_the_end_of_the_log() -> TestResult {
+    let mut cluster = Cluster::start_unreplicated(3);
+    let client = &mut connect(cluster.node(1));
+    run(client, "CREATE SITE g ENGINE quorum OPTIONS (members 'main, node2, node3', max_log '1MB')");
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, body text) TABLESPACE g; INSERT INTO t VALUES (0, '')");
+    run(client, "BEGIN; INSERT INTO t VALUES (1, 'x'); PREPARE TRANSACTION 'small'");
+    run(client, "BEGIN; INSERT INTO t SELECT generate_series(2, 16), repeat('x', 100000); PREPARE TRANSACTION 'parts'");
+    cluster.eventually("both are logged again twice", |client| {
+        client.query("UPDATE t SET body = repeat(md5(random()::text), 15000) WHERE id = 0")?;
+        let logs: String = (1..=3).map(|id| cluster.node(id).log_output()).collect();
+        Ok(logs.matches("logged a prepared transaction again").count() >= 4)
+    })?;
+    run(client, "COMMIT PREPARED 'small'");
+    (1..=3).for_each(|id| cluster.kill(id));
+    (2..=3).try_for_each(|id| cluster.launch(id))?;
+    cluster.eventually("the group has a leader", |client| client.query("DELETE FROM t WHERE id = 0").map(|_| true))?;
+    let client = &mut connect(cluster.node(2));
+    assert_eq!(rows(client, "SELECT id FROM t"), ["1"]);
+    run(client, "COMMIT PREPARED 'parts'");
+    assert_eq!(rows(client, "SELECT count(*), sum(length(body)) FROM t"), ["16,1500001"]);
+    Ok(())
+}
+
 /// Each client commits to its own rows in all groups, so that the crash finds the clients at different steps.
 #[test]
 fn commit_prepared_is_atomic_across_a_crash() -> TestResult {
