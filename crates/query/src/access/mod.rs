@@ -192,6 +192,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`.
     fn reset_statement_stats(&self) -> Result<()>;
+    /// Returns the ID that the cluster got when it was created.
+    fn cluster_id(&self) -> atoll_model::ClusterId;
     /// Returns the row of `atoll.cache`.
     fn cache(&self) -> Row;
     /// Implements `atoll.clear_cache()`.

@@ -1,6 +1,6 @@
 //! Converts between the names and the OIDs of objects, for `regclass`, `regtype` and the other aliases of `oid`.
 //!
-//! Invariant: [`find`] reads what [`name`] prints, except for the `regproc` of an overloaded function.
+//! Invariant: [`find`] reads what [`name`] prints, except for the `regproc` or `regoper` of an overloaded name.
 
 use super::definitions::{self, SCHEMAS};
 use super::identifiers::{self, simple_name};
@@ -8,19 +8,21 @@ use super::members::TableEntry;
 use super::reader::{Reader, type_oid, type_ref};
 use super::with_context;
 use atoll_model::{
-    Catalog, CollationRef, Error, ErrorKind, NamedObject, RelationId, RelationName, Result, SchemaId, TypeKind,
+    Catalog, CollationRef, Error, ErrorKind, NamedObject, RelationId, RelationName, Result, RoutineKind, SchemaId,
+    TypeKind,
 };
 use atoll_sql::catalog::{self, Function, TypeId};
 use atoll_sql::syntax::tree::QualifiedName;
 use atoll_sql::syntax::{build, parse_type, quote_identifier};
 use atoll_sql::types::{Collation, Datum};
+use std::collections::HashSet;
 
 const PG_CATALOG: &str = "pg_catalog";
 
 /// Reads a name or an OID as a value of `ty`.
 pub(crate) fn read(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
     match text {
-        "-" => Ok(0),
+        "-" if !matches!(ty, TypeId::REGOPER | TypeId::REGOPERATOR) => Ok(0),
         _ if text.parse::<i64>().is_ok() => Datum::parse(text, &TypeId::OID.into(), reader.settings)?.get(),
         _ => find(reader, ty, text),
     }
@@ -45,7 +47,13 @@ pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
             let found = functions(reader, &qualified_name(reader, name)?).into_iter().find(|(_, own)| *own == types);
             found.map(|(oid, _)| oid).ok_or_else(|| undefined_function(text))
         }
-        _ if ty.info().name == "regcollation" => find_collation(reader, text),
+        TypeId::REGOPER => match operators(reader, &qualified_name(reader, text)?)[..] {
+            [(oid, _)] => Ok(oid),
+            [] => Err(undefined_operator(text)),
+            _ => Err(Error::new(ErrorKind::AmbiguousFunction, format!("more than one operator named {text}"))),
+        },
+        TypeId::REGOPERATOR => find_operator(reader, text),
+        TypeId::REGCOLLATION => find_collation(reader, text),
         _ => Err(Error::unsupported(format!("input of names for type {ty} is not supported"))),
     }
 }
@@ -54,6 +62,7 @@ pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
 pub(crate) fn name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> {
     let quoted = |name: &str| quote_identifier(name).into_owned();
     match ty {
+        TypeId::REGOPER | TypeId::REGOPERATOR => operator_name(reader, ty, oid),
         _ if oid == 0 => Some("-".to_owned()),
         TypeId::REGCLASS => reader.relation_by_oid(oid).map(|name| name.to_string()),
         TypeId::REGTYPE => reader.format_type(type_ref(oid), None),
@@ -64,7 +73,7 @@ pub(crate) fn name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> 
             let types = input_types(reader.catalog, oid).into_iter().map(|ty| reader.plain_type(type_ref(ty)));
             Some(format!("{}({})", function_name(reader, oid)?, types.collect::<Vec<_>>().join(",")))
         }
-        _ if ty.info().name == "regcollation" => collation_name(reader, oid).map(|name| name.to_string()),
+        TypeId::REGCOLLATION => collation_name(reader, oid).map(|name| name.to_string()),
         _ => None,
     }
 }
@@ -212,6 +221,74 @@ pub(crate) fn function_name(reader: &Reader<'_>, oid: u32) -> Option<QualifiedNa
             Some(build::name(&format!("{}recv", catalog::function(oid.checked_add(1)?)?.name.strip_suffix("send")?)))
         }
     })
+}
+
+/// Returns the OIDs and the operand types of the operators that a name finds.
+fn operators(reader: &Reader<'_>, name: &QualifiedName) -> Vec<(u32, Vec<u32>)> {
+    let entry = |own: &&catalog::Operator| (own.oid, own.operands.iter().map(|ty| ty.oid()).collect::<Vec<_>>());
+    let mut found: Vec<(u32, Vec<u32>)> = Vec::new();
+    if name.qualifiers.last().is_none_or(|schema| schema.as_str() == PG_CATALOG) {
+        found.extend(catalog::operators_named(&name.name).iter().map(entry));
+    }
+    for name in reader.candidates(name) {
+        let installed = catalog::extension_operators_named(&name).iter().map(entry);
+        found.extend(installed.filter(|(oid, _)| reader.extension_schema(*oid) == Some(name.schema())));
+        let defined =
+            reader.routines_and_operators().filter(|own| own.kind == RoutineKind::Operator && own.name == name);
+        found.extend(defined.map(|own| (own.id.0, input_types(reader.catalog, own.id.0))));
+    }
+    let mut signatures = HashSet::new();
+    found.retain(|(_, types)| signatures.insert(types.clone()));
+    found
+}
+
+fn find_operator(reader: &Reader<'_>, text: &str) -> Result<u32> {
+    let (name, types) = identifiers::signature(text)?;
+    let operand = |ty: &str| if ty.trim().eq_ignore_ascii_case("none") { Ok(0) } else { find_type(reader, ty) };
+    let types = match types.into_iter().map(operand).collect::<Result<Vec<_>>>()?[..] {
+        [0, right] => vec![right],
+        [left, right] => vec![left, right],
+        [_] => {
+            return Err(Error::new(ErrorKind::UndefinedParameter, "missing argument")
+                .hint("Use NONE to denote the missing argument of a unary operator."));
+        }
+        _ => {
+            return Err(Error::new(ErrorKind::TooManyArguments, "too many arguments")
+                .hint("Provide two argument types for operator."));
+        }
+    };
+    let found = operators(reader, &qualified_name(reader, name)?).into_iter().find(|(_, own)| *own == types);
+    found.map(|(oid, _)| oid).ok_or_else(|| undefined_operator(text))
+}
+
+/// Prints a `regoper` or a `regoperator`. The schema is omitted if the rest identifies the operator.
+fn operator_name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> {
+    let (schema, symbol, types) = if let Some(own) = reader.catalog.routines().get(&RelationId(oid)) {
+        let schema = (own.kind == RoutineKind::Operator).then_some(own.name.schema().0)?;
+        (schema, own.name.as_str(), input_types(reader.catalog, oid))
+    } else {
+        let (schema, own) = match catalog::extension_of(oid) {
+            Some(extension) => (reader.extension_schema(oid)?.0, extension.operators().find(|own| own.oid == oid)?),
+            None => (definitions::PG_CATALOG, catalog::operators().iter().find(|own| own.oid == oid)?),
+        };
+        (schema, own.name, own.operands.iter().map(|ty| ty.oid()).collect())
+    };
+    let found = operators(reader, &build::name(symbol));
+    let name = if found.iter().any(|own| own.0 == oid) && (ty == TypeId::REGOPERATOR || found.len() == 1) {
+        symbol.to_owned()
+    } else {
+        format!("{}.{symbol}", quote_identifier(schema_name(reader.catalog, schema)?))
+    };
+    let types: Vec<String> = types.into_iter().map(|ty| reader.plain_type(type_ref(ty))).collect();
+    Some(match types.as_slice() {
+        _ if ty == TypeId::REGOPER => name,
+        [right] => format!("{name}(NONE,{right})"),
+        _ => format!("{name}({})", types.join(",")),
+    })
+}
+
+fn undefined_operator(text: &str) -> Error {
+    Error::new(ErrorKind::UndefinedFunction, format!("operator does not exist: {text}"))
 }
 
 fn undefined_function(text: &str) -> Error {

@@ -233,6 +233,10 @@ impl SessionAccess for SessionView {
         Ok(())
     }
 
+    fn cluster_id(&self) -> atoll_model::ClusterId {
+        self.shared().cluster.backups().cluster()
+    }
+
     fn cache(&self) -> Row {
         self.shared().result_cache.stats_row()
     }

@@ -47,6 +47,8 @@ pub(crate) struct Binder<'a> {
     pub policies: Vec<atoll_model::RelationId>,
     /// The collations that COLLATE clauses name.
     pub collations: Vec<crate::types::Collation>,
+    /// True if the statement calls `pg_collation_for`, which also distinguishes the collations that compare bytewise.
+    pub reports_collations: bool,
     pub system_times: system_time::SystemTimes,
     /// The tables whose `xmin` the statement reads, each with that column.
     pub versioned: Vec<Arc<Table>>,
@@ -72,6 +74,7 @@ impl<'a> Binder<'a> {
             annotations: None,
             policies: Vec::new(),
             collations: Vec::new(),
+            reports_collations: false,
             system_times: Default::default(),
             versioned: Vec::new(),
             common_tables: 0,
@@ -80,16 +83,17 @@ impl<'a> Binder<'a> {
         }
     }
 
-    /// Runs `bind` for a whole statement. Starts again whenever it turns out to need the `xmin` of another table.
+    /// Runs `bind` for a whole statement. Starts again whenever it turns out to need the `xmin` of another table,
+    /// or to report collations.
     pub fn with_row_versions<T>(
         &mut self,
         parameters: &[Option<Type>],
         bind: impl Fn(&mut Self) -> Result<T>,
     ) -> Result<T> {
         loop {
-            let known = self.versioned.len();
+            let known = (self.versioned.len(), self.reports_collations);
             let result = bind(self);
-            if self.versioned.len() == known {
+            if (self.versioned.len(), self.reports_collations) == known {
                 return result;
             }
             let versioned = std::mem::take(&mut self.versioned);
@@ -98,6 +102,7 @@ impl<'a> Binder<'a> {
                 versioned,
                 annotations,
                 nodes: self.nodes,
+                reports_collations: self.reports_collations,
                 ..Binder::new(self.schema, self.settings, parameters)
             };
         }

@@ -29,7 +29,8 @@ const OUTPUT: &[&str] = &[
     "xid8out", "xml_out", "anyarray_out", "anycompatiblearray_out", "anycompatiblemultirange_out",
     "anycompatiblerange_out", "anyenum_out", "anymultirange_out", "anyrange_out", "cstring_out", "int2vectorout",
     "oidvectorout", "pg_node_tree_out", "regcollationout", "regdictionaryout", "void_out",
-    "box_out", "circle_out", "line_out", "lseg_out", "path_out", "poly_out",
+    "box_out", "circle_out", "line_out", "lseg_out", "path_out", "poly_out", "regoperout", "regoperatorout",
+    "unknownout",
 ];
 
 #[rustfmt::skip]
@@ -42,13 +43,13 @@ const SEND: &[&str] = &[
     "vector_send", "xidsend", "xid8send", "xml_send", "cstring_send", "pg_node_tree_send", "regclasssend",
     "regcollationsend", "regconfigsend", "regdictionarysend", "regnamespacesend", "regoperatorsend", "regopersend",
     "regproceduresend", "regprocsend", "regrolesend", "regtypesend", "void_send", "record_send",
-    "box_send", "circle_send", "line_send", "lseg_send", "path_send", "poly_send",
+    "box_send", "circle_send", "line_send", "lseg_send", "path_send", "poly_send", "unknownsend",
 ];
 
 #[rustfmt::skip]
 const MODIFIER_INPUT: &[&str] = &[
     "bittypmodin", "bpchartypmodin", "numerictypmodin", "timestamptypmodin", "timestamptztypmodin", "timetypmodin",
-    "timetztypmodin", "varbittypmodin", "varchartypmodin",
+    "timetztypmodin", "varbittypmodin", "varchartypmodin", "intervaltypmodin",
 ];
 
 pub(super) fn register(registry: &mut Registry) {

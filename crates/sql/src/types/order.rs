@@ -23,7 +23,7 @@ const ONLY_NULLS: u8 = 3;
 enum Purpose {
     /// The caller only tests whether the result is `Ordering::Equal`.
     Equality,
-    /// As `Equality`, but by representation, which every type has.
+    /// Values are ordered by their representation, which every type has.
     Identity,
     Order,
 }
@@ -72,12 +72,12 @@ impl Datum {
         }
     }
 
-    /// Returns true if the fields of two records have the same representation. For example, 1.0 differs from 1.00.
+    /// Compares the fields of two records by their binary format. For example, 1.0 differs from 1.00.
     ///
     /// # Errors
     /// 42804 for records with different fields, and those of [`Record::check_limits`].
-    pub(crate) fn has_identical_fields(&self, other: &Datum) -> Result<bool> {
-        compare(self, other, Purpose::Identity).map(Ordering::is_eq)
+    pub(crate) fn compare_images(&self, other: &Datum) -> Result<Ordering> {
+        compare(self, other, Purpose::Identity)
     }
 
     /// Appends the comparison key. All integers share one form of key, and so do all floats. The keys of a date and a
@@ -183,9 +183,9 @@ fn incomparable(value: &Datum, purpose: Purpose) -> Error {
     }
 }
 
-/// Returns bytes that are equal exactly for identical values.
+/// Returns bytes that are equal exactly for identical values. Those of NULL sort last.
 fn image(value: &Datum) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = vec![u8::from(value.is_null())];
     value.encode(&mut bytes);
     bytes
 }

@@ -23,6 +23,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "acldefault" => default_list,
         "aclcontains" => contains,
         "makeaclitem" => make_item,
+        "aclitemin" => input,
+        "hash_aclitem" => hash,
         "aclexplode" => explode,
         _ => return None,
     };
@@ -92,6 +94,39 @@ fn contains(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
             && PRIVILEGES.into_iter().all(|(letter, _)| level(held, letter) >= level(wanted, letter));
     }
     Ok(found.into())
+}
+
+/// Checks an item, and returns its canonical text. The default grantor is the bootstrap superuser.
+fn input(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let text = call.argument::<&str>(0)?.trim();
+    let item = text.strip_prefix("group ").or_else(|| text.strip_prefix("user ")).unwrap_or(text);
+    let completed = format!("{item}/{}", role_name(cx, definitions::OWNER));
+    // `R` is the obsolete privilege RULE.
+    let is_known = |c: char| matches!(c, '*' | 'R') || PRIVILEGES.iter().any(|(letter, _)| *letter == c);
+    let (grantee, letters, grantor) = split(item)
+        .or_else(|| split(&completed))
+        .filter(|(_, letters, grantor)| letters.chars().all(is_known) && !grantor.is_empty())
+        .ok_or_else(|| invalid_text("aclitem", text))?;
+    let (grantee, grantor) = (role_oid(cx, grantee.trim())?, role_oid(cx, grantor.trim())?);
+    let mut ordered = String::new();
+    for (letter, _) in PRIVILEGES.into_iter().filter(|(letter, _)| letters.contains(*letter)) {
+        ordered.push(letter);
+        ordered.extend(letters.contains(&format!("{letter}*")).then_some('*'));
+    }
+    let grantee = if grantee == 0 { String::new() } else { role_name(cx, grantee) };
+    Ok(format!("{grantee}={ordered}/{}", role_name(cx, grantor)).into())
+}
+
+/// Adds the OIDs of the roles to a mask, which has the privileges in its low half and the grant options above them.
+fn hash(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (grantee, letters, grantor) = read_item(cx, call.argument(0)?)?;
+    let mut mask = 0_u32;
+    for (bit, (letter, _)) in PRIVILEGES.into_iter().enumerate() {
+        if let Some((_, after)) = letters.split_once(letter) {
+            mask |= (1 | (u32::from(after.starts_with('*')) << 16)) << bit;
+        }
+    }
+    Ok(Datum::Int4(mask.wrapping_add(grantee).wrapping_add(grantor).cast_signed()))
 }
 
 /// Like [`split`], with the OIDs of the roles.

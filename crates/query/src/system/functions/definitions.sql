@@ -30,65 +30,211 @@ BEGIN
     RETURN (SELECT ROW(seqstart, seqmin, seqmax, seqincrement, seqcycle, seqcache, seqtypid)
             FROM pg_sequence WHERE seqrelid = $1);
 END
---: pg_identify_object
+--: pg_identify_object_as_address
 DECLARE
-    kind text; namespace oid; own text; identity text; parent oid;
+    -- `pg_depend` has PostgreSQL's OID for `pg_operator`, but `pg_class` has another.
+    class text := CASE $1 WHEN 2617 THEN 'pg_operator' ELSE $1::regclass::text END;
+    kind text; names text[]; args text[] := '{}';
+    prefix text; own text; namespace oid; relation oid; method oid; types oid[];
 BEGIN
-    CASE $1::regclass::text
+    CASE class
     WHEN 'pg_class' THEN
         SELECT CASE relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence'
                    WHEN 'c' THEN 'composite type' WHEN 'i' THEN 'index' WHEN 'I' THEN 'index' ELSE 'table' END,
-               relnamespace, relname, format('%s.%I', relnamespace::regnamespace, relname)
-        INTO kind, namespace, own, identity FROM pg_class WHERE oid = $2;
+               relnamespace, relname INTO kind, namespace, own FROM pg_class WHERE oid = $2;
         IF $3 <> 0 THEN
             kind := kind || ' column';
-            identity := identity || '.'
-                || (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = $2 AND attnum = $3);
+            SELECT attname, attrelid INTO own, relation FROM pg_attribute WHERE attrelid = $2 AND attnum = $3;
         END IF;
         kind := coalesce(kind, 'relation');
     WHEN 'pg_type' THEN
         kind := 'type';
         -- Only the names of the SQL standard have no schema.
-        SELECT typnamespace, typname, CASE
-                   WHEN typnamespace = 11 AND typname !~ '^_?(bit|interval|numeric)$'
-                       AND btrim(format_type(oid, NULL), '"[]') = ltrim(typname, '_')
-                   THEN 'pg_catalog.' ELSE '' END || format_type(oid, NULL)
-        INTO namespace, own, identity FROM pg_type WHERE oid = $2;
+        SELECT CASE WHEN typnamespace = 11 AND typname !~ '^_?(bit|interval|numeric)$'
+                        AND btrim(format_type(oid, NULL), '"[]') = ltrim(typname, '_')
+                    THEN 'pg_catalog.' ELSE '' END || format_type(oid, NULL) INTO own FROM pg_type WHERE oid = $2;
     WHEN 'pg_proc' THEN
         SELECT CASE prokind WHEN 'a' THEN 'aggregate' WHEN 'p' THEN 'procedure' ELSE 'function' END, pronamespace,
-               format('%s.%I(%s)', pronamespace::regnamespace, proname,
-                      (SELECT string_agg((pg_identify_object(1247, t, 0)).identity, ',' ORDER BY n)
-                       FROM unnest(proargtypes::oid[]) WITH ORDINALITY a (t, n)))
-        INTO kind, namespace, identity FROM pg_proc WHERE oid = $2;
+               proname, proargtypes::oid[] INTO kind, namespace, own, types FROM pg_proc WHERE oid = $2;
         kind := coalesce(kind, 'routine');
+    WHEN 'pg_operator' THEN
+        kind := 'operator';
+        SELECT oprnamespace, oprname, array_remove(ARRAY[oprleft, oprright], 0::oid) INTO namespace, own, types
+        FROM pg_operator WHERE oid = $2;
+    WHEN 'pg_cast' THEN
+        kind := 'cast';
+        SELECT (pg_identify_object_as_address(1247, castsource, 0)).object_names[1], ARRAY[casttarget] INTO own, types
+        FROM pg_cast WHERE oid = $2;
     WHEN 'pg_constraint' THEN
-        SELECT CASE conrelid WHEN 0 THEN 'domain ' ELSE 'table ' END, connamespace, quote_ident(conname) || ' on '
-               || coalesce((pg_identify_object(1259, conrelid, 0)).identity, format_type(contypid, NULL))
-        INTO kind, namespace, identity FROM pg_constraint WHERE oid = $2;
+        SELECT CASE conrelid WHEN 0 THEN 'domain ' ELSE 'table ' END, nullif(conrelid, 0),
+               CASE conrelid WHEN 0 THEN format_type(contypid, NULL) ELSE conname::text END,
+               CASE conrelid WHEN 0 THEN ARRAY[conname::text] ELSE '{}' END
+        INTO kind, relation, own, args FROM pg_constraint WHERE oid = $2;
         kind := concat(kind, 'constraint');
     WHEN 'pg_attrdef' THEN
         kind := 'default value';
-        SELECT 'for ' || (pg_identify_object(1259, adrelid, adnum)).identity INTO identity
-        FROM pg_attrdef WHERE oid = $2;
-    WHEN 'pg_trigger' THEN kind := 'trigger'; SELECT tgname, tgrelid INTO own, parent FROM pg_trigger WHERE oid = $2;
-    WHEN 'pg_policy' THEN kind := 'policy'; SELECT polname, polrelid INTO own, parent FROM pg_policy WHERE oid = $2;
-    WHEN 'pg_rewrite' THEN kind := 'rule'; SELECT rulename, ev_class INTO own, parent FROM pg_rewrite WHERE oid = $2;
-    WHEN 'pg_namespace' THEN kind := 'schema'; SELECT nspname INTO own FROM pg_namespace WHERE oid = $2;
-    WHEN 'pg_extension' THEN kind := 'extension'; SELECT extname INTO own FROM pg_extension WHERE oid = $2;
-    WHEN 'pg_language' THEN kind := 'language'; SELECT lanname INTO own FROM pg_language WHERE oid = $2;
-    WHEN 'pg_database' THEN kind := 'database'; SELECT datname INTO own FROM pg_database WHERE oid = $2;
+        SELECT attname, adrelid INTO own, relation
+        FROM pg_attrdef d JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE d.oid = $2;
+    WHEN 'pg_default_acl' THEN
+        kind := 'default acl';
+        SELECT array_remove(ARRAY[pg_get_userbyid(defaclrole), nspname]::text[], NULL), ARRAY[defaclobjtype::text]
+        INTO names, args FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = defaclnamespace WHERE d.oid = $2;
+    WHEN 'pg_trigger' THEN kind := 'trigger'; SELECT tgname, tgrelid INTO own, relation FROM pg_trigger WHERE oid = $2;
+    WHEN 'pg_policy' THEN kind := 'policy'; SELECT polname, polrelid INTO own, relation FROM pg_policy WHERE oid = $2;
+    WHEN 'pg_rewrite' THEN kind := 'rule'; SELECT rulename, ev_class INTO own, relation FROM pg_rewrite WHERE oid = $2;
     WHEN 'pg_authid' THEN kind := 'role'; SELECT rolname INTO own FROM pg_roles WHERE oid = $2;
-    ELSE RAISE 'pg_identify_object is not supported for objects of %', $1::regclass USING ERRCODE = '0A000';
+    WHEN 'pg_largeobject' THEN kind := 'large object'; SELECT oid INTO own FROM pg_largeobject_metadata WHERE oid = $2;
+    ELSE
+        SELECT k, p INTO kind, prefix FROM (VALUES
+            ('pg_namespace', 'schema', 'nsp'), ('pg_extension', 'extension', 'ext'), ('pg_language', 'language', 'lan'),
+            ('pg_database', 'database', 'dat'), ('pg_tablespace', 'tablespace', 'spc'),
+            ('pg_am', 'access method', 'am'), ('pg_subscription', 'subscription', 'sub'),
+            ('pg_collation', 'collation', 'coll'), ('pg_opclass', 'operator class', 'opc'),
+            ('pg_opfamily', 'operator family', 'opf'), ('pg_ts_config', 'text search configuration', 'cfg'),
+            ('pg_ts_dict', 'text search dictionary', 'dict'), ('pg_ts_parser', 'text search parser', 'prs'),
+            ('pg_ts_template', 'text search template', 'tmpl')) v (c, k, p) WHERE c = class;
+        IF NOT FOUND THEN
+            RAISE 'identifying objects of % is not supported', class USING ERRCODE = '0A000';
+        END IF;
+        EXECUTE format('SELECT %sname, %s, %s FROM %s WHERE oid = $1', prefix,
+                       CASE WHEN class ~ '^pg_(coll|op|ts_)' THEN prefix || 'namespace' ELSE 'NULL' END,
+                       CASE WHEN class ~ '^pg_op' THEN prefix || 'method' ELSE 'NULL' END, class)
+        INTO own, namespace, method USING $2;
     END CASE;
-    IF parent IS NOT NULL THEN
-        identity := format('%I on %s', own, (pg_identify_object(1259, parent, 0)).identity);
-        own := NULL;
-    ELSIF namespace IS NULL AND identity IS NULL THEN
-        identity := quote_ident(own);
-    ELSIF identity IS NULL THEN
-        SELECT NULL, NULL INTO namespace, own;
+    IF relation IS NOT NULL THEN
+        names := (pg_identify_object_as_address(1259, relation, 0)).object_names || own;
+    ELSIF own IS NOT NULL THEN
+        names := array_remove(ARRAY[(SELECT amname::text FROM pg_am WHERE oid = method),
+            CASE namespace WHEN pg_my_temp_schema() THEN 'pg_temp'
+                ELSE (SELECT nspname::text FROM pg_namespace WHERE oid = namespace) END, own], NULL);
+        args := args || ARRAY(SELECT (pg_identify_object_as_address(1247, t, 0)).object_names[1]
+                              FROM unnest(types) WITH ORDINALITY a (t, n) ORDER BY n);
     END IF;
-    RETURN ROW(kind, namespace::regnamespace::text, quote_ident(own), identity);
+    RETURN ROW(kind, names, CASE WHEN names IS NOT NULL THEN args END);
+END
+--: pg_identify_object
+DECLARE
+    kind text; names text[]; args text[]; quoted text[]; namespace text; own text; identity text;
+BEGIN
+    SELECT * INTO kind, names, args FROM pg_identify_object_as_address($1, $2, $3);
+    IF names IS NULL THEN
+        RETURN ROW(kind, namespace, own, identity);
+    END IF;
+    quoted := ARRAY(SELECT quote_ident(part) FROM unnest(names) WITH ORDINALITY a (part, n) ORDER BY n);
+    identity := array_to_string(quoted, '.');
+    CASE kind
+    WHEN 'type' THEN
+        SELECT typnamespace::regnamespace, quote_ident(typname), names[1] INTO namespace, own, identity
+        FROM pg_type WHERE oid = $2;
+    WHEN 'function', 'aggregate', 'procedure' THEN
+        namespace := quoted[1];
+        identity := format('%s(%s)', identity, array_to_string(args, ','));
+    WHEN 'operator' THEN
+        namespace := quoted[1];
+        identity := format('%s.%s(%s%s)', namespace, names[2], CASE cardinality(args) WHEN 1 THEN 'NONE,' END,
+                           array_to_string(args, ','));
+    WHEN 'table constraint', 'trigger', 'policy', 'rule' THEN
+        namespace := CASE kind WHEN 'table constraint' THEN quoted[1] END;
+        identity := format('%s on %s.%s', quoted[3], quoted[1], quoted[2]);
+    WHEN 'domain constraint' THEN
+        SELECT connamespace::regnamespace, format('%I on %s', conname, names[1]) INTO namespace, identity
+        FROM pg_constraint WHERE oid = $2;
+    WHEN 'operator class', 'operator family' THEN
+        SELECT quoted[2], quoted[3] INTO namespace, own;
+        identity := format('%s.%s USING %s', namespace, own, quoted[1]);
+    WHEN 'default acl' THEN
+        identity := concat('for role ', quoted[1], ' in schema ' || quoted[2], ' on ', CASE args[1] WHEN 'r' THEN
+            'tables' WHEN 'S' THEN 'sequences' WHEN 'f' THEN 'functions' WHEN 'T' THEN 'types' ELSE 'schemas' END);
+    WHEN 'default value' THEN identity := 'for ' || identity;
+    WHEN 'cast' THEN identity := format('(%s AS %s)', names[1], args[1]);
+    WHEN 'large object' THEN identity := names[1];
+    ELSE
+        namespace := CASE WHEN cardinality(names) > 1 THEN quoted[1] END;
+        own := coalesce(quoted[2], quoted[1]);
+    END CASE;
+    RETURN ROW(kind, CASE namespace WHEN 'pg_temp' THEN pg_my_temp_schema()::regnamespace::text ELSE namespace END,
+               own, identity);
+END
+--: pg_get_object_address (caller's path)
+DECLARE
+    quoted pg_catalog.text[] := ARRAY(SELECT pg_catalog.quote_ident(part) FROM pg_catalog.unnest($2) part);
+    whole pg_catalog.text := pg_catalog.array_to_string(quoted, '.');
+    own pg_catalog.text := $2[pg_catalog.array_upper($2, 1)];
+    parent pg_catalog.text; kind record; class pg_catalog.oid; id pg_catalog.oid; number int := 0;
+BEGIN
+    -- A search receives the names, the arguments, the whole name, its last part, its other parts and the signature.
+    -- Its relations, casts and `=` are qualified below.
+    SELECT * INTO kind FROM (VALUES
+        ('(foreign )?table|index|sequence|(materialized )?view', 'pg_class', '[1,3]', '(,)', 'oid = $3::regclass'),
+        ('(foreign )?table column', 'pg_class', '[2,4]', '(,)', 'oid = $5::regclass'),
+        ('type', 'pg_type', '[1,1]', '(,)', 'oid = $4::regtype'),
+        ('function|aggregate|procedure', 'pg_proc', '[1,3]', '(,)', 'oid = $6::regprocedure'),
+        ('operator', 'pg_operator', '[1,3]', '[2,2]', 'oid = $6::regoperator'),
+        ('cast', 'pg_cast', '[1,1]', '[1,1]', 'castsource = $4::regtype AND casttarget = $2[1]::regtype'),
+        ('collation', 'pg_collation', '[1,3]', '(,)', 'oid = $3::regcollation'),
+        ('table constraint', 'pg_constraint', '[2,4]', '(,)', 'conrelid = $5::regclass AND conname = $4'),
+        ('domain constraint', 'pg_constraint', '[1,1]', '[1,1]', 'contypid = $4::regtype AND conname = $2[1]'),
+        ('default value', 'pg_attrdef', '[2,4]', '(,)', 'adrelid = $5::regclass
+         AND adnum = (SELECT attnum FROM pg_attribute WHERE attrelid = adrelid AND attname = $4)'),
+        ('trigger', 'pg_trigger', '[2,4]', '(,)', 'tgrelid = $5::regclass AND tgname = $4'),
+        ('policy', 'pg_policy', '[2,4]', '(,)', 'polrelid = $5::regclass AND polname = $4'),
+        ('rule', 'pg_rewrite', '[2,4]', '(,)', 'ev_class = $5::regclass AND rulename = $4'),
+        ('default acl', 'pg_default_acl', '[1,2]', '[1,1]', 'defaclrole = $1[1]::regrole
+         AND defaclnamespace = coalesce($1[2], ''-'')::regnamespace AND defaclobjtype::text = $2[1]'),
+        ('operator class', 'pg_opclass', '[2,3]', '(,)',
+         'opcname = $4 AND opcmethod = (SELECT oid FROM pg_am WHERE amname = $1[1])
+          AND CASE WHEN $1[3] IS NULL THEN true ELSE opcnamespace::regnamespace::text = $1[2] END'),
+        ('operator family', 'pg_opfamily', '[2,3]', '(,)',
+         'opfname = $4 AND opfmethod = (SELECT oid FROM pg_am WHERE amname = $1[1])
+          AND CASE WHEN $1[3] IS NULL THEN true ELSE opfnamespace::regnamespace::text = $1[2] END'),
+        ('text search configuration', 'pg_ts_config', '[1,3]', '(,)', 'oid = $3::regconfig'),
+        ('text search dictionary', 'pg_ts_dict', '[1,3]', '(,)', 'oid = $3::regdictionary'),
+        ('text search parser', 'pg_ts_parser', '[1,2]', '(,)', 'prsname = $4 AND $5 = ANY (''{"",pg_catalog}'')'),
+        ('text search template', 'pg_ts_template', '[1,2]', '(,)', 'tmplname = $4 AND $5 = ANY (''{"",pg_catalog}'')'),
+        ('schema', 'pg_namespace', '[1,1]', '(,)', 'oid = $3::regnamespace'),
+        ('role', 'pg_roles', '[1,1]', '(,)', 'rolname = $4'),
+        ('database', 'pg_database', '[1,1]', '(,)', 'datname = $4'),
+        ('extension', 'pg_extension', '[1,1]', '(,)', 'extname = $4'),
+        ('language', 'pg_language', '[1,1]', '(,)', 'lanname = $4'),
+        ('tablespace', 'pg_tablespace', '[1,1]', '(,)', 'spcname = $4'),
+        ('access method', 'pg_am', '[1,1]', '(,)', 'amname = $4'),
+        ('subscription', 'pg_subscription', '[1,1]', '(,)',
+         'subname = $4 AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_catalog)'),
+        ('large object', 'pg_largeobject_metadata', '[1,1]', '(,)', 'oid = $4::oid')
+    ) v (pattern, source, name_counts, argument_counts, search)
+    WHERE $1 OPERATOR(pg_catalog.~) pg_catalog.format('^(%s)$', pattern);
+    IF NOT FOUND THEN
+        RAISE 'unsupported object type "%"', $1 USING ERRCODE = '22023';
+    ELSIF pg_catalog.array_position(pg_catalog.array_cat($2, $3), NULL) IS NOT NULL THEN
+        RAISE 'name or argument lists may not contain nulls' USING ERRCODE = '22023';
+    ELSIF NOT (kind.name_counts::pg_catalog.int4range OPERATOR(pg_catalog.@>) pg_catalog.cardinality($2)
+        AND kind.argument_counts::pg_catalog.int4range OPERATOR(pg_catalog.@>) pg_catalog.cardinality($3)) THEN
+        RAISE 'wrong number of names or arguments for object type "%"', $1 USING ERRCODE = '22023';
+    END IF;
+    parent := pg_catalog.array_to_string(pg_catalog.trim_array(quoted, 1), '.');
+    EXECUTE pg_catalog.regexp_replace(pg_catalog.format('SELECT oid FROM %s WHERE %s', kind.source,
+        pg_catalog.replace(kind.search, '=', 'OPERATOR(pg_catalog.=)')), '::|FROM ', E'\\&pg_catalog.', 'g')
+    INTO id USING quoted, $3, whole, own, parent,
+        pg_catalog.format('%s(%s)', whole, pg_catalog.array_to_string($3, ','));
+    IF id IS NULL THEN
+        RAISE '% "%" does not exist', $1, pg_catalog.array_to_string($2, '.')
+        USING ERRCODE = CASE WHEN $1 OPERATOR(pg_catalog.=) 'database' THEN '3D000' ELSE '42704' END;
+    END IF;
+    -- Roles and large objects are searched in another relation than their class, which only superusers can read.
+    class := pg_catalog.concat('pg_catalog.',
+        pg_catalog.replace(pg_catalog.replace(kind.source, 'roles', 'authid'), '_metadata', ''))::pg_catalog.regclass;
+    IF $1 OPERATOR(pg_catalog.~) 'column' THEN
+        SELECT attnum INTO number FROM pg_catalog.pg_attribute
+        WHERE attrelid OPERATOR(pg_catalog.=) id AND attname OPERATOR(pg_catalog.=) own;
+        IF NOT FOUND THEN
+            RAISE 'column "%" of relation "%" does not exist', own, parent USING ERRCODE = '42703';
+        END IF;
+    ELSIF $1 OPERATOR(pg_catalog.<>) ALL (
+        SELECT pg_catalog.unnest(ARRAY[type, pg_catalog.replace(type, 'aggregate', 'function')])
+        FROM pg_catalog.pg_identify_object_as_address(class, id, 0)) THEN
+        RAISE '"%" is not of object type "%"', own, $1 USING ERRCODE = '42809';
+    END IF;
+    RETURN ROW(CASE WHEN $1 OPERATOR(pg_catalog.=) 'operator' THEN 2617::pg_catalog.oid ELSE class END, id, number);
 END
 
 --: pg_stat_get_activity
@@ -172,6 +318,8 @@ SELECT '{}'::int[] -- A DEFERRABLE transaction never waits.
 --: pg_isolation_test_session_is_blocked
 SELECT pg_blocking_pids($1) && $2
 
+--: hash_aclitem_extended
+SELECT CASE $2 WHEN 0 THEN hash_aclitem($1)::int8 & 4294967295 ELSE hashint4extended(hash_aclitem($1), $2) END
 --: hashenum
 SELECT hashoid(oid) FROM pg_enum WHERE enumtypid = pg_typeof($1) AND enumlabel = format('%s', $1)
 --: hashenumextended

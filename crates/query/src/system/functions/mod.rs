@@ -10,9 +10,11 @@ mod context;
 mod describe;
 mod indexes;
 mod objects;
+mod partitions;
 mod privileges;
 mod progress;
 pub mod routines;
+mod server;
 mod session;
 mod sizes;
 mod standard;
@@ -34,6 +36,8 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| sizes::lookup(name))
         .or_else(|| updatable::lookup(name))
         .or_else(|| indexes::lookup(name))
+        .or_else(|| partitions::lookup(name))
+        .or_else(|| server::lookup(name))
         .or_else(|| standard::lookup(name))
         .or_else(|| constants::lookup(name))
 }

@@ -17,7 +17,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "regclass" | "regclassin" | "regcollationin" | "regnamespacein" | "regoperatorin" | "regoperin"
         | "regprocedurein" | "regprocin" | "regrolein" | "regtypein" => input,
         "to_regclass" | "to_regcollation" | "to_regnamespace" | "to_regproc" | "to_regprocedure" | "to_regrole"
-        | "to_regtype" => find_or_null,
+        | "to_regtype" | "to_regoper" | "to_regoperator" => find_or_null,
         "format_type" => format_type,
         "oidvectortypes" => type_list,
         "pg_table_is_visible" => |cx, call| Ok(is_visible(reader(cx).relation_by_oid(call.argument(0)?))),

@@ -85,6 +85,7 @@ pub(crate) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, is_in_from: 
     let syntax = shortened.as_ref().unwrap_or(syntax);
     let standard = lenient::standard_call(b, syntax);
     let syntax = standard.as_ref().unwrap_or(syntax);
+    b.reports_collations |= syntax.name.name == "pg_collation_for";
     let ordered = if syntax.within_group { syntax.order_by.as_slice() } else { &[] };
     let written = syntax.arguments.iter().map(|argument| &argument.value).chain(ordered.iter().map(|key| &key.expr));
     let arguments = written.map(|argument| expr::bind(b, argument)).collect::<Result<_>>()?;
@@ -193,6 +194,9 @@ pub(super) fn bind_candidate(
     }
     if function.implementation == "pg_input_is_valid" {
         return type_call::input_is_valid(b, arguments, position);
+    }
+    if type_call::INPUT_FUNCTIONS.contains(&function.implementation) {
+        return type_call::input(b, function, arguments, position);
     }
     check_implemented(b, function, position)?;
     if function.arguments == [TypeId::ANYELEMENT] && !syntax.within_group && lenient::is_enabled(b) {

@@ -2,16 +2,20 @@
 //!
 //! Invariant: the name of a type is tried only if no function matches.
 
-use super::{call, set_calls};
+use super::{call, overload, set_calls};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Relation, Test};
 use crate::bind::annotations;
 use crate::bind::binder::Binder;
 use crate::bind::expressions::{constructor, reference};
 use crate::bind::typing::{coerce, domain, type_name};
-use crate::catalog::{CastContext, TypeId};
+use crate::catalog::{CastContext, Function, TypeId};
 use crate::syntax::{parse_type, tree};
-use crate::types::{Datum, Type};
-use atoll_model::{Error, Result};
+use crate::types::{Datum, NO_MODIFIER, Type};
+use atoll_model::{Error, ErrorKind, Result};
+
+/// The input functions whose declared result is a pseudo-type.
+pub(super) const INPUT_FUNCTIONS: &[&str] =
+    &["array_in", "domain_in", "enum_in", "multirange_in", "range_in", "record_in", "unknownin"];
 
 /// Binds a call that is named after a user-defined type. Takes the arguments if it returns an expression.
 pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, arguments: &mut Vec<Expr>) -> Result<Option<Expr>> {
@@ -61,6 +65,66 @@ pub(super) fn input_is_valid(b: &mut Binder<'_>, mut arguments: Vec<Expr>, posit
     let value = coerce::wrap(Conversion::NullOnError, coerce::via_text(b, operand.clone(), &ty)?, ty);
     let is_valid = reference::unless_null(operand, value.test(Test::Null).negated());
     Ok(Expr::new(ExprKind::Let(Box::new(text), Box::new(is_valid)), TypeId::BOOL, position))
+}
+
+/// Binds a call of one of the [`INPUT_FUNCTIONS`] as a conversion to the type that its arguments name.
+pub(super) fn input(
+    b: &mut Binder<'_>,
+    function: &Function,
+    mut arguments: Vec<Expr>,
+    position: tree::Position,
+) -> Result<Expr> {
+    annotations::newer_sql(b);
+    overload::convert_arguments(b, &mut arguments, &function.arguments, TypeId::TEXT, position)?;
+    let (name, text) = (function.name, arguments.remove(0));
+    let Some(type_argument) = arguments.first() else { return coerce::via_text(b, text, &TypeId::TEXT.into()) };
+    if arguments.iter().any(|argument| argument.as_constant().is_some_and(Datum::is_null)) {
+        return Ok(Expr::constant(Datum::Null, TypeId::TEXT));
+    }
+    let modifier: Option<i32> = arguments.get(1).map_or(Some(NO_MODIFIER), |own| own.as_constant()?.get().ok());
+    let (Some(mut ty), Some(modifier)) = (constant_type(b, type_argument)?, modifier) else {
+        return Err(Error::unsupported(format!("{name} is supported only with a constant type and modifier"))
+            .hint("Write the type as 'name'::regtype."));
+    };
+    // A stored definition would not follow a user-defined type that is renamed or dropped.
+    if ty.user.is_some() && b.annotations.is_some() {
+        return Err(Error::unsupported(format!("{name} is not supported for type {} here", ty.name())));
+    }
+    if modifier >= 0 {
+        if name != "array_in" || ty.user.is_some() {
+            return Err(Error::unsupported(format!("a type modifier is not supported in this call of {name}")));
+        }
+        ty = Type::with_modifier(ty.id, modifier);
+    }
+    let (kind, expected) = match name {
+        "domain_in" if ty.domain().is_none() => (ErrorKind::DatatypeMismatch, "a domain"),
+        "record_in" if ty.id != TypeId::RECORD => (ErrorKind::WrongObjectType, "composite"),
+        "enum_in" if ty.id != TypeId::ENUM => (ErrorKind::InvalidText, "an enum type"),
+        "range_in" if ty.subtype().is_none() => (ErrorKind::WrongObjectType, "a range type"),
+        "multirange_in" if ty.range().is_none() => (ErrorKind::WrongObjectType, "a multirange type"),
+        "array_in" => return coerce::via_text(b, text, &coerce::array_type(&ty, position)?),
+        _ => return coerce::via_text(b, text, &ty),
+    };
+    Err(Error::new(kind, format!("type {} is not {expected}", ty.name())))
+}
+
+/// Returns the type that a `regtype` literal names, or the built-in type with a constant OID.
+fn constant_type(b: &Binder<'_>, mut expr: &Expr) -> Result<Option<Type>> {
+    let text = loop {
+        expr = match &expr.kind {
+            ExprKind::Convert(Conversion::Relabel | Conversion::ViaText, operand) => operand.as_ref(),
+            ExprKind::Call(call) if call.function.implementation == "regtypein" => &call.arguments[0],
+            ExprKind::Constant(value) => break value.to_text(b.settings),
+            _ => return Ok(None),
+        };
+    };
+    if let Ok(oid) = text.parse::<u32>() {
+        // The types that carry user-defined values have OIDs below that of `boolean`.
+        let id = TypeId::from_oid(oid).filter(|_| oid >= TypeId::BOOL.oid());
+        return Ok(id.map(Type::from).filter(Type::is_supported));
+    }
+    let ty = parse_type(&text).and_then(|name| type_name::resolve(b.schema, &name)).map_err(Error::without_position)?;
+    Ok(Some(if ty.user.is_some() { ty } else { ty.without_modifier() }))
 }
 
 /// Returns true for the functions that read the fields of a row from a document.

@@ -28,16 +28,45 @@ const ALIASES: [(&str, &str); 24] = [
     ("WIN", "WIN1251"), ("WIN932", "SJIS"), ("WIN936", "GBK"), ("WIN949", "UHC"), ("WIN950", "BIG5"),
 ];
 
+/// What `to_ascii` makes of the bytes from 0x80, and of those from 0xC0.
+#[rustfmt::skip]
+const ASCII_FORMS: [(&str, [&[u8; 64]; 2]); 4] = [
+    ("LATIN1", [b"                                  cL Y  \"Ca  -R     'u .,      ?",
+        b"AAAAAAACEEEEIIII NOOOOOxOUUUUYTBaaaaaaaceeeeiiii nooooo/ouuuuyty"]),
+    ("LATIN2", [b"                                 A L LS \"SSTZ-ZZ a,l'ls ,sstz\"zz",
+        b"RAAAALCCCEEEEIIDDNNOOOOxRUUUUYTBraaaalccceeeeiiddnnoooo/ruuuuyt."]),
+    ("LATIN9", [b"                                  cL YS sCa  -R     Zu .z   EeY?",
+        b"AAAAAAACEEEEIIII NOOOOOxOUUUUYTBaaaaaaaceeeeiiii nooooo/ouuuuyty"]),
+    ("WIN1250", [b"  ' \"    %S<STZZ `'\"\".--  s>stzz   L A  \"CS  -RZ  ,l'u .,as L\"lz",
+        b"RAAAALCCCEEEEIIDDNNOOOOxRUUUUYTBraaaalccceeeeiiddnnoooo/ruuuuyt "]),
+];
+
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "pg_convert" (bytes: &[u8], source: &str, target: &str) => convert(bytes, source, target)?;
         "pg_convert_to" (text: &str, target: &str) => convert(text.as_bytes(), "UTF8", target)?;
         "pg_convert_from" (bytes: &[u8], source: &str) => convert_from(bytes, source)?;
         "length_in_encoding" (bytes: &[u8], name: &str) => Encoding::named(name, "encoding")?.length(bytes)? as i32;
+        "to_ascii_enc" (text: &str, id: i32) => to_ascii(text, properties(id).ok_or_else(|| undefined(id, "code"))?.0)?;
+        "to_ascii_encname" (text: &str, name: &str) =>
+            to_ascii(text, ENCODINGS[encoding_id(name).ok_or_else(|| undefined(name, "name"))?].0)?;
         "PG_char_to_encoding" (name: &str) => encoding_id(name).map_or(-1, |id| id as i32);
         "PG_encoding_to_char" (id: i32) => properties(id).map_or("", |(name, _)| name);
         "pg_encoding_max_length_sql" (id: i32) => properties(id).map(|(_, max_bytes)| max_bytes);
     }
+}
+
+fn undefined(encoding: impl std::fmt::Display, form: &str) -> Error {
+    Error::new(ErrorKind::UndefinedObject, format!("{encoding} is not a valid encoding {form}"))
+}
+
+/// As in PostgreSQL, each byte of `text` is read as a character of `encoding`, without a conversion from UTF8.
+fn to_ascii(text: &str, encoding: &str) -> Result<String> {
+    let Some((_, forms)) = ASCII_FORMS.iter().find(|(name, _)| *name == encoding) else {
+        return Err(Error::unsupported(format!("encoding conversion from {encoding} to ASCII not supported")));
+    };
+    let plain = |byte: u8| usize::from(byte).checked_sub(0x80).map_or(byte, |index| forms[index / 64][index % 64]);
+    Ok(text.bytes().map(plain).map(char::from).collect())
 }
 
 fn properties(id: i32) -> Option<(&'static str, i32)> {

@@ -7,10 +7,13 @@ use super::marker::{MARKER, wrap};
 use super::operators;
 use crate::algebra::{ColumnId, CommonTableId, Expr, ExprKind, FunctionCall, Relation};
 use crate::bind::binder::Binder;
+use crate::bind::typing::coerce;
 use crate::catalog::TypeId;
 use crate::stack::grow;
+use crate::syntax::quote_identifier;
+use crate::syntax::tree::Position;
 use crate::types::{Collation, Type};
-use atoll_model::{Error, Result};
+use atoll_model::{CollationRef, Error, Result};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -23,14 +26,17 @@ pub(super) struct Deriver<'b, 'a> {
     operand: Derived,
     /// The collation of all parameters, within the steps of an aggregate.
     step_parameters: Option<Derived>,
-    /// The default collation of the database, unless it compares bytewise.
+    /// The default collation of the database, unless it compares bytewise and the statement reports no collation.
     default: Option<Collation>,
 }
 
 impl<'b, 'a> Deriver<'b, 'a> {
     pub(super) fn new(b: &'b mut Binder<'a>) -> Self {
         let (common_tables, columns, operand) = Default::default();
-        let default = b.schema.default_collation();
+        let default = b
+            .schema
+            .default_collation()
+            .or_else(|| b.reports_collations.then_some("default").and_then(Collation::named));
         Deriver { b, common_tables, columns, operand, step_parameters: None, default }
     }
 
@@ -126,6 +132,14 @@ impl<'b, 'a> Deriver<'b, 'a> {
                 }
                 Ok(derived)
             }
+            ExprKind::Call(call)
+                if call.function.implementation == "pg_collation_for" && call.arguments[0].ty.id.info().collatable =>
+            {
+                let mut value = call.arguments.swap_remove(0);
+                let derived = self.expr(&mut value)?;
+                expr.kind = ExprKind::Let(value.into(), self.name(derived.determined())?.into());
+                Ok(derived)
+            }
             ExprKind::Call(call) if call.function.implementation == MARKER => {
                 let index = call.arguments[1].as_constant().map_or(Ok(0), |index| index.get::<i32>())?;
                 *expr = call.arguments.swap_remove(0);
@@ -166,6 +180,19 @@ impl<'b, 'a> Deriver<'b, 'a> {
                 let mut operands = Vec::new();
                 expr.for_each_operand_mut(&mut |operand| operands.push(operand));
                 Derived::combine(&self.each(operands)?)
+            }
+        }
+    }
+
+    /// Returns the name of a collation. The session qualifies a user-defined one that its path does not find.
+    fn name(&mut self, collation: Option<&Collation>) -> Result<Expr> {
+        match collation.map(|own| &own.reference) {
+            None => Ok(Expr::constant(None::<&str>, TypeId::TEXT)),
+            Some(CollationRef::BuiltIn(name)) => Ok(Expr::constant(quote_identifier(name).into_owned(), TypeId::TEXT)),
+            Some(CollationRef::Defined(id)) => {
+                let oid = Expr::constant(id.0, TypeId::OID);
+                let named = coerce::explicitly(self.b, oid, &TypeId::REGCOLLATION.into(), Position::default())?;
+                coerce::via_text(self.b, named, &TypeId::TEXT.into())
             }
         }
     }

@@ -148,8 +148,13 @@ impl Derived {
 
     /// Returns the collation of a string or an array of strings, unless it is the default or indeterminate.
     pub(super) fn declared(&self) -> Option<&Collation> {
+        self.determined().filter(|own| !own.is_default())
+    }
+
+    /// Returns the collation of a string or an array of strings, unless it is indeterminate.
+    pub(super) fn determined(&self) -> Option<&Collation> {
         match self.0.get(&FieldPath::new())? {
-            Derivation::Implicit(own) | Derivation::Explicit(own) => Some(own).filter(|own| !own.is_default()),
+            Derivation::Implicit(own) | Derivation::Explicit(own) => Some(own),
             Derivation::Indeterminate => None,
         }
     }

@@ -50,7 +50,11 @@ pub(crate) fn check_default(schema: &dyn Schema, name: &QualifiedName, ty: TypeI
 
 /// Binds `operand COLLATE name`.
 pub(crate) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) -> Result<Expr> {
-    let collation = resolve(b.schema, name, operand.ty.id)?;
+    let mut collation = resolve(b.schema, name, operand.ty.id)?;
+    if b.reports_collations && collation == Collation::bytewise() {
+        // `resolve` can replace `POSIX` with `C`.
+        collation = Collation::named(&name.name).unwrap_or(collation);
+    }
     if collation.locale.is_none() && !is_used(b) {
         return Ok(operand);
     }
@@ -67,11 +71,13 @@ pub(crate) fn assign(b: &mut Binder<'_>, mut operand: Expr, collation: Collation
     wrap(&mut operand, MARKER, vec![Expr::constant(index as i32, TypeId::INT4)]).map(|()| operand)
 }
 
-/// Returns true if the statement so far names an ICU collation, or if the database, a column or a variable has one.
+/// Returns true if the statement so far reports collations or names an ICU collation, or if the database, a column or a
+/// variable has one.
 fn is_used(b: &Binder<'_>) -> bool {
     let mut columns = b.accesses.iter().flat_map(|access| &access.table.columns);
     let is_icu = |collation: &Option<Collation>| collation.as_ref().is_some_and(|own| own.locale.is_some());
     !b.collations.is_empty()
+        || b.reports_collations
         || b.schema.default_collation().is_some()
         || b.schema.variables().is_some_and(|variables| variables.collations().iter().any(is_icu))
         || b.variables.iter().flat_map(|variable| &variable.ty.row).any(|row| !row.collations.is_empty())
