@@ -26,10 +26,21 @@ pub(crate) struct ObjectNames {
 impl ObjectNames {
     /// Returns the names, if one of the columns needs them.
     pub(crate) fn for_columns(columns: &[Column], definitions: &Arc<Definitions>, identity: &Identity) -> Option<Self> {
-        columns.iter().any(Column::holds_object_ids).then(|| ObjectNames {
+        columns.iter().any(Column::holds_object_ids).then(|| ObjectNames::new(definitions, identity))
+    }
+
+    pub(crate) fn new(definitions: &Arc<Definitions>, identity: &Identity) -> Self {
+        ObjectNames {
             definitions: definitions.visible_part(identity).unwrap_or_else(|| definitions.clone()),
             path: SearchPath::new(definitions.catalog(), identity),
-        })
+        }
+    }
+
+    /// Reads the name of an object, or an array of names.
+    pub(crate) fn parse(&self, text: &str, ty: &Type) -> Result<Datum> {
+        let text_type = ty.id.element().map_or(TypeId::TEXT, |_| TypeId::TEXT_ARRAY);
+        let names = Datum::parse(text, &text_type.into(), &datums::STORED_FORM)?;
+        self.resolve(&names, ty, |reader, alias, name| lookup::read(reader, alias, name.get()?))
     }
 
     /// Replaces a value, or each element of an array, with the object whose ID `find` returns for it.
@@ -140,9 +151,6 @@ impl TypeCodec for NameCodec {
     }
 
     fn to_stored(&self, text: &str, ty: &SqlType, _: &Zone) -> Result<Value> {
-        let names = Datum::parse(text, &self.text_type(), &datums::STORED_FORM)?;
-        let ids =
-            self.names.resolve(&names, &self.ty, |reader, alias, name| lookup::read(reader, alias, name.get()?))?;
-        datums::to_stored(&ids, ty)
+        datums::to_stored(&self.names.parse(text, &self.ty)?, ty)
     }
 }

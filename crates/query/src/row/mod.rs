@@ -48,6 +48,7 @@ mod point_formula;
 mod point_plan;
 mod query;
 mod reach;
+mod read_back;
 mod recheck;
 mod recursions;
 mod repeated_scans;

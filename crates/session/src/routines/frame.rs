@@ -136,11 +136,11 @@ impl<'a> Frame<'a> {
             session.nesting.trackers.rollback_to(&*self.cx.txn, savepoint);
             session.pending_settings.lock().restore(pending_settings);
             self.cx.txn.set_lock_timeout(lock_timeout);
-            session.routine_cursors.lock().close_since(index);
+            session.cursors.lock().close_since(index);
             Box::pin(session.advisory.rollback_to_savepoint(index)).await;
         }
         self.cx.txn.release(savepoint);
-        session.routine_cursors.lock().release_savepoints(index);
+        session.cursors.lock().release_savepoints(index);
         session.advisory.release_savepoints(index);
         self.set_view(SessionView::clone(&view));
     }

@@ -57,7 +57,7 @@ pub(super) async fn call(cx: &StatementContext, name: &str, arguments: &[Datum])
 }
 
 fn with_descriptors<T>(cx: &StatementContext, action: impl FnOnce(&mut Descriptors) -> T) -> T {
-    action(&mut cx.view.session.routine_cursors.lock().descriptors)
+    action(&mut cx.view.session.cursors.lock().descriptors)
 }
 
 fn invalid(message: String) -> Error {

@@ -228,7 +228,7 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
                 .get(name)
                 .map(|_| Output::lines(&Settings::display_name(name), cx.view.setting(name)));
         }
-        S::CloseCursor(Some(name)) => cx.view.session.routine_cursors.lock().close(name)?,
+        S::CloseCursor(Some(name)) => cx.view.session.cursors.lock().close(name)?,
         S::Analyze(arguments) => {
             let (shared, session, identity) = (&cx.shared, &cx.view.session, cx.identity());
             let analyzer = crate::commands::analyze::Analyzer { shared, session, identity, catalog: cx.txn.catalog() };

@@ -60,9 +60,9 @@ pub(super) async fn run(
             return Ok(Some(make_cancellable(cursors.fetch(cursor, *direction, &block.identity().zone).await?, block)));
         }
         Statement::Move { direction, cursor } => return cursors.skip(cursor, *direction).await.map(Some),
-        Statement::CloseCursor(Some(name)) => cursors.close(name).map(|()| "CLOSE CURSOR")?,
+        Statement::CloseCursor(Some(name)) => cursors.lock().close(name).map(|()| "CLOSE CURSOR")?,
         Statement::CloseCursor(None) => {
-            cursors.close_all();
+            cursors.lock().close_all();
             "CLOSE CURSOR ALL"
         }
         // Connection pools send this whenever a connection is returned.
@@ -101,7 +101,7 @@ async fn control_transaction(
 ) -> Result<&'static str> {
     use TransactionControl as Control;
     if matches!(control, Control::Commit { .. }) {
-        cursors.close_without_hold();
+        cursors.lock().close_without_hold();
     }
     // A cursor can outlive these statements, but the data that it sees cannot.
     if matches!(control, Control::Commit { .. } | Control::RollbackTo(_)) && !block.current.is_failed() {
@@ -146,11 +146,12 @@ async fn control_transaction(
             block.current.release(name)?;
             let remaining = block.current.savepoints();
             block.state.advisory.release_savepoints(remaining);
-            cursors.release_savepoints(remaining);
+            cursors.lock().release_savepoints(remaining);
             Ok("RELEASE")
         }
         Control::RollbackTo(name) => {
-            cursors.close_since(block.rollback_to(name).await?);
+            let index = block.rollback_to(name).await?;
+            cursors.lock().close_since(index);
             Ok("ROLLBACK")
         }
         Control::Prepare(gid) => Box::pin(prepare_transaction(block, cursors, gid)).await,
@@ -176,10 +177,10 @@ async fn prepare_transaction(block: &mut TransactionBlock, cursors: &mut Cursors
     if block.current.is_failed() {
         return end_transaction(block, cursors, false).await.map(|_| "ROLLBACK");
     }
-    if cursors.has_new_with_hold() {
+    if cursors.lock().has_new_with_hold() {
         return Err(Error::unsupported("cannot PREPARE a transaction that has created a cursor WITH HOLD"));
     }
-    cursors.close_without_hold();
+    cursors.lock().close_without_hold();
     block.prepare(gid).await?;
     // As in PostgreSQL, the session keeps the transaction's settings.
     end_transaction(block, cursors, true).await.map(|_| "PREPARE TRANSACTION")
@@ -209,7 +210,7 @@ async fn discard(block: &mut TransactionBlock, cursors: &mut Cursors, target: Di
             block.state.mailbox.unlisten(None);
             block.state.statements.lock().clear();
             block.state.discard_sequences();
-            cursors.close_all();
+            cursors.lock().close_all();
             discard_temporary(block).await.map(|()| "DISCARD ALL")
         }
         DiscardTarget::Sequences => {

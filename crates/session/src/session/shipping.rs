@@ -43,7 +43,7 @@ pub(super) fn is_candidate(block: &TransactionBlock, bound: &Bound) -> bool {
 pub(super) fn has_local_state(state: &SessionState) -> bool {
     state.temporary.get().is_some()
         || state.random.is_seeded()
-        || !state.routine_cursors.lock().is_empty()
+        || !state.cursors.lock().is_empty()
         || !state.nesting.trackers.is_empty()
         || state.sequences.lock().by_sequence.len() > MAX_SEQUENCES
 }

@@ -144,7 +144,7 @@ impl SessionAccess for SessionView {
     }
 
     fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum> {
-        let (row, catalog) = (self.session.current_row(cursor)?, self.txn.catalog());
+        let (row, catalog) = (self.session.cursor(cursor)?.current_row()?, self.txn.catalog());
         current_row::address(cursor, row, Some(table), catalog.relation_name(table).map_or("", |name| name.as_str()))
     }
 

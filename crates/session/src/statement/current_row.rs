@@ -5,9 +5,7 @@
 use atoll_model::{Error, RelationId, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::types::Datum;
-use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// The row on which a cursor is positioned.
 #[derive(Clone)]
@@ -15,24 +13,6 @@ pub(crate) struct CurrentRow {
     pub(crate) tracker: Option<Arc<RowTracker>>,
     /// The index of the result row in the tracker.
     pub(crate) index: usize,
-}
-
-/// The current row of a declared cursor, or the reason why statements cannot refer to it.
-pub(crate) type SharedRow = Mutex<Result<Option<CurrentRow>>>;
-
-/// The current rows of the declared cursors, by name. An entry ends with its cursor.
-#[derive(Default)]
-pub(crate) struct DeclaredRows(HashMap<String, Weak<SharedRow>>);
-
-impl DeclaredRows {
-    pub(super) fn get(&self, cursor: &str) -> Option<Arc<SharedRow>> {
-        self.0.get(cursor).and_then(Weak::upgrade)
-    }
-
-    pub(crate) fn add(&mut self, cursor: &str, row: &Arc<SharedRow>) {
-        self.0.retain(|_, other| other.strong_count() > 0);
-        self.0.insert(cursor.to_owned(), Arc::downgrade(row));
-    }
 }
 
 /// Returns the `ctid` of the row of a table behind a cursor's `row`, or NULL if it is deleted.

@@ -1,12 +1,12 @@
 //! The part of a session that its running statements can read and change.
 //!
-//! Invariant: the state holds no result stream. A stream refers to the state, so that would be a reference cycle.
+//! Invariant: only declared cursors hold result streams. A stream refers to the state, so the session closes its
+//! cursors when it ends.
 
 use super::advisory::AdvisoryLocks;
-use super::current_row::{CurrentRow, DeclaredRows};
+use super::cursors::{Cursor, OpenCursors};
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
-use super::routine_cursors::RoutineCursors;
 use super::routines::RoutineCache;
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
@@ -47,8 +47,7 @@ pub(crate) struct SessionState {
     pub(crate) statements: Mutex<NamedStatements>,
     pub(crate) pending_settings: Mutex<PendingSettings>,
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
-    pub(crate) routine_cursors: Mutex<RoutineCursors>,
-    pub(crate) declared_rows: Mutex<DeclaredRows>,
+    pub(crate) cursors: Mutex<OpenCursors>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The notices that have not been sent to the client yet.
@@ -78,8 +77,7 @@ impl SessionState {
             statements: Mutex::default(),
             pending_settings: Mutex::default(),
             routine_cache: Arc::default(),
-            routine_cursors: Mutex::default(),
-            declared_rows: Mutex::default(),
+            cursors: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
             notices: Mutex::new(notices),
             sequences: Mutex::default(),
@@ -151,12 +149,8 @@ impl SessionState {
         *self.sequences.lock() = SequenceValues::default();
     }
 
-    /// Returns the row of a cursor that DECLARE or a routine has opened, if it is positioned on one.
-    pub(crate) fn current_row(&self, cursor: &str) -> Result<Option<CurrentRow>> {
-        let declared = self.declared_rows.lock().get(cursor);
-        match declared {
-            Some(row) => row.lock().clone(),
-            None => Ok(self.routine_cursors.lock().get(cursor)?.current_row()),
-        }
+    /// Lends an open cursor, without keeping the others locked.
+    pub(crate) fn cursor(&self, name: &str) -> Result<tokio::sync::OwnedMutexGuard<Cursor>> {
+        self.cursors.lock().get(name)
     }
 }

@@ -5,7 +5,8 @@
 use super::interpreter::{Interpreter, null_error, within_statement};
 use crate::routines::convert::Typed;
 use crate::routines::statements::{self, Names, Output, Source};
-use crate::statement::routine_cursors::RoutineCursor;
+use crate::statement::cursors::Cursor;
+use crate::statement::routine_rows::RoutineRows;
 use crate::statement::routines::PlanSlot;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::RowTracker;
@@ -164,8 +165,8 @@ pub(super) async fn open(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<(
     if name.is_none() {
         check_writable(i, open.variable)?;
     }
-    let cursor = RoutineCursor::new(columns, rows, tracker, open.no_scroll, view.savepoints);
-    let name = view.session.routine_cursors.lock().open(name, cursor)?;
+    let cursor = Cursor::Routine(RoutineRows::new(columns, rows, tracker, open.no_scroll));
+    let name = view.session.cursors.lock().open(name, cursor, None, view.savepoints)?;
     i.variables[open.variable].value = name.into();
     Ok(())
 }
@@ -177,16 +178,19 @@ pub(super) async fn fetch(i: &mut Interpreter<'_>, fetch: &Fetch) -> Result<()> 
             direction(i.integer(count, "relative or absolute cursor position is null").await?)
         }
     };
-    let (columns, mut rows) = {
-        let mut cursors = i.frame.cx.view.session.routine_cursors.lock();
-        let cursor = cursors.get(opened_name(i, fetch.variable)?)?;
-        (cursor.columns.clone(), cursor.fetch(direction)?)
-    };
-    i.row_count = rows.len() as u64;
-    i.set_found(!rows.is_empty());
-    i.assign_row(&fetch.targets, Typed::row(&columns, rows.pop().unwrap_or_default())?).await
+    let mut cursor = i.frame.cx.view.session.cursor(opened_name(i, fetch.variable)?)?;
+    if fetch.targets.is_empty() {
+        i.row_count = Box::pin(cursor.skip(direction)).await?;
+        i.set_found(i.row_count > 0);
+        return Ok(());
+    }
+    let (columns, row) = Box::pin(cursor.fetch_row(direction)).await?;
+    drop(cursor);
+    i.row_count = u64::from(row.is_some());
+    i.set_found(row.is_some());
+    i.assign_row(&fetch.targets, Typed::row(&columns, row.unwrap_or_default())?).await
 }
 
 pub(super) fn close(i: &Interpreter<'_>, variable: VariableId) -> Result<()> {
-    i.frame.cx.view.session.routine_cursors.lock().close(opened_name(i, variable)?)
+    i.frame.cx.view.session.cursors.lock().close(opened_name(i, variable)?)
 }

@@ -18,7 +18,7 @@ fn table_id(i: &Interpreter<'_>, name: &QualifiedName) -> Option<RelationId> {
 pub(super) fn locate(i: &mut Interpreter<'_>, current: &CurrentOf) -> Result<()> {
     let row = match i.loop_rows.iter().rfind(|(cursor, _)| *cursor == current.cursor) {
         Some((_, row)) => Some(row.clone()),
-        None => i.frame.cx.view.session.current_row(opened_name(i, current.cursor)?)?,
+        None => i.frame.cx.view.session.cursor(opened_name(i, current.cursor)?)?.current_row()?,
     };
     let cursor = &i.body.program.variables[current.cursor].name;
     let found = address(cursor, row, table_id(i, &current.table), &current.table.name)?;

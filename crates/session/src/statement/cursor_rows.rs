@@ -1,4 +1,4 @@
-//! The rows of a cursor, and its position among them.
+//! The rows of a declared cursor, and its position among them.
 //!
 //! Invariants:
 //! - Rows are numbered from 1. Position 0 is before the first row, and the position after the last row is reached only
@@ -18,9 +18,9 @@ const MAX_BYTES: usize = 256 << 20;
 /// Size up to which a cursor that was not declared SCROLL keeps the rows behind it.
 const DEFAULT_KEPT_BYTES: usize = 4 << 20;
 
-pub(super) struct CursorRows {
+pub(crate) struct CursorRows {
     /// SCROLL or NO SCROLL, if the declaration has one.
-    pub(super) scroll: Option<bool>,
+    scroll: Option<bool>,
     /// Consecutive batches, each with the number of its first row.
     window: VecDeque<(usize, RecordBatch)>,
     window_bytes: usize,
@@ -42,7 +42,7 @@ struct Covered {
 }
 
 impl CursorRows {
-    pub(super) fn new(query: BatchStream, scroll: Option<bool>) -> Self {
+    pub(crate) fn new(query: BatchStream, scroll: Option<bool>) -> Self {
         CursorRows {
             scroll,
             window: VecDeque::new(),
@@ -82,7 +82,7 @@ impl CursorRows {
     }
 
     /// Reads all remaining rows into memory.
-    pub(super) async fn materialize(&mut self) -> Result<()> {
+    pub(crate) async fn materialize(&mut self) -> Result<()> {
         while self.read().await? {
             if self.window_bytes > MAX_BYTES {
                 let message = "cannot run another statement while a cursor has too many unfetched rows";
