@@ -34,8 +34,7 @@ pub fn functions() -> &'static [Function] {
 }
 
 /// Returns the functions of PostgreSQL, of its extensions and of Atoll.
-#[cfg(test)]
-pub(crate) fn all_functions() -> impl Iterator<Item = &'static Function> {
+pub fn all_functions() -> impl Iterator<Item = &'static Function> {
     FUNCTIONS.iter().chain(ATOLL_FUNCTIONS.iter())
 }
 

@@ -1,5 +1,5 @@
 -- The built-in functions that are defined in SQL or PL/pgSQL. A definition starts with `--:` and the keys of its
--- functions, from the column `implementation` of `sql/data/functions.tsv`.
+-- functions, from the column `implementation` of the lists in `sql/data`.
 --
 -- Invariant: a body runs with the caller's privileges, and with the search path `pg_catalog`. If its keys are followed
 -- by `(caller's path)`, it must qualify its own names instead.
@@ -399,6 +399,176 @@ SELECT atoll.xml_element(pg_catalog.current_database(), pg_catalog.concat(E'\n',
 FROM pg_catalog.pg_namespace
 WHERE nspname OPERATOR(pg_catalog.!~) '^(pg_|information_schema$|atoll$)'
     AND pg_catalog.has_schema_privilege(oid, 'USAGE')
+--: xml_cursor_rows (caller's path)
+DECLARE
+    fetched record;
+BEGIN
+    FOR step IN 1..GREATEST(pg_catalog.abs($2), 1) LOOP
+        FETCH RELATIVE pg_catalog.sign($2)::pg_catalog.int4 FROM $1 INTO fetched;
+        EXIT WHEN NOT FOUND;
+        RETURN NEXT atoll.xml_table(ARRAY[fetched], NULL, $3, true, CASE WHEN $4 THEN $5 END);
+    END LOOP;
+END
+--: cursor_to_xml (caller's path)
+SELECT CASE WHEN $4 THEN COALESCE(pg_catalog.xmlagg(part), atoll.xml_table('{}'::pg_catalog.int4[], NULL, $3, $4, $5))
+       ELSE atoll.xml_element('table', pg_catalog.concat(E'\n', pg_catalog.xmlagg(part)), $5) END
+FROM atoll.xml_cursor_rows($1, $2, $3, $4, $5) part
+
+--: xsd_type_name
+SELECT coalesce(
+    CASE t.oid WHEN 16 THEN 'BOOLEAN' WHEN 20 THEN 'BIGINT' WHEN 21 THEN 'SMALLINT' WHEN 23 THEN 'INTEGER'
+        WHEN 142 THEN 'XML' WHEN 700 THEN 'REAL' WHEN 701 THEN 'DOUBLE' WHEN 1042 THEN 'CHAR' WHEN 1043 THEN 'VARCHAR'
+        WHEN 1082 THEN 'DATE' WHEN 1083 THEN 'TIME' WHEN 1114 THEN 'TIMESTAMP' WHEN 1184 THEN 'TIMESTAMP_WTZ'
+        WHEN 1266 THEN 'TIME_WTZ' WHEN 1700 THEN 'NUMERIC' END
+    || CASE WHEN $2 < 0 THEN '' WHEN typname = 'numeric' THEN format('_%s_%s', ($2 - 4) >> 16, ($2 - 4) & 65535)
+        WHEN typcategory = 'S' THEN '_' || $2 - 4 ELSE '_' || $2 END,
+    concat_ws('.', CASE typtype WHEN 'd' THEN 'Domain' ELSE 'UDT' END,
+        atoll.xml_name(current_database()), atoll.xml_name(nspname), atoll.xml_name(typname)))
+FROM pg_type t JOIN pg_namespace n ON n.oid = typnamespace WHERE t.oid = $1
+--: xsd_document
+DECLARE
+    -- The arguments are the types of all columns, the definitions that follow theirs, and the target namespace.
+    types oid[] := ARRAY(SELECT t FROM unnest($1) WITH ORDINALITY u (t, n) GROUP BY t ORDER BY min(n));
+    result text := E'<xsd:schema\n    xmlns:xsd="http://www.w3.org/2001/XMLSchema"';
+    done int := 0; base oid; modifier int; type_name text; restriction text;
+    day constant text := E'\\p{Nd}{4}-\\p{Nd}{2}-\\p{Nd}{2}';
+    clock constant text := E'\\p{Nd}{2}:\\p{Nd}{2}:\\p{Nd}{2}(.\\p{Nd}+)?';
+    zone constant text := E'(\\+|-)\\p{Nd}{2}:\\p{Nd}{2}';
+    pattern constant text := E'%s">\n    <xsd:pattern value="%s"/>\n  ';
+    bounds constant text := E'%s">\n    <xsd:maxInclusive value="%s"/>\n    <xsd:minInclusive value="%s"/>\n  ';
+BEGIN
+    IF $3 <> '' THEN
+        result := result || format(E'\n    targetNamespace="%s"\n    elementFormDefault="qualified"',
+                                   replace(replace(replace($3, '&', '&amp;'), '<', '&lt;'), '"', '&quot;'));
+    END IF;
+    result := result || E'>\n\n';
+    WHILE done < cardinality(types) LOOP
+        done := done + 1;
+        base := types[done];
+        type_name := atoll.xsd_type_name(base, -1);
+        restriction := '  <xsd:restriction base="xsd:' || CASE type_name
+            WHEN 'BOOLEAN' THEN 'boolean">' WHEN 'REAL' THEN 'float">' WHEN 'DOUBLE' THEN 'double">'
+            WHEN 'SMALLINT' THEN format(bounds, 'short', 32767, -32768)
+            WHEN 'INTEGER' THEN format(bounds, 'int', 2147483647, -2147483648)
+            WHEN 'BIGINT' THEN format(bounds, 'long', 9223372036854775807, -9223372036854775808)
+            WHEN 'DATE' THEN format(pattern, 'date', day)
+            WHEN 'TIME' THEN format(pattern, 'time', clock)
+            WHEN 'TIME_WTZ' THEN format(pattern, 'time', clock || zone)
+            WHEN 'TIMESTAMP' THEN format(pattern, 'dateTime', day || 'T' || clock)
+            WHEN 'TIMESTAMP_WTZ' THEN format(pattern, 'dateTime', day || 'T' || clock || zone)
+            ELSE CASE WHEN type_name IN ('CHAR', 'VARCHAR') OR base = 'text'::regtype THEN E'string">\n  '
+                WHEN base = 'bytea'::regtype THEN E'base64Binary">\n  ' END
+        END || E'</xsd:restriction>\n';
+        WHILE (SELECT typtype = 'd' FROM pg_type WHERE oid = base) LOOP
+            SELECT typbasetype, typtypmod INTO base, modifier FROM pg_type WHERE oid = base;
+            restriction := format(E'  <xsd:restriction base="%s"/>\n', atoll.xsd_type_name(base, modifier));
+        END LOOP;
+        IF base <> ALL (types) THEN
+            types := types || base;
+        END IF;
+        result := result || CASE type_name
+            WHEN 'XML' THEN E'<xsd:complexType mixed="true">\n  <xsd:sequence>\n    <xsd:any name="element" '
+                || E'minOccurs="0" maxOccurs="unbounded" processContents="skip"/>\n'
+                || E'  </xsd:sequence>\n</xsd:complexType>\n\n'
+            ELSE format(E'<xsd:simpleType name="%s">\n%s</xsd:simpleType>\n\n', type_name, restriction) END;
+    END LOOP;
+    RETURN (result || $2 || '</xsd:schema>')::xml;
+END
+--: xsd_complex_type
+SELECT format(E'<xsd:complexType name="%s">\n  <xsd:%s>\n%s  </xsd:%2$s>\n</xsd:complexType>\n\n', $1, $2, $3)
+    -- The fourth argument, if not NULL, names the root element that has this type.
+    || coalesce('<xsd:element name="' || $4 || '" type="' || $1 || E'"/>\n\n', '')
+--: xsd_table
+DECLARE
+    -- The arguments are the names and types of the columns, the table or 0, and the last three of `table_to_xml`.
+    root text; suffix text; content text;
+BEGIN
+    SELECT atoll.xml_name(relname),
+        concat_ws('.', '', atoll.xml_name(current_database()), atoll.xml_name(nspname), atoll.xml_name(relname))
+    INTO root, suffix FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = $3;
+    SELECT string_agg(format(E'    <xsd:element name="%s" type="%s" %s></xsd:element>\n', atoll.xml_name(c),
+        atoll.xsd_type_name(t, -1), CASE WHEN $4 THEN 'nillable="true"' ELSE 'minOccurs="0"' END), '' ORDER BY n)
+    INTO content FROM unnest($1, $2) WITH ORDINALITY u (c, t, n);
+    content := atoll.xsd_complex_type(concat('RowType', suffix), 'sequence', content,
+                                      CASE WHEN $5 THEN coalesce(root, 'row') END);
+    IF NOT $5 THEN
+        content := content || atoll.xsd_complex_type(concat('TableType', suffix), 'sequence',
+            format(E'    <xsd:element name="row" type="RowType%s" minOccurs="0" maxOccurs="unbounded"/>\n', suffix),
+            coalesce(root, 'table'));
+    END IF;
+    RETURN atoll.xsd_document($2, content, $6);
+END
+--: table_to_xmlschema
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = $1 AND relkind NOT IN ('i', 'I', 'c')) THEN
+        RAISE 'cannot open relation "%"', $1 USING ERRCODE = '42809';
+    END IF;
+    RETURN (SELECT atoll.xsd_table(coalesce(array_agg(attname::text ORDER BY attnum), '{}'),
+                                   coalesce(array_agg(atttypid ORDER BY attnum), '{}'), $1, $2, $3, $4)
+            FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped);
+END
+--: query_to_xmlschema (caller's path)
+DECLARE
+    fields record;
+BEGIN
+    EXECUTE pg_catalog.format(E'SELECT * FROM (%s\n) q LIMIT 0', pg_catalog.rtrim($1, E'; \t\r\n')) INTO fields;
+    RETURN atoll.xsd_table(atoll.field_names(fields), atoll.field_types(fields), 0, $2, $3, $4);
+END
+--: cursor_to_xmlschema
+DECLARE
+    fields record;
+BEGIN
+    FETCH RELATIVE 0 FROM $1 INTO fields;
+    RETURN atoll.xsd_table(atoll.field_names(fields), atoll.field_types(fields), 0, $2, $3, $4);
+END
+--: schema_to_xmlschema
+DECLARE
+    namespace oid := quote_ident($1)::regnamespace;
+    path text := atoll.xml_name(current_database()) || '.' || atoll.xml_name($1);
+    relations oid[]; content text;
+BEGIN
+    IF NOT has_schema_privilege(namespace, 'USAGE') THEN
+        RAISE 'permission denied for schema %', $1 USING ERRCODE = '42501';
+    END IF;
+    SELECT array_agg(oid ORDER BY relname), string_agg(format(
+        CASE WHEN $3 THEN E'    <xsd:element name="%s" type="RowType.%s.%1$s" minOccurs="0" maxOccurs="unbounded"/>\n'
+        ELSE E'    <xsd:element name="%s" type="TableType.%s.%1$s"/>\n' END,
+        atoll.xml_name(relname), path), '' ORDER BY relname)
+    INTO relations, content
+    FROM pg_class WHERE relnamespace = namespace AND relkind IN ('r', 'm', 'v') AND has_table_privilege(oid, 'SELECT');
+    RETURN atoll.xsd_document(
+        ARRAY(SELECT atttypid FROM unnest(relations) WITH ORDINALITY u (r, n) JOIN pg_attribute ON attrelid = r
+              WHERE attnum > 0 AND NOT attisdropped ORDER BY n, attnum),
+        atoll.xsd_complex_type('SchemaType.' || path, CASE WHEN $3 THEN 'sequence' ELSE 'all' END, content,
+                               atoll.xml_name($1)), $4);
+END
+--: database_to_xmlschema
+DECLARE
+    root text := atoll.xml_name(current_database());
+    namespaces oid[]; content text;
+BEGIN
+    SELECT array_agg(oid), string_agg(format(E'    <xsd:element name="%s" type="SchemaType.%s.%1$s"/>\n',
+                                             atoll.xml_name(nspname), root), '' ORDER BY nspname)
+    INTO namespaces, content
+    FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|atoll$)' AND has_schema_privilege(oid, 'USAGE');
+    RETURN atoll.xsd_document(
+        ARRAY(SELECT atttypid FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+              WHERE relnamespace = ANY (namespaces) AND relkind IN ('r', 'm', 'v')
+                  AND has_table_privilege(c.oid, 'SELECT') AND attnum > 0 AND NOT attisdropped ORDER BY c.oid, attnum),
+        atoll.xsd_complex_type('CatalogType.' || root, 'all', content, root), $3);
+END
+--: table_to_xml_and_xmlschema (caller's path)
+SELECT atoll.xml_with_schema(pg_catalog.table_to_xml($1, $2, $3, $4),
+                             pg_catalog.table_to_xmlschema($1, $2, $3, $4), $3, $4)
+--: query_to_xml_and_xmlschema (caller's path)
+SELECT atoll.xml_with_schema(pg_catalog.query_to_xml($1, $2, $3, $4),
+                             pg_catalog.query_to_xmlschema($1, $2, $3, $4), $3, $4)
+--: schema_to_xml_and_xmlschema (caller's path)
+SELECT atoll.xml_with_schema(pg_catalog.schema_to_xml($1, $2, $3, $4),
+                             pg_catalog.schema_to_xmlschema($1, $2, $3, $4), false, $4)
+--: database_to_xml_and_xmlschema (caller's path)
+SELECT atoll.xml_with_schema(pg_catalog.database_to_xml($1, $2, $3),
+                             pg_catalog.database_to_xmlschema($1, $2, $3), false, $3)
 --: xml_is_well_formed
 SELECT CASE lower(current_setting('xmloption')) WHEN 'content' THEN pg_input_is_valid($1, 'xml')
        ELSE xml_is_well_formed_document($1) END

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 static DEFINITIONS: LazyLock<HashMap<u32, Arc<Routine>>> = LazyLock::new(|| {
     let sources: HashMap<_, _> = sources().collect();
     let define = |function: &Function| Some((function.oid, sources.get(function.implementation)?.define(function)));
-    catalog::functions().iter().filter_map(define).collect()
+    catalog::all_functions().filter_map(define).collect()
 });
 
 #[derive(Clone, Copy)]
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn each_definition_is_the_only_code_of_a_function_that_is_called_by_name() {
         for (key, _) in sources() {
-            let function = catalog::functions().iter().find(|function| function.implementation == key);
+            let function = catalog::all_functions().find(|function| function.implementation == key);
             assert!(function.is_some_and(|function| atoll_sql::functions::lookup(function).is_none()), "{key}");
         }
         assert!(!catalog::operators().iter().any(|operator| is_routine(operator.function)));

@@ -12,7 +12,7 @@ use super::registry::{Registry, scalar_functions};
 use super::string::build::append;
 use super::{Accumulator, Call};
 use crate::catalog::TypeId;
-use crate::types::{Array, Datum, is_xml_document};
+use crate::types::{Array, Datum, Field, Record, is_xml_document};
 use atoll_model::{Error, Result};
 use tree::escape;
 
@@ -29,6 +29,11 @@ pub(super) fn register(registry: &mut Registry) {
             element(&escape_name(name)?, content, Some(namespace))?;
         "xpath" | "xpath(text,xml)" | "xpath_exists" | "xpath_exists(text,xml)" | "xmlexists" () => xpath::run(call)?;
         "xml_table" () => table(call)?;
+        "xml_name" (name: &str) => escape_name(name)?;
+        "xml_with_schema" (data: &str, schema: &str, is_forest: bool, namespace: &str) =>
+            with_schema(data, schema, is_forest, namespace)?;
+        "field_names" (row: &Record) => describe(row, TypeId::TEXT, |field| field.name.as_str().into());
+        "field_types" (row: &Record) => describe(row, TypeId::OID, |field| Datum::Oid(field.ty.oid()));
     }
     registry.aggregate(&["xmlagg(xml)"], || Box::new(Concatenation::default()));
 }
@@ -91,6 +96,26 @@ fn element(name: &str, content: &str, namespace: Option<&str>) -> Result<String>
     };
     [content, "</", name, ">\n"].into_iter().try_for_each(|part| append(&mut out, part))?;
     Ok(out)
+}
+
+/// Puts a schema before a forest, or into the root element of other data.
+fn with_schema(data: &str, schema: &str, is_forest: bool, namespace: &str) -> Result<String> {
+    let location = match namespace {
+        "" => " xsi:noNamespaceSchemaLocation=\"#\">\n\n".to_owned(),
+        own => format!(" xsi:schemaLocation=\"{} #\">\n\n", escape(own)?.replace('"', "&quot;")),
+    };
+    let parts = match data.split_once('>').filter(|_| !is_forest) {
+        Some((tag, content)) => vec![tag, location.as_str(), schema, content],
+        None => vec![schema, "\n\n", data],
+    };
+    let mut out = String::new();
+    parts.into_iter().try_for_each(|part| append(&mut out, part))?;
+    Ok(out)
+}
+
+/// Returns a property of each field of a row.
+fn describe(row: &Record, ty: TypeId, property: fn(&Field) -> Datum) -> Array {
+    Array::from_elements(ty, row.row_type().fields.iter().map(property).collect())
 }
 
 /// The arguments are the rows, the table's name if any, and the last three arguments of `query_to_xml`.
