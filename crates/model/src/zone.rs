@@ -3,7 +3,7 @@
 //! Invariant: input such as `today` is rejected unless [`Zone::at`] has supplied the current time.
 
 use crate::Result;
-use crate::datetime::{DateStyle, IntervalStyle, Settings, TimeZone, TimestampTz};
+use crate::datetime::{DateStyle, IntervalStyle, Settings, TimeZone, TimestampTz, XmlInput};
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
@@ -19,12 +19,14 @@ pub struct OutputFormats {
     pub extra_float_digits: Option<i8>,
     /// The position of `IntervalStyle` in [`OutputFormats::INTERVAL_STYLES`].
     pub interval_style: u8,
+    /// True if `xmloption` is `document`.
+    pub xml_documents: bool,
 }
 
 impl OutputFormats {
     /// PostgreSQL's defaults.
     pub const DEFAULT: OutputFormats =
-        OutputFormats { escape_bytea: false, extra_float_digits: None, interval_style: 0 };
+        OutputFormats { escape_bytea: false, extra_float_digits: None, interval_style: 0, xml_documents: false };
     /// The values of `IntervalStyle`.
     pub const INTERVAL_STYLES: [&str; 4] = ["postgres", "postgres_verbose", "sql_standard", "iso_8601"];
 
@@ -35,6 +37,7 @@ impl OutputFormats {
             escape_bytea: setting("bytea_output") == "escape",
             extra_float_digits: setting("extra_float_digits").parse::<i8>().ok().filter(|digits| *digits <= 0),
             interval_style: style.unwrap_or(0) as u8,
+            xml_documents: setting("xmloption") == "document",
         }
     }
 }
@@ -140,6 +143,7 @@ impl Settings {
         self.interval_style = IntervalStyle::ALL.get(usize::from(formats.interval_style)).copied().unwrap_or_default();
         self.extra_float_digits = formats.extra_float_digits.map_or(1, i32::from);
         self.escape_bytea = formats.escape_bytea;
+        self.xml_input = if formats.xml_documents { XmlInput::Document } else { XmlInput::Content };
     }
 }
 

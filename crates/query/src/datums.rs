@@ -8,6 +8,7 @@ mod printed;
 pub(crate) use printed::{check_binary_format, from_stored_as};
 pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable, result_column};
 
+use atoll_model::datetime::XmlInput;
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, TypeRef, UNCONSTRAINED_SCALE, Value, text};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{
@@ -26,7 +27,7 @@ pub const MAX_PRECISION: u8 = 38;
 
 /// The settings with which stored text is written and read.
 pub(crate) static STORED_FORM: LazyLock<Settings> =
-    LazyLock::new(|| Settings { stored_form: true, ..Settings::default() });
+    LazyLock::new(|| Settings { stored_form: true, xml_input: XmlInput::Unchecked, ..Settings::default() });
 
 /// Returns the binder's form of a type.
 pub fn type_of(ty: &SqlType) -> Result<Type> {

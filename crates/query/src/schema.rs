@@ -25,6 +25,7 @@ use crate::names::{self, SearchPath};
 use crate::partition_keys::PartitionKeys;
 use crate::system::{self, functions};
 use crate::user_types;
+use atoll_model::datetime::XmlInput;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationName, Result, Table, Tag, View};
 use atoll_sql::algebra;
 use atoll_sql::bind::{Context, Extensions, Schema, TableOid};
@@ -53,7 +54,8 @@ pub(crate) struct Caller<'a> {
 }
 
 /// The literals of stored definitions are read in UTC and with the default date order.
-pub static DEFINITION_SETTINGS: LazyLock<Settings> = LazyLock::new(Settings::default);
+pub static DEFINITION_SETTINGS: LazyLock<Settings> =
+    LazyLock::new(|| Settings { xml_input: XmlInput::Unchecked, ..Settings::default() });
 
 /// Where the rows of a table come from.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ pub mod zone;
 
 pub use date::Date;
 pub use interval::Interval;
-pub use settings::Settings;
+pub use settings::{Settings, XmlInput};
 pub use style::{DateFormat, DateOrder, DateStyle, IntervalStyle};
 pub use time::{Time, TimeTz};
 pub use timestamp::{Timestamp, TimestampTz};

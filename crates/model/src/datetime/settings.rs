@@ -6,6 +6,17 @@ use super::time::{Time, TimeTz};
 use super::{DateStyle, IntervalStyle, TimeZone, TimestampTz};
 use crate::Result;
 
+/// The text that the type `xml` accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum XmlInput {
+    /// Well-formed content.
+    Content,
+    /// A well-formed document.
+    Document,
+    /// Any text. This is for existing values, which an earlier release may have accepted under laxer rules.
+    Unchecked,
+}
+
 /// The settings and the transaction time of a session. The defaults are PostgreSQL's, with the time zone UTC.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -19,6 +30,8 @@ pub struct Settings {
     pub extra_float_digits: i32,
     /// True if `bytea_output` is `escape`.
     pub escape_bytea: bool,
+    /// `xmloption`
+    pub xml_input: XmlInput,
     /// True for the text in which tables store values. It stays valid when ALTER TYPE renames a label or adds a field.
     pub stored_form: bool,
     /// True for parameters and loaded data. They may use spellings that PostgreSQL rejects, such as `Mar. 4, 2020`,
@@ -38,6 +51,7 @@ impl Default for Settings {
             interval_style: IntervalStyle::default(),
             extra_float_digits: 1,
             escape_bytea: false,
+            xml_input: XmlInput::Content,
             stored_form: false,
             lenient: false,
             now: TimestampTz::from_unix_micros(0),

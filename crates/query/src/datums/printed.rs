@@ -3,6 +3,7 @@
 //! Invariant: stored text does not depend on the session, and stays readable after any change of its type.
 
 use super::{STORED_FORM, array_element, carrier, from_stored, is_oid, stored_type, to_stored};
+use atoll_model::datetime::XmlInput;
 use atoll_model::{Column, Error, Result, SqlType, Value, Zone, text};
 use atoll_ports::session::{ResultColumn, TypeCodec};
 use atoll_sql::algebra::OutputColumn;
@@ -99,7 +100,8 @@ impl TypeCodec for Codec {
     }
 
     fn write_binary(&self, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
-        let value = Datum::parse(text, &self.format_type(), &Settings::with_zone(zone))?;
+        let settings = Settings { xml_input: XmlInput::Unchecked, ..Settings::with_zone(zone) };
+        let value = Datum::parse(text, &self.format_type(), &settings)?;
         check_binary_format(&value).map(|()| value.encode_as(&self.0, out))
     }
 
@@ -127,5 +129,20 @@ pub fn result_column(column: &OutputColumn) -> ResultColumn {
             ResultColumn { codec: codec(ty), ..ResultColumn::new(name, SqlType::Text) }
         }
         None => ResultColumn { codec: codec(ty), ..ResultColumn::new(name, carrier(ty)) },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_xml_of_an_earlier_release_is_readable_but_not_valid_input() -> Result<()> {
+        let (text, ty, mut bytes) = ("<!DOCTYPE a><a/><b/>", Type::from(TypeId::XML), Vec::new());
+        assert_eq!(from_stored_as(Value::Text(text.into()), &SqlType::Text, &ty)?, Datum::from(text));
+        column_codec(&ty).write_binary(text, &Zone::UTC, &mut bytes)?;
+        assert_eq!(Datum::decode(&bytes, &ty, &Settings::default())?, Datum::from(text));
+        assert!(column_codec(&ty).to_stored(text, &SqlType::Text, &Zone::UTC).is_err());
+        Ok(())
     }
 }

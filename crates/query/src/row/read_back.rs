@@ -5,10 +5,10 @@
 use super::plan::RowPlan;
 use crate::object_names::ObjectNames;
 use crate::{datums, rows};
-use atoll_model::datetime::DateFormat;
+use atoll_model::datetime::{DateFormat, XmlInput};
 use atoll_model::{Error, Result, SqlType};
 use atoll_sql::catalog::{Category, TypeId};
-use atoll_sql::types::{Array, Datum, Type};
+use atoll_sql::types::{Array, Datum, Settings, Type};
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray, RecordBatch};
 use datafusion::arrow::datatypes::DataType;
 
@@ -41,8 +41,7 @@ impl RowPlan {
         if *array.data_type() != DataType::Utf8 && !datums::is_oid(ty) {
             return datums::from_array(array, carrier);
         }
-        let texts =
-            if carrier.is_jsonb() { rows::jsonb_texts(array)? } else { rows::cast_to_sql_type(array, &SqlType::Text)? };
+        let texts = rows::cast_to_sql_type(array, &SqlType::Text)?;
         let parse = |text: &str| self.parse_result(text, ty.base());
         texts.as_string::<i32>().iter().map(|text| text.map_or(Ok(Datum::Null), parse)).collect()
     }
@@ -61,6 +60,6 @@ impl RowPlan {
         if ty.reference().holds_object_ids() {
             return ObjectNames::new(&self.definitions, &self.identity).parse(text, ty);
         }
-        Datum::parse(text, ty, &self.settings)
+        Datum::parse(text, ty, &Settings { xml_input: XmlInput::Unchecked, ..self.settings.clone() })
     }
 }

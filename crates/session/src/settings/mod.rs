@@ -214,7 +214,10 @@ impl Settings {
                     role => role.into(),
                 };
             }
-            if matches!(name, "TimeZone" | "DateStyle" | "IntervalStyle" | "bytea_output" | "extra_float_digits") {
+            if matches!(
+                name,
+                "TimeZone" | "DateStyle" | "IntervalStyle" | "bytea_output" | "extra_float_digits" | "xmloption"
+            ) {
                 // Stored values have already been validated.
                 let zone = atoll_model::Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
                 let formats = atoll_model::OutputFormats::from_settings(|name| self.values[name].as_str());

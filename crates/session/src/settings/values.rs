@@ -49,6 +49,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
     let allowed: &'static [&'static str] = match name {
         "IntervalStyle" => &atoll_model::OutputFormats::INTERVAL_STYLES,
         "bytea_output" => &["escape", "hex"],
+        "xmloption" => &["content", "document"],
         "session_replication_role" => &["origin", "replica", "local"],
         "atoll.distribute" => &["auto", "on", "off", "shuffle"],
         "atoll.executor" => &["auto", "rows"],

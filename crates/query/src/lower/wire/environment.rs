@@ -45,8 +45,8 @@ impl WireEnvironment {
             extra_float_digits: self.extra_float_digits,
             escape_bytea: self.escape_bytea,
             stored_form: self.stored_form,
-            lenient: false,
             now: TimestampTz::from_micros(self.transaction_time)?,
+            ..Settings::default()
         })
     }
 

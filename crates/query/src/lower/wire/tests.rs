@@ -63,9 +63,8 @@ fn is_sent(expr: Expr) -> Result<bool> {
         interval_style: IntervalStyle::Iso8601,
         extra_float_digits: -3,
         escape_bytea: true,
-        stored_form: false,
-        lenient: false,
         now: TimestampTz::from_unix_micros(1 << 50),
+        ..Settings::default()
     };
     let canceller = Arc::new(Canceller::default());
     let interrupt = Interrupt::new(canceller.clone(), Duration::ZERO);

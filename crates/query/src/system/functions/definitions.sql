@@ -348,13 +348,6 @@ BEGIN
     RETURN result;
 END
 
---: xmlcomment
-BEGIN
-    IF $1 ~ '--|-$' THEN
-        RAISE 'invalid XML comment' USING ERRCODE = '2200S';
-    END IF;
-    RETURN ('<!--' || $1 || '-->')::xml;
-END
 --: query_to_xml (caller's path)
 DECLARE
     result pg_catalog.xml;
@@ -570,9 +563,6 @@ SELECT atoll.xml_with_schema(pg_catalog.schema_to_xml($1, $2, $3, $4),
 SELECT atoll.xml_with_schema(pg_catalog.database_to_xml($1, $2, $3),
                              pg_catalog.database_to_xmlschema($1, $2, $3), false, $3)
 --: xml_is_well_formed
-SELECT CASE lower(current_setting('xmloption')) WHEN 'content' THEN pg_input_is_valid($1, 'xml')
-       ELSE xml_is_well_formed_document($1) END
---: xml_is_well_formed_content
 SELECT pg_input_is_valid($1, 'xml')
 
 --: enum_larger tidlarger xid8_larger

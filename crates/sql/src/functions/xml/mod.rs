@@ -12,7 +12,7 @@ use super::registry::{Registry, scalar_functions};
 use super::string::build::append;
 use super::{Accumulator, Call};
 use crate::catalog::TypeId;
-use crate::types::{Array, Datum, Field, Record, is_xml_document};
+use crate::types::{Array, Datum, Field, Record, is_xml_content, is_xml_document};
 use atoll_model::{Error, Result};
 use tree::escape;
 
@@ -24,6 +24,8 @@ pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "xmltotext" (text: &str) => text;
         "xml_is_well_formed_document" (text: &str) => is_xml_document(text);
+        "xml_is_well_formed_content" (text: &str) => is_xml_content(text);
+        "xmlcomment" (text: &str) => comment(text)?;
         "xmlconcat2" () => concatenate(call)?;
         "xml_element" (name: &str, content: &str, namespace: &str) =>
             element(&escape_name(name)?, content, Some(namespace))?;
@@ -64,6 +66,15 @@ impl Accumulator for Concatenation {
     fn finish(&self, _call: &Call<'_>) -> Result<Datum> {
         Ok(self.declaration.as_ref().map(|declaration| format!("{declaration}{}", self.content)).into())
     }
+}
+
+fn comment(text: &str) -> Result<String> {
+    if text.contains("--") || text.ends_with('-') {
+        return Err(Error::with_sqlstate("2200S", "invalid XML comment"));
+    }
+    let mut out = String::new();
+    ["<!--", text, "-->"].into_iter().try_for_each(|part| append(&mut out, part))?;
+    Ok(out)
 }
 
 fn concatenate(call: &Call<'_>) -> Result<Datum> {

@@ -61,6 +61,18 @@ fn malformed() -> Error {
     Error::with_sqlstate("2200M", "could not parse XML document")
 }
 
+/// Checks the characters of a URI reference. Brackets belong to an IPv6 host or to the fragment.
+fn is_uri(text: &str) -> bool {
+    let has_only = |part: &str, marks: &str| part.chars().all(|c| c.is_ascii_alphanumeric() || marks.contains(c));
+    let is_scheme = |part: &str| part.starts_with(char::is_alphabetic) && has_only(part, "+-.");
+    let is_escape = |part: &str| part.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
+    [address, fragment].into_iter().all(|part| has_only(part, "-._~:/?[]@!$&'()*+,;=%"))
+        && (!address.contains(['[', ']']) || address.contains("//[") || address.contains("@["))
+        && address.split_once(':').is_none_or(|(start, _)| start.contains(['/', '?']) || is_scheme(start))
+        && text.split('%').skip(1).all(is_escape)
+}
+
 /// Removes and returns the text before `end`, and skips `end`.
 fn until<'a>(rest: &mut &'a str, end: &str) -> Result<&'a str> {
     let (before, after) = rest.split_once(end).ok_or_else(malformed)?;
@@ -154,6 +166,9 @@ impl<'a> Tree<'a> {
             *rest = after.trim_ascii_start();
             if let ("xmlns", prefix) = name.split_once(':').unwrap_or((name, "")) {
                 self.check_limits(parent)?;
+                if !is_uri(&value) {
+                    return Err(malformed().detail("A namespace is not a valid URI."));
+                }
                 self.declarations += 1;
                 self.nodes[element].declarations.push((prefix, value.into()));
             } else {

@@ -55,7 +55,9 @@ impl Datum {
             id if Extended::reads(id) => Extended::decode(bytes, id)?,
             TypeId::JSONPATH => Datum::JsonPath(JsonPath::decode(bytes)?),
             TypeId::RECORD => Datum::Record(stack::grow(|| composite::decode_record(bytes, ty, settings))?),
-            TypeId::ENUM | TypeId::XML => Datum::parse(Datum::validate_utf8(bytes)?, ty, settings)?,
+            // This also reads existing values. A client's value becomes text, and is checked when that is parsed.
+            TypeId::XML => Datum::from(Datum::validate_utf8(bytes)?),
+            TypeId::ENUM => Datum::parse(Datum::validate_utf8(bytes)?, ty, settings)?,
             id if id.has_ranges() => range::decode(bytes, ty, settings)?,
             TypeId::VOID => Reader::new(bytes).finish().map(|()| Datum::Void)?,
             _ => {

@@ -63,7 +63,7 @@ impl Datum {
             TypeId::JSONB => Datum::Jsonb(Jsonb::parse(text)?),
             TypeId::JSONPATH => Datum::JsonPath(JsonPath::parse(text)?),
             TypeId::RECORD => Datum::Record(stack::grow(|| record::parse(text, ty, settings))?),
-            TypeId::XML => Datum::from(xml::validate(text)?),
+            TypeId::XML => Datum::from(xml::validate(text, settings.xml_input)?),
             TypeId::VOID => Datum::Void,
             id if Extended::reads(id) => Extended::parse(text, id)?,
             TypeId::ENUM => Datum::Enum(EnumValue::parse(text, ty, settings)?),
