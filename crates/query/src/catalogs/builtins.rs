@@ -33,7 +33,7 @@ pub(super) fn tables() -> Vec<Declaration> {
     };
     let classes = declare! { pg_opclass(_) for class in CLASSES.iter() =>
         oid: oid = class.oid, opcmethod: oid = method_oid(class.method), opcname: name = &class.name,
-        opcnamespace: oid = def::PG_CATALOG, opcowner: oid = def::OWNER, opcfamily: oid = 0,
+        opcnamespace: oid = def::PG_CATALOG, opcowner: oid = def::OWNER, opcfamily: oid = class.family(),
         opcintype: oid = class.input.oid(), opcdefault: bool = class.is_default, opckeytype: oid = 0,
     };
     let tablespaces = declare! { pg_tablespace(cx) for (name, oid) in tablespaces(cx) =>

@@ -27,6 +27,7 @@ mod lookup;
 mod maps;
 mod moves;
 mod nodes;
+mod operator_families;
 mod operators;
 mod progress;
 mod relations;
@@ -120,6 +121,9 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, unsupported::tables(unsupported::LATER_DEFINITIONS)),
         (PG_CATALOG, vec![sessions::ssl()]),
         (PG_CATALOG, unsupported::tables(unsupported::AFTER_SSL)),
+        (PG_CATALOG, text::search_components()),
+        (PG_CATALOG, operator_families::tables()),
+        (PG_CATALOG, unsupported::tables(unsupported::CONVERSIONS)),
         (PG_CATALOG, vec![large_objects::metadata()]),
         (PG_CATALOG, unsupported::tables(unsupported::OTHER_DEFINITIONS)),
         (INFORMATION_SCHEMA, information_schema::tables()),
@@ -139,8 +143,12 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, statistics::tables()),
         (PG_CATALOG, vec![text::extension_versions()]),
         (PG_CATALOG, unsupported::tables(unsupported::SERVER_STATE)),
+        (PG_CATALOG, vec![statistics::stored_columns()]),
+        (PG_CATALOG, unsupported::tables(unsupported::EXTENDED_STATISTICS)),
         (INFORMATION_SCHEMA, information_schema::secondary_tables()),
         (INFORMATION_SCHEMA, unsupported::tables(unsupported::STANDARD_VIEWS)),
+        (INFORMATION_SCHEMA, information_schema::conformance()),
+        (INFORMATION_SCHEMA, unsupported::tables(unsupported::LATER_STANDARD_VIEWS)),
         (PG_CATALOG, subscriptions::states()),
         (ATOLL, subscriptions::atoll_views()),
         (PG_CATALOG, progress::tables()),

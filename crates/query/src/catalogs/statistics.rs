@@ -7,7 +7,7 @@ use super::class::table_size;
 use super::declare::{declare, list};
 use super::table::{Context, Declaration, async_table, o, optional_float, t, time};
 use crate::rows::number;
-use crate::system::definitions::is_embedded;
+use crate::system::definitions::{attnum, is_embedded};
 use crate::system::members::TableEntry;
 use atoll_model::{Privileges, Row, Securable, Table, Value};
 use atoll_ports::counters::{CounterReport, Counts, Event, Subject};
@@ -88,8 +88,23 @@ pub(super) fn columns() -> Declaration {
     }
 }
 
+/// Returns `pg_statistic`. A width of 0 is unknown, and a slot of kind 0 is unused.
+pub(super) fn stored_columns() -> Declaration {
+    declare! { pg_statistic(cx) for column in column_estimates(cx) =>
+        starelid: oid = column.table.id.0, staattnum: int2 = column.number,
+        stainherit: bool = TableEntry::of(cx.catalog, column.table).is_partitioned(),
+        stanullfrac: float4 = column.null_share, stawidth: int4 = 0, stadistinct: float4 = column.distinct,
+        stakind1: int2 = 0, stakind2: int2 = 0, stakind3: int2 = 0, stakind4: int2 = 0, stakind5: int2 = 0,
+        staop1: oid = 0, staop2: oid = 0, staop3: oid = 0, staop4: oid = 0, staop5: oid = 0,
+        stacoll1: oid = 0, stacoll2: oid = 0, stacoll3: oid = 0, stacoll4: oid = 0, stacoll5: oid = 0,
+        stanumbers1: _float4, stanumbers2: _float4, stanumbers3: _float4, stanumbers4: _float4, stanumbers5: _float4,
+        stavalues1: _text, stavalues2: _text, stavalues3: _text, stavalues4: _text, stavalues5: _text,
+    }
+}
+
 struct ColumnEstimate<'a> {
     table: &'a Table,
+    number: Option<i16>,
     name: &'a str,
     null_share: f32,
     distinct: f32,
@@ -106,7 +121,8 @@ fn column_estimates<'a>(cx: &Context<'a>) -> Vec<ColumnEstimate<'a>> {
             if security.privileges_of(cx.user, Securable::Column(table.id, column.id)).contains(Privileges::SELECT)
                 && let Some((null_share, distinct)) = statistics.summarize(position)
             {
-                estimates.push(ColumnEstimate { table, name: &column.name, null_share, distinct });
+                let number = attnum(table, column.id);
+                estimates.push(ColumnEstimate { table, number, name: &column.name, null_share, distinct });
             }
         }
     }

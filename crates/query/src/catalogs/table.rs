@@ -10,7 +10,7 @@ use crate::access::SessionAccess;
 use crate::datums;
 use crate::system::lookup::{self, regproc};
 use crate::system::{Reader, acl, definitions};
-use atoll_model::{Catalog, Error, RelationId, RelationName, Result, Row, Securable, SqlType, Value, Zone};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, RelationName, Result, Row, Securable, SqlType, Value, Zone};
 use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, type_named};
@@ -155,8 +155,12 @@ impl SystemTable {
     /// Generates the rows, each with a value for every column.
     ///
     /// # Errors
-    /// Those of converting a value to its column's type.
+    /// 42501 if the role may not read the table, and those of converting a value to its column's type.
     pub async fn rows(&self, cx: &Context<'_>) -> Result<Vec<Vec<Datum>>> {
+        let name = self.definition.name.as_str();
+        if !acl::may_read_system_table(cx.catalog, cx.user, name) {
+            return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for table {name}")));
+        }
         let rows = match self.rows {
             RowGenerator::Columns(generate) => {
                 let mut rows = Rows::new(&self.definition.columns, cx.read);

@@ -3,15 +3,13 @@
 //! Invariant: the members of extensions and the built-in objects have OIDs below 16384, so `pg_dump` skips them.
 
 use super::declare::declare;
-use super::table::{Context, Declaration, b, o, t, table};
-use crate::system::definitions as def;
+use super::table::{Context, Declaration, b, o, optional_text, t, table};
+use crate::system::definitions::{self as def, DEFAULT_PARSER, SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE};
 use atoll_model::{RelationId, RelationName, Row, Value};
 use atoll_sql::catalog;
+use atoll_sql::functions::token_dictionaries;
 use atoll_sql::types::{Collation, Language};
-
-const DEFAULT_PARSER: u32 = 3722;
-const SIMPLE_TEMPLATE: u32 = 3727;
-const SNOWBALL_TEMPLATE: u32 = 13_150;
+use std::iter::once;
 
 pub(super) fn tables() -> Vec<Declaration> {
     vec![
@@ -45,6 +43,25 @@ pub(super) fn tables() -> Vec<Declaration> {
     ]
 }
 
+/// Returns the tables that describe the parts of the text search configurations.
+pub(super) fn search_components() -> Vec<Declaration> {
+    let parsers = declare! { pg_ts_parser(_) for oid in once(DEFAULT_PARSER) =>
+        oid: oid = oid, prsname: name = "default", prsnamespace: oid = def::PG_CATALOG,
+        prsstart: regproc = "prsd_start", prstoken: regproc = "prsd_nexttoken", prsend: regproc = "prsd_end",
+        prsheadline: regproc = "prsd_headline", prslextype: regproc = "prsd_lextype",
+    };
+    let templates = declare! { pg_ts_template(_)
+        for (oid, name) in [(SIMPLE_TEMPLATE, "simple"), (SNOWBALL_TEMPLATE, "snowball")] =>
+        oid: oid = oid, tmplname: name = name, tmplnamespace: oid = def::PG_CATALOG,
+        tmplinit: regproc = format!("d{name}_init"), tmpllexize: regproc = format!("d{name}_lexize"),
+    };
+    let mappings = declare! { pg_ts_config_map(_) for (configuration, (token, dictionary)) in
+        Language::all().flat_map(|own| token_dictionaries(own).map(move |mapping| (own.oid, mapping))) =>
+        mapcfg: oid = configuration, maptokentype: int4 = token, mapseqno: int4 = 1, mapdict: oid = dictionary,
+    };
+    vec![parsers, templates, mappings]
+}
+
 pub(super) fn extension_versions() -> Declaration {
     declare! { pg_available_extension_versions(cx) for own in catalog::available_extensions() =>
         name: name = own.name, version: text = own.version, installed: bool = is_installed(cx, own.name),
@@ -73,7 +90,8 @@ fn owner(cx: &Context<'_>, id: RelationId) -> u32 {
 
 fn dictionary(language: &Language) -> Row {
     let template = if language.name == "simple" { SIMPLE_TEMPLATE } else { SNOWBALL_TEMPLATE };
-    [built_in(language.dictionary_oid, &language.dictionary_name()), vec![o(template), Value::Null]].concat()
+    let options = optional_text(language.dictionary_options());
+    [built_in(language.dictionary_oid, &language.dictionary_name()), vec![o(template), options]].concat()
 }
 
 fn extensions(cx: &Context<'_>) -> Vec<Row> {

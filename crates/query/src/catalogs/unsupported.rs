@@ -73,22 +73,11 @@ pub(super) const LATER_DEFINITIONS: &[(&str, &str)] = &[
 ];
 
 /// Further tables of `pg_catalog`, whose OIDs follow that of `pg_stat_ssl`.
-pub(super) const AFTER_SSL: &[(&str, &str)] = &[
-    ("pg_stat_gssapi", "pid:int4 gss_authenticated:bool principal:text encrypted:bool"),
-    (
-        "pg_ts_parser",
-        "oid:oid prsname:name prsnamespace:oid prsstart:regproc prstoken:regproc prsend:regproc prsheadline:regproc \
-         prslextype:regproc",
-    ),
-    ("pg_ts_template", "oid:oid tmplname:name tmplnamespace:oid tmplinit:regproc tmpllexize:regproc"),
-    ("pg_ts_config_map", "mapcfg:oid maptokentype:int4 mapseqno:int4 mapdict:oid"),
-    ("pg_opfamily", "oid:oid opfmethod:oid opfname:name opfnamespace:oid opfowner:oid"),
-    (
-        "pg_amop",
-        "oid:oid amopfamily:oid amoplefttype:oid amoprighttype:oid amopstrategy:int2 amoppurpose:char amopopr:oid \
-         amopmethod:oid amopsortfamily:oid",
-    ),
-    ("pg_amproc", "oid:oid amprocfamily:oid amproclefttype:oid amprocrighttype:oid amprocnum:int2 amproc:regproc"),
+pub(super) const AFTER_SSL: &[(&str, &str)] =
+    &[("pg_stat_gssapi", "pid:int4 gss_authenticated:bool principal:text encrypted:bool")];
+
+/// The tables that are numbered after `pg_amproc`.
+pub(super) const CONVERSIONS: &[(&str, &str)] = &[
     (
         "pg_conversion",
         "oid:oid conname:name connamespace:oid conowner:oid conforencoding:int4 contoencoding:int4 conproc:regproc \
@@ -198,14 +187,10 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
         "relid:oid schemaname:name relname:name heap_blks_read:int8 heap_blks_hit:int8 idx_blks_read:int8 \
          idx_blks_hit:int8 toast_blks_read:int8 toast_blks_hit:int8 tidx_blks_read:int8 tidx_blks_hit:int8",
     ),
-    (
-        "pg_statistic",
-        "starelid:oid staattnum:int2 stainherit:bool stanullfrac:float4 stawidth:int4 stadistinct:float4 \
-         stakind1:int2 stakind2:int2 stakind3:int2 stakind4:int2 stakind5:int2 staop1:oid staop2:oid staop3:oid \
-         staop4:oid staop5:oid stacoll1:oid stacoll2:oid stacoll3:oid stacoll4:oid stacoll5:oid stanumbers1:float4[] \
-         stanumbers2:float4[] stanumbers3:float4[] stanumbers4:float4[] stanumbers5:float4[] stavalues1:text[] \
-         stavalues2:text[] stavalues3:text[] stavalues4:text[] stavalues5:text[]",
-    ),
+];
+
+/// The tables that are numbered after `pg_statistic`.
+pub(super) const EXTENDED_STATISTICS: &[(&str, &str)] = &[
     (
         "pg_statistic_ext_data",
         "stxoid:oid stxdinherit:bool stxdndistinct:text stxddependencies:text stxdmcv:text stxdexpr:text[]",
@@ -283,12 +268,10 @@ pub(super) const STANDARD_VIEWS: &[(&str, &str)] = &[
         "foreign_table_catalog:text foreign_table_schema:text foreign_table_name:text foreign_server_catalog:text \
          foreign_server_name:text",
     ),
-    (
-        "sql_features",
-        "feature_id:text feature_name:text sub_feature_id:text sub_feature_name:text is_supported:text \
-         is_verified_by:text comments:text",
-    ),
-    ("sql_parts", "feature_id:text feature_name:text is_supported:text is_verified_by:text comments:text"),
+];
+
+/// The views that are numbered after `sql_parts`.
+pub(super) const LATER_STANDARD_VIEWS: &[(&str, &str)] = &[
     (
         "transforms",
         "udt_catalog:text udt_schema:text udt_name:text specific_catalog:text specific_schema:text specific_name:text \

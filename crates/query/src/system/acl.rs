@@ -1,7 +1,7 @@
 //! Privileges as shown by system catalogs and functions: access control lists in PostgreSQL's text format, and the
 //! results of `has_…_privilege`.
 
-use atoll_model::{AccessEntry, Catalog, Error, ErrorKind, Privileges, Result, Securable};
+use atoll_model::{AccessEntry, Catalog, Error, ErrorKind, Privileges, READ_ALL_DATA_ROLE, Result, Securable};
 
 /// Returns an object's access control list as in `pg_class.relacl`, or `None` if it has the default privileges.
 pub(crate) fn format_acl(catalog: &Catalog, object: Securable) -> Option<Vec<String>> {
@@ -53,6 +53,11 @@ pub(crate) fn has_any(
         };
     }
     Ok(any)
+}
+
+/// Returns true if a role may read the system table with this name.
+pub(crate) fn may_read_system_table(catalog: &Catalog, role: &str, table: &str) -> bool {
+    table != "pg_statistic" || catalog.security().has_privileges_of_role(role, READ_ALL_DATA_ROLE)
 }
 
 /// Parses a comma-separated list of privileges. Each is paired with true if it has WITH GRANT OPTION.

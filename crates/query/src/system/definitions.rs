@@ -18,6 +18,12 @@ pub const PLPGSQL_EXTENSION: u32 = 13_002;
 pub const PLPGSQL_LANGUAGE: u32 = 13_003;
 /// OID of the bootstrap superuser, the default owner of objects.
 pub const OWNER: u32 = 10;
+/// OID of the text search parser `default`.
+pub(crate) const DEFAULT_PARSER: u32 = 3722;
+/// OID of the text search template `simple`.
+pub(crate) const SIMPLE_TEMPLATE: u32 = 3727;
+/// OID of the text search template `snowball`.
+pub(crate) const SNOWBALL_TEMPLATE: u32 = 13_150;
 /// The names and OIDs of the system schemas.
 pub const SCHEMAS: [(&str, u32); 3] =
     [("pg_catalog", PG_CATALOG), ("information_schema", INFORMATION_SCHEMA), ("atoll", ATOLL)];

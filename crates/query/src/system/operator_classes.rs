@@ -1,8 +1,10 @@
 //! The access methods and operator classes that indexes can name.
 
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
+use atoll_sql::catalog::reference::operator_families;
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::types::Type;
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
 /// The names and OIDs of the index access methods.
@@ -67,6 +69,23 @@ pub(crate) static CLASSES: LazyLock<Vec<OperatorClass>> = LazyLock::new(|| {
         ALTERNATIVES.into_iter().map(|(method, name, ty, _)| (method, name.to_owned(), ty, false)).chain(defaults);
     let class = |(oid, (method, name, input, is_default))| OperatorClass { oid, method, name, input, is_default };
     (FIRST_OID..).zip(all).map(class).collect()
+});
+
+impl OperatorClass {
+    /// Returns the OID of the class's family. A class that `pg_catalog` lacks in PostgreSQL is a family of its own.
+    pub fn family(&self) -> u32 {
+        static BY_CLASS: LazyLock<HashMap<(u32, &str), u32>> = LazyLock::new(|| {
+            operator_families().flat_map(|own| own.classes().map(move |class| ((own.method, class), own.oid))).collect()
+        });
+        BY_CLASS.get(&(method_oid(self.method), self.name.as_str())).copied().unwrap_or(self.oid)
+    }
+}
+
+/// The OID, the method's OID and the name of each operator family.
+pub(crate) static FAMILIES: LazyLock<Vec<(u32, u32, &str)>> = LazyLock::new(|| {
+    let own = CLASSES.iter().filter(|class| class.family() == class.oid);
+    let own = own.map(|class| (class.oid, method_oid(class.method), class.name.as_str()));
+    operator_families().map(|family| (family.oid, family.method, family.name)).chain(own).collect()
 });
 
 const POLYMORPHIC: [TypeId; 5] =

@@ -10,6 +10,7 @@ mod cast;
 mod extension;
 mod function;
 mod load;
+pub mod reference;
 mod tsv;
 mod type_id;
 

@@ -33,6 +33,7 @@ pub use call::{Call, Environment};
 pub use datetime::{Resolution, list_abbreviations, list_zones};
 pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
+pub use text_search::token_dictionaries;
 
 use crate::catalog::Function;
 use crate::types::Datum;

@@ -4,6 +4,7 @@
 
 use crate::catalogs::declare::{declare, list};
 use crate::catalogs::table::{Context, Declaration, PG_CATALOG};
+use atoll_sql::catalog::reference::standard_features;
 use atoll_sql::types::Collation;
 use std::iter::once;
 
@@ -51,6 +52,34 @@ const PROPERTIES: [(&str, &str, Option<i32>, Option<&str>); 12] = [
     ("10003", "CATALOG NAME", None, Some("Y")),
     ("10004", "COLLATING SEQUENCE", None, Some("ucs_basic")),
 ];
+
+/// The parts of the standard. Like PostgreSQL, Atoll supports none of them in full.
+const PARTS: [(i32, &str); 10] = [
+    (1, "Framework (SQL/Framework)"),
+    (2, "Foundation (SQL/Foundation)"),
+    (3, "Call-Level Interface (SQL/CLI)"),
+    (4, "Persistent Stored Modules (SQL/PSM)"),
+    (9, "Management of External Data (SQL/MED)"),
+    (10, "Object Language Bindings (SQL/OLB)"),
+    (11, "Information and Definition Schema (SQL/Schemata)"),
+    (13, "Routines and Types Using the Java Programming Language (SQL/JRT)"),
+    (14, "XML-Related Specifications (SQL/XML)"),
+    (15, "Multi-Dimensional Arrays (SQL/MDA)"),
+];
+
+/// Returns the tables that state which features and parts of the standard Atoll supports.
+pub(in crate::catalogs) fn conformance() -> Vec<Declaration> {
+    let features = declare! { sql_features(_) for own in standard_features() =>
+        feature_id: text = own.feature.0, feature_name: text = own.feature.1, sub_feature_id: text = own.subfeature.0,
+        sub_feature_name: text = own.subfeature.1, is_supported: text = own.is_supported, is_verified_by: text,
+        comments: text,
+    };
+    let parts = declare! { sql_parts(_) for (id, name) in PARTS =>
+        feature_id: text = id, feature_name: text = name, is_supported: text = false, is_verified_by: text,
+        comments: text,
+    };
+    vec![features, parts]
+}
 
 pub(super) fn tables() -> Vec<Declaration> {
     let character_sets = declare! { character_sets(cx) for name in once(UTF8) =>

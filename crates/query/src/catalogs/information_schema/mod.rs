@@ -11,6 +11,8 @@ mod relations;
 mod routines;
 mod usage;
 
+pub(super) use implementation::conformance;
+
 use super::table::Declaration;
 
 pub(super) fn tables() -> Vec<Declaration> {

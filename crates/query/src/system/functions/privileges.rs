@@ -54,8 +54,10 @@ impl<'a> Inquiry<'a> {
     /// Returns NULL for an unknown OID.
     fn on_relation(&self, cx: &CallContext<'_>, valid: Privileges) -> Result<Datum> {
         let oid = objects::relation(cx, self.object)?;
-        if cx.relations.system_name(oid).is_some() {
-            return self.on_system_object(cx.catalog, valid, Privileges::SELECT);
+        if let Some((_, name)) = cx.relations.system_name(oid) {
+            let may_read = acl::may_read_system_table(cx.catalog, self.role.unwrap_or_default(), name);
+            let granted = if may_read { Privileges::SELECT } else { Privileges::NONE };
+            return self.on_system_object(cx.catalog, valid, granted);
         }
         // A fragment has the privileges of its table.
         let id = Some(RelationId(oid))

@@ -3,7 +3,7 @@
 //! Invariant: each token that has a dictionary takes one position, even if it is a stop word.
 
 use super::arguments::{configured, invalid_argument};
-use super::tokens::{self, KINDS, Kind};
+use super::tokens::{self, ALL_KINDS, KINDS, Kind};
 use crate::catalog::TypeId;
 use crate::functions::contrib::unaccent;
 use crate::functions::registry::{Registry, Rows, scalar_functions, set_functions};
@@ -70,6 +70,11 @@ fn dictionary(language: &'static Language, kind: Kind) -> Option<&'static Langua
         }
         _ => Language::with_oid(SIMPLE).ok(),
     }
+}
+
+/// Returns the number of each token type that a configuration indexes, with the object ID of its dictionary.
+pub fn token_dictionaries(language: &'static Language) -> impl Iterator<Item = (i32, u32)> {
+    ALL_KINDS.iter().filter_map(move |&kind| Some((kind as i32 + 1, dictionary(language, kind)?.dictionary_oid)))
 }
 
 /// Calls `visit` for each token that is not too long for a lexeme.

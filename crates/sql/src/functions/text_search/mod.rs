@@ -13,6 +13,8 @@ mod rewrite;
 mod tokens;
 mod vector;
 
+pub use document::token_dictionaries;
+
 use super::registry::Registry;
 
 pub(super) fn register(registry: &mut Registry) {

@@ -13,6 +13,8 @@ macro_rules! kinds {
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub(super) enum Kind { $($kind),* }
 
+        pub(super) const ALL_KINDS: &[Kind] = &[$(Kind::$kind),*];
+
         /// The alias and the description of each [`Kind`].
         pub(super) const KINDS: &[(&str, &str)] = &[$(($alias, $description)),*];
     };

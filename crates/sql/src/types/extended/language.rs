@@ -90,6 +90,13 @@ impl Language {
         if self.name == "simple" { self.name.to_owned() } else { format!("{}_stem", self.name) }
     }
 
+    /// Returns the options with which PostgreSQL defines the dictionary.
+    pub fn dictionary_options(&self) -> Option<String> {
+        let name = self.name;
+        let stop_words = if self.stop_words.is_empty() { String::new() } else { format!(", stopwords = '{name}'") };
+        self.algorithm.map(|_| format!("language = '{name}'{stop_words}"))
+    }
+
     pub(crate) fn configuration(&self) -> Datum {
         Datum::NamedOid(self.oid, self.name.into())
     }

@@ -22,7 +22,9 @@ pub const SIGNAL_BACKEND_ROLE: &str = "pg_signal_backend";
 /// The role that stands for the owner of a database.
 pub(crate) const DATABASE_OWNER_ROLE: &str = "pg_database_owner";
 
-const READ_ALL_DATA_ROLE: &str = "pg_read_all_data";
+/// The role whose members may read every table.
+pub const READ_ALL_DATA_ROLE: &str = "pg_read_all_data";
+
 const WRITE_ALL_DATA_ROLE: &str = "pg_write_all_data";
 const MAINTAIN_ROLE: &str = "pg_maintain";
 

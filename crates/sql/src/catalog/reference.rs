@@ -1,0 +1,108 @@
+//! The facts that only the system catalogs report: operator families, foreign keys, flags of settings, and conformance.
+//!
+//! Invariant: no statement is bound or executed differently because of them.
+
+use super::tsv::{list, number, rows};
+
+/// One of PostgreSQL's operator families.
+#[derive(Clone, Copy, Debug)]
+pub struct OperatorFamily {
+    /// The object ID.
+    pub oid: u32,
+    /// The object ID of the access method.
+    pub method: u32,
+    /// The name, which is unique for the method.
+    pub name: &'static str,
+    classes: &'static str,
+    operators: &'static str,
+    functions: &'static str,
+}
+
+impl OperatorFamily {
+    /// Returns the names of the operator classes.
+    pub fn classes(self) -> impl Iterator<Item = &'static str> {
+        list(self.classes)
+    }
+
+    /// Returns the strategy number and the object ID of each operator, and the family that sorts its results, or 0.
+    pub fn operators(self) -> impl Iterator<Item = [u32; 3]> {
+        list(self.operators).map(numbers::<3>)
+    }
+
+    /// Returns the number, the left and right types, and the object ID of each support function that SQL can call.
+    pub fn functions(self) -> impl Iterator<Item = [u32; 4]> {
+        list(self.functions).map(numbers::<4>)
+    }
+}
+
+fn numbers<const N: usize>(item: &str) -> [u32; N] {
+    let mut fields = item.split(':');
+    std::array::from_fn(|_| fields.next().map_or(0, number))
+}
+
+/// Returns the operator families of `pg_catalog`.
+pub fn operator_families() -> impl Iterator<Item = OperatorFamily> {
+    rows::<6>(include_str!("../../data/operator_families.tsv")).map(
+        |[oid, method, name, classes, operators, functions]| OperatorFamily {
+            oid: number(oid),
+            method: number(method),
+            name,
+            classes,
+            operators,
+            functions,
+        },
+    )
+}
+
+/// A reference from one table of `pg_catalog` to another.
+#[derive(Debug)]
+pub struct CatalogForeignKey {
+    /// The referencing table and its columns.
+    pub from: (&'static str, Vec<&'static str>),
+    /// The referenced table and its columns.
+    pub to: (&'static str, Vec<&'static str>),
+    /// True if the last referencing column is an array of references.
+    pub is_array: bool,
+    /// True if a reference can be 0.
+    pub is_optional: bool,
+}
+
+/// Returns the references among the tables of `pg_catalog`.
+pub fn foreign_keys() -> impl Iterator<Item = CatalogForeignKey> {
+    rows::<6>(include_str!("../../data/foreign_keys.tsv")).map(|[from, columns, to, keys, is_array, is_optional]| {
+        let (from, to) = ((from, list(columns).collect()), (to, list(keys).collect()));
+        CatalogForeignKey { from, to, is_array: is_array == "t", is_optional: is_optional == "t" }
+    })
+}
+
+/// Returns the flags that a setting has in PostgreSQL.
+pub fn setting_flags(name: &str) -> Vec<&'static str> {
+    let mut groups = rows::<2>(include_str!("../../data/setting_flags.tsv"));
+    let group = groups.find(|&[_, settings]| list(settings).any(|own| own.eq_ignore_ascii_case(name)));
+    group.map_or_else(Vec::new, |[flags, _]| list(flags).collect())
+}
+
+/// A feature or subfeature of the SQL standard.
+#[derive(Debug)]
+pub struct StandardFeature {
+    /// The ID and the name of the feature.
+    pub feature: (&'static str, &'static str),
+    /// The ID and the name of the subfeature. Both are empty for a whole feature.
+    pub subfeature: (&'static str, &'static str),
+    /// True if Atoll supports it.
+    pub is_supported: bool,
+}
+
+/// Returns each feature, followed by its subfeatures.
+pub fn standard_features() -> impl Iterator<Item = StandardFeature> {
+    let mut feature = ("", "");
+    rows::<4>(include_str!("../../data/standard_features.tsv")).map(move |[id, sub_id, name, supported]| {
+        let subfeature = if sub_id.is_empty() {
+            feature = (id, name);
+            ("", "")
+        } else {
+            (sub_id, name)
+        };
+        StandardFeature { feature, subfeature, is_supported: supported == "t" }
+    })
+}
