@@ -4,9 +4,9 @@
 //! visible only to roles with a privilege on the table. If any fragment bounds are hidden from the role, the map names
 //! no sites, so the driver sends statements to any node. A default group appears as the site of its preferred leader.
 
-use super::bounds;
 use super::table::{Context, Declaration, t, table as define};
 use crate::datums;
+use crate::system::bounds;
 use atoll_model::{FragmentBounds, Fragmentation, RangeBound, RepartitionState, Row, Securable, SqlType, Table, Value};
 
 pub(super) fn table() -> Declaration {
@@ -23,7 +23,10 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
     let mut stripped = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], repartitioning, ..table.clone() };
     // Older drivers cannot read a map with subpartitions.
     if table.has_subpartitions()
-        || table.fragments.iter().any(|fragment| bounds::are_hidden(source, table, &fragment.bounds))
+        || table
+            .fragments
+            .iter()
+            .any(|fragment| bounds::are_hidden(source.catalog, source.session, table, &fragment.bounds))
     {
         stripped.fragmentation = Fragmentation::None;
         stripped.fragments.truncate(1);

@@ -5,6 +5,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod addresses;
+pub(crate) mod bounds;
 pub mod definitions;
 mod descriptions;
 pub mod functions;

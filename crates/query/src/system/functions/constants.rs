@@ -18,10 +18,9 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         | "has_parameter_privilege"
         | "has_server_privilege"
         | "has_tablespace_privilege" => |_, _| Ok(true.into()),
-        "pg_get_partition_constraintdef"
-        | "pg_get_statisticsobjdef"
-        | "pg_get_statisticsobjdef_columns"
-        | "pg_get_statisticsobjdef_expressions" => |_, _| Ok(Datum::Null),
+        "pg_get_statisticsobjdef" | "pg_get_statisticsobjdef_columns" | "pg_get_statisticsobjdef_expressions" => {
+            |_, _| Ok(Datum::Null)
+        }
         // Monitoring tools use these in queries over the views of replication, which have no rows.
         "pg_current_wal_flush_lsn" | "pg_current_wal_insert_lsn" | "pg_current_wal_lsn" => |_, call| {
             Err(Error::unsupported(format!("function {}() is not supported", call.function.name))

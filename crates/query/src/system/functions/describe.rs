@@ -36,6 +36,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_get_function_sqlbody" => |cx, call| of_routine(cx, call, &signatures::standard_body),
         "pg_get_functiondef" => routine,
         "pg_get_indexdef" => index,
+        "pg_get_partition_constraintdef" => super::partition_constraint::definition,
         "pg_get_partkeydef" => partition_key,
         "pg_get_ruledef" => rule,
         "pg_get_serial_sequence" => serial_sequence,

@@ -10,6 +10,7 @@ mod context;
 mod describe;
 mod indexes;
 mod objects;
+mod partition_constraint;
 mod partitions;
 mod privileges;
 mod progress;

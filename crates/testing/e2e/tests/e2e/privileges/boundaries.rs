@@ -158,6 +158,7 @@ fn bounds_derived_from_rows_require_select_privilege() {
         "SELECT bounds FROM atoll.fragments",
         "SELECT relpartbound FROM pg_class",
         "SELECT pg_get_expr(relpartbound, oid) FROM pg_class",
+        "SELECT pg_get_partition_constraintdef(oid) FROM pg_class",
         "SELECT map FROM atoll.maps",
         "SELECT definition FROM atoll.materialized_views",
     ];
