@@ -8,7 +8,6 @@ use atoll_model::{RelationId, SchemaId, Securable};
 use atoll_sql::functions::{list_abbreviations, list_zones};
 use atoll_sql::types::TimestampTz;
 
-const DEFAULT_TABLESPACE: u32 = 1663;
 const UTF8: i32 = 6;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -22,7 +21,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         datlocprovider: char = if database.icu_locale().is_some() { 'i' } else { 'c' },
         datistemplate: bool = false, datallowconn: bool = database.allows_connections,
         datconnlimit: int4 = database.connection_limit.map_or(-1, u32::cast_signed),
-        datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = DEFAULT_TABLESPACE,
+        datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = def::DEFAULT_TABLESPACE,
         datcollate: text = database.locale_names()[0], datctype: text = database.locale_names()[1],
         daticulocale: text = database.icu_locale(), datcollversion: text,
         datacl: _aclitem = cx.acl(Securable::Database(database.id)),
@@ -36,7 +35,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         opcnamespace: oid = def::PG_CATALOG, opcowner: oid = def::OWNER, opcfamily: oid = class.family(),
         opcintype: oid = class.input.oid(), opcdefault: bool = class.is_default, opckeytype: oid = 0,
     };
-    let tablespaces = declare! { pg_tablespace(cx) for (name, oid) in tablespaces(cx) =>
+    let tablespaces = declare! { pg_tablespace(cx) for (name, oid) in def::tablespaces(cx.reader.catalog) =>
         oid: oid = oid, spcname: name = name, spcowner: oid = def::OWNER, spcacl: _aclitem, spcoptions: _text,
     };
     [schemas, databases, methods, classes, tablespaces].into_iter().chain(session_tables()).collect()
@@ -57,12 +56,6 @@ fn schema_acl(cx: &Context<'_>, schema: SchemaId) -> Option<Vec<String>> {
     let object = Securable::Schema(schema);
     let initial = || list(cx.catalog.security().effective_acl(object).iter().rev().map(acl::format_entry));
     cx.acl(object).or_else(|| (schema == SchemaId::PUBLIC).then(initial))
-}
-
-/// Sites are listed as tablespaces, because `TABLESPACE` selects a site.
-fn tablespaces<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
-    let sites = cx.reader.catalog.sites().values().map(|site| (site.name.as_str(), site.id.0));
-    list([("pg_default", DEFAULT_TABLESPACE)].into_iter().chain(sites))
 }
 
 fn session_tables() -> Vec<Declaration> {

@@ -16,8 +16,6 @@ use atoll_sql::types::Datum;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-const LANGUAGES: [(u32, &str); 4] = [(12, "internal"), (13, "c"), (14, "sql"), (def::PLPGSQL_LANGUAGE, "plpgsql")];
-
 /// The functions of `pg_catalog`. Drivers recognize array types by their receive function, so it is listed too.
 static BUILT_IN: LazyLock<Vec<Routine>> = LazyLock::new(|| {
     let mut all = list(catalog::functions().iter().map(|own| signatures::built_in(own, SchemaId(def::PG_CATALOG))));
@@ -31,7 +29,7 @@ static BUILT_IN: LazyLock<Vec<Routine>> = LazyLock::new(|| {
 });
 
 pub(super) fn tables() -> Vec<Declaration> {
-    let languages = declare! { pg_language(_) for (oid, name) in LANGUAGES =>
+    let languages = declare! { pg_language(_) for (oid, name) in def::LANGUAGES =>
         oid: oid = oid, lanname: name = name, lanowner: oid = def::OWNER, lanispl: bool = name == "plpgsql",
         lanpltrusted: bool = name.ends_with("sql"), lanplcallfoid: oid = if name == "plpgsql" { oid } else { 0 },
         laninline: oid = 0, lanvalidator: oid = 0, lanacl: _aclitem,
@@ -43,7 +41,7 @@ fn procedures() -> Declaration {
     declare! { pg_proc(cx) for routine in routines(cx) =>
         oid: oid = routine.id.0, proname: name = &routine.name, pronamespace: oid = routine.name.schema().0,
         proowner: oid = cx.owner(routine.id),
-        prolang: oid = LANGUAGES.iter().find(|own| own.1 == signatures::language(&routine)).map(|own| own.0),
+        prolang: oid = def::LANGUAGES.iter().find(|own| own.1 == signatures::language(&routine)).map(|own| own.0),
         procost: float4 = number(routine.cost.as_deref(), if routine.id.0 < 16_384 { 1.0 } else { 100.0 }),
         prorows: float4 = number(routine.rows.as_deref(), if routine.returns_set { 1000.0 } else { 0.0 }),
         provariadic: oid = routine.inputs().find(|own| own.mode == ParameterMode::Variadic).map_or(0, |own| own.ty.oid),

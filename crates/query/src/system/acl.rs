@@ -76,13 +76,14 @@ pub(crate) fn parse_privileges(valid_privileges: Privileges, text: &str) -> Resu
             privilege.map(|p| (p, with_grant_option)).ok_or_else(|| {
                 let original_word =
                     text.split(',').find(|w| w.trim().to_ascii_uppercase() == word).unwrap_or(text).trim();
-                Error::new(
-                    ErrorKind::InvalidParameterValue,
-                    format!("unrecognized privilege type: \"{original_word}\""),
-                )
+                unrecognized_privilege(original_word)
             })
         })
         .collect()
+}
+
+pub(super) fn unrecognized_privilege(name: &str) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized privilege type: \"{name}\""))
 }
 
 #[cfg(test)]

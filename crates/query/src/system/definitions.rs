@@ -27,6 +27,17 @@ pub(crate) const SNOWBALL_TEMPLATE: u32 = 13_150;
 /// The names and OIDs of the system schemas.
 pub const SCHEMAS: [(&str, u32); 3] =
     [("pg_catalog", PG_CATALOG), ("information_schema", INFORMATION_SCHEMA), ("atoll", ATOLL)];
+/// The OIDs and names of the languages of routines.
+pub(crate) const LANGUAGES: [(u32, &str); 4] =
+    [(12, "internal"), (13, "c"), (14, "sql"), (PLPGSQL_LANGUAGE, "plpgsql")];
+/// OID of the tablespace `pg_default`.
+pub(crate) const DEFAULT_TABLESPACE: u32 = 1663;
+
+/// Returns the names and OIDs of the tablespaces. They include the sites, because `TABLESPACE` selects a site.
+pub(crate) fn tablespaces(catalog: &Catalog) -> Vec<(&str, u32)> {
+    let sites = catalog.sites().values().map(|site| (site.name.as_str(), site.id.0));
+    [("pg_default", DEFAULT_TABLESPACE)].into_iter().chain(sites).collect()
+}
 
 /// Returns the name of the role with this OID.
 pub fn role_by_oid(catalog: &Catalog, oid: u32) -> Option<&str> {

@@ -261,9 +261,9 @@ fn find_operator(reader: &Reader<'_>, text: &str) -> Result<u32> {
     found.map(|(oid, _)| oid).ok_or_else(|| undefined_operator(text))
 }
 
-/// Prints a `regoper` or a `regoperator`. The schema is omitted if the rest identifies the operator.
-fn operator_name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> {
-    let (schema, symbol, types) = if let Some(own) = reader.catalog.routines().get(&RelationId(oid)) {
+/// Returns the schema, the symbol and the operand types of an operator.
+fn operator_signature<'a>(reader: &Reader<'a>, oid: u32) -> Option<(u32, &'a str, Vec<u32>)> {
+    Some(if let Some(own) = reader.catalog.routines().get(&RelationId(oid)) {
         let schema = (own.kind == RoutineKind::Operator).then_some(own.name.schema().0)?;
         (schema, own.name.as_str(), input_types(reader.catalog, oid))
     } else {
@@ -272,7 +272,18 @@ fn operator_name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> {
             None => (definitions::PG_CATALOG, catalog::operators().iter().find(|own| own.oid == oid)?),
         };
         (schema, own.name, own.operands.iter().map(|ty| ty.oid()).collect())
-    };
+    })
+}
+
+/// Returns true if the search path finds an operator by its symbol and operand types.
+pub(crate) fn is_operator_visible(reader: &Reader<'_>, oid: u32) -> Option<bool> {
+    let (_, symbol, _) = operator_signature(reader, oid)?;
+    Some(operators(reader, &build::name(symbol)).iter().any(|own| own.0 == oid))
+}
+
+/// Prints a `regoper` or a `regoperator`. The schema is omitted if the rest identifies the operator.
+fn operator_name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> {
+    let (schema, symbol, types) = operator_signature(reader, oid)?;
     let found = operators(reader, &build::name(symbol));
     let name = if found.iter().any(|own| own.0 == oid) && (ty == TypeId::REGOPERATOR || found.len() == 1) {
         symbol.to_owned()

@@ -12,12 +12,6 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_tablespace_location" => |_, _| Ok("".into()),
         "pg_relation_filenode" => |_, _| Ok(Datum::Oid(0)),
         "pg_jit_available" | "pg_is_in_recovery" | "pg_relation_is_publishable" => |_, _| Ok(false.into()),
-        // These kinds of object have no privileges.
-        "has_foreign_data_wrapper_privilege"
-        | "has_language_privilege"
-        | "has_parameter_privilege"
-        | "has_server_privilege"
-        | "has_tablespace_privilege" => |_, _| Ok(true.into()),
         "pg_get_statisticsobjdef" | "pg_get_statisticsobjdef_columns" | "pg_get_statisticsobjdef_expressions" => {
             |_, _| Ok(Datum::Null)
         }
@@ -47,8 +41,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_show_replication_origin_status" => |_, call| Ok(call.records(Vec::new())),
         // A transaction does not cache statistics.
         "pg_stat_clear_snapshot" | "pg_stat_force_next_flush" => |_, _| Ok(Datum::Void),
-        // Objects of the remaining kinds are always built in.
-        _ if name.ends_with("_is_visible") => |_, _| Ok(true.into()),
+        // No objects of these kinds exist.
+        "pg_conversion_is_visible" | "pg_statistics_obj_is_visible" => |_, _| Ok(Datum::Null),
         _ => return None,
     };
     Some(code)

@@ -4,13 +4,15 @@
 
 use super::context::{Call, CallContext, Code};
 use crate::names::SearchPath;
+use crate::system::definitions::{DEFAULT_PARSER, SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE};
+use crate::system::operator_classes::{CLASSES, FAMILIES};
 use crate::system::reader::type_ref;
 use crate::system::{Reader, lookup as names};
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::QualifiedName;
-use atoll_sql::types::{Array, Datum};
+use atoll_sql::types::{Array, Datum, Language};
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
@@ -23,6 +25,13 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_table_is_visible" => |cx, call| Ok(is_visible(reader(cx).relation_by_oid(call.argument(0)?))),
         "pg_function_is_visible" => |cx, call| Ok(is_visible(names::function_name(&reader(cx), call.argument(0)?))),
         "pg_collation_is_visible" => |cx, call| Ok(is_visible(names::collation_name(&reader(cx), call.argument(0)?))),
+        "pg_operator_is_visible" => |cx, call| Ok(names::is_operator_visible(&reader(cx), call.argument(0)?).into()),
+        "pg_opclass_is_visible" => |_, call| is_built_in(call, CLASSES.iter().map(|class| class.oid)),
+        "pg_opfamily_is_visible" => |_, call| is_built_in(call, FAMILIES.iter().map(|family| family.0)),
+        "pg_ts_config_is_visible" => |_, call| is_built_in(call, Language::all().map(|own| own.oid)),
+        "pg_ts_dict_is_visible" => |_, call| is_built_in(call, Language::all().map(|own| own.dictionary_oid)),
+        "pg_ts_parser_is_visible" => |_, call| is_built_in(call, [DEFAULT_PARSER]),
+        "pg_ts_template_is_visible" => |_, call| is_built_in(call, [SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE]),
         "pg_type_is_visible" => |cx, call| {
             let oid = call.argument(0)?;
             let built_in = || TypeId::from_oid(oid).map(|id| build::name(id.info().name));
@@ -40,6 +49,12 @@ pub(super) fn reader<'a>(cx: &CallContext<'a>) -> Reader<'a> {
 
 fn is_visible(name: Option<QualifiedName>) -> Datum {
     name.map(|name| name.qualifiers.is_empty()).into()
+}
+
+/// Returns the visibility of an object whose kind exists only in `pg_catalog`: true, or NULL for an unknown OID.
+fn is_built_in(call: &Call<'_>, all: impl IntoIterator<Item = u32>) -> Result<Datum> {
+    let oid: u32 = call.argument(0)?;
+    Ok(all.into_iter().any(|own| own == oid).then_some(true).into())
 }
 
 fn format_type(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

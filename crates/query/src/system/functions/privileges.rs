@@ -22,6 +22,21 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "has_type_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGTYPE),
         "has_function_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGPROCEDURE),
         "has_database_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_database(cx.catalog),
+        "has_language_privilege" => |cx, call| {
+            let all = definitions::LANGUAGES.map(|(oid, name)| (name, oid));
+            Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "language", &all, Privileges::USAGE)
+        },
+        "has_tablespace_privilege" => |cx, call| {
+            let all = definitions::tablespaces(cx.catalog);
+            Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "tablespace", &all, Privileges::CREATE)
+        },
+        "has_server_privilege" => {
+            |cx, call| Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "server", &[], Privileges::USAGE)
+        }
+        "has_foreign_data_wrapper_privilege" => {
+            |cx, call| Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "foreign-data wrapper", &[], Privileges::USAGE)
+        }
+        "has_parameter_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_parameter(cx.catalog),
         "pg_has_role" => |cx, call| Inquiry::read(cx, call, 2)?.on_role(cx.catalog, cx.identity.database),
         _ => return None,
     };
@@ -137,6 +152,32 @@ impl<'a> Inquiry<'a> {
         ))
     }
 
+    /// Checks an object of a kind whose only privilege every role has. `all` has the names and OIDs of such objects.
+    fn on_public(&self, catalog: &Catalog, kind: &str, all: &[(&str, u32)], privilege: Privileges) -> Result<Datum> {
+        let exists = match self.object {
+            Datum::Text(name) if all.iter().any(|own| own.0 == name.as_str()) => true,
+            Datum::Text(name) => {
+                let message = format!("{kind} \"{}\" does not exist", name.as_str());
+                return Err(Error::new(ErrorKind::UndefinedObject, message));
+            }
+            oid => oid.get::<u32>().map(|oid| all.iter().any(|own| own.1 == oid))?,
+        };
+        let result = self.on_system_object(catalog, privilege, privilege)?;
+        Ok(if exists { result } else { Datum::Null })
+    }
+
+    /// Privileges on settings cannot be granted, so only superusers have them. As in PostgreSQL, the result is the same
+    /// for a setting that needs no privilege or does not exist.
+    fn on_parameter(&self, catalog: &Catalog) -> Result<Datum> {
+        for word in self.privileges.split(',').map(str::trim) {
+            let name = word.to_ascii_uppercase();
+            if !matches!(name.strip_suffix(" WITH GRANT OPTION").unwrap_or(&name), "SET" | "ALTER SYSTEM") {
+                return Err(acl::unrecognized_privilege(word));
+            }
+        }
+        Ok(Datum::Bool(self.role.is_some_and(|role| catalog.roles().is_superuser(role))))
+    }
+
     fn on_role(&self, catalog: &Catalog, database: DatabaseId) -> Result<Datum> {
         let (member, role) = (self.role.unwrap_or_default(), role_name(catalog, self.object)?);
         let resolved =
@@ -151,10 +192,7 @@ impl<'a> Inquiry<'a> {
                 | "MEMBER WITH ADMIN OPTION"
                 | "USAGE WITH GRANT OPTION"
                 | "USAGE WITH ADMIN OPTION" => catalog.security().can_grant_membership(member, role),
-                _ => {
-                    let message = format!("unrecognized privilege type: \"{word}\"");
-                    return Err(Error::new(ErrorKind::InvalidParameterValue, message));
-                }
+                _ => return Err(acl::unrecognized_privilege(word)),
             };
         }
         Ok(Datum::Bool(any))
