@@ -20,11 +20,20 @@ const METHOD_PROPERTIES: [(&str, &[&str]); 5] = [
     ("can_include", &["btree", "gist", "spgist"]),
 ];
 
+/// Each property of whole indexes, with the methods that have it in PostgreSQL.
+const INDEX_PROPERTIES: [(&str, &[&str]); 4] = [
+    ("clusterable", &["btree", "gist"]),
+    ("index_scan", &["btree", "hash", "gist", "spgist", "hnsw", "ivfflat"]),
+    ("bitmap_scan", &["btree", "hash", "gist", "spgist", "gin", "brin", "bloom"]),
+    ("backward_scan", &["btree", "hash"]),
+];
+
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
         "_pg_index_position" => position,
         "pg_get_replica_identity_index" => replica_identity,
         "pg_index_column_has_property" => column_property,
+        "pg_index_has_property" => index_property,
         "pg_indexam_has_property" => method_property,
         _ => return None,
     };
@@ -68,6 +77,13 @@ fn column_property(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         _ => None,
     };
     Ok(has_property.into())
+}
+
+fn index_property(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let Some(index) = IndexEntry::find(cx.catalog, call.argument(0)?) else { return Ok(Datum::Null) };
+    let name: &str = call.argument(1)?;
+    let property = INDEX_PROPERTIES.into_iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
+    Ok(property.map(|(_, methods)| methods.contains(&index.definition.method.as_str())).into())
 }
 
 fn method_property(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

@@ -14,6 +14,7 @@ mod partition_constraint;
 mod partitions;
 mod privileges;
 mod progress;
+mod reference;
 pub mod routines;
 mod server;
 mod session;
@@ -34,6 +35,7 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| describe::lookup(name))
         .or_else(|| privileges::lookup(name))
         .or_else(|| acl_items::lookup(name))
+        .or_else(|| reference::lookup(name))
         .or_else(|| sizes::lookup(name))
         .or_else(|| updatable::lookup(name))
         .or_else(|| indexes::lookup(name))
