@@ -22,6 +22,7 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, Monitor};
+use atoll_ports::site::FragmentStatistics;
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -203,8 +204,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn clear_cache(&self) -> Result<()>;
     /// Returns the rows of a view about backups. Only superusers see any.
     fn backup_view(&self, view: BackupView) -> BoxFuture<'_, Result<Vec<Row>>>;
-    /// Returns the size in bytes of one replica of a fragment.
-    fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64;
+    /// Returns the size of one replica of a fragment.
+    fn fragment_size(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics;
     /// Returns true if a consumer processes many events with each execution of its statements.
     fn consumer_batching(&self, consumer: &Consumer) -> bool;
     /// Runs a user-defined function, and returns one value for each row of its result.

@@ -16,6 +16,7 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
+use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
     AdvisoryCall, InlineFunction, RandomGenerator, SessionAccess, SettingDescription, StatementTotals, Totals,
     TriggerCall,
@@ -253,8 +254,8 @@ impl SessionAccess for SessionView {
             .boxed()
     }
 
-    fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64 {
-        self.shared().cluster.sites().statistics(table, fragment).bytes
+    fn fragment_size(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
+        self.shared().cluster.sites().statistics(table, fragment)
     }
 
     fn consumer_batching(&self, consumer: &Consumer) -> bool {

@@ -1,17 +1,19 @@
 //! The sizes of values, tables, sites and the database.
 //!
-//! Invariant: a fragment counts once, however many replicas it has. Indexes are stored with their table's rows, so a
-//! table's size includes them and their own size is 0.
+//! Invariant: a fragment counts once, however many replicas it has. Each table and index has whole pages, because
+//! clients divide its size by that of a page. A total is the sum of the sizes of its tables and indexes.
 
 use super::context::{Call, CallContext, Code};
+use super::objects::reader;
+use crate::datums;
 use crate::row_address::PAGE_BYTES;
-use atoll_model::{DatabaseId, Error, ErrorKind, Fragment, Privileges, Result, Securable, Table};
+use crate::system::members::{IndexEntry, TableEntry};
+use atoll_model::{Column, DatabaseId, Error, ErrorKind, Fragment, Privileges, Result, Securable, Table};
 use atoll_sql::types::Datum;
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
-        "pg_relation_size" | "pg_table_size" | "pg_total_relation_size" => relation_size,
-        "pg_indexes_size" => |_, _| Ok(Datum::Int8(0)),
+        "pg_indexes_size" | "pg_relation_size" | "pg_table_size" | "pg_total_relation_size" => relation_size,
         "pg_column_size" => value_size,
         "pg_database_size" => database_size,
         "pg_tablespace_size" => site_size,
@@ -29,9 +31,30 @@ fn value_size(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(Datum::Int4(i32::try_from(bytes.len() + usize::from(is_string) * size_of::<u32>()).unwrap_or(i32::MAX)))
 }
 
+/// Returns NULL for an unknown OID.
 fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let oid: u32 = call.argument(0)?;
-    Ok(total_size(cx, |table, fragment| table.id.0 == oid || fragment.oid() == oid))
+    let contents = |entry| Contents::of(cx, entry, |_| true);
+    let (own, indexes) = if let Some(entry) = TableEntry::find(cx.catalog, oid) {
+        let contents = contents(entry);
+        (contents.table_size(), contents.indexes_size())
+    } else if let Some(index) = IndexEntry::find(cx.catalog, oid) {
+        (contents(index.owner).index_size(&index), 0)
+    } else if reader(cx).relation_by_oid(oid).is_some() {
+        (0, 0)
+    } else {
+        return Ok(Datum::Null);
+    };
+    Ok(bigint(match (call.function.name, call.argument::<Option<&str>>(1)?) {
+        ("pg_indexes_size", _) => indexes,
+        ("pg_total_relation_size", _) => own + indexes,
+        (_, None | Some("main")) => own,
+        (_, Some("fsm" | "vm" | "init")) => 0,
+        _ => {
+            return Err(Error::new(ErrorKind::InvalidParameterValue, "invalid fork name")
+                .hint("Valid fork names are \"main\", \"fsm\", \"vm\", and \"init\"."));
+        }
+    }))
 }
 
 fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
@@ -66,16 +89,65 @@ fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(total_size(cx, |_, fragment| fragment.replicas.iter().copied().any(is_on_site)))
 }
 
-/// Returns the sum of the sizes of the fragments for which `includes` is true. Each table has whole pages, because
-/// clients divide its size by that of a page.
+/// Returns the size of the fragments for which `includes` is true, with their indexes.
 fn total_size(cx: &CallContext<'_>, includes: impl Fn(&Table, &Fragment) -> bool) -> Datum {
     let mut bytes = 0;
     for table in cx.catalog.tables().values() {
-        let fragments = table.fragments.iter().filter(|fragment| includes(table, fragment));
-        bytes += fragments
-            .map(|fragment| cx.session.fragment_bytes(table, fragment.id))
-            .sum::<u64>()
-            .next_multiple_of(PAGE_BYTES);
+        let contents = Contents::of(cx, TableEntry::of(cx.catalog, table), |fragment| includes(table, fragment));
+        bytes += contents.table_size() + contents.indexes_size();
     }
+    bigint(bytes)
+}
+
+fn bigint(bytes: u64) -> Datum {
     Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
+/// The rows in some fragments of a table or partition.
+struct Contents<'a> {
+    entry: TableEntry<'a>,
+    rows: u64,
+    bytes: u64,
+}
+
+impl<'a> Contents<'a> {
+    fn of(cx: &CallContext<'_>, entry: TableEntry<'a>, includes: impl Fn(&Fragment) -> bool) -> Self {
+        let (mut rows, mut bytes) = (0, 0);
+        for fragment in &entry.table.fragments {
+            if entry.partition.is_none_or(|own| own.id == fragment.id) && includes(fragment) {
+                let size = cx.session.fragment_size(entry.table, fragment.id);
+                rows += size.rows;
+                bytes += size.bytes;
+            }
+        }
+        Contents { entry, rows, bytes }
+    }
+
+    fn table_size(&self) -> u64 {
+        self.bytes.next_multiple_of(PAGE_BYTES)
+    }
+
+    fn indexes_size(&self) -> u64 {
+        self.entry.indexes().iter().map(|index| self.index_size(index)).sum()
+    }
+
+    /// Estimates the size of an index, because sites measure only rows. Each row has an entry with the indexed values
+    /// and its key. The columns of variable length get equal shares of the bytes that the others leave.
+    fn index_size(&self, index: &IndexEntry<'_>) -> u64 {
+        let table = self.entry.table;
+        // Rows are stored in the order of their key, so a primary key usually needs no entries.
+        let stored = table.indexes.iter().find(|own| own.name == index.stored_name);
+        let Some(stored) = stored.filter(|own| !own.columns.is_empty() || !own.hidden.is_empty()) else { return 0 };
+        let fixed_bytes = |column: &Column| {
+            let length = datums::type_of(&column.ty).ok()?.id.info().length;
+            u64::try_from(length).ok().map(|length| length * self.rows)
+        };
+        let fixed: Vec<u64> = table.columns.iter().filter_map(fixed_bytes).collect();
+        let share = self.bytes.saturating_sub(fixed.iter().sum()) / (table.columns.len() - fixed.len()).max(1) as u64;
+        let columns = table.columns.iter().filter(|column| {
+            [&table.key, &stored.columns, &index.definition.include].iter().any(|ids| ids.contains(&column.id))
+                || stored.hidden.iter().any(|(id, _)| *id == column.id)
+        });
+        columns.map(|column| fixed_bytes(column).unwrap_or(share)).sum::<u64>().next_multiple_of(PAGE_BYTES)
+    }
 }
