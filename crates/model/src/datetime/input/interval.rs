@@ -4,7 +4,7 @@
 
 use super::interval_sum::{IntervalSum, Quantity};
 use super::numbers::{parse_clock, parse_fraction, read_int4, read_int8};
-use super::tokens::{Token, TokenKind, tokenize};
+use super::tokens::{Token, TokenKind, tokenize, tokenize_at_most};
 use super::{InputError, InputResult, Unit, iso_duration, lenient, require};
 use crate::Result;
 use crate::datetime::calendar::Clock;
@@ -12,6 +12,7 @@ use crate::datetime::{Interval, IntervalStyle};
 
 /// The limit on the bytes in the tokens of one value.
 const CAPACITY: usize = 256;
+const LENIENT_CAPACITY: usize = 1 << 16;
 
 /// The units that seconds with a fraction supply.
 const FRACTIONAL_SECONDS: u32 = bit(Unit::Second) | bit(Unit::Millisecond) | bit(Unit::Microsecond);
@@ -36,15 +37,22 @@ pub(crate) struct IntervalOptions {
 
 /// Parses an interval in any of the input formats.
 pub(crate) fn parse_interval(text: &str, options: IntervalOptions) -> Result<Interval> {
-    let read = |text: &str| match tokenize(text, CAPACITY).and_then(|tokens| decode(&tokens, options)) {
-        Err(InputError::Syntax) => iso_duration::parse(text, options.lenient),
-        other => other,
+    let read = |text: &str| {
+        let tokens = if options.lenient {
+            tokenize_at_most(text, LENIENT_CAPACITY, usize::MAX)
+        } else {
+            tokenize(text, CAPACITY)
+        };
+        match tokens.and_then(|tokens| decode(&tokens, options)) {
+            Err(InputError::Syntax) => iso_duration::parse(text, options.lenient),
+            other => other,
+        }
     };
     let sum = match read(text) {
         Err(InputError::Syntax) if options.lenient => read(&lenient::interval(text)),
         other => other,
     };
-    match sum {
+    match sum.and_then(IntervalSum::checked) {
         Ok(sum) => sum.to_interval(),
         Err(InputError::FieldRange) => Err(InputError::IntervalFieldRange.report("interval", text)),
         Err(error) => Err(error.report("interval", text)),

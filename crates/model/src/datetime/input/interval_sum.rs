@@ -24,11 +24,11 @@ impl From<i64> for Quantity {
 /// The fields read so far. Years are separate because their overflow has its own SQLSTATE.
 #[derive(Default)]
 pub(super) struct IntervalSum {
-    years: i32,
-    months: i32,
-    days: i32,
+    years: i64,
+    months: i64,
+    days: i64,
     pub(super) micros: i64,
-    /// True if half a microsecond rounds away from zero instead of toward it.
+    /// True if half a microsecond rounds away from zero instead of toward it, and only the totals must be in range.
     pub(super) lenient: bool,
 }
 
@@ -65,20 +65,32 @@ impl IntervalSum {
 
     fn add_days(&mut self, quantity: Quantity, scale: i32) -> Option<()> {
         let scaled = quantity.fraction * f64::from(scale);
-        self.days = add_scaled(self.days, quantity.whole, scale)?.checked_add(scaled as i32)?;
+        self.days = self.add_scaled(self.add_scaled(self.days, quantity.whole, scale)?, scaled as i64, 1)?;
         self.add_micros(Quantity { whole: 0, fraction: scaled.fract() }, DAY)
     }
 
     fn add_months(&mut self, quantity: Quantity) -> Option<()> {
-        self.months = add_scaled(self.months, quantity.whole, 1)?;
+        self.months = self.add_scaled(self.months, quantity.whole, 1)?;
         self.add_days(Quantity { whole: 0, fraction: quantity.fraction }, DAYS_PER_MONTH as i32)
     }
 
     fn add_years(&mut self, quantity: Quantity, scale: i32) -> Option<()> {
-        self.years = add_scaled(self.years, quantity.whole, scale)?;
+        self.years = self.add_scaled(self.years, quantity.whole, scale)?;
         let months = (quantity.fraction * f64::from(scale) * 12.0).round_ties_even();
-        self.months = self.months.checked_add(months as i32)?;
+        self.months = self.add_scaled(self.months, months as i64, 1)?;
         Some(())
+    }
+
+    fn add_scaled(&self, field: i64, value: i64, scale: i32) -> Option<i64> {
+        let scaled = value.checked_mul(scale.into())?;
+        field.checked_add(scaled).filter(|sum| self.lenient || (fits(scaled) && fits(*sum)))
+    }
+
+    /// Checks the range of the fields after the last quantity.
+    pub(super) fn checked(self) -> InputResult<Self> {
+        let months = self.years.checked_mul(12).and_then(|months| months.checked_add(self.months));
+        let months_fit = (fits(self.years) && fits(self.months)) || (self.lenient && months.is_some_and(fits));
+        if months_fit && fits(self.days) { Ok(self) } else { Err(InputError::FieldRange) }
     }
 
     pub(super) fn negated(&self) -> Option<IntervalSum> {
@@ -92,11 +104,10 @@ impl IntervalSum {
     }
 
     pub(super) fn to_interval(&self) -> Result<Interval> {
-        let months = i64::from(self.years) * 12 + i64::from(self.months);
-        Interval::from_fields(months, self.days.into(), self.micros.into())
+        Interval::from_fields(self.years * 12 + self.months, self.days, self.micros.into())
     }
 }
 
-fn add_scaled(field: i32, value: i64, scale: i32) -> Option<i32> {
-    field.checked_add(i32::try_from(value).ok()?.checked_mul(scale)?)
+fn fits(field: i64) -> bool {
+    i32::try_from(field).is_ok()
 }

@@ -6,6 +6,9 @@ use super::{Keyword, Unit};
 use crate::datetime::style::DateOrder;
 use crate::datetime::{split_digits, split_while};
 
+/// The decoder rejects a longer time and zone.
+const MAX_TIME_BYTES: usize = 256;
+
 /// Rewrites a date whose fields have any separators, such as `Mar. 4, 2020`, and a time at any position among them.
 /// If `is_time` is true, the date is optional.
 pub(super) fn date_time(text: &str, order: DateOrder, is_time: bool) -> Option<String> {
@@ -21,9 +24,20 @@ pub(super) fn date_time(text: &str, order: DateOrder, is_time: bool) -> Option<S
     // The time of day, followed by AM or PM and the zone.
     let mut time = String::new();
     while !rest.is_empty() && numbers.len() <= 3 {
+        if time.len() > MAX_TIME_BYTES {
+            return None;
+        }
         let (digits, after_digits) = split_digits(rest);
         let (word, after_word) = split_while(rest, |c| c.is_ascii_alphabetic());
+        let may_be_zone = numbers.len() == 3 && !time.is_empty() && word.len() >= 3;
+        let has_offset = after_word.starts_with(|c: char| matches!(c, '0'..='9' | '+' | '-'));
         rest = match Keyword::parse(word) {
+            Some(Keyword::Weekday) if after_word.starts_with(['+', '-']) => after_word,
+            // The name of a POSIX zone has no meaning, so a prefix can tell it from a keyword.
+            Some(_) if may_be_zone && has_offset => {
+                time.push('x');
+                push_time_part(rest, &mut time)
+            }
             Some(Keyword::Weekday) => after_word,
             Some(Keyword::TimeDesignator) if numbers.len() == 3 => after_word,
             Some(Keyword::Month(number)) if month.is_none() => {
@@ -39,11 +53,7 @@ pub(super) fn date_time(text: &str, order: DateOrder, is_time: bool) -> Option<S
                 skip_separator(after_digits)
             }
             _ if digits.is_empty() && time.is_empty() && !rest.starts_with(',') => return None,
-            _ => {
-                let (part, after) = split_while(rest, |c| !matches!(c, ' ' | ','));
-                time.extend([part, if part.is_empty() { "" } else { " " }]);
-                after
-            }
+            _ => push_time_part(rest, &mut time),
         };
         rest = rest.trim_start_matches([' ', ',']);
     }
@@ -64,6 +74,29 @@ pub(super) fn date_time(text: &str, order: DateOrder, is_time: bool) -> Option<S
     };
     let day = day.parse::<u8>().ok()?;
     (!is_time || !time.is_empty()).then(|| format!("{year:04}-{month:02}-{day:02} {time}{era}"))
+}
+
+/// Appends the time of day, AM, PM or the zone with which `text` starts, and returns the remaining text.
+fn push_time_part<'a>(text: &'a str, time: &mut String) -> &'a str {
+    if text.starts_with(|c: char| matches!(c, '0'..='9' | '+' | '-')) {
+        let (digits, after) = split_while(&text[1..], |c| matches!(c, '0'..='9' | ':' | '.'));
+        // Only seven digits of a fraction affect its rounding.
+        let padding = digits.split_once('.').and_then(|(_, fraction)| fraction.get(7..));
+        let ignored = padding.filter(|padding| split_digits(padding).1.is_empty()).map_or(0, str::len);
+        let after_utc = after.strip_prefix('z').filter(|_| !after.starts_with("zulu"));
+        time.extend([&text[..=digits.len() - ignored], if after_utc.is_some() { " z " } else { " " }]);
+        return after_utc.unwrap_or(after);
+    }
+    let (part, after) = split_while(text, |c| !matches!(c, ' ' | ','));
+    if matches!(part, "am" | "pm") {
+        // A marker overrides an earlier one that has left the time before 13:00.
+        *time = time.replace(" am ", " ");
+        if matches!(split_digits(time).0.parse::<u8>(), Ok(0 | 12)) {
+            *time = time.replace(" pm ", " ");
+        }
+    }
+    time.extend([if part == "etc/unknown" { "z" } else { part }, if part.is_empty() { "" } else { " " }]);
+    after
 }
 
 fn skip_separator(text: &str) -> &str {

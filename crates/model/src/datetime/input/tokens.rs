@@ -31,6 +31,11 @@ pub(super) struct Token<'a> {
 
 /// Splits `text`. The tokens and one separator for each may have at most `capacity` bytes.
 pub(super) fn tokenize(text: &str, capacity: usize) -> InputResult<Vec<Token<'_>>> {
+    tokenize_at_most(text, capacity, MAX_TOKENS)
+}
+
+/// Like [`tokenize`], with another limit on the number of tokens than PostgreSQL's.
+pub(super) fn tokenize_at_most(text: &str, capacity: usize, max_tokens: usize) -> InputResult<Vec<Token<'_>>> {
     let mut tokens = Vec::new();
     let mut used = 0;
     let mut rest = text.trim_start_matches(is_ignored);
@@ -43,7 +48,7 @@ pub(super) fn tokenize(text: &str, capacity: usize) -> InputResult<Vec<Token<'_>
             Cow::Borrowed(source)
         };
         used += text.len() + 1;
-        require(tokens.len() < MAX_TOKENS && used <= capacity)?;
+        require(tokens.len() < max_tokens && used <= capacity)?;
         tokens.push(Token { kind, text });
         rest = after.trim_start_matches(is_ignored);
     }

@@ -109,6 +109,31 @@ fn data_may_use_spellings_that_literals_may_not() -> Result<()> {
     Ok(())
 }
 
+/// The expected values come from COPY in release 0.3.0.
+#[test]
+fn data_may_have_repeated_and_long_fields() -> Result<()> {
+    let long = format!("22:11:00.{}", "0".repeat(300));
+    for time in ["10:11 am pm", "22:11 Etc/Unknown", "10:11zpm", "22:11zWed", "21:11 dst1", long.as_str()] {
+        let text = format!("1/1/1970 {time}");
+        assert_eq!(parse_timestamptz(&text, &Zone::UTC)?, 79_860_000_000, "{text}");
+        assert!(TimestampTz::parse(&text, &Settings::default()).is_err(), "{text}");
+    }
+    assert!(parse_time("10:11 pm am", &Zone::UTC).is_err());
+    let (many, padded) = ("1 day ".repeat(20), format!("{}1 d", "0".repeat(300)));
+    for (text, days) in [
+        (many.as_str(), 20),
+        (padded.as_str(), 1),
+        ("3000000000 days -2999999999 days", 1),
+        ("P3000000000D-2999999999D", 1),
+        ("2147483648 days ago", i32::MIN),
+    ] {
+        assert_eq!(parse_interval(text)?.days, days, "{text}");
+        assert!(Interval::parse(text, NO_MODIFIER, &Settings::default()).is_err(), "{text}");
+    }
+    assert_eq!(parse_interval("2147483648 days").map_err(|e| e.kind()), Err(ErrorKind::IntervalOverflow));
+    Ok(())
+}
+
 #[test]
 fn data_rounds_half_a_microsecond_up() -> Result<()> {
     assert_eq!(parse_timestamp("1970-01-01 00:00:00.0000005", &Zone::UTC)?, 1);
