@@ -3,6 +3,7 @@
 
 mod escape;
 mod fatal;
+mod moved;
 mod send;
 
 use std::io;
@@ -44,12 +45,12 @@ pub fn init(server: &ServeConfig) -> Result<(FatalLog, Option<send::Sender>), Co
 ///
 /// A bare level applies to Atoll's own messages, and dependencies log only warnings and errors. `openraft` is silenced,
 /// because it reports a failed node several times a second while Atoll reports it once. Any other value is used as a
-/// filter unchanged.
+/// filter.
 pub fn directives(level: &str) -> String {
     match level.trim().parse::<LevelFilter>() {
         Ok(atoll_level) if atoll_level > LevelFilter::WARN => format!("warn,openraft=off,atoll={atoll_level}"),
         Ok(global_level) => format!("{global_level},openraft=off"),
-        Err(_) => level.to_owned(),
+        Err(_) => moved::with_current_targets(level),
     }
 }
 
