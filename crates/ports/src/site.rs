@@ -366,7 +366,7 @@ pub struct PreparedBranch {
 }
 
 /// A table in an external database, as described by that database's catalog.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SiteTable {
     /// The table's name within its schema.
     pub name: String,
@@ -376,6 +376,8 @@ pub struct SiteTable {
     pub key: Option<Vec<String>>,
     /// The columns of each other unique index, excluding partial indexes and those on prefixes or expressions.
     pub unique: Vec<Vec<String>>,
+    /// The reason why no relation of this kind can be adopted. The columns are then omitted.
+    pub problem: Option<String>,
 }
 
 /// A column of a [`SiteTable`].

@@ -298,7 +298,9 @@ fn describes_tables_of_mariadb_site() -> TestResult {
         assert_eq!(rejected.err().map(|e| e.kind()), Some(ErrorKind::InvalidSchema));
     }
     let tables = tables?;
-    assert_eq!(tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>(), ["customers"]);
+    assert_eq!(tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>(), ["customers", "old", "shown"]);
+    assert_eq!(tables[1].problem.as_deref(), Some("its storage engine is MyISAM, not InnoDB"));
+    assert_eq!(tables[2].problem.as_deref(), Some("its type is VIEW, not BASE TABLE"));
     let customers = &tables[0];
     assert_eq!(customers.key, Some(vec!["id".to_owned()]));
     assert_eq!(customers.unique, [["email"]]);

@@ -306,6 +306,7 @@ fn imports_foreign_schema() {
         columns,
         key: key.map(|key| vec![key.to_owned()]),
         unique: unique.iter().map(|name| vec![(*name).to_owned()]).collect(),
+        problem: None,
     };
     let text = || Some(SqlType::Text);
     let tables = [
@@ -314,6 +315,7 @@ fn imports_foreign_schema() {
         table("c", vec![column("t", text(), true, None), column("p", None, false, None)], Some("t"), &[]),
         table("d", vec![column("t", text(), false, None)], None, &["t"]),
         table("e", vec![column("t", text(), true, Some("unheard_of(1)"))], Some("t"), &[]),
+        SiteTable { problem: Some("it uses MyISAM".into()), ..table("f", vec![], None, &[]) },
     ];
     let import = |catalog: &Catalog, selection: &str| {
         let site = catalog.sites().named("pg").expect("the site exists").clone();
@@ -330,6 +332,8 @@ fn imports_foreign_schema() {
     );
     assert!(reasons[2].starts_with("e: column \"t\" has unsupported default unheard_of(1): "), "{detail}");
     assert_eq!(error.hint_text(), Some("Use EXCEPT (\"c\", \"d\", \"e\") to skip them."));
+    let named = import(&catalog, "LIMIT TO (a, f)").expect_err("table f is skipped only if it is not named");
+    assert_eq!(named.detail_text(), Some("f: it uses MyISAM"));
     let missing = import(&catalog, "LIMIT TO (a, z)").expect_err("table z does not exist");
     assert_eq!(missing.kind(), ErrorKind::UndefinedTable);
 

@@ -1,8 +1,7 @@
 //! Lists the tables of a database from the server's catalog, so that many can be adopted (used as Atoll tables) at
 //! once.
 //!
-//! Invariant: a table's description is sufficient to adopt it, or states why it cannot be adopted. Views and non-InnoDB
-//! tables are omitted.
+//! Invariant: a table's description is sufficient to adopt it, or states why it cannot be adopted.
 
 use super::connection::Flavor;
 use super::defaults::{SiteDefault, Translation};
@@ -66,7 +65,7 @@ pub(super) async fn tables(conn: &SiteConnection, schema: &str, own_schema: &str
                 Translation::Unsupported => column.problem = Some("its default is not supported"),
             }
         }
-        let new_table = || SiteTable { name: name.clone(), columns: vec![], key: None, unique: vec![] };
+        let new_table = || SiteTable { name: name.clone(), ..SiteTable::default() };
         tables.entry(name.clone()).or_insert_with(new_table).columns.push(column);
     }
     let sql = format!(
@@ -92,7 +91,24 @@ pub(super) async fn tables(conn: &SiteConnection, schema: &str, own_schema: &str
             table.unique.push(columns);
         }
     }
-    Ok(Some(tables.into_values().collect()))
+    Ok(Some(tables.into_values().chain(other_relations(conn, schema).await?).collect()))
+}
+
+/// Returns the views of a database, and the tables that are not ordinary InnoDB tables.
+async fn other_relations(conn: &SiteConnection, schema: &str) -> Result<Vec<SiteTable>> {
+    let sql = format!(
+        "SELECT TABLE_NAME, TABLE_TYPE, COALESCE(ENGINE, 'unknown') FROM information_schema.TABLES \
+         WHERE TABLE_SCHEMA = {} AND NOT (TABLE_TYPE = 'BASE TABLE' AND ENGINE <=> 'InnoDB') ORDER BY TABLE_NAME",
+        literal(schema)
+    );
+    let describe = |row: &Row| {
+        let problem = match column_string(row, 1).as_str() {
+            "BASE TABLE" => format!("its storage engine is {}, not InnoDB", column_string(row, 2)),
+            kind => format!("its type is {kind}, not BASE TABLE"),
+        };
+        SiteTable { name: column_string(row, 0), problem: Some(problem), ..SiteTable::default() }
+    };
+    Ok(conn.query_text(&sql).await?.iter().map(describe).collect())
 }
 
 fn parse_column(row: &Row) -> SiteColumn {

@@ -50,7 +50,7 @@ pub(super) async fn tables(conn: &SiteConnection, schema: &str) -> Result<Vec<Si
     let mut tables: BTreeMap<String, SiteTable> = BTreeMap::new();
     for row in conn.query(&columns_sql(), &[(&schema, Type::TEXT)]).await? {
         let (name, column) = parse_column(&row).map_err(decode_error)?;
-        let new_table = || SiteTable { name: name.clone(), columns: vec![], key: None, unique: vec![] };
+        let new_table = || SiteTable { name: name.clone(), ..SiteTable::default() };
         tables.entry(name.clone()).or_insert_with(new_table).columns.push(column);
     }
     for row in conn.query(&indexes_sql(), &[(&schema, Type::TEXT)]).await? {

@@ -60,6 +60,10 @@ pub(crate) fn import_schema(
     let mut bound = BoundDdl::empty("IMPORT FOREIGN SCHEMA");
     let (mut reasons, mut rejected) = (vec![], vec![]);
     for table in tables.iter().filter(is_selected) {
+        if let Some(problem) = table.problem.as_ref().filter(|_| !imports_listed) {
+            bound.notice("00000", format!("skipping \"{schema}.{}\" because {problem}", table.name));
+            continue;
+        }
         let qualifiers = import.into.iter().cloned().collect();
         let name = binder.new_name(&QualifiedName { qualifiers, ..build::name(&table.name) })?;
         match import_table(binder, site, schema, table, &name) {
@@ -96,6 +100,9 @@ fn import_table(
     table: &SiteTable,
     name: &RelationName,
 ) -> Result<NewTable, String> {
+    if let Some(problem) = &table.problem {
+        return Err(problem.clone());
+    }
     if binder.catalog.names().contains_key(name) {
         return Err("relation already exists".into());
     }
