@@ -6,6 +6,7 @@
 use crate::branch_options::BranchOptions;
 use crate::codec::ParameterType;
 use crate::connection::Addresses;
+use crate::counters::SubjectCounts;
 use crate::group::Blob;
 use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
 use serde::{Deserialize, Serialize};
@@ -140,4 +141,6 @@ pub struct CallEffects {
     pub accesses: Vec<(FragmentId, bool)>,
     /// The entries for the change log.
     pub logged: Vec<Blob>,
+    /// The statement's events, for the statistics views.
+    pub counts: SubjectCounts,
 }

@@ -1,32 +1,86 @@
-//! This process's share of the counters in `pg_stat_database` and `pg_stat_user_tables`.
+//! This process's share of the counters in the statistics views and in `atoll.index_usage`.
+//!
+//! A transaction counts its own events. When it ends, it adds them to its thread's buffer, so statements on different
+//! threads rarely share a lock. A report first empties all buffers.
 //!
 //! Invariant: an event counts on one node, however many replicas it affects, so the sum over all nodes is the total.
 
-use crate::site::RowChange;
-use atoll_model::{Catalog, DatabaseId, RelationId};
-use parking_lot::RwLock;
+use atoll_model::{Catalog, DatabaseId, IndexId, RelationId, SchemaId, Table, clock};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
-/// The number of entries beyond which an event creates none. Temporary tables could otherwise add them without limit.
+/// The number of entries beyond which a relation gets one only from the catalog. Temporary tables could otherwise add
+/// them without limit.
 const MAX_ENTRIES: usize = 1 << 16;
+/// The number of subjects beyond which a transaction or a buffer passes its counts on.
+const MAX_BUFFERED: usize = 4096;
 
-const EVENTS: usize = Event::IndexScan as usize + 1;
+const EVENTS: usize = Event::SyncError as usize + 1;
 
-static ENTRIES: RwLock<BTreeMap<Subject, Entry>> = RwLock::new(BTreeMap::new());
+/// Must be locked before a buffer.
+static ENTRIES: Mutex<CounterReport> = Mutex::new(BTreeMap::new());
+static BUFFERS: [Buffer; 32] = [const { Buffer(Mutex::new(BTreeMap::new())) }; 32];
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static BUFFER: &'static Buffer = &BUFFERS[THREADS.fetch_add(1, Ordering::Relaxed) % BUFFERS.len()];
+}
+
+/// Aligned so that no two share a cache line.
+#[repr(align(128))]
+struct Buffer(Mutex<SubjectCounts>);
 
 /// An object that has counters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Subject {
-    /// A database.
+    /// A database. Its counts include those of its tables and indexes.
     Database(DatabaseId),
+    /// The database of a schema, for callers that have no catalog. It occurs in no report.
+    DatabaseOf(SchemaId),
     /// A table with all its partitions.
     Table(RelationId),
+    /// An index of a table, with `None` for the primary key.
+    Index(RelationId, Option<IndexId>),
+    /// A function or procedure.
+    Function(RelationId),
+    /// A subscription.
+    Subscription(RelationId),
 }
 
-/// What is counted. Nodes exchange [`Counts`] in this order, so the variants never change.
+impl Subject {
+    /// Returns what a scan counts for. `uses_key` is true if the scan is restricted or ordered by the primary key.
+    pub fn of_scan(table: RelationId, index: Option<IndexId>, uses_key: bool) -> Subject {
+        if uses_key || index.is_some() { Subject::Index(table, index) } else { Subject::Table(table) }
+    }
+
+    /// Returns the key and the valid indexes of a table.
+    pub fn indexes_of(table: &Table) -> impl Iterator<Item = Subject> {
+        let id = table.id;
+        table.valid_indexes().map(|index| Some(index.id)).chain([None]).map(move |index| Subject::Index(id, index))
+    }
+
+    /// Returns true if the subject gets its entry from its first event, and not from the catalog.
+    pub fn is_counted_on_demand(self) -> bool {
+        matches!(self, Subject::Function(_) | Subject::Subscription(_))
+    }
+
+    /// Returns the subject's database. A subscription belongs to none.
+    pub fn database(self, catalog: &Catalog) -> Option<DatabaseId> {
+        let schema = match self {
+            Subject::Database(id) => return Some(id),
+            Subject::DatabaseOf(schema) => schema,
+            Subject::Table(id) | Subject::Index(id, _) => catalog.tables().get(&id)?.name.schema(),
+            Subject::Function(id) => catalog.routines().get(&id)?.name.schema(),
+            Subject::Subscription(_) => return None,
+        };
+        Some(catalog.schemas().database_of(schema))
+    }
+}
+
+/// What is counted. Nodes exchange [`Counts`] in this order, so released variants never change.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
     /// A client's transaction has committed.
@@ -37,186 +91,302 @@ pub enum Event {
     Deadlock,
     /// A client has connected.
     Session,
+    /// A session has lost its connection.
+    AbandonedSession,
+    /// A fatal error has ended a session.
+    FatalSession,
+    /// An operator has ended a session.
+    KilledSession,
     /// A client was connected for a microsecond.
     SessionTime,
     /// A client's statement ran for a microsecond.
     ActiveTime,
     /// A client was idle in a transaction for a microsecond.
     IdleInTransactionTime,
+    /// A spill file was created.
+    TempFile,
+    /// A byte was written to a spill file.
+    TempByte,
     /// ANALYZE has processed a table.
     Analyze,
+    /// The planner has sampled a table.
+    AutoAnalyze,
     /// A row was inserted.
     Insert,
     /// A row was updated.
     Update,
     /// A row was deleted.
     Delete,
-    /// A table was read without an index or a restriction on its key.
-    SequentialScan,
-    /// A table was read through its primary key or another index.
-    IndexScan,
-}
-
-impl Event {
-    /// Returns the event for a scan.
-    pub fn scan(uses_index: bool) -> Event {
-        if uses_index { Event::IndexScan } else { Event::SequentialScan }
-    }
+    /// A table was read without an index, or one range of an index was read in one fragment.
+    Scan,
+    /// A scan has read a row.
+    Read,
+    /// A scan of an index has read a row.
+    Fetch,
+    /// A function has returned.
+    Call,
+    /// A function ran for a microsecond.
+    TotalTime,
+    /// A function ran for a microsecond, outside the functions that it has called.
+    SelfTime,
+    /// A subscription has failed, other than in the initial copy.
+    ApplyError,
+    /// The initial copy of a subscription has failed.
+    SyncError,
 }
 
 /// The values of an object's counters.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-pub struct Counts {
-    events: [u64; EVENTS],
-    /// The time of the last reset, in microseconds since the Unix epoch.
-    pub reset_at: Option<i64>,
-    /// The time of the last ANALYZE.
-    pub analyzed_at: Option<i64>,
-}
+pub struct Counts([u64; EVENTS]);
 
 impl Counts {
-    /// Counts changed rows.
-    pub fn of_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> Counts {
-        changes.into_iter().fold(Counts::default(), |counts, change| match change {
-            RowChange::Insert(_) => counts.with(Event::Insert),
-            RowChange::Update { .. } => counts.with(Event::Update),
-            RowChange::Delete(_) => counts.with(Event::Delete),
-        })
+    /// Counts events of one kind.
+    pub fn of(event: Event, count: u64) -> Counts {
+        let mut counts = Counts::default();
+        counts.increase(event, count);
+        counts
     }
 
-    /// Returns the counts with one more event.
-    #[must_use]
-    pub fn with(mut self, event: Event) -> Counts {
-        self.increase(event, 1);
-        self
+    /// Counts scans of a table or an index, and their rows.
+    pub fn of_scans(subject: Subject, scans: u64, rows: u64) -> Counts {
+        let mut counts = Counts::of(Event::Scan, scans);
+        counts.increase(Event::Read, rows);
+        counts.increase(Event::Fetch, if matches!(subject, Subject::Index(..)) { rows } else { 0 });
+        counts
     }
 
     /// Adds to one counter.
     pub fn increase(&mut self, event: Event, count: u64) {
-        self.events[event as usize] += count;
+        self.0[event as usize] += count;
     }
 
-    /// Returns the sum with another node's counts.
-    #[must_use]
-    pub fn merge(self, other: &Counts) -> Counts {
-        let events = std::array::from_fn(|event| self.events[event] + other.events[event]);
-        Counts {
-            events,
-            reset_at: self.reset_at.max(other.reset_at),
-            analyzed_at: self.analyzed_at.max(other.analyzed_at),
+    /// Adds to all counters.
+    pub fn merge(&mut self, other: &Counts) {
+        for (own, count) in self.0.iter_mut().zip(&other.0) {
+            *own = own.wrapping_add(*count);
         }
     }
 
     /// Returns the value of one counter.
     pub fn get(&self, event: Event) -> u64 {
-        self.events[event as usize]
+        self.0[event as usize]
     }
 }
 
-/// One node's counts for the databases and tables in its committed catalog.
-pub type CounterReport = BTreeMap<Subject, Counts>;
+/// The counts of several objects.
+pub type SubjectCounts = BTreeMap<Subject, Counts>;
+
+/// An object's counts, with times in microseconds since the Unix epoch.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+pub struct CounterEntry {
+    /// The counts.
+    pub counts: Counts,
+    /// The counts include all events after this time. `None` until [`synchronize`] has found the object.
+    pub since: Option<i64>,
+    /// The time of the last reset.
+    pub reset_at: Option<i64>,
+    /// The time of the last [`Event::Analyze`].
+    pub analyzed_at: Option<i64>,
+    /// The time of the last [`Event::AutoAnalyze`].
+    pub auto_analyzed_at: Option<i64>,
+}
+
+impl CounterEntry {
+    /// Adds another node's entry.
+    pub fn merge(&mut self, other: &CounterEntry) {
+        self.counts.merge(&other.counts);
+        self.since = self.since.max(other.since);
+        self.reset_at = self.reset_at.max(other.reset_at);
+        self.analyzed_at = self.analyzed_at.max(other.analyzed_at);
+        self.auto_analyzed_at = self.auto_analyzed_at.max(other.auto_analyzed_at);
+    }
+}
+
+/// One node's entries for the objects in its committed catalog.
+pub type CounterReport = BTreeMap<Subject, CounterEntry>;
+
+/// What a reset applies to.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum ResetTarget {
+    /// See [`reset`].
+    Subject(Subject),
+    /// All subscriptions.
+    Subscriptions,
+}
+
+/// The counts of one transaction. They also count for its database, whether or not it commits.
+#[derive(Default)]
+pub struct TransactionCounters {
+    database: OnceLock<DatabaseId>,
+    pending: Mutex<Pending>,
+}
 
 #[derive(Default)]
-struct Entry {
-    events: [AtomicU64; EVENTS],
-    reset_at: Option<i64>,
-    analyzed_at: Option<i64>,
-    /// False until [`synchronize`] has found the object in the catalog.
-    is_committed: bool,
+struct Pending {
+    counts: SubjectCounts,
+    has_ended: bool,
 }
 
-impl Entry {
-    fn add(&self, counts: &Counts) {
-        for (total, count) in self.events.iter().zip(counts.events).filter(|(_, count)| *count > 0) {
-            total.fetch_add(count, Ordering::Relaxed);
+impl TransactionCounters {
+    /// Sets the database, unless it is already set.
+    pub fn set_database(&self, database: DatabaseId) {
+        self.database.get_or_init(|| database);
+    }
+
+    /// Returns the database. A transaction without a session counts for the default database.
+    pub fn database(&self) -> DatabaseId {
+        self.database.get().copied().unwrap_or(DatabaseId::DEFAULT)
+    }
+
+    /// Counts events.
+    pub fn add(&self, subject: Subject, counts: &Counts) {
+        let mut pending = self.pending.lock();
+        pending.counts.entry(subject).or_default().merge(counts);
+        if pending.has_ended || pending.counts.len() > MAX_BUFFERED {
+            self.flush(&mut pending);
         }
     }
 
-    fn counts(&self) -> Counts {
-        Counts {
-            events: self.events.each_ref().map(|total| total.load(Ordering::Relaxed)),
-            reset_at: self.reset_at,
-            analyzed_at: self.analyzed_at,
+    /// Counts scans and their rows.
+    pub fn add_scans(&self, subject: Subject, scans: u64, rows: u64) {
+        self.add(subject, &Counts::of_scans(subject, scans, rows));
+    }
+
+    /// Returns the counts of an object, if it has any.
+    pub fn get(&self, subject: Subject) -> Option<Counts> {
+        self.pending.lock().counts.get(&subject).copied()
+    }
+
+    /// Removes the counts, so that the node which has shipped a statement can add them to its transaction.
+    pub fn take(&self) -> SubjectCounts {
+        std::mem::take(&mut self.pending.lock().counts)
+    }
+
+    /// Makes the counts visible to other sessions. Later events become visible at once.
+    pub fn end(&self) {
+        let mut pending = self.pending.lock();
+        pending.has_ended = true;
+        self.flush(&mut pending);
+    }
+
+    fn flush(&self, pending: &mut Pending) {
+        if !pending.counts.is_empty() {
+            let database = Subject::Database(self.database());
+            add_all(pending.counts.iter().flat_map(|(subject, counts)| [(*subject, counts), (database, counts)]));
+            pending.counts.clear();
         }
     }
 }
 
-/// The scans of one statement. They count when it is dropped, so a nested loop touches no shared counter.
-#[derive(Default)]
-pub struct PendingScans(Vec<(RelationId, Counts)>);
-
-impl PendingScans {
-    /// Counts one scan.
-    pub fn record(&mut self, table: RelationId, event: Event) {
-        match self.0.iter_mut().find(|(own, _)| *own == table) {
-            Some((_, counts)) => *counts = counts.with(event),
-            None => self.0.push((table, Counts::default().with(event))),
-        }
-    }
-}
-
-impl Drop for PendingScans {
-    fn drop(&mut self) {
-        for (table, counts) in &self.0 {
-            add(Subject::Table(*table), counts);
-        }
-    }
-}
-
-/// Counts one event.
+/// Counts one event outside a transaction.
 pub fn record(subject: Subject, event: Event) {
-    add(subject, &Counts::default().with(event));
+    add(subject, &Counts::of(event, 1));
 }
 
-/// Counts an ANALYZE that has ended at `now`.
-pub fn record_analyze(table: RelationId, now: i64) {
-    record(Subject::Table(table), Event::Analyze);
-    ENTRIES.write().entry(Subject::Table(table)).and_modify(|entry| entry.analyzed_at = Some(now));
-}
-
-/// Counts several events.
+/// Counts events outside a transaction.
 pub fn add(subject: Subject, counts: &Counts) {
-    if let Some(entry) = ENTRIES.read().get(&subject) {
-        entry.add(counts);
-        return;
+    add_all([(subject, counts)]);
+}
+
+/// Like [`TransactionCounters::add_scans`], where the transaction is not available.
+pub fn add_scans(schema: SchemaId, subject: Subject, scans: u64, rows: u64) {
+    let counts = Counts::of_scans(subject, scans, rows);
+    add_all([(subject, &counts), (Subject::DatabaseOf(schema), &counts)]);
+}
+
+fn add_all<'a>(all: impl IntoIterator<Item = (Subject, &'a Counts)>) {
+    let mut buffer = BUFFER.with(|buffer| *buffer).0.lock();
+    for (subject, counts) in all {
+        buffer.entry(subject).or_default().merge(counts);
     }
-    let mut entries = ENTRIES.write();
-    if entries.len() < MAX_ENTRIES {
-        entries.entry(subject).or_default().add(counts);
+    if buffer.len() > MAX_BUFFERED {
+        drop(buffer);
+        empty_buffers(&mut ENTRIES.lock());
     }
 }
 
-/// Gives each object in the committed catalog an entry, and removes those of dropped objects.
-pub fn synchronize(committed: impl FnOnce() -> Arc<Catalog>) {
-    let mut entries = ENTRIES.write();
+fn empty_buffers(entries: &mut CounterReport) {
+    for buffer in &BUFFERS {
+        let buffered = std::mem::take(&mut *buffer.0.lock());
+        for (subject, counts) in buffered {
+            let may_be_temporary = matches!(subject, Subject::Table(_) | Subject::Index(..) | Subject::Function(_));
+            if !may_be_temporary || entries.len() < MAX_ENTRIES || entries.contains_key(&subject) {
+                entries.entry(subject).or_default().counts.merge(&counts);
+            }
+        }
+    }
+}
+
+/// Counts an [`Event::Analyze`] or [`Event::AutoAnalyze`] that has just ended.
+pub fn record_analyze(table: RelationId, event: Event) {
+    record(Subject::Table(table), event);
+    let mut entries = ENTRIES.lock();
+    empty_buffers(&mut entries);
+    if let Some(entry) = entries.get_mut(&Subject::Table(table)) {
+        let time = if matches!(event, Event::Analyze) { &mut entry.analyzed_at } else { &mut entry.auto_analyzed_at };
+        *time = Some(clock::now());
+    }
+}
+
+/// Gives each object in the committed catalog an entry, and removes those of dropped objects. Returns that catalog.
+pub fn synchronize(committed: impl FnOnce() -> Arc<Catalog>) -> Arc<Catalog> {
+    let mut entries = ENTRIES.lock();
+    empty_buffers(&mut entries);
     // Read the catalog under the lock, so that it is no older than that of the previous call.
-    let catalog = committed();
-    // A table may be loaded before its creation commits, so unknown tables stay while there is room.
-    let has_room = entries.len() < MAX_ENTRIES / 2;
-    entries.retain(|subject, entry| match subject {
-        _ if has_room && !entry.is_committed => true,
-        Subject::Database(id) => catalog.databases().contains_key(id),
-        Subject::Table(id) => catalog.tables().contains_key(id),
-    });
-    let databases = catalog.databases().values().map(|database| Subject::Database(database.id));
-    for subject in databases.chain(catalog.tables().values().map(|table| Subject::Table(table.id))) {
-        entries.entry(subject).or_default().is_committed = true;
+    let (catalog, now, mut previous) = (committed(), clock::now(), std::mem::take(&mut *entries));
+    let mut subjects: Vec<Subject> = catalog.databases().keys().copied().map(Subject::Database).collect();
+    for table in catalog.tables().values() {
+        subjects.push(Subject::Table(table.id));
+        // An external database chooses the indexes for the queries that it receives.
+        let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+        if sites.all(|site| catalog.sites().is_stored_embedded(*site)) {
+            subjects.extend(Subject::indexes_of(table));
+        }
     }
+    subjects.extend(previous.keys().copied().filter(|subject| match subject {
+        Subject::Function(id) => catalog.routines().contains_key(id),
+        Subject::Subscription(id) => catalog.tables().contains_key(id),
+        _ => false,
+    }));
+    for subject in subjects {
+        let entry = previous.remove(&subject).unwrap_or_default();
+        entries.insert(subject, CounterEntry { since: entry.since.or(Some(now)), ..entry });
+    }
+    // An object may be used before this node has seen its creation commit, so unknown ones stay while they are few.
+    let has_room = previous.len() <= MAX_BUFFERED;
+    for (subject, entry) in previous {
+        if let Subject::DatabaseOf(schema) = subject {
+            if let Some(schema) = catalog.schemas().get(&schema) {
+                entries.entry(Subject::Database(schema.database)).or_default().merge(&entry);
+            }
+        } else if has_room && entry.since.is_none() {
+            entries.insert(subject, entry);
+        }
+    }
+    catalog
 }
 
-/// Returns the counts of the objects in the committed catalog.
+/// Returns the entries of the objects in the committed catalog.
 pub fn report(committed: impl FnOnce() -> Arc<Catalog>) -> CounterReport {
     synchronize(committed);
-    let entries = ENTRIES.read();
-    entries.iter().filter(|(_, entry)| entry.is_committed).map(|(subject, entry)| (*subject, entry.counts())).collect()
+    let mut report = ENTRIES.lock().clone();
+    report.retain(|_, entry| entry.since.is_some());
+    report
 }
 
-/// Resets the counters of a database and of its tables, and returns those tables.
-pub fn reset(catalog: &Catalog, database: DatabaseId, now: i64) -> BTreeSet<RelationId> {
-    let tables =
-        catalog.tables().values().filter(|table| catalog.schemas().database_of(table.name.schema()) == database);
-    let tables: BTreeSet<RelationId> = tables.map(|table| table.id).collect();
-    let subjects = tables.iter().copied().map(Subject::Table).chain([Subject::Database(database)]);
-    ENTRIES.write().extend(subjects.map(|subject| (subject, Entry { reset_at: Some(now), ..Entry::default() })));
-    tables
+/// Resets one object, or a database with all its objects. `catalog` must have just been returned by [`synchronize`].
+pub fn reset(catalog: &Catalog, target: Subject) {
+    let (now, mut entries) = (Some(clock::now()), ENTRIES.lock());
+    if matches!(target, Subject::Subscription(_)) {
+        entries.entry(target).or_default();
+    }
+    let database_of = |subject: Subject| subject.database(catalog).map(Subject::Database);
+    let database = database_of(target);
+    for (subject, entry) in entries.iter_mut() {
+        if *subject == target || database_of(*subject) == Some(target) {
+            *entry = CounterEntry { since: entry.since.and(now), reset_at: now, ..CounterEntry::default() };
+        } else if Some(*subject) == database {
+            entry.reset_at = now;
+        }
+    }
 }

@@ -25,7 +25,6 @@ pub mod cpu;
 pub mod digest;
 pub mod exchange;
 pub mod group;
-pub mod index_usage;
 pub mod interrupt;
 pub mod leaderless;
 pub mod mailbox;

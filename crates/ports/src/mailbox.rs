@@ -2,6 +2,7 @@
 //!
 //! Invariant: a [`Mailbox`] never drops a notification silently. If it cannot keep one, it closes.
 
+use crate::counters::Event;
 use atoll_model::{Error, ErrorKind, Result};
 use futures::task::AtomicWaker;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,7 @@ pub struct Mailbox {
     state: Mutex<MailboxState>,
     has_notifications: AtomicBool,
     closed: OnceLock<Error>,
+    end: OnceLock<Option<Event>>,
     reader: AtomicWaker,
 }
 
@@ -142,6 +144,16 @@ impl Mailbox {
     pub fn close(&self, reason: Error) {
         self.closed.get_or_init(|| reason);
         self.reader.wake();
+    }
+
+    /// Records how the connection has ended, with `None` if the client asked for it. Only the first call has an effect.
+    pub fn set_end(&self, event: Option<Event>) {
+        self.end.get_or_init(|| event);
+    }
+
+    /// Returns how the end of the session counts in `pg_stat_database`.
+    pub fn end(&self) -> Option<Event> {
+        self.end.get().copied().flatten()
     }
 
     /// Checks that the session may continue.

@@ -4,11 +4,11 @@
 
 use crate::advisory::AdvisoryKey;
 use crate::connection::ClientConnection;
-use crate::counters::CounterReport;
+use crate::counters::{CounterReport, ResetTarget};
 use crate::progress::{Command, ProgressState};
 use crate::supervisor::JobStatus;
 use atoll_macros::dyn_async;
-use atoll_model::{DatabaseId, IndexId, NodeId, RelationId, Result};
+use atoll_model::{DatabaseId, NodeId, RelationId, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -51,14 +51,11 @@ pub trait Monitor: Send + Sync {
     /// Returns each node's [`LocalMonitor::statement_history`].
     async fn statement_history(&self) -> NodeReports<Option<StatementHistory>>;
 
-    /// Returns each node's counts of index scans.
-    async fn index_usage(&self) -> NodeReports<IndexUsage>;
-
-    /// Returns each node's counts for databases and tables.
+    /// Returns each node's statistics counters.
     async fn counters(&self) -> NodeReports<CounterReport>;
 
     /// Calls [`LocalMonitor::reset_counters`] on each node.
-    async fn reset_counters(&self, database: DatabaseId) -> NodeReports<()>;
+    async fn reset_counters(&self, target: ResetTarget) -> NodeReports<()>;
 
     /// Returns each node's background jobs.
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)>;
@@ -87,14 +84,11 @@ pub trait LocalMonitor: Send + Sync {
     /// Returns the statements of the last day, or `None` if statistics are turned off.
     fn statement_history(&self) -> Option<StatementHistory>;
 
-    /// Returns the counts of index scans.
-    fn index_usage(&self) -> IndexUsage;
-
-    /// Returns the counts for databases and tables.
+    /// Returns the statistics counters.
     fn counters(&self) -> CounterReport;
 
-    /// Resets the counters of a database, and of its tables and indexes.
-    fn reset_counters(&self, database: DatabaseId);
+    /// Resets statistics counters.
+    fn reset_counters(&self, target: ResetTarget);
 }
 
 /// An entry for every node of the cluster, including those that are down.
@@ -323,16 +317,4 @@ pub struct CallTotals {
     pub slowest_at: i64,
     /// The outline of that call's plan.
     pub plan: Option<Arc<str>>,
-}
-
-/// A node's counts, by table and secondary index. An index that the node does not count has no entry.
-pub type IndexUsage = BTreeMap<(RelationId, IndexId), IndexScans>;
-
-/// A node's count for one index.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct IndexScans {
-    /// The number of key ranges that were scanned.
-    pub scans: u64,
-    /// The start of the count, in microseconds since the Unix epoch.
-    pub since: i64,
 }

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
@@ -68,13 +69,23 @@ pub struct Condition {
 
 /// The conjunction of the conditions of a scan.
 #[derive(Clone, Default)]
-pub struct ScanFilter(pub Vec<Condition>);
+pub struct ScanFilter {
+    /// The conditions.
+    pub conditions: Vec<Condition>,
+    /// Before a scan returns a batch, it adds the rows that it has read for it, including the rejected ones.
+    pub rows_read: Arc<AtomicU64>,
+}
 
 impl ScanFilter {
+    /// Creates a filter with its own count of rows.
+    pub fn new(conditions: Vec<Condition>) -> Self {
+        ScanFilter { conditions, rows_read: Arc::default() }
+    }
+
     /// Returns `columns`, followed by the columns that only the conditions need.
     pub fn input_columns(&self, columns: &[usize]) -> Vec<usize> {
         let mut input = columns.to_vec();
-        for column in self.0.iter().flat_map(|condition| &condition.columns) {
+        for column in self.conditions.iter().flat_map(|condition| &condition.columns) {
             if !input.contains(column) {
                 input.push(*column);
             }
@@ -89,7 +100,7 @@ impl ScanFilter {
     pub fn apply(&self, mut batch: RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
         let failed = |error| Error::internal(format!("could not filter a batch: {error}"));
         let input = self.input_columns(columns);
-        for condition in &self.0 {
+        for condition in &self.conditions {
             let indexes = condition.columns.iter().filter_map(|column| input.iter().position(|read| read == column));
             let arguments = batch.project(&indexes.collect::<Vec<_>>()).map_err(failed)?;
             batch = filter_record_batch(&batch, &(condition.test)(arguments.columns())?).map_err(failed)?;

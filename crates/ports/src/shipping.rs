@@ -4,6 +4,7 @@
 //! Invariant: a shipped query reads and locks rows, but never writes. The caller can therefore run a declined query
 //! itself, in the same snapshot.
 
+use crate::counters::SubjectCounts;
 use crate::group::Blob;
 use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::ScanRequest;
@@ -64,6 +65,8 @@ pub struct ShippedResult {
     pub reads: Vec<ShippedRead>,
     /// Some of the rows that the query has locked.
     pub locks: Vec<ShippedLock>,
+    /// The query's scans, for the statistics views.
+    pub counts: SubjectCounts,
 }
 
 /// The first read of a fragment.

@@ -16,6 +16,7 @@ use crate::config::Limits;
 use crate::encode::Format;
 use crate::metrics::{StatementKind, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
+use atoll_ports::counters::Event;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, Session, TransactionStatus};
 use std::collections::HashMap;
@@ -55,6 +56,16 @@ impl Connection {
                 break stop;
             }
         };
+        let reason = if let Stop::Fatal(error) = &stop {
+            Some(error.kind())
+        } else {
+            self.mailbox.check_open().err().map(|error| error.kind())
+        };
+        self.mailbox.set_end(Some(match reason {
+            Some(ErrorKind::AdminShutdown) => Event::KilledSession,
+            Some(_) => Event::FatalSession,
+            None => Event::AbandonedSession,
+        }));
         if let Stop::Fatal(error) = stop {
             self.metrics.record_error(&error);
             backend::error(&mut self.channel.out, Severity::Fatal, &error, None);
@@ -107,7 +118,10 @@ impl Connection {
                 self.channel.mark_all_due();
                 self.channel.send_due().await
             }
-            Message::Terminate => Err(Stop::Disconnected),
+            Message::Terminate => {
+                self.mailbox.set_end(None);
+                Err(Stop::Disconnected)
+            }
             // Ignore leftover messages of a COPY that has already failed.
             Message::CopyData(_) | Message::CopyDone | Message::CopyFail(_) => Ok(()),
             Message::FunctionCall(call) => {

@@ -7,11 +7,11 @@ use crate::cluster::term::{NodeRequest, Resource};
 use crate::concurrency::table_locks;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
-use atoll_model::{DatabaseId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::counters::CounterReport;
+use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::counters::{CounterReport, ResetTarget};
 use atoll_ports::monitor::{
-    HistoryPeriod, IndexUsage, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources,
-    SessionDetails, SessionInfo, Signal, StatementHistory,
+    HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionDetails,
+    SessionInfo, Signal, StatementHistory,
 };
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
@@ -61,10 +61,9 @@ impl ClusterMonitor {
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
             MonitorRequest::StatementHistory => wire::encode(epoch, &local.statement_history()),
-            MonitorRequest::IndexUsage => wire::encode(epoch, &local.index_usage()),
             MonitorRequest::Counters => wire::encode(epoch, &local.counters()),
-            MonitorRequest::ResetCounters(database) => {
-                local.reset_counters(database);
+            MonitorRequest::ResetCounters(target) => {
+                local.reset_counters(target);
                 wire::encode(epoch, &())
             }
         }
@@ -213,19 +212,14 @@ impl Monitor for ClusterMonitor {
         self.gather_all(own, MonitorRequest::StatementHistory).await
     }
 
-    async fn index_usage(&self) -> NodeReports<IndexUsage> {
-        let own = self.local().map(|local| local.index_usage());
-        self.gather_all(own, MonitorRequest::IndexUsage).await
-    }
-
     async fn counters(&self) -> NodeReports<CounterReport> {
         let own = self.local().map(|local| local.counters());
         self.gather_all(own, MonitorRequest::Counters).await
     }
 
-    async fn reset_counters(&self, database: DatabaseId) -> NodeReports<()> {
-        let own = self.local().map(|local| local.reset_counters(database));
-        self.gather_all(own, MonitorRequest::ResetCounters(database)).await
+    async fn reset_counters(&self, target: ResetTarget) -> NodeReports<()> {
+        let own = self.local().map(|local| local.reset_counters(target));
+        self.gather_all(own, MonitorRequest::ResetCounters(target)).await
     }
 
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)> {

@@ -4,6 +4,7 @@
 //! of a table, and wait only during its first [`WAIT_TIMEOUT`]. Nothing is collected unless a statement asks.
 
 use atoll_model::{Error, ErrorKind, RelationId, Result, Table};
+use atoll_ports::counters::{self, Event};
 use atoll_ports::site::{Replica, Site};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, TableStatistics};
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -111,6 +112,7 @@ impl StatisticsCache {
         tokio::spawn(async move {
             match collection.await {
                 Ok(Ok(entry)) => {
+                    counters::record_analyze(entry.table.id, Event::AutoAnalyze);
                     let mut entries = cache.0.lock();
                     // ANALYZE may have stored better statistics in the meantime.
                     if entries.get(&entry.table.id).is_none_or(|latest| latest.started_at == started_at) {

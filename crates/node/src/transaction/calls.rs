@@ -44,6 +44,7 @@ pub(super) async fn ship(
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {
         used = &effects.locked;
+        effects.counts.iter().for_each(|(subject, counts)| txn.counters.add(*subject, counts));
         effects.accesses.iter().for_each(|(fragment, writes)| txn.usage().record_access(*fragment, site, *writes));
         txn.capture().record_shipped(site, &effects.logged).await?;
     }
@@ -85,6 +86,7 @@ pub(crate) async fn host_call(
     database: &dyn Database,
 ) -> CallOutcome {
     let Some(txn) = begin_guest(node, branch, &call.scope).await else { return CallOutcome::default() };
+    txn.counters.set_database(call.statement.settings.database);
     let savepoint = branch.savepoint();
     let (answer, draws) = database.run_call(txn.clone(), &call.statement).await;
     // The caller's own attempt finds out whether it can retry after the failure of a site.
@@ -118,6 +120,8 @@ async fn begin_guest(node: &Arc<NodeContext>, branch: &Arc<dyn Branch>, scope: &
 /// Returns `None` unless the caller can take over all that the guest has done.
 fn effects(txn: &Txn) -> Option<CallEffects> {
     let guest = txn.branch_set.guest()?;
+    // A declined call counts nothing, because the caller repeats it.
+    let counts = txn.counters.take();
     let has_checks = txn.deferred_state.lock().has_checks();
     let has_events = txn.has_events() || txn.take_broker_rows().is_some();
     if guest.is_declined.load(Ordering::Relaxed) || has_checks || has_events || txn.has_deferred_triggers() {
@@ -128,5 +132,6 @@ fn effects(txn: &Txn) -> Option<CallEffects> {
         locked: guest.used_locks.lock().iter().copied().collect(),
         accesses: accesses.map(|access| (access.fragment, access.writes)).collect(),
         logged: txn.capture_state.lock().unwritten_entries()?,
+        counts,
     })
 }

@@ -1,9 +1,10 @@
 //! Finds the rows on either side of a foreign key, and reports a missing parent.
 
 use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, IndexId, Result, SqlType, Table, Value};
-use atoll_ports::index_usage;
+use atoll_ports::counters::{self, Subject};
 use atoll_ports::site::{Branch, KeyRange, Replica, ScanRequest};
 use futures::TryStreamExt;
+use std::ops::Bound;
 
 use crate::rows::references;
 use crate::rows::{self, Describe};
@@ -88,7 +89,8 @@ pub(super) async fn matching_keys(
             .find_map(|i| prefix(&i.columns).map(|values| (Some(i.id), KeyRange::prefix(values))))
             .unwrap_or((None, KeyRange::ALL)),
     };
-    index_usage::record_scan(table.id, index);
+    let subject = Subject::of_scan(table.id, index, range.lower != Bound::Unbounded);
+    counters::add_scans(table.name.schema(), subject, 1, 0);
     let key = table.key_positions();
     let scan_positions: Vec<usize> = key.iter().chain(positions).copied().collect();
     let types: Vec<&SqlType> = scan_positions.iter().map(|p| &table.columns[*p].ty).collect();
@@ -103,6 +105,7 @@ pub(super) async fn matching_keys(
     let mut batches = branch.scan(replica, request)?;
     let mut keys = vec![];
     while let Some(batch) = batches.try_next().await? {
+        counters::add_scans(table.name.schema(), subject, 0, batch.num_rows() as u64);
         for mut row in rows::from_batch(&batch, &types)? {
             let rest = row.split_off(key.len());
             if rest.iter().zip(values).all(|(a, b)| references::are_equal(a, b)) {

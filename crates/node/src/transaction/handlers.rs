@@ -153,6 +153,7 @@ impl Txn {
             outgoing: &self.outgoing,
             has_events: &self.has_events,
             row_version: &self.row_version,
+            counters: &self.counters,
             rules: None,
             capture: self.capture(),
             catalog: self.catalog_view(),

@@ -60,6 +60,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::notifications::PendingCommands;
 use crate::shared::serving;
 use atoll_ports::cluster::{PrivateObjects, Transaction as _};
+use atoll_ports::counters::TransactionCounters;
 use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
 use capture::CaptureState;
@@ -97,6 +98,7 @@ pub(crate) struct Txn {
     snapshot_state: SnapshotState,
     replica_choices: ReplicaChoices,
     usage_log: UsageLog,
+    counters: TransactionCounters,
     row_version: RowVersion,
     parent_cache: Mutex<LockedParents>,
     deferred_state: Mutex<DeferredState>,
@@ -157,6 +159,7 @@ impl Txn {
                 snapshot_state: SnapshotState::default(),
                 replica_choices: Mutex::default(),
                 usage_log: UsageLog::default(),
+                counters: TransactionCounters::default(),
                 row_version: RowVersion::default(),
                 parent_cache: Mutex::default(),
                 deferred_state: Mutex::default(),
@@ -181,6 +184,7 @@ impl Txn {
     /// Ends the transaction and returns what is left to commit or roll back, or `None` if it has already ended.
     fn finish(&self) -> Option<(BranchList, Option<CatalogOverlay>)> {
         let branches = self.branch_set.finish()?;
+        self.counters.end();
         self.savepoints.lock().clear();
         Some((branches, self.catalog_state.lock().ddl.take()))
     }

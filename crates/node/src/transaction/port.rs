@@ -23,6 +23,7 @@ use atoll_ports::cluster::{
     DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, Release, ReplicaAccess, RowRules, SharedLock,
     SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
 };
+use atoll_ports::counters::TransactionCounters;
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::leaderless::SessionClock;
@@ -56,6 +57,10 @@ impl Transaction for Txn {
 
     async fn mark_outcome_unknown(&self) -> Result<()> {
         outcomes::mark_unknown(self).await
+    }
+
+    fn counters(&self) -> &TransactionCounters {
+        &self.counters
     }
 
     fn row_version(&self) -> u32 {

@@ -6,6 +6,7 @@
 use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
 use crate::branch_options::BranchOptions;
 use crate::calls::{CallOutcome, CallStatement};
+use crate::counters::TransactionCounters;
 use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
@@ -74,6 +75,9 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// Any error from the home site.
     async fn mark_outcome_unknown(&self) -> Result<()>;
+
+    /// Returns the transaction's share of the statistics counters.
+    fn counters(&self) -> &TransactionCounters;
 
     /// Returns the `xmin` of the rows that the transaction writes.
     fn row_version(&self) -> u32;

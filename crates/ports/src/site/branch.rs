@@ -15,6 +15,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, IndexId, Result, Row, Table, Timestamp, Value};
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A change to one row. Rows are complete, with one value for each live column.
@@ -140,7 +141,12 @@ pub trait Branch: Send + Sync {
     fn scan_filtered(&self, replica: &Replica, mut request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
         let input = filter.input_columns(&request.columns);
         let columns = std::mem::replace(&mut request.columns, input);
-        Ok(self.scan(replica, request)?.map(move |batch| filter.apply(batch?, &columns)).boxed())
+        let batches = self.scan(replica, request)?.map(move |batch| {
+            let batch = batch?;
+            filter.rows_read.fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
+            filter.apply(batch, &columns)
+        });
+        Ok(batches.boxed())
     }
 
     /// Executes a query in the branch's view and returns batches of its output columns.

@@ -20,6 +20,7 @@ pub use triggers::{TransitionTable, TriggerCall};
 use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
+use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, Monitor};
 use atoll_ports::site::FragmentStatistics;
@@ -158,6 +159,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum>;
     /// Returns the service that lists and signals the sessions of all nodes. It checks no privileges.
     fn monitor(&self) -> Arc<dyn Monitor>;
+    /// Returns the statistics counters of the current transaction.
+    fn counters(&self) -> &TransactionCounters;
     /// Returns true if the current role may view all that the sessions and jobs of `user` do, including their values.
     fn can_monitor(&self, user: &str) -> bool;
     /// Like [`SessionAccess::can_monitor`], for activity and statistics without credentials.

@@ -4,13 +4,15 @@
 
 use super::table::{Context, Declaration, async_table, b, o, optional_text, t, time};
 use crate::rows::number;
+use crate::system::counters::{index_subject, total};
 use crate::system::members::TableEntry;
 use atoll_model::{Index, Row, Table, Value};
-use atoll_ports::monitor::{IndexUsage, NodeReports};
+use atoll_ports::counters::{CounterReport, Event, Subject};
+use atoll_ports::monitor::NodeReports;
 use futures::FutureExt as _;
 
 /// The position of `idx_scan` in `pg_stat_user_indexes`.
-const SCANS_COLUMN: usize = 5;
+const FIRST_COUNTER_COLUMN: usize = 5;
 
 /// Returns the views in the schema `atoll`.
 pub(super) fn atoll_views() -> Vec<Declaration> {
@@ -36,13 +38,13 @@ struct Total {
 }
 
 impl Total {
-    fn of(reports: &NodeReports<IndexUsage>, table: &Table, index: &Index) -> Total {
+    fn of(reports: &NodeReports<CounterReport>, table: &Table, index: &Index) -> Total {
         let mut total = Total::default();
         for (node, report) in reports {
-            match report.as_ref().map(|usage| usage.get(&(table.id, index.id))) {
-                Ok(Some(count)) => {
-                    total.scans += count.scans;
-                    total.since = total.since.max(Some(count.since));
+            match report.as_ref().map(|usage| usage.get(&Subject::Index(table.id, Some(index.id)))) {
+                Ok(Some(entry)) => {
+                    total.scans += entry.counts.get(Event::Scan);
+                    total.since = total.since.max(entry.since);
                 }
                 Ok(None) => total.problem = Some("not counted: external, temporary or unfinished".to_owned()),
                 Err(reason) => {
@@ -61,7 +63,7 @@ impl Total {
 
 async fn usage_rows(cx: Context<'_>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
-    let (reports, mut rows) = (monitor.index_usage().await, Vec::new());
+    let (reports, mut rows) = (monitor.counters().await, Vec::new());
     for table in cx.catalog.tables().values() {
         for index in table.declared_indexes() {
             let total = Total::of(&reports, table, index);
@@ -81,20 +83,21 @@ async fn usage_rows(cx: Context<'_>) -> Vec<Row> {
 
 async fn statistics_rows(cx: Context<'_>) -> Vec<Row> {
     let (monitor, mut rows) = (cx.cluster.monitor(), Vec::new());
-    let reports = if cx.read.contains(&SCANS_COLUMN) { monitor.index_usage().await } else { NodeReports::new() };
+    let reads_counters = cx.read.iter().any(|column| *column >= FIRST_COUNTER_COLUMN);
+    let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
     for entry in cx.reader.entries().flat_map(TableEntry::indexes) {
         let table = entry.owner.table;
-        // The scans of all partitions count for the table's index, not for their copies of it.
-        let index = table.declared_indexes().find(|index| index.name == entry.stored_name && entry.parent.is_none());
+        let sum = index_subject(&entry).and_then(|subject| total(&reports, subject));
+        let count = |event: Event| sum.map_or(Value::Null, |sum| number(sum.counts.get(event)));
         rows.push(vec![
             o(entry.owner.oid()),
             o(entry.oid),
             t(cx.schema(&table.name)),
             t(entry.owner.name().as_str()),
             t(&entry.name),
-            index.map_or(Value::Null, |index| Total::of(&reports, table, index).exact_scans()),
-            Value::Null,
-            Value::Null,
+            count(Event::Scan),
+            count(Event::Read),
+            count(Event::Fetch),
         ]);
     }
     rows

@@ -5,12 +5,14 @@
 
 use super::class::table_size;
 use super::declare::{declare, list};
-use super::table::{Context, Declaration, async_table, o, optional_float, t, time};
+use super::table::{Context, Declaration, async_table, o, t, table, time};
 use crate::rows::number;
+use crate::subscriptions;
+use crate::system::counters::{event_named, has_entry, milliseconds, total};
 use crate::system::definitions::{attnum, is_embedded};
 use crate::system::members::TableEntry;
-use atoll_model::{Privileges, Row, Securable, Table, Value};
-use atoll_ports::counters::{CounterReport, Counts, Event, Subject};
+use atoll_model::{Privileges, Routine, Row, Securable, Table, Value};
+use atoll_ports::counters::{Counts, Event, Subject};
 use atoll_ports::monitor::NodeReports;
 use atoll_sql::types::{Datum, TimestampTz};
 use futures::FutureExt as _;
@@ -28,6 +30,14 @@ const TABLES: &str = "relid:oid schemaname:name relname:name seq_scan:int8 seq_t
     n_dead_tup:int8 n_mod_since_analyze:int8 n_ins_since_vacuum:int8 last_vacuum:timestamptz \
     last_autovacuum:timestamptz last_analyze:timestamptz last_autoanalyze:timestamptz vacuum_count:int8 \
     autovacuum_count:int8 analyze_count:int8 autoanalyze_count:int8";
+
+const TRANSACTION_TABLES: &str = "relid:oid schemaname:name relname:name seq_scan:int8 seq_tup_read:int8 idx_scan:int8 \
+    idx_tup_fetch:int8 n_tup_ins:int8 n_tup_upd:int8 n_tup_del:int8 n_tup_hot_upd:int8";
+
+const FUNCTIONS: &str = "funcid:oid schemaname:name funcname:name calls:int8 total_time:float8 self_time:float8";
+
+const SUBSCRIPTIONS: &str =
+    "subid:oid subname:name apply_error_count:int8 sync_error_count:int8 stats_reset:timestamptz";
 
 pub(super) fn tables() -> Vec<Declaration> {
     let databases = async_table("pg_stat_database", DATABASES, |cx| database_rows(cx).boxed());
@@ -50,15 +60,16 @@ pub(super) fn tables() -> Vec<Declaration> {
         wal_records: int8, wal_fpi: int8, wal_bytes: numeric, wal_buffers_full: int8, wal_write: int8, wal_sync: int8,
         wal_write_time: float8, wal_sync_time: float8, stats_reset: timestamptz,
     };
-    list([databases, conflicts, archiver, writer, log].into_iter().chain(relation_views()))
+    let others = [
+        async_table("pg_stat_user_functions", FUNCTIONS, |cx| function_rows(cx).boxed()),
+        table("pg_stat_xact_user_functions", FUNCTIONS, transaction_function_rows),
+        async_table("pg_stat_subscription_stats", SUBSCRIPTIONS, |cx| subscription_rows(cx).boxed()),
+    ];
+    list([databases, conflicts, archiver, writer, log].into_iter().chain(relation_views()).chain(others))
 }
 
 fn relation_views() -> Vec<Declaration> {
-    let tables = declare! { pg_stat_xact_user_tables(cx) for table in cx.reader.tables() =>
-        relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name, seq_scan: int8,
-        seq_tup_read: int8, idx_scan: int8, idx_tup_fetch: int8, n_tup_ins: int8, n_tup_upd: int8, n_tup_del: int8,
-        n_tup_hot_upd: int8,
-    };
+    let tables = table("pg_stat_xact_user_tables", TRANSACTION_TABLES, transaction_table_rows);
     let indexes = declare! { pg_statio_user_indexes(cx)
         for index in cx.reader.entries().flat_map(TableEntry::indexes) =>
         relid: oid = index.owner.oid(), indexrelid: oid = index.oid,
@@ -144,30 +155,14 @@ fn read_columns(cx: &Context<'_>, columns: &'static str) -> Vec<Option<&'static 
     columns.map(|(position, column)| column.split(':').next().filter(|_| cx.read.contains(&position))).collect()
 }
 
-/// Returns the event that a column counts.
-fn event_of(column: &str) -> Option<Event> {
-    Some(match column {
-        "xact_commit" => Event::Commit,
-        "xact_rollback" => Event::Rollback,
-        "deadlocks" => Event::Deadlock,
-        "sessions" => Event::Session,
-        "tup_inserted" | "n_tup_ins" => Event::Insert,
-        "tup_updated" | "n_tup_upd" => Event::Update,
-        "tup_deleted" | "n_tup_del" => Event::Delete,
-        "analyze_count" => Event::Analyze,
-        "seq_scan" => Event::SequentialScan,
-        "idx_scan" => Event::IndexScan,
-        _ => return None,
-    })
-}
-
-/// Returns the sum of the nodes' counts, or `None` unless every node has contributed.
-fn total(reports: &NodeReports<CounterReport>, subject: Subject) -> Option<Counts> {
-    reports.values().try_fold(Counts::default(), |sum, report| Some(sum.merge(report.as_ref().ok()?.get(&subject)?)))
-}
-
-fn counter(counts: Option<&Counts>, column: Option<&str>) -> Value {
-    counts.zip(column.and_then(event_of)).map_or(Value::Null, |(counts, event)| number(counts.get(event)))
+/// Returns NULL if the counts are unknown, or if the column is not a counter that Atoll keeps.
+fn counter(counts: Option<Counts>, column: Option<&str>) -> Value {
+    let Some((counts, event)) = counts.zip(column.and_then(event_named)) else { return Value::Null };
+    if column.is_some_and(|name| name.ends_with("_time")) {
+        Value::Float8(milliseconds(&counts, event))
+    } else {
+        number(counts.get(event))
+    }
 }
 
 async fn database_rows(cx: Context<'_>) -> Vec<Row> {
@@ -176,39 +171,99 @@ async fn database_rows(cx: Context<'_>) -> Vec<Row> {
     list(cx.catalog.databases().values().map(|database| {
         let clients = sessions.iter().filter(|session| session.database == database.id && session.process_id >= 0);
         let clients = i32::try_from(clients.count()).unwrap_or(i32::MAX);
-        let counts = total(&reports, Subject::Database(database.id));
-        let milliseconds = |event: Event| optional_float(counts.map(|counts| counts.get(event) as f64 / 1000.0));
+        let sum = total(&reports, Subject::Database(database.id));
         list(columns.iter().map(|column| match *column {
             Some("datid") => o(database.id.0),
             Some("datname") => t(&database.name),
             Some("numbackends") => Value::Int4(clients),
-            Some("session_time") => milliseconds(Event::SessionTime),
-            Some("active_time") => milliseconds(Event::ActiveTime),
-            Some("idle_in_transaction_time") => milliseconds(Event::IdleInTransactionTime),
             Some("conflicts") => number(0),
-            Some("stats_reset") => time(counts.and_then(|counts| counts.reset_at)),
-            other => counter(counts.as_ref(), other),
+            Some("stats_reset") => time(sum.and_then(|sum| sum.reset_at)),
+            other => counter(sum.map(|sum| sum.counts), other),
         }))
     }))
 }
 
 async fn table_rows(cx: Context<'_>) -> Vec<Row> {
     let (monitor, columns) = (cx.cluster.monitor(), read_columns(&cx, TABLES));
-    let reads_counters =
-        columns.iter().any(|column| column.and_then(event_of).is_some() || *column == Some("last_analyze"));
+    let reads_counters = columns.iter().flatten().any(|name| event_named(name).is_some() || name.starts_with("last_"));
     let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
     list(cx.reader.tables().map(|table| {
-        let counts = total(&reports, Subject::Table(table.id));
+        let sum = total(&reports, Subject::Table(table.id));
         list(columns.iter().map(|column| match *column {
-            Some("relid") => o(table.id.0),
-            Some("schemaname") => t(cx.schema(&table.name)),
-            Some("relname") => t(table.name.as_str()),
             Some("n_live_tup") => Value::Int8(table_size(&cx, table).0),
             Some("n_mod_since_analyze") => Value::Int8(table_size(&cx, table).2),
-            Some("last_analyze") => time(counts.and_then(|counts| counts.analyzed_at)),
-            // An external database chooses its own access paths.
-            Some("seq_scan" | "idx_scan") if !is_embedded(cx.catalog, table) => Value::Null,
-            other => counter(counts.as_ref(), other),
+            Some("last_analyze") => time(sum.and_then(|sum| sum.analyzed_at)),
+            Some("last_autoanalyze") => time(sum.and_then(|sum| sum.auto_analyzed_at)),
+            other => table_value(&cx, table, other, |subject| Some(total(&reports, subject)?.counts)),
         }))
+    }))
+}
+
+fn transaction_table_rows(cx: &Context<'_>) -> Vec<Row> {
+    let columns = read_columns(cx, TRANSACTION_TABLES);
+    let counts = |subject: Subject| Some(cx.session.counters().get(subject).unwrap_or_default());
+    list(cx.reader.tables().map(|table| list(columns.iter().map(|column| table_value(cx, table, *column, counts)))))
+}
+
+fn table_value(
+    cx: &Context<'_>,
+    table: &Table,
+    column: Option<&str>,
+    counts: impl Fn(Subject) -> Option<Counts>,
+) -> Value {
+    match column {
+        Some("relid") => o(table.id.0),
+        Some("schemaname") => t(cx.schema(&table.name)),
+        Some("relname") => t(table.name.as_str()),
+        // An external database chooses its own access paths.
+        Some("seq_scan" | "seq_tup_read" | "idx_scan" | "idx_tup_fetch") if !is_embedded(cx.catalog, table) => {
+            Value::Null
+        }
+        Some("idx_scan" | "idx_tup_fetch") => {
+            let sum = Subject::indexes_of(table).try_fold(Counts::default(), |mut sum, index| {
+                sum.merge(&counts(index)?);
+                Some(sum)
+            });
+            counter(sum.filter(|_| table.primary_key.is_some() || !table.indexes.is_empty()), column)
+        }
+        _ => counter(counts(Subject::Table(table.id)), column),
+    }
+}
+
+async fn function_rows(cx: Context<'_>) -> Vec<Row> {
+    let monitor = cx.cluster.monitor();
+    let reports = monitor.counters().await;
+    let called = cx.reader.routines().filter(|routine| has_entry(&reports, Subject::Function(routine.id)));
+    list(called.map(|routine| {
+        function_row(&cx, routine, total(&reports, Subject::Function(routine.id)).map(|sum| sum.counts))
+    }))
+}
+
+fn transaction_function_rows(cx: &Context<'_>) -> Vec<Row> {
+    list(cx.reader.routines().filter_map(|routine| {
+        let counts = cx.session.counters().get(Subject::Function(routine.id))?;
+        Some(function_row(cx, routine, Some(counts)))
+    }))
+}
+
+fn function_row(cx: &Context<'_>, routine: &Routine, counts: Option<Counts>) -> Row {
+    let mut row = vec![o(routine.id.0), t(cx.schema(&routine.name)), t(routine.name.as_str())];
+    row.extend(["calls", "total_time", "self_time"].map(|column| counter(counts, Some(column))));
+    row
+}
+
+async fn subscription_rows(cx: Context<'_>) -> Vec<Row> {
+    let (monitor, catalog) = (cx.cluster.monitor(), cx.cluster.catalog());
+    let reports = monitor.counters().await;
+    list(subscriptions::list(&catalog).into_iter().map(|(id, name)| {
+        let sum = total(&reports, Subject::Subscription(id));
+        let count = |event: Event| sum.map_or(Value::Null, |sum| number(sum.counts.get(event)));
+        vec![
+            o(id.0),
+            t(name),
+            count(Event::ApplyError),
+            count(Event::SyncError),
+            time(sum.and_then(|sum| sum.reset_at)),
+        ]
     }))
 }

@@ -148,10 +148,6 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
          truncates:int8 stats_reset:timestamptz",
     ),
     (
-        "pg_stat_subscription_stats",
-        "subid:oid subname:name apply_error_count:int8 sync_error_count:int8 stats_reset:timestamptz",
-    ),
-    (
         "pg_stat_sys_indexes",
         "relid:oid indexrelid:oid schemaname:name relname:name indexrelname:name idx_scan:int8 idx_tup_read:int8 \
          idx_tup_fetch:int8",
@@ -165,17 +161,9 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
          analyze_count:int8 autoanalyze_count:int8",
     ),
     (
-        "pg_stat_user_functions",
-        "funcid:oid schemaname:name funcname:name calls:int8 total_time:float8 self_time:float8",
-    ),
-    (
         "pg_stat_xact_sys_tables",
         "relid:oid schemaname:name relname:name seq_scan:int8 seq_tup_read:int8 idx_scan:int8 idx_tup_fetch:int8 \
          n_tup_ins:int8 n_tup_upd:int8 n_tup_del:int8 n_tup_hot_upd:int8",
-    ),
-    (
-        "pg_stat_xact_user_functions",
-        "funcid:oid schemaname:name funcname:name calls:int8 total_time:float8 self_time:float8",
     ),
     (
         "pg_statio_sys_indexes",

@@ -13,6 +13,7 @@ use super::workspace::Workspace;
 use super::{guards, operators, row_spill, rules, speculation};
 use atoll_model::Result;
 use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::counters::Subject;
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::{MemoryPool, SpillFile};
@@ -151,15 +152,24 @@ impl Engine {
     }
 
     pub(crate) fn start(&self, plan: &PhysicalPlan) -> BatchStream {
+        let database = plan.localized.database;
         if let (Some(execution), Some(views)) = (&plan.execution, &plan.views) {
-            return views.guard(execution.start(&self.workspace, plan.operators.clone()));
+            return views.guard(execution.start(&self.workspace, plan.operators.clone(), database));
         }
-        self.workspace.start(plan.operators.clone()).unwrap_or_else(|error| stream::iter([Err(error)]).boxed())
+        self.workspace
+            .start(plan.operators.clone(), database)
+            .unwrap_or_else(|error| stream::iter([Err(error)]).boxed())
     }
 
     /// Starts a plan, and waits for all its rows unless they are too many.
     pub(crate) async fn run_ahead(&self, plan: &PhysicalPlan, interrupt: &Interrupt) -> Result<BatchStream> {
-        speculation::read_ahead(self.start(plan), &self.workspace.runtime.disk_manager, interrupt).await
+        speculation::read_ahead(
+            self.start(plan),
+            &self.workspace.runtime.disk_manager,
+            plan.localized.database,
+            interrupt,
+        )
+        .await
     }
 
     /// Returns the size of the memory pool that all queries share.
@@ -178,7 +188,7 @@ impl Engine {
     }
 
     /// Creates a spill file for the row evaluator or for COPY.
-    pub async fn create_spill_file(&self) -> Result<Arc<dyn SpillFile>> {
-        row_spill::create(Arc::clone(&self.workspace.runtime.disk_manager)).await
+    pub async fn create_spill_file(&self, database: atoll_model::DatabaseId) -> Result<Arc<dyn SpillFile>> {
+        row_spill::create(Arc::clone(&self.workspace.runtime.disk_manager), Subject::Database(database)).await
     }
 }

@@ -10,6 +10,7 @@ use super::{join, partition_wise, sites};
 use crate::explain::TableFragments;
 use atoll_model::Table;
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::counters::Subject;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::provider_as_source;
@@ -54,6 +55,8 @@ pub(crate) struct LocalizedPlan {
     pub(crate) fallback: Option<LogicalPlan>,
     /// The reduction of each scan.
     pub(crate) reductions: Vec<Reduction>,
+    /// The database for which the plan's spill files count.
+    pub(super) database: Subject,
 }
 
 impl LocalizedPlan {
@@ -72,6 +75,7 @@ pub(crate) fn localize(
     cluster: &Arc<dyn Cluster>,
     txn: &Arc<dyn Transaction>,
 ) -> Result<LocalizedPlan> {
+    let database = Subject::Database(txn.counters().database());
     let mut reductions = vec![];
     // `scan_contexts` and the traversal below visit the scans in the same order: a node's subqueries, then its inputs.
     let mut contexts = join::scan_contexts(&plan).into_iter();
@@ -109,8 +113,8 @@ pub(crate) fn localize(
     })?;
     Ok(match push_down(&plan.data, cluster, txn)? {
         // The fallback plan has no pushdown. It still works for every site, because all sites support plain scans.
-        Some(pushed_down) => LocalizedPlan { plan: pushed_down, fallback: Some(plan.data), reductions },
-        None => LocalizedPlan { plan: plan.data, fallback: None, reductions },
+        Some(pushed_down) => LocalizedPlan { plan: pushed_down, fallback: Some(plan.data), reductions, database },
+        None => LocalizedPlan { plan: plan.data, fallback: None, reductions, database },
     })
 }
 

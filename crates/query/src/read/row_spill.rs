@@ -7,13 +7,14 @@ use super::operators::spill::{SpillFile, blocking};
 use super::time_slice::run_blocking;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
+use atoll_ports::counters::Subject;
 use atoll_sql::eval;
 use datafusion::execution::disk_manager::DiskManager;
 use datafusion::physical_plan::metrics::Count;
 use std::sync::Arc;
 
-pub(super) async fn create(disk: Arc<DiskManager>) -> Result<Arc<dyn eval::SpillFile>> {
-    let file = blocking(move || SpillFile::create(&disk, Count::new())).await.map_err(map_error)?;
+pub(super) async fn create(disk: Arc<DiskManager>, database: Subject) -> Result<Arc<dyn eval::SpillFile>> {
+    let file = blocking(move || SpillFile::create(&disk, database, Count::new())).await.map_err(map_error)?;
     Ok(Arc::new(RowFile(Some(file))))
 }
 

@@ -10,6 +10,7 @@ use super::sites::ReplicaProvider;
 use super::workspace::Workspace;
 use crate::rows;
 use atoll_model::Error;
+use atoll_ports::counters::Subject;
 use atoll_ports::query::{
     Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction,
 };
@@ -41,7 +42,7 @@ impl Workspace {
         let plan = plan(branch, query, site).and_then(|plan| self.state.optimize(&plan)).map_err(map_error)?;
         let plan = order_joins(&plan, Tables::without_statistics()).map_err(map_error)?;
         let plan = self.create_physical_plan(&plan).await?;
-        self.start(plan)
+        self.start(plan, Subject::DatabaseOf(query.sources[0].replica.table.name.schema()))
     }
 }
 

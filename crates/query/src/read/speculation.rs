@@ -7,6 +7,7 @@ use super::operators::spill::{self, Page, SpillFile};
 use super::{Interrupt, guards, map_error};
 use atoll_model::Result;
 use atoll_model::memory::Reservation;
+use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::DataType;
@@ -53,6 +54,7 @@ fn may_fail(operator: &LogicalPlan) -> bool {
 pub(super) async fn read_ahead(
     mut unread: BatchStream,
     disk: &Arc<DiskManager>,
+    database: Subject,
     interrupt: &Interrupt,
 ) -> Result<BatchStream> {
     let mut rest: BatchStream = stream::empty().boxed();
@@ -64,7 +66,7 @@ pub(super) async fn read_ahead(
         if bytes <= MEMORY_BYTES && rows <= MAX_ROWS {
             memory.resize(bytes);
             in_memory.push(batch);
-        } else if rows > MAX_ROWS || bytes > MAX_BYTES || spilled.push(batch.clone(), disk).await.is_err() {
+        } else if rows > MAX_ROWS || bytes > MAX_BYTES || spilled.push(batch.clone(), disk, database).await.is_err() {
             rest = stream::iter([Ok(batch)]).chain(unread).boxed();
             break;
         }
@@ -83,8 +85,13 @@ struct SpilledRows {
 }
 
 impl SpilledRows {
-    async fn push(&mut self, batch: RecordBatch, disk: &Arc<DiskManager>) -> datafusion::common::Result<()> {
-        let file = self.file.take().map_or_else(|| SpillFile::create(disk, Count::new()), Ok)?;
+    async fn push(
+        &mut self,
+        batch: RecordBatch,
+        disk: &Arc<DiskManager>,
+        database: Subject,
+    ) -> datafusion::common::Result<()> {
+        let file = self.file.take().map_or_else(|| SpillFile::create(disk, database, Count::new()), Ok)?;
         self.pages.extend(file.write(batch).await?);
         self.file = Some(file);
         Ok(())

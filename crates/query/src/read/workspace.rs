@@ -9,6 +9,7 @@ use super::operators::{self, QueryPool};
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
 use atoll_model::Result;
+use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::MemoryPool;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
@@ -172,8 +173,8 @@ impl Workspace {
     ///
     /// # Errors
     /// Returns errors from sites.
-    pub(super) fn start(&self, plan: Arc<dyn ExecutionPlan>) -> Result<BatchStream> {
-        let config = self.config(&plan);
+    pub(super) fn start(&self, plan: Arc<dyn ExecutionPlan>, database: Subject) -> Result<BatchStream> {
+        let config = self.config(&plan, database);
         self.start_with(plan, config)
     }
 
@@ -182,9 +183,9 @@ impl Workspace {
         Ok(execute_stream(plan, self.context(config)).map_err(map_error)?.map_err(map_error).boxed())
     }
 
-    /// Returns the configuration with which a plan runs.
-    pub(super) fn config(&self, plan: &Arc<dyn ExecutionPlan>) -> SessionConfig {
-        let mut config = self.state.config().clone();
+    /// Returns the configuration with which a plan runs. Its spill files count for `database`.
+    pub(super) fn config(&self, plan: &Arc<dyn ExecutionPlan>, database: Subject) -> SessionConfig {
+        let mut config = self.state.config().clone().with_extension(Arc::new(database));
         let stops_early = plan.properties().emission_type != EmissionType::Final;
         if stops_early && plan_limit(plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);

@@ -25,7 +25,6 @@ use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Value};
-use atoll_ports::counters::{Event, PendingScans};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
@@ -56,7 +55,6 @@ pub(super) struct TransactionBackend<'a> {
     inlined: Option<InlinedCalls>,
     system_tables: SystemTables,
     fragments_read: usize,
-    scan_counts: PendingScans,
     is_abandoned: bool,
     /// Present for a large query.
     parts: Option<Parts>,
@@ -91,7 +89,6 @@ impl<'a> TransactionBackend<'a> {
             inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
             system_tables: SystemTables::default(),
             fragments_read: 0,
-            scan_counts: PendingScans::default(),
             is_abandoned: false,
             parts: None,
             shipped: None,
@@ -304,19 +301,16 @@ impl Backend for TransactionBackend<'_> {
         {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
             let scan = TableScan::start(cx, table, &request, false);
-            self.scan_counts.record(table.table.id, scan.event());
             let rows = originals.restore(scan, &cx.txn, table, &request);
             return Ok(self.registered(block_range::checked(rows, plan, cx, table, &request.restrictions), false));
         }
         if let Some(lookup) = KeyLookup::start(cx, table, &request) {
             self.fragments_read += 1;
-            self.scan_counts.record(table.table.id, Event::IndexScan);
             return Ok(self.registered(Box::new(lookup), false));
         }
         let is_eager = self.is_cursor && plan.reads_before_locking();
         let scan = TableScan::start(cx, table, &request, is_eager);
         self.fragments_read += scan.fragments;
-        self.scan_counts.record(table.table.id, scan.event());
         Ok(self.registered(block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions), false))
     }
 
@@ -354,7 +348,7 @@ impl Backend for TransactionBackend<'_> {
     }
 
     async fn create_spill_file(&mut self) -> Result<Arc<dyn SpillFile>> {
-        self.cx.engine.create_spill_file().await
+        self.cx.engine.create_spill_file(self.cx.txn.counters().database()).await
     }
 
     async fn find_conflict(

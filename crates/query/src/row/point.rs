@@ -14,7 +14,7 @@ use super::stored_table::StoredTable;
 use crate::{datums, metrics};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
-use atoll_ports::counters::{self, Event, Subject};
+use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::algebra::{Expr, ExprKind};
@@ -45,11 +45,14 @@ pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum
     let count = match &point.operation {
         Operation::Select(positions) => {
             let rows = run.select(positions).await?;
+            run.count_lookup(!rows.is_empty());
             return Ok(Execution::Rows { columns: plan.columns.clone(), rows, tag });
         }
         Operation::Insert(rows, constraints) => Box::pin(run.insert(rows, constraints)).await,
-        Operation::Update(update) => Box::pin(run.update(update)).await.map(u64::from),
-        Operation::Delete => Box::pin(run.delete()).await.map(u64::from),
+        Operation::Update(update) => {
+            Box::pin(run.update(update)).await.inspect(|found| run.count_lookup(*found)).map(u64::from)
+        }
+        Operation::Delete => Box::pin(run.delete()).await.inspect(|found| run.count_lookup(*found)).map(u64::from),
     };
     let count = count.map_err(|error| plan.redact(error, cx.txn))?;
     Ok(Execution::Done { tag, rows: Some(count) })
@@ -64,6 +67,10 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    fn count_lookup(&self, is_found: bool) {
+        self.cx.txn.counters().add_scans(Subject::Index(self.point.table.table.id, None), 1, is_found.into());
+    }
+
     async fn select(&self, positions: &[usize]) -> Result<Vec<Row>> {
         let earlier = self.point.table.earlier_layout(self.cx.txn);
         let stored = earlier.as_ref().unwrap_or(&self.point.table);
@@ -212,7 +219,6 @@ impl Run<'_> {
         }
         let fragments = if key.len() == stored.key.len() { stored.fragments_of(&key) } else { 0..0 };
         metrics::record_statement(fragments.len());
-        counters::record(Subject::Table(stored.table.id), Event::IndexScan);
         Ok((key, fragments))
     }
 

@@ -16,8 +16,7 @@ use crate::rows;
 use atoll_macros::dyn_async;
 use atoll_model::{Domain, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::FragmentRef;
-use atoll_ports::counters::Event;
-use atoll_ports::index_usage;
+use atoll_ports::counters::Subject;
 use atoll_ports::site::{self, KeyRange, RowChunk, RowStream};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use futures::TryStreamExt;
@@ -90,6 +89,8 @@ pub(super) struct TableScan {
     other_rows: Option<usize>,
     /// The rows that an inverted index has led to, if it can lead to one twice.
     returned: Option<(HashSet<RowId>, Usage)>,
+    /// True once the first rows have been requested.
+    has_started: bool,
     /// The number of fragments that the scan reads.
     pub(super) fragments: usize,
 }
@@ -104,6 +105,8 @@ struct Reader {
     requested: Vec<usize>,
     identifies_rows: bool,
     index: Option<IndexId>,
+    /// True if the scan uses the bounds or the order of a key.
+    uses_key: bool,
     /// True if each range is a complete primary key, which is cheaper to look up than to scan.
     gets_rows: bool,
     /// The sort columns in the rows that are read. Empty unless the parts are merged.
@@ -185,11 +188,12 @@ impl Union {
         let (mut count, mut bytes, batch_size) = (0_usize, 0_usize, MAX_BATCH_ROWS.min(self.max_rows + 1));
         for (position, index, range) in self.ranges {
             let (fragment, columns) = (reader.stored.fragment(position), reader.positions.clone());
-            index_usage::record_scan(fragment.table.id, index);
+            let subject = Subject::Index(fragment.table.id, index);
+            reader.source.counters().add_scans(subject, 1, 0);
             let request = site::ScanRequest { columns, index, range, reverse: false, limit: None, batch_size };
             let mut chunks = reader.source.scan_rows(&fragment, request)?;
             while let Some(chunk) = chunks.try_next().await? {
-                let rows = reader.rows_of(chunk)?;
+                let rows = reader.rows_of(subject, chunk)?;
                 count += rows.len();
                 bytes += rows.len() * size_of::<Row>() + rows.iter().flatten().map(Value::size).sum::<usize>();
                 if count > self.max_rows || bytes > MAX_UNION_BYTES {
@@ -216,15 +220,6 @@ impl Union {
 }
 
 impl TableScan {
-    /// Returns how the scan counts in the table's statistics. Call it before the first rows are read.
-    pub(super) fn event(&self) -> Event {
-        let is_whole = |part: &Part| {
-            matches!(part.state, PartState::Unopened(KeyRange { lower: Bound::Unbounded, upper: Bound::Unbounded }))
-        };
-        let uses_index = self.reader.index.is_some() || !self.reader.order.is_empty() || !self.covers.is_empty();
-        Event::scan(uses_index || self.union.is_some() || !self.parts.front().is_some_and(is_whole))
-    }
-
     pub(super) fn start(
         cx: &dyn ScanContext,
         stored: &Arc<StoredTable>,
@@ -281,6 +276,7 @@ impl TableScan {
             requested: request.columns.to_vec(),
             identifies_rows: request.identifies_rows,
             index: access.index,
+            uses_key: access.is_bounded() || !order.is_empty(),
             // A lock reports a concurrent change only for a row that was scanned.
             gets_rows: access.unique && access.index.is_none() && !request.identifies_rows,
             order,
@@ -299,6 +295,7 @@ impl TableScan {
             union,
             other_rows,
             returned: None,
+            has_started: false,
             fragments: touched.len(),
         }
     }
@@ -326,6 +323,7 @@ impl TableScan {
             requested: request.columns.to_vec(),
             identifies_rows: request.identifies_rows,
             index,
+            uses_key: true,
             gets_rows: false,
             order: Vec::new(),
             mixed: None,
@@ -342,6 +340,7 @@ impl TableScan {
             union: None,
             other_rows: None,
             returned: None,
+            has_started: false,
             fragments: 1,
         })
     }
@@ -438,7 +437,12 @@ impl TableRows for TableScan {
             && let Some(parts) = Box::pin(union.read(&self.reader)).await?
         {
             self.parts = parts;
+        } else if !self.has_started
+            && let subject @ Subject::Table(_) = self.reader.subject()
+        {
+            self.reader.source.counters().add_scans(subject, 1, 0);
         }
+        self.has_started = true;
         let (mut rows, mut usage) = (Vec::new(), Usage::default());
         loop {
             let batch = self.read().await?;
@@ -476,7 +480,7 @@ impl Reader {
                     if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
                         part.state = PartState::Open(chunks);
                     }
-                    part.rows = self.rows_of(chunk)?.into();
+                    part.rows = self.rows_of(self.subject(), chunk)?.into();
                 }
                 PartState::Finished => match part.runs.next(&self.order) {
                     Some(run) => Box::pin(self.read_run(&fragment, part, run)).await?,
@@ -489,7 +493,9 @@ impl Reader {
 
     fn open(&self, fragment: &FragmentRef, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
         let (columns, &Reader { index, batch_size, .. }) = (self.positions.clone(), self);
-        index_usage::record_scan(fragment.table.id, index);
+        if let subject @ Subject::Index(..) = self.subject() {
+            self.source.counters().add_scans(subject, 1, 0);
+        }
         self.source.scan_rows(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })
     }
 
@@ -503,13 +509,22 @@ impl Reader {
         };
         let mut rows = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
-            rows.extend(self.rows_of(chunk)?);
+            rows.extend(self.rows_of(self.subject(), chunk)?);
         }
         part.rows = part.runs.sort(&self.order, run, rows, limit).into();
         Ok(())
     }
 
-    fn rows_of(&self, chunk: RowChunk) -> Result<Vec<Row>> {
+    fn subject(&self) -> Subject {
+        Subject::of_scan(self.stored.table.id, self.index, self.uses_key)
+    }
+
+    /// Decodes a chunk, and counts its rows for a table or an index.
+    fn rows_of(&self, subject: Subject, chunk: RowChunk) -> Result<Vec<Row>> {
+        self.decode(chunk).inspect(|rows| self.source.counters().add_scans(subject, 0, rows.len() as u64))
+    }
+
+    fn decode(&self, chunk: RowChunk) -> Result<Vec<Row>> {
         let batch = match chunk {
             RowChunk::Decoded { rows, .. } => return Ok(rows),
             RowChunk::Batch(batch) => batch,

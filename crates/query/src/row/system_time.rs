@@ -64,6 +64,7 @@ async fn open(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<R
             Some(index) => result.past[index].txn.clone(),
             None => {
                 let txn = cx.cluster.begin(options);
+                txn.counters().set_database(cx.txn.counters().database());
                 txn.set_snapshot(SnapshotAt::Time(time)).await?;
                 txn.begin_statement().await?;
                 txn

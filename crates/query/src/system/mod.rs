@@ -6,6 +6,7 @@
 pub(crate) mod acl;
 pub(crate) mod addresses;
 pub(crate) mod bounds;
+pub(crate) mod counters;
 pub mod definitions;
 mod descriptions;
 pub mod functions;

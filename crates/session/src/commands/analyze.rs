@@ -6,7 +6,7 @@
 use crate::ddl;
 use crate::shared::EngineShared;
 use crate::statement::SessionState;
-use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable, clock};
+use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable};
 use atoll_ports::counters;
 use atoll_ports::progress::Command;
 use atoll_query::access::Identity;
@@ -48,7 +48,7 @@ impl Analyzer<'_> {
             if let Err(error) = sites.analyze(table).await {
                 self.session.notice("WARNING", "01000", format!("could not analyze \"{name}\": {}", error.message()));
             } else {
-                counters::record_analyze(id, clock::now());
+                counters::record_analyze(id, counters::Event::Analyze);
             }
         }
         Ok(())

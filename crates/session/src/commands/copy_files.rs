@@ -90,7 +90,11 @@ pub(super) async fn source(
         files,
         total_bytes,
         allows_extra_columns,
-        spool: Arc::new(SpillSpool { shared: cx.shared.clone(), file: Mutex::new(None) }),
+        spool: Arc::new(SpillSpool {
+            shared: cx.shared.clone(),
+            database: cx.identity().database,
+            file: Mutex::new(None),
+        }),
         interrupted: Box::pin(async move { interrupted(&canceller, timeout).await }),
     })
 }
@@ -144,6 +148,7 @@ async fn check_unchanged(store: Arc<dyn ObjectStore>, entry: ObjectEntry) -> Res
 
 struct SpillSpool {
     shared: Arc<EngineShared>,
+    database: atoll_model::DatabaseId,
     file: Mutex<Option<Arc<dyn SpillFile>>>,
 }
 
@@ -156,7 +161,7 @@ impl SpillSpool {
 #[dyn_async]
 impl Spool for SpillSpool {
     async fn reset(&self) -> Result<()> {
-        let file = self.shared.read_engine.create_spill_file().await?;
+        let file = self.shared.read_engine.create_spill_file(self.database).await?;
         *self.file.lock() = Some(file);
         Ok(())
     }

@@ -22,10 +22,10 @@ mod temporary;
 
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId, clock};
+use atoll_ports::counters;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::ticks;
-use atoll_ports::{counters, index_usage};
 use atoll_query::subscriptions;
 use metrics::describe_counter;
 use rounds::POLL_INTERVAL;
@@ -119,7 +119,6 @@ async fn schedule(engine: Weak<EngineShared>) {
                 engine.jobs.retain(&catalog);
                 subscribed = subscriptions::list(&catalog);
                 counters::synchronize(|| engine.cluster.catalog());
-                index_usage::synchronize(&*engine.cluster, clock::now());
             }
             if let Ok(services) = engine.external.services() {
                 services.retain(&catalog.services().values().map(|site| &**site).collect::<Vec<_>>());

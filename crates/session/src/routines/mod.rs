@@ -12,6 +12,7 @@ mod plpgsql;
 mod results;
 mod sql_function;
 mod statements;
+mod timer;
 mod trigger;
 
 pub(crate) use frame::TransactionControl;
@@ -37,6 +38,7 @@ use atoll_sql::types::Datum;
 use frame::Frame;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use timer::CallTimer;
 
 /// The entry point for the calls within statements.
 pub(crate) struct Routines;
@@ -65,7 +67,10 @@ impl RoutineRunner for Routines {
         let cx = StatementContext::new(view);
         let definition = cx.catalog().routines().get(&RelationId(routine.oid)).cloned()?;
         let has_own_settings = definition.security_definer || !definition.settings.is_empty();
-        if has_own_settings || definition.volatility != RoutineVolatility::Immutable {
+        if has_own_settings
+            || definition.volatility != RoutineVolatility::Immutable
+            || cx.settings().tracks_functions(false)
+        {
             return None;
         }
         check_execute(&cx, &definition).ok()?;
@@ -161,7 +166,11 @@ fn invoke<'a>(
             frame.adopt_settings_of(&definition)?;
         }
         let compiled = cached(&frame.cx, routine, &definition, trigger)?;
+        let timer = CallTimer::start(&frame.cx, &definition);
         let result = run(frame, routine, &compiled, arguments, trigger).await;
+        if let Some(timer) = timer.filter(|_| result.is_ok()) {
+            timer.finish(&cx);
+        }
         if let Some((before, lock_timeout)) = before {
             cx.txn.set_lock_timeout(lock_timeout);
             definition.settings.iter().for_each(|(name, _)| pending.lock().restore_local(&before, name));

@@ -234,6 +234,7 @@ impl TransactionBlock {
         let options = self.options();
         let txn = self.current.get_or_begin(|| self.state.begin(options))?;
         self.state.check_private()?;
+        txn.counters().set_database(self.settings.identity().database);
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
         txn.set_lock_timeout(options.lock_timeout);

@@ -142,6 +142,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("temp_buffers", "8MB"),
     ("TimeZone", "UTC"),
     ("track_commit_timestamp", "off"),
+    ("track_functions", "none"),
     ("transaction_deferrable", "off"),
     ("transaction_isolation", "read committed"),
     ("transaction_read_only", "off"),
@@ -172,7 +173,8 @@ pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
 ];
 
 /// The settings that only a superuser can change.
-pub(super) const SUPERUSER_SETTINGS: [&str; 2] = ["log_min_duration_statement", "session_replication_role"];
+pub(super) const SUPERUSER_SETTINGS: [&str; 3] =
+    ["log_min_duration_statement", "session_replication_role", "track_functions"];
 
 /// The settings that identify the session's roles, which RESET ALL leaves unchanged.
 pub(super) const ROLE_SETTINGS: [&str; 3] = ["role", "is_superuser", "session_authorization"];

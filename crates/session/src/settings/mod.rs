@@ -457,6 +457,11 @@ impl Settings {
         (!timeout.is_zero()).then_some(timeout)
     }
 
+    /// Returns true if `track_functions` covers the functions in PL/pgSQL, or else those in SQL.
+    pub(crate) fn tracks_functions(&self, is_procedural: bool) -> bool {
+        if is_procedural { self.parsed.tracks_procedural_functions } else { self.parsed.tracks_sql_functions }
+    }
+
     /// Returns `log_min_duration_statement`, unless it is off.
     pub(crate) fn slow_statement_threshold(&self) -> Option<Duration> {
         self.parsed.slow_statement_threshold

@@ -28,6 +28,8 @@ pub(super) struct ParsedSettings {
     pub(super) allows_batches: bool,
     pub(super) has_request_id: bool,
     pub(super) reports_writes: bool,
+    pub(super) tracks_procedural_functions: bool,
+    pub(super) tracks_sql_functions: bool,
 }
 
 impl ParsedSettings {
@@ -40,6 +42,8 @@ impl ParsedSettings {
             idle_timeout: time("idle_session_timeout"),
             idle_in_transaction_timeout: time("idle_in_transaction_session_timeout"),
             slow_statement_threshold: parse_duration(&values["log_min_duration_statement"]),
+            tracks_procedural_functions: values["track_functions"] != "none",
+            tracks_sql_functions: values["track_functions"] == "all",
             isolation: isolation(&values["default_transaction_isolation"]).unwrap_or_default(),
             read_only: values["default_transaction_read_only"] == "on",
             synchronous_commit: values["synchronous_commit"] != "off",

@@ -51,6 +51,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         "bytea_output" => &["escape", "hex"],
         "xmloption" => &["content", "document"],
         "session_replication_role" => &["origin", "replica", "local"],
+        "track_functions" => &["none", "pl", "all"],
         "atoll.distribute" => &["auto", "on", "off", "shuffle"],
         "atoll.executor" => &["auto", "rows"],
         "atoll.forwarding" => &["on", "notice", "off"],

@@ -266,6 +266,9 @@ impl ActivityHandle {
 impl Drop for ActivityHandle {
     fn drop(&mut self) {
         self.entry.report_times(&mut self.entry.end_state());
+        if let Some(event) = self.entry.mailbox.end() {
+            counters::record(Subject::Database(self.entry.database), event);
+        }
         let mut entries = self.sessions.0.lock();
         // A later session may have the same process ID.
         if entries.get(&self.entry.process_id).is_some_and(|entry| Arc::ptr_eq(entry, &self.entry)) {

@@ -3,12 +3,12 @@
 //! Invariant: reports are complete. The node that shows them checks the reader's privileges.
 
 use super::EngineShared;
-use atoll_model::{DatabaseId, clock};
-use atoll_ports::counters::{self, CounterReport};
-use atoll_ports::index_usage;
+use atoll_model::clock;
+use atoll_ports::counters::{self, CounterReport, ResetTarget, Subject};
 use atoll_ports::monitor::{
-    HistoryPeriod, IndexUsage, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
+    HistoryPeriod, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
 };
+use atoll_query::subscriptions;
 
 impl LocalMonitor for EngineShared {
     fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
@@ -40,13 +40,15 @@ impl LocalMonitor for EngineShared {
         counters::report(|| self.cluster.catalog())
     }
 
-    fn reset_counters(&self, database: DatabaseId) {
-        let now = clock::now();
-        let tables = counters::reset(&self.cluster.catalog(), database, now);
-        index_usage::reset(&tables, now);
-    }
-
-    fn index_usage(&self) -> IndexUsage {
-        index_usage::report(&*self.cluster, clock::now())
+    fn reset_counters(&self, target: ResetTarget) {
+        let catalog = counters::synchronize(|| self.cluster.catalog());
+        match target {
+            ResetTarget::Subject(subject) => counters::reset(&catalog, subject),
+            ResetTarget::Subscriptions => {
+                for (id, _) in subscriptions::list(&catalog) {
+                    counters::reset(&catalog, Subject::Subscription(id));
+                }
+            }
+        }
     }
 }

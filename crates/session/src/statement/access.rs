@@ -14,6 +14,7 @@ use atoll_model::{
 };
 use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
+use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_ports::site::FragmentStatistics;
@@ -222,6 +223,10 @@ impl SessionAccess for SessionView {
             let position = locate(&*self.txn, table, key, &self.settings.identity().zone).await?;
             Ok(position.map(|position| table.fragments[position].name.clone()))
         })
+    }
+
+    fn counters(&self) -> &TransactionCounters {
+        self.txn.counters()
     }
 
     fn authorize_statistics_reset(&self) -> Result<()> {

@@ -23,7 +23,7 @@ use atoll_ports::site::BranchOptions;
 use atoll_query::access::RandomGenerator;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Instant;
 
 /// The maximum number of allocations that a shipped call reports. Further ones leave a gap if it is declined.
@@ -50,6 +50,8 @@ pub(crate) struct SessionState {
     pub(crate) cursors: Mutex<OpenCursors>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
+    /// The sum of the self times that `track_functions` has measured.
+    pub(crate) tracked_micros: AtomicU64,
     /// The notices that have not been sent to the client yet.
     pub(crate) notices: Mutex<Vec<Notice>>,
     pub(crate) sequences: Mutex<SequenceValues>,
@@ -79,6 +81,7 @@ impl SessionState {
             routine_cache: Arc::default(),
             cursors: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
+            tracked_micros: AtomicU64::new(0),
             notices: Mutex::new(notices),
             sequences: Mutex::default(),
             draws: Mutex::default(),

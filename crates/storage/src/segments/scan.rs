@@ -104,6 +104,11 @@ impl MergedScan {
         Ok(scan)
     }
 
+    /// Returns the number of rows that the scan has read so far, before filtering.
+    pub fn rows_read(&self) -> u64 {
+        self.counts.from_segments + self.counts.from_store
+    }
+
     fn add_steps(&mut self, Piece { span, segment }: Piece) -> Result<()> {
         let Some(segment) = segment else {
             self.add_rows(span, true);

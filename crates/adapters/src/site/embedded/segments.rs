@@ -17,6 +17,7 @@ use futures::{StreamExt as _, stream};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The segments of one replica.
 #[derive(Clone)]
@@ -42,13 +43,20 @@ impl ReplicaSegments {
     }
 
     pub(super) fn scan(&self, view: View, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        let filters = filter.0.into_iter().map(|Condition { columns, test, domain }| {
+        let ScanFilter { conditions, rows_read } = filter;
+        let filters = conditions.into_iter().map(|Condition { columns, test, domain }| {
             let ty = &self.codec.table().columns[columns[0]].ty;
             let encoded = domain.and_then(|domain| Filter::domain(columns[0], ty, &domain));
             encoded.unwrap_or_else(|| Filter::predicate(columns, test))
         });
-        Ok(stream::iter(self.storage.segments.scan(self.replica(), view, &scan_plan(request), filters.collect())?)
-            .boxed())
+        let mut scan = self.storage.segments.scan(self.replica(), view, &scan_plan(request), filters.collect())?;
+        let batches = std::iter::from_fn(move || {
+            let before = scan.rows_read();
+            let batch = scan.next();
+            rows_read.fetch_add(scan.rows_read() - before, Ordering::Relaxed);
+            batch
+        });
+        Ok(stream::iter(batches).boxed())
     }
 
     /// Returns the advisor for the replica, if it has segments.

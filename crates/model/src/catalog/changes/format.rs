@@ -30,6 +30,7 @@ impl Catalog {
                 !self.cluster_settings.are_unset() || self.sites.default_groups().next().is_some(),
             ),
             (11, self.session_defaults.iter().any(|own| own.name == "transaction_timeout" && own.value != "0")),
+            (11, self.session_defaults.iter().any(|own| own.name == "track_functions")),
             (11, self.repositories.values().any(|repository| repository.options.contains_key("encrypted"))),
             (9, !self.repositories.is_empty()),
             (9, defaults.any(|name| matches!(name, "idle_session_timeout" | "log_min_duration_statement"))),

@@ -277,12 +277,10 @@ pub(crate) enum MonitorRequest {
     Jobs,
     /// Response: `Option<StatementHistory>`.
     StatementHistory,
-    /// Response: `IndexUsage`.
-    IndexUsage,
     /// Response: `CounterReport`.
     Counters,
     /// Response: `()`.
-    ResetCounters(atoll_model::DatabaseId),
+    ResetCounters(atoll_ports::counters::ResetTarget),
     /// Response: `Vec<SessionDetails>`.
     SessionDetails,
 }
@@ -303,7 +301,6 @@ impl NodeRequest {
                 MonitorRequest::Jobs
                 | MonitorRequest::SessionDetails
                 | MonitorRequest::StatementHistory
-                | MonitorRequest::IndexUsage
                 | MonitorRequest::Counters
                 | MonitorRequest::ResetCounters(_),
             ) => 12,

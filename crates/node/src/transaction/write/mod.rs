@@ -27,7 +27,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
-use atoll_ports::counters::{self, Counts, Event, Subject};
+use atoll_ports::counters::{Counts, Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
 use backfill::BackfillWriter;
@@ -47,6 +47,19 @@ const MAX_CASCADE_DEPTH: usize = 200;
 /// avoiding deadlocks through ordering.
 const PARALLEL_WRITE_ROWS: usize = 1000;
 
+fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> Counts {
+    let mut counts = Counts::default();
+    for change in changes {
+        let event = match change {
+            RowChange::Insert(_) => Event::Insert,
+            RowChange::Update { .. } => Event::Update,
+            RowChange::Delete(_) => Event::Delete,
+        };
+        counts.increase(event, 1);
+    }
+    counts
+}
+
 /// Inserts, updates and deletes rows.
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
@@ -56,6 +69,7 @@ pub(super) struct Writer<'a> {
     pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
     pub(super) row_version: &'a RowVersion,
+    pub(super) counters: &'a TransactionCounters,
     pub(super) rules: Option<&'a dyn RowRules>,
     pub(super) capture: Capture<'a>,
     pub(super) catalog: CatalogView<'a>,
@@ -88,15 +102,8 @@ impl<'w> Writer<'w> {
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
         self.row_version.stamp(table, &mut changes);
-        let counts = Counts::of_changes(&changes);
-        self.write_images(table, changes).await.map(|()| self.count(table, &counts))
-    }
-
-    /// Adds written rows to the statistics of a table and its database.
-    fn count(&self, table: &Table, counts: &Counts) {
-        let database = self.catalog.definitions().schemas().database_of(table.name.schema());
-        counters::add(Subject::Table(table.id), counts);
-        counters::add(Subject::Database(database), counts);
+        let counts = count_changes(&changes);
+        self.write_images(table, changes).await.map(|()| self.counters.add(Subject::Table(table.id), &counts))
     }
 
     /// Like [`Writer::write_rows`], without giving the rows a new version.
@@ -212,7 +219,7 @@ impl<'w> Writer<'w> {
         let exists = self.branches.detect_site_failure(replica.site, outcome)?;
         if exists {
             self.node.sites.get(replica.site)?.write_metrics.count_update();
-            self.count(table, &Counts::default().with(Event::Update));
+            self.counters.add(Subject::Table(table.id), &Counts::of(Event::Update, 1));
         } else {
             snapshots.confirm_absence(&[replica.site]).await?;
         }
@@ -264,7 +271,7 @@ impl<'w> Writer<'w> {
             }
             self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
             self.catalog.check_current(table)?;
-            self.count(table, &Counts::of_changes(placed.iter().map(|own| &own.change)));
+            self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
             self.write_placed(table, placed, depth).await
         })
     }

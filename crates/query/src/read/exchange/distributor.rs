@@ -14,6 +14,7 @@ use crate::read::size::reads_few_rows;
 use crate::read::workspace::Workspace;
 use atoll_model::{Error, RelationId, Result};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::counters::Subject;
 use atoll_ports::exchange::SharedViews;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
@@ -96,7 +97,8 @@ impl Distributor<'_> {
     ) -> Result<DistributedPlan> {
         let (root, stages) = stages::cut(placed, locations, self.cluster, self.txn, self.policy.functions)?;
         let operators = self.workspace.create_physical_plan(&root).await?;
-        let execution = Execution::prepare(self.workspace, stages, self.interrupt).await?;
+        let database = Subject::Database(self.txn.counters().database());
+        let execution = Execution::prepare(self.workspace, database, stages, self.interrupt).await?;
         Ok(DistributedPlan { root, operators, execution, views })
     }
 }

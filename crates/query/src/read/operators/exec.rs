@@ -7,6 +7,8 @@ use super::pool::Budget;
 use super::spill::SpillFile;
 use crate::read::properties::InputExec;
 use atoll_macros::dyn_async;
+use atoll_model::DatabaseId;
+use atoll_ports::counters::Subject;
 use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -77,7 +79,9 @@ impl Task {
     }
 
     pub fn spill_file(&self) -> Result<Arc<SpillFile>> {
-        SpillFile::create(&self.context.runtime_env().disk_manager, self.spilled_bytes.clone())
+        let database = self.context.session_config().get_extension::<Subject>();
+        let database = database.map_or(Subject::Database(DatabaseId::DEFAULT), |database| *database);
+        SpillFile::create(&self.context.runtime_env().disk_manager, database, self.spilled_bytes.clone())
     }
 }
 

@@ -6,6 +6,7 @@
 use super::batches;
 use crate::read::external;
 use atoll_model::{Error, ErrorKind};
+use atoll_ports::counters::{self, Counts, Event, Subject};
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::ipc::reader::StreamReader;
@@ -40,6 +41,8 @@ pub(in crate::read) struct SpillFile {
     /// The writer, and the length of the file.
     writer: Mutex<(Box<dyn spill_file::SpillWriter>, u64)>,
     spilled_bytes: Count,
+    /// The database in whose statistics the file counts.
+    database: Subject,
     /// Counts the file toward the limit on spill space.
     _space: Arc<dyn spill_file::SpillFile>,
 }
@@ -54,12 +57,13 @@ pub(in crate::read) struct Page {
 }
 
 impl SpillFile {
-    pub fn create(disk: &Arc<DiskManager>, spilled_bytes: Count) -> Result<Arc<Self>> {
+    pub fn create(disk: &Arc<DiskManager>, database: Subject, spilled_bytes: Count) -> Result<Arc<Self>> {
         let space = disk.create_tmp_file("spilling")?;
         let path = space.path().ok_or_else(|| internal_datafusion_err!("a spill file has no path"))?;
         let (reader, writer) = (File::open(path)?, space.open_writer()?);
         fs::remove_file(path)?;
-        Ok(Arc::new(SpillFile { reader, writer: Mutex::new((writer, 0)), spilled_bytes, _space: space }))
+        counters::record(database, Event::TempFile);
+        Ok(Arc::new(SpillFile { reader, writer: Mutex::new((writer, 0)), spilled_bytes, database, _space: space }))
     }
 
     pub async fn write(self: &Arc<Self>, batch: RecordBatch) -> Result<Vec<Page>> {
@@ -88,6 +92,7 @@ impl SpillFile {
         writer.1 += bytes.len() as u64;
         self.spilled_bytes.add(bytes.len());
         crate::metrics::record_spill(bytes.len());
+        counters::add(self.database, &Counts::of(Event::TempByte, bytes.len() as u64));
         Ok(offset)
     }
 

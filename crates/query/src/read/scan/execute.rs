@@ -7,9 +7,8 @@ use super::conditions::{ConditionBuilder, with_canonical_nan};
 use super::{FragmentScanExec, Partition, ScanReader};
 use crate::read::error::{external, map_error};
 use crate::read::lookup;
-use atoll_model::IndexId;
-use atoll_ports::counters::{self, Event, Subject};
-use atoll_ports::index_usage;
+use atoll_model::{IndexId, SchemaId};
+use atoll_ports::counters::{self, Subject};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
@@ -30,6 +29,7 @@ use futures::future::{poll_fn, ready};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Filtered batches are combined until they reach one of these sizes, because each batch has a cost in every operator.
@@ -43,7 +43,7 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 
 fn start(scan: &FragmentScanExec, partition: usize) -> Result<SendableRecordBatchStream> {
     let input = if scan.filters.is_empty() {
-        scan_ranges(scan, &scan.partitions[partition], &ScanFilter(scan.conditions.clone()))?
+        scan_ranges(scan, &scan.partitions[partition], &ScanFilter::new(scan.conditions.clone()))?
     } else {
         // Start the scan on the first poll, when the join has already read its build side.
         stream::once(with_dynamic_filters(scan.clone(), partition)).try_flatten().boxed()
@@ -67,13 +67,35 @@ fn request(scan: &FragmentScanExec, index: Option<IndexId>, range: KeyRange, lim
     ScanRequest { columns: scan.columns.clone(), index, range, reverse: false, limit, batch_size }
 }
 
+fn count(reader: &ScanReader, schema: SchemaId, subject: Subject, scans: u64, rows: u64) {
+    match reader {
+        ScanReader::Transaction(txn) => txn.counters().add_scans(subject, scans, rows),
+        ScanReader::Branch(..) | ScanReader::Views(_) => counters::add_scans(schema, subject, scans, rows),
+    }
+}
+
+/// Starts reading one range, and counts it for a table or an index.
 fn open(
+    scan: &FragmentScanExec,
+    part: usize,
+    subject: Subject,
+    request: ScanRequest,
+    filter: ScanFilter,
+) -> atoll_model::Result<BatchStream> {
+    let (reader, schema, rows) = (scan.reader.clone(), scan.table().name.schema(), filter.rows_read.clone());
+    if matches!(subject, Subject::Index(..)) {
+        count(&reader, schema, subject, 1, 0);
+    }
+    let batches = read(scan, part, request, filter)?;
+    Ok(batches.inspect(move |_| count(&reader, schema, subject, 0, rows.swap(0, Ordering::Relaxed))).boxed())
+}
+
+fn read(
     scan: &FragmentScanExec,
     part: usize,
     request: ScanRequest,
     filter: ScanFilter,
 ) -> atoll_model::Result<BatchStream> {
-    index_usage::record_scan(scan.table().id, request.index);
     match &scan.reader {
         ScanReader::Transaction(txn) => txn.scan_filtered(&scan.parts[part].fragment, request, filter),
         ScanReader::Branch(branch, replicas) => {
@@ -100,13 +122,14 @@ fn with_jsonb_texts(batch: RecordBatch, is_jsonb: &[bool]) -> atoll_model::Resul
 
 /// Scans a partition using the planned access path.
 fn scan_ranges(scan: &FragmentScanExec, partition: &Partition, filter: &ScanFilter) -> Result<Batches> {
-    if std::ptr::eq(partition, &scan.partitions[0]) {
-        let event = Event::scan(scan.access.index.is_some() || scan.access.is_bounded());
-        counters::record(Subject::Table(scan.table().id), event);
+    let subject = Subject::of_scan(scan.table().id, scan.access.index, scan.access.is_bounded());
+    if matches!(subject, Subject::Table(_)) && std::ptr::eq(partition, &scan.partitions[0]) {
+        count(&scan.reader, scan.table().name.schema(), subject, 1, 0);
     }
     let ranges = partition.range.as_ref().map_or(scan.access.ranges.as_slice(), std::slice::from_ref);
     let requests = ranges.iter().map(|range| request(scan, scan.access.index, range.clone(), scan.limit));
-    let streams = requests.map(|request| open(scan, partition.part, request, filter.clone()).map_err(external));
+    let streams =
+        requests.map(|request| open(scan, partition.part, subject, request, filter.clone()).map_err(external));
     Ok(stream::iter(streams.collect::<Result<Vec<_>>>()?).flatten().map_err(external).boxed())
 }
 
@@ -116,7 +139,7 @@ async fn with_dynamic_filters(scan: FragmentScanExec, index: usize) -> Result<Ba
     let dynamic = scan.dynamic_conditions.get_or_try_init(|| ready(builder.dynamic(&scan.filters))).await?;
     let Some(dynamic) = dynamic else { return Ok(stream::empty().boxed()) };
     // The filters of joins come first, because they cost less than most predicates that need decoded values.
-    let filter = ScanFilter([dynamic.as_slice(), scan.conditions.as_slice()].concat());
+    let filter = ScanFilter::new([dynamic.as_slice(), scan.conditions.as_slice()].concat());
     let partition = &scan.partitions[index];
     let lookup = || look_up(&scan, partition.part, &filter);
     let found = match partition.range {
@@ -138,13 +161,11 @@ async fn look_up(scan: &FragmentScanExec, part: usize, filter: &ScanFilter) -> R
     // The filter is applied afterwards, because rejected rows also count toward the cost.
     let fetch = |range, limit| {
         let request = request(scan, access.index, range, Some(limit));
-        open(scan, part, ScanRequest { columns: filter.input_columns(&scan.columns), ..request }, ScanFilter::default())
+        let request = ScanRequest { columns: filter.input_columns(&scan.columns), ..request };
+        open(scan, part, Subject::Index(table.id, access.index), request, ScanFilter::default())
     };
     let batches = lookup::fetch(access.ranges.clone(), fetch, cost, scan.properties.output_ordering()).await?;
     let Some(batches) = batches else { return Ok(None) };
-    if part == 0 {
-        counters::record(Subject::Table(scan.table().id), Event::IndexScan);
-    }
     scan.lookup_path.get_or_init(|| access);
     batches.into_iter().map(|batch| filter.apply(batch, &scan.columns).map(Some).map_err(external)).collect()
 }

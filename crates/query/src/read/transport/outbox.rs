@@ -10,6 +10,7 @@ use crate::read::operators::spill::{Page, SpillFile};
 use crate::read::operators::{batches, spill};
 use crate::read::{external, map_error};
 use atoll_model::{Error, NodeId};
+use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::concat_batches;
@@ -49,6 +50,7 @@ pub(in crate::read) struct Outbox {
     state: Mutex<State>,
     changed: Notify,
     disk: Arc<DiskManager>,
+    database: Subject,
     /// The spill file, while it has unread pages.
     file: Mutex<Weak<SpillFile>>,
     pub produced_rows: Count,
@@ -145,7 +147,7 @@ fn not_readable() -> Error {
 }
 
 impl Outbox {
-    pub fn new(consumers: &[NodeId], hash_columns: Option<&[usize]>, runtime: &RuntimeEnv) -> Self {
+    pub fn new(consumers: &[NodeId], hash_columns: Option<&[usize]>, runtime: &RuntimeEnv, database: Subject) -> Self {
         let memory = MemoryConsumer::new("an exchange").with_can_spill(true).register(&runtime.memory_pool);
         let queues = consumers.iter().map(|_| Some(Queue::default())).collect();
         let hash_columns = hash_columns.filter(|_| consumers.len() > 1);
@@ -155,6 +157,7 @@ impl Outbox {
             state: Mutex::new(State { queues, memory, outcome: None }),
             changed: Notify::new(),
             disk: runtime.disk_manager.clone(),
+            database,
             file: Mutex::default(),
             produced_rows: Count::new(),
             produced_bytes: Count::new(),
@@ -210,7 +213,7 @@ impl Outbox {
 
     fn spill_file(&self) -> Result<Arc<SpillFile>> {
         let mut current = self.file.lock();
-        let file = current.upgrade().map_or_else(|| SpillFile::create(&self.disk, Count::new()), Ok)?;
+        let file = current.upgrade().map_or_else(|| SpillFile::create(&self.disk, self.database, Count::new()), Ok)?;
         *current = Arc::downgrade(&file);
         Ok(file)
     }

@@ -4,6 +4,7 @@ use super::outbox::Outbox;
 use super::wire;
 use crate::read::operators::{QueryPool, batches};
 use atoll_model::{Error, ErrorKind, NodeId};
+use atoll_ports::counters::Subject;
 use atoll_ports::transport::RpcStream;
 use datafusion::arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch};
 use datafusion::arrow::datatypes::Float64Type;
@@ -17,7 +18,10 @@ const MEMORY_BYTES: usize = 2 << 20;
 fn outbox(hash_columns: Option<&[usize]>) -> (Arc<Outbox>, RuntimeEnv) {
     let pool = Arc::new(QueryPool::new(MEMORY_BYTES));
     let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build().expect("runtime");
-    (Arc::new(Outbox::new(&NODES, hash_columns, &runtime)), runtime)
+    (
+        Arc::new(Outbox::new(&NODES, hash_columns, &runtime, Subject::Database(atoll_model::DatabaseId::DEFAULT))),
+        runtime,
+    )
 }
 
 fn batch(values: Vec<f64>) -> RecordBatch {

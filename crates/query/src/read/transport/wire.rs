@@ -8,6 +8,7 @@ use crate::explain::Tree;
 use crate::read::map_error;
 use crate::read::operator_profile::OperatorProfile;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::counters::Subject;
 use atoll_ports::transport::{Incoming, Outgoing};
 use bytes::Bytes;
 use datafusion::arrow::array::RecordBatch;
@@ -43,7 +44,7 @@ pub(in crate::read) struct Route {
 pub(in crate::read) enum Request {
     /// Plans one task for each of the given stages, and keeps them until the stream ends. An empty message confirms
     /// it. Each further message has an optional `Naming`, and asks for the list of their [`TaskProfile`]s.
-    Prepare { query: u128, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)> },
+    Prepare { query: u128, database: Subject, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)> },
     /// Asks for the sender's share of a task's rows.
     Read(TaskId),
 }

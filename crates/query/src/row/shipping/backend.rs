@@ -11,7 +11,6 @@ use crate::row::scan::{self, TableScan};
 use crate::row_id;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Value};
-use atoll_ports::counters::{Event, PendingScans};
 use atoll_ports::shipping::{MAX_CACHED_BYTES, MAX_CACHED_ROWS, ShippedLock, ShippedOutcome, ShippedResult};
 use atoll_ports::site::{LockMode, LockWait, LockedRow};
 use atoll_sql::algebra::{Table, UniqueKey};
@@ -27,7 +26,6 @@ pub(super) struct BranchBackend<'a> {
     /// The locked rows that the session's node will cache.
     locks: Vec<ShippedLock>,
     locked_bytes: usize,
-    scan_counts: PendingScans,
     pub(super) has_stale_snapshot: bool,
     pub(super) has_failed_lock: bool,
 }
@@ -39,7 +37,6 @@ impl<'a> BranchBackend<'a> {
             reader: Arc::new(reader),
             locks: Vec::new(),
             locked_bytes: 0,
-            scan_counts: PendingScans::default(),
             has_stale_snapshot: false,
             has_failed_lock: false,
         }
@@ -47,7 +44,7 @@ impl<'a> BranchBackend<'a> {
 
     pub(super) fn into_result(self, outcome: ShippedOutcome) -> ShippedResult {
         let reads = std::mem::take(&mut *self.reader.reads.lock());
-        ShippedResult { outcome, reads, locks: self.locks }
+        ShippedResult { outcome, reads, locks: self.locks, counts: self.reader.counters.take() }
     }
 
     /// Locks the rows of a change in key order. The session's node finds out whether they have changed.
@@ -109,12 +106,9 @@ impl Backend for BranchBackend<'_> {
         // A range of `ctid` needs a check by the session, but the function that computes `ctid` has no encoding.
         let table = &self.plan.tables[request.table.oid as usize];
         if let Some(lookup) = KeyLookup::start(&self.reader, table, &request) {
-            self.scan_counts.record(table.table.id, Event::IndexScan);
             return Ok(Box::new(lookup));
         }
-        let scan = TableScan::start(&self.reader, table, &request, false);
-        self.scan_counts.record(table.table.id, scan.event());
-        Ok(Box::new(scan))
+        Ok(Box::new(TableScan::start(&self.reader, table, &request, false)))
     }
 
     async fn yield_now(&mut self) {

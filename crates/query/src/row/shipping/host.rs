@@ -70,7 +70,8 @@ impl ShippedPlans {
             return Ok(ShippedResult::default());
         };
         let (started_at, environment) = (Instant::now(), HostEnvironment::new(&plan.settings, &arguments));
-        let mut backend = BranchBackend::new(&plan, BranchReader { group, branch, tables, reads: Mutex::default() });
+        let reader = BranchReader { group, branch, tables, reads: Mutex::default(), counters: Default::default() };
+        let mut backend = BranchBackend::new(&plan, reader);
         let (result, busy) = {
             let mut evaluation = pin!(evaluate(&plan, &parameters, &mut backend, &environment, arguments.max_rows));
             let run = poll_fn(|context| {

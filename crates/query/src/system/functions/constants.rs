@@ -29,11 +29,6 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" | "pg_last_xact_replay_timestamp" => {
             |_, _| Ok(Datum::Null)
         }
-        // As in PostgreSQL with its default, `track_functions = none`.
-        _ if name.starts_with("pg_stat_get_") && name.contains("_function_") => |_, _| Ok(Datum::Null),
-        "pg_stat_reset_single_function_counters" => {
-            |cx, _| cx.session.authorize_statistics_reset().map(|()| Datum::Void)
-        }
         "pg_ls_waldir" => |_, call| Ok(call.records(Vec::new())),
         // No replication origin exists.
         "pg_replication_origin_oid" => |_, _| Ok(Datum::Null),

@@ -269,45 +269,20 @@ SELECT wait_event FROM pg_stat_activity WHERE pid = $1
 SELECT wait_event_type FROM pg_stat_activity WHERE pid = $1
 --: pg_stat_get_db_numbackends
 SELECT coalesce(max(numbackends), 0) FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_xact_commit
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(xact_commit) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_xact_rollback
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(xact_rollback) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_deadlocks
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(deadlocks) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_sessions
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(sessions) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_tuples_inserted
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_inserted) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_tuples_updated
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_updated) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_tuples_deleted
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(tup_deleted) END FROM pg_stat_database WHERE datid = $1
 --: pg_stat_get_db_stat_reset_time
 SELECT stats_reset FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_session_time
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(session_time) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_active_time
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(active_time) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_db_idle_in_transaction_time
-SELECT CASE count(*) WHEN 0 THEN 0 ELSE max(idle_in_transaction_time) END FROM pg_stat_database WHERE datid = $1
---: pg_stat_get_analyze_count
-SELECT analyze_count FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_last_analyze_time
 SELECT last_analyze FROM pg_stat_all_tables WHERE relid = $1
---: pg_stat_get_tuples_inserted
-SELECT n_tup_ins FROM pg_stat_all_tables WHERE relid = $1
---: pg_stat_get_tuples_updated
-SELECT n_tup_upd FROM pg_stat_all_tables WHERE relid = $1
---: pg_stat_get_tuples_deleted
-SELECT n_tup_del FROM pg_stat_all_tables WHERE relid = $1
---: pg_stat_get_numscans
-SELECT idx_scan FROM pg_stat_all_indexes WHERE indexrelid = $1
-UNION ALL SELECT seq_scan FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_last_autoanalyze_time
+SELECT last_autoanalyze FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_live_tuples
-SELECT n_live_tup FROM pg_stat_all_tables WHERE relid = $1
+SELECT coalesce(max(n_live_tup), 0) FROM pg_stat_all_tables WHERE relid = $1
 --: pg_stat_get_mod_since_analyze
-SELECT n_mod_since_analyze FROM pg_stat_all_tables WHERE relid = $1
+SELECT coalesce(max(n_mod_since_analyze), 0) FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_subscription_stats
+SELECT $1, CASE count(*) WHEN 0 THEN 0 ELSE max(s.apply_error_count) END,
+    CASE count(*) WHEN 0 THEN 0 ELSE max(s.sync_error_count) END, max(s.stats_reset)
+FROM pg_stat_subscription_stats s WHERE s.subid = $1
 --: pg_stat_get_subscription
 SELECT subid, relid, pid, received_lsn, last_msg_send_time, last_msg_receipt_time, latest_end_lsn, latest_end_time
 FROM pg_stat_subscription WHERE $1 IS NULL OR subid = $1

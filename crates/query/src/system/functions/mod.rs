@@ -20,6 +20,7 @@ mod server;
 mod session;
 mod sizes;
 mod standard;
+mod statistics;
 mod updatable;
 mod waiting;
 

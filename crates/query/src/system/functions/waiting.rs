@@ -3,7 +3,7 @@
 //! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
 
 use super::context::{Call, CallContext};
-use super::{backends, objects, progress};
+use super::{backends, objects, progress, statistics};
 use crate::access::AdvisoryCall;
 use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::advisory::AdvisoryKey;
@@ -23,6 +23,8 @@ pub(super) enum Operation {
     Progress,
     Signal(Signal),
     BlockingPids,
+    GetCounter(statistics::Getter),
+    HaveStats,
     ResetCounters,
     Locate,
     ExportSnapshot,
@@ -43,11 +45,15 @@ impl Operation {
             "pg_blocking_pids" => Operation::BlockingPids,
             "pg_export_snapshot" => Operation::ExportSnapshot,
             "pg_xact_status" | "txid_status" => Operation::TransactionStatus,
-            "pg_stat_reset" => Operation::ResetCounters,
+            "pg_stat_have_stats" => Operation::HaveStats,
+            "pg_stat_reset"
+            | "pg_stat_reset_single_table_counters"
+            | "pg_stat_reset_single_function_counters"
+            | "pg_stat_reset_subscription_stats" => Operation::ResetCounters,
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
-            _ => return None,
+            _ => Operation::GetCounter(statistics::Getter::named(name)?),
         })
     }
 
@@ -68,26 +74,17 @@ impl Operation {
             Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
             Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
             Operation::ExportSnapshot => cx.session.export_snapshot().await.map(Datum::from),
-            Operation::ResetCounters => Box::pin(reset_counters(cx)).await,
             Operation::TransactionStatus => {
                 let id: i64 = call.argument(0)?;
                 cx.session.transaction_status(id.cast_unsigned()).await.map(Datum::from)
             }
+            Operation::GetCounter(getter) => Box::pin(getter.run(cx, call)).await,
+            Operation::HaveStats => Box::pin(statistics::have_stats(cx, call)).await,
+            Operation::ResetCounters => Box::pin(statistics::reset(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
         }
     }
-}
-
-async fn reset_counters(cx: &CallContext<'_>) -> Result<Datum> {
-    cx.session.authorize_statistics_reset()?;
-    let monitor = cx.session.monitor();
-    let reports = monitor.reset_counters(cx.identity.database).await;
-    if reports.values().any(Result::is_err) {
-        return Err(Error::new(ErrorKind::NotInPrerequisiteState, "could not reset the statistics on all nodes")
-            .hint("Try again when all nodes are running and upgraded."));
-    }
-    Ok(Datum::Void)
 }
 
 async fn set_value(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

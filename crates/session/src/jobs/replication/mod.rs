@@ -18,6 +18,7 @@ use crate::services::subscriptions::{connect, slot_of};
 use crate::shared::EngineShared;
 use applier::Applier;
 use atoll_model::{Error, ErrorKind, RelationId, Result, clock};
+use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::publisher::{Lsn, Publisher, SlotState};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::JobHandle;
@@ -58,7 +59,9 @@ async fn replicate(weak: &Weak<EngineShared>, id: RelationId, job: &JobHandle) {
             Ok(subscription) if subscription.is_enabled => {
                 let worker = Arc::new(Worker { engine: weak.clone(), id, name, subscription });
                 tokio::select! {
-                    result = Box::pin(worker.run_phase(job)) => result.map(|()| Duration::ZERO),
+                    result = Box::pin(worker.run_phase(job)) => {
+                        result.map(|()| Duration::ZERO).inspect_err(|_| worker.count_error())
+                    }
                     () = worker.until_altered() => Ok(Duration::ZERO),
                 }
             }
@@ -82,6 +85,15 @@ fn with_hint_in_message(error: Error) -> Error {
 }
 
 impl Worker {
+    fn is_copying(&self) -> bool {
+        self.subscription.tables.values().any(|table| table.copied.is_none())
+    }
+
+    fn count_error(&self) {
+        let event = if self.is_copying() { Event::SyncError } else { Event::ApplyError };
+        counters::record(Subject::Subscription(self.id), event);
+    }
+
     /// Returns when the subscription has been altered or dropped, or this node should no longer run it.
     async fn until_altered(&self) {
         while let Some(engine) = next_round(&self.engine, WATCH_INTERVAL).await {
@@ -104,7 +116,7 @@ impl Worker {
         let publisher = connect(&engine, &self.subscription).await?;
         drop(engine);
         let Some(applied) = progress.applied else { return self.create_slot(&*publisher).await };
-        if self.subscription.tables.values().any(|table| table.copied.is_none()) {
+        if self.is_copying() {
             self.checked_slot(&*publisher, applied).await?;
             return copy::copy_tables(self, &*publisher).await;
         }

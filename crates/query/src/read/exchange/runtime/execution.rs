@@ -9,6 +9,7 @@ use crate::read::transport::registry::TaskRegistry;
 use crate::read::transport::wire::{self, Request, Route, TaskProfile};
 use crate::read::{Interrupt, Workspace};
 use atoll_model::{Error, NodeId, Result, SiteId};
+use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use atoll_ports::transport::RpcStream;
 use datafusion::logical_expr::LogicalPlan;
@@ -65,7 +66,12 @@ impl Execution {
     ///
     /// # Errors
     /// Fails if a node cannot be reached, cannot plan a task or has too many.
-    pub async fn prepare(workspace: &Workspace, stages: Vec<StageSpec>, interrupt: &Interrupt) -> Result<Arc<Self>> {
+    pub async fn prepare(
+        workspace: &Workspace,
+        database: Subject,
+        stages: Vec<StageSpec>,
+        interrupt: &Interrupt,
+    ) -> Result<Arc<Self>> {
         let registry = workspace.tasks.as_ref().ok_or_else(|| Error::internal("this server is not in a cluster"))?;
         let (mut routes, mut reads, mut own) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut others: BTreeMap<NodeId, Vec<(usize, Vec<u8>)>> = BTreeMap::new();
@@ -85,12 +91,16 @@ impl Execution {
         let (query, routes) = (rand::random::<u128>(), Arc::<[Route]>::from(routes));
         let mut requests = Vec::new();
         for (node, plans) in others {
-            requests.push(prepare_on(registry, node, Request::Prepare { query, routes: routes.to_vec(), plans }));
+            requests.push(prepare_on(
+                registry,
+                node,
+                Request::Prepare { query, database, routes: routes.to_vec(), plans },
+            ));
         }
         let local = async {
             // Let the requests leave first, so that all nodes plan at the same time.
             tokio::task::yield_now().await;
-            LocalTasks::prepare(workspace, registry, query, routes.clone(), own, interrupt).await
+            LocalTasks::prepare(workspace, registry, query, database, routes.clone(), own, interrupt).await
         };
         let (remote, local) = futures::future::try_join(try_join_all(requests).boxed(), local.boxed()).await?;
         let root_inputs = Inputs::new(registry.clone(), query, routes.clone());
@@ -99,10 +109,10 @@ impl Execution {
     }
 
     /// Starts the plan that reads the last stages. The tasks end when its stream ends, fails or is dropped.
-    pub fn start(&self, workspace: &Workspace, root: Arc<dyn ExecutionPlan>) -> BatchStream {
+    pub fn start(&self, workspace: &Workspace, root: Arc<dyn ExecutionPlan>, database: Subject) -> BatchStream {
         let tasks = self.0.lock().take().ok_or_else(|| Error::internal("a distributed plan was started twice"));
         let started = tasks.and_then(|tasks| {
-            let config = workspace.config(&root).with_extension(tasks.root_inputs.clone());
+            let config = workspace.config(&root, database).with_extension(tasks.root_inputs.clone());
             Ok((workspace.start_with(root, config)?, tasks))
         });
         let next = |(mut batches, tasks): (BatchStream, Arc<QueryTasks>)| async move {

@@ -35,11 +35,18 @@ impl ExchangeHandler {
     async fn serve(self, from: NodeId, opening: Bytes, stream: RpcStream, interrupt: Interrupt) -> Result<()> {
         let RpcStream { outgoing, mut incoming } = stream;
         match wire::decode::<Request>(&opening)? {
-            Request::Prepare { query, routes, plans } => {
+            Request::Prepare { query, database, routes, plans } => {
                 let plans = plans.into_iter().map(|(stage, plan)| (stage, TaskPlan::Encoded(plan))).collect();
-                let tasks =
-                    LocalTasks::prepare(&self.workspace, &self.registry, query, routes.into(), plans, &interrupt)
-                        .await?;
+                let tasks = LocalTasks::prepare(
+                    &self.workspace,
+                    &self.registry,
+                    query,
+                    database,
+                    routes.into(),
+                    plans,
+                    &interrupt,
+                )
+                .await?;
                 outgoing.send(Bytes::new()).await?;
                 while let Some(Ok(request)) = incoming.next().await {
                     let naming = wire::decode::<Option<Naming>>(&request)?;

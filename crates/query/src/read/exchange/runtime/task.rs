@@ -11,6 +11,7 @@ use crate::read::transport::registry::{Registration, TaskRegistry};
 use crate::read::transport::wire::{self, Route, TaskId, TaskProfile};
 use crate::read::{Interrupt, Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::counters::Subject;
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
@@ -39,6 +40,7 @@ impl LocalTasks {
         workspace: &Workspace,
         registry: &Arc<TaskRegistry>,
         query: u128,
+        database: Subject,
         routes: Arc<[Route]>,
         plans: Vec<(usize, TaskPlan)>,
         interrupt: &Interrupt,
@@ -57,9 +59,9 @@ impl LocalTasks {
             }
             let plan = workspace.create_physical_plan(&logical).boxed().await?;
             let inputs = Inputs::new(registry.clone(), query, routes.clone());
-            let context = workspace.context(workspace.config(&plan).with_extension(inputs.clone()));
+            let context = workspace.context(workspace.config(&plan, database).with_extension(inputs.clone()));
             let Route { consumers, hash_columns, .. } = &routes[stage];
-            let outbox = Arc::new(Outbox::new(consumers, hash_columns.as_deref(), &context.runtime_env()));
+            let outbox = Arc::new(Outbox::new(consumers, hash_columns.as_deref(), &context.runtime_env(), database));
             local.tasks.push((registry.register(TaskId { query, stage }, outbox.clone())?, plan.clone(), logical));
             let run = async move {
                 tokio::select! {

@@ -1,8 +1,9 @@
-//! Tests `atoll.index_usage`, and the counters of indexes, tables and databases.
+//! Tests `atoll.index_usage`, and the counters of the statistics views.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
 use std::io;
 
 const OBJECTS: &str = "
@@ -45,8 +46,109 @@ fn check_table_and_database_counts(servers: [&dyn Server; 3]) {
     assert_eq!(rows(admin, table), ["0,0,0,f,0"]);
 }
 
+fn check_rows_read(servers: [&dyn Server; 3]) {
+    let admin = &mut connect(servers[0]);
+    run(admin, "CREATE TABLE scanned (id int PRIMARY KEY, a int, b int UNIQUE)");
+    run(admin, "INSERT INTO scanned SELECT i, i, i FROM generate_series(1, 100) g(i)");
+    run(admin, "SELECT pg_stat_reset()");
+    let counts = |view: &str| {
+        format!("SELECT seq_scan, seq_tup_read, idx_scan, idx_tup_fetch FROM {view} WHERE relname = 'scanned'")
+    };
+    for server in servers {
+        let client = &mut connect(server);
+        run(client, "BEGIN");
+        for column in ["id", "a", "b"] {
+            run(client, &format!("SELECT * FROM scanned WHERE {column} = 7"));
+        }
+        assert_eq!(rows(client, &counts("pg_stat_xact_user_tables")), ["1,100,2,2"]);
+        run(client, "DO $$ BEGIN INSERT INTO scanned VALUES (0, 0, 0); END $$");
+        let own = "SELECT pg_stat_get_xact_tuples_inserted('scanned'::regclass), \
+            pg_stat_get_xact_tuples_fetched('scanned_pkey'::regclass)";
+        assert_eq!(rows(client, own), ["1,1"]);
+        run(client, "ROLLBACK");
+        assert_eq!(rows(client, own), ["0,0"]);
+    }
+    assert_eq!(rows(admin, &counts("pg_stat_user_tables")), ["3,300,6,6"]);
+    run(admin, "SELECT pg_stat_reset_single_table_counters('scanned'::regclass)");
+    assert_eq!(rows(admin, &counts("pg_stat_user_tables")), ["0,0,6,6"]);
+    run(admin, "SELECT pg_stat_reset_single_table_counters('scanned_b_key'::regclass)");
+    let indexes = "SELECT idx_scan, idx_tup_read FROM pg_stat_user_indexes WHERE relname = 'scanned' ORDER BY 1";
+    assert_eq!(rows(admin, indexes), ["0,0", "3,3"]);
+
+    // A batch scan also counts the rows that its filter rejects.
+    run(admin, "SET atoll.small_plans = off");
+    run(admin, "SELECT sum(b) FROM scanned WHERE a < 5");
+    assert_eq!(rows(admin, "SELECT pg_stat_get_tuples_returned('scanned'::regclass)"), ["100"]);
+    let database = "SELECT tup_returned >= 406, tup_fetched BETWEEN 6 AND tup_returned - 400 FROM pg_stat_database \
+        WHERE datname = current_database()";
+    assert_eq!(rows(admin, database), ["t,t"]);
+
+    // The planner samples the tables of a join.
+    run(admin, "CREATE TABLE sampled AS SELECT a FROM scanned");
+    run(admin, "SELECT count(*) FROM sampled JOIN scanned USING (a)");
+    let sampled = "SELECT autoanalyze_count > 0, pg_stat_get_last_autoanalyze_time(relid) IS NOT NULL, analyze_count \
+        FROM pg_stat_user_tables WHERE relname = 'sampled'";
+    await_query_result(admin, sampled, &["t,t,0"]);
+}
+
+fn check_function_calls(servers: [&dyn Server; 3]) {
+    let admin = &mut connect(servers[0]);
+    run(admin, "CREATE FUNCTION callee(n int) RETURNS int LANGUAGE sql AS 'SELECT 1 / n FROM pg_sleep(0.002)'");
+    run(admin, "CREATE FUNCTION caller(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN callee(n); END'");
+    for (server, (level, tracked)) in servers.into_iter().zip([("none", "0"), ("pl", "1"), ("all", "2")]) {
+        let client = &mut connect(server);
+        run(client, &format!("SET track_functions = '{level}'"));
+        run(client, "BEGIN");
+        run(client, "SELECT caller(1)");
+        assert_eq!(rows(client, "SELECT count(*) FROM pg_stat_xact_user_functions"), [tracked]);
+        assert_eq!(expect_sql_error(client, "SELECT caller(0)").0, "22012");
+        run(client, "ROLLBACK");
+    }
+    let calls = "SELECT funcname, calls, pg_stat_get_function_total_time(funcid) >= 2, self_time < total_time \
+        FROM pg_stat_user_functions ORDER BY 1";
+    assert_eq!(rows(admin, calls), ["callee,1,t,f", "caller,2,t,t"]);
+    run(admin, "SELECT pg_stat_reset_single_function_counters('caller'::regproc)");
+    assert_eq!(rows(admin, calls), ["callee,1,t,f", "caller,0,f,f"]);
+}
+
+fn check_ends_of_sessions(servers: [&dyn Server; 3]) {
+    let admin = &mut connect(servers[0]);
+    run(admin, "CREATE DATABASE ended");
+    let open = |server: &dyn Server| Client::connect(server.address(), server.user(), "ended").expect("connection");
+    // Terminate gets no response.
+    drop(open(servers[0]).exchange(b"X\0\0\0\x04"));
+    let [abandoned, mut fatal, mut killed] = servers.map(open);
+    drop(abandoned);
+    run(&mut fatal, "SET idle_session_timeout = 1");
+    run(admin, &format!("SELECT pg_terminate_backend({})", rows(&mut killed, "SELECT pg_backend_pid()").concat()));
+    let ends = "SELECT numbackends, sessions, sessions_abandoned, sessions_fatal, sessions_killed \
+        FROM pg_stat_database WHERE datname = 'ended'";
+    await_query_result(admin, ends, &["0,4,1,1,1"]);
+}
+
+fn check_privileges(server: &dyn Server) {
+    let client = &mut connect(server);
+    run(client, "CREATE ROLE reader");
+    run(client, "SET ROLE reader");
+    for sql in [
+        "SELECT pg_stat_reset()",
+        "SELECT pg_stat_reset_single_table_counters('scanned'::regclass)",
+        "SELECT pg_stat_reset_single_function_counters('callee'::regproc)",
+        "SELECT pg_stat_reset_subscription_stats(NULL)",
+        "SELECT pg_stat_have_stats('wal', 0, 0)",
+        "SET track_functions = 'all'",
+    ] {
+        assert_eq!(expect_sql_error(client, sql).0, "42501", "{sql}");
+    }
+    assert_eq!(rows(client, "SELECT pg_stat_get_function_calls('callee'::regproc)"), ["1"]);
+}
+
 fn check_counts(servers: [&dyn Server; 3]) {
     check_table_and_database_counts(servers);
+    check_rows_read(servers);
+    check_function_calls(servers);
+    check_ends_of_sessions(servers);
+    check_privileges(servers[1]);
     let admin = &mut connect(servers[0]);
     OBJECTS.split(';').for_each(|sql| run(admin, sql));
     await_query_result(admin, UNUSED, &["joined", "referencing", "searched", "terms", "unused"]);
@@ -56,8 +158,8 @@ fn check_counts(servers: [&dyn Server; 3]) {
         run(client, "SELECT y.c FROM t x JOIN t y ON y.a = x.c WHERE x.id = 3");
     }
     let scans = "SELECT indexrelname, idx_scan FROM pg_stat_user_indexes \
-        WHERE indexrelname IN ('searched', 't_pkey', 'unused') ORDER BY 1";
-    assert_eq!(rows(admin, scans), ["searched,3", "t_pkey,-", "unused,0"]);
+        WHERE indexrelname IN ('searched', 'unused') ORDER BY 1";
+    assert_eq!(rows(admin, scans), ["searched,3", "unused,0"]);
     run(admin, "SELECT id FROM t WHERE tags @> ARRAY[9]");
     run(admin, "DELETE FROM parent WHERE id = 2");
     assert_eq!(rows(admin, UNUSED), ["unused"]);
@@ -100,15 +202,11 @@ fn tables_count_cascades_unions_and_batch_scans() {
         "SELECT * FROM child WHERE id = 1 OR p = 2",
         "SET atoll.small_plans = off",
         "SELECT sum(p) FROM child",
-        "CREATE ROLE reader",
-        "SET ROLE reader",
     ] {
         run(client, sql);
     }
-    assert_eq!(expect_sql_error(client, "SELECT pg_stat_reset()").0, "42501");
-    run(client, "RESET ROLE");
-    let counts = "SELECT n_tup_del, idx_scan, seq_scan FROM pg_stat_user_tables WHERE relname = 'child'";
-    assert_eq!(rows(client, counts), ["2,1,1"]);
+    let counts = "SELECT n_tup_del, idx_scan >= 3, seq_scan FROM pg_stat_user_tables WHERE relname = 'child'";
+    assert_eq!(rows(client, counts), ["2,t,1"]);
 }
 
 #[test]

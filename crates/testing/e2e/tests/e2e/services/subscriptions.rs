@@ -138,6 +138,11 @@ fn publications_select_rows_and_columns_and_a_mismatch_stops_the_subscription() 
     run(&mut target, "ALTER TABLE t ADD w int");
     assert_same(&mut source, &mut target, &["SELECT * FROM t ORDER BY id"]);
 
+    let errors = "SELECT apply_error_count > 0, sync_error_count, stats_reset IS NULL FROM pg_stat_subscription_stats";
+    assert_eq!(rows(&mut target, errors), ["t,0,t"]);
+    run(&mut target, "SELECT pg_stat_reset_subscription_stats(NULL)");
+    assert_eq!(rows(&mut target, errors), ["f,0,f"]);
+
     run(&mut source, "CREATE TABLE later (a int); INSERT INTO later VALUES (1); ALTER PUBLICATION p ADD TABLE later");
     run(&mut source, "INSERT INTO later VALUES (2)");
     await_error(&mut target, "is not part of the subscription");

@@ -7,6 +7,7 @@ use crate::cluster::TestResult;
 use atoll_e2e::diff::describe_difference;
 use atoll_e2e::distributed::{DistributingCluster, MODES};
 use atoll_e2e::server::{PostgreSql, Server as _};
+use atoll_e2e::sql_helpers::{connect, rows};
 
 fn run_script(name: &str, nodes: &DistributingCluster, postgres: &PostgreSql) -> TestResult {
     let text = std::fs::read_to_string(atoll_e2e::repository().join("tests/exchange").join(name))?;
@@ -51,5 +52,7 @@ fn tasks_spill_on_every_node() -> TestResult {
     run_script("spilling.sql", &nodes, &postgres)?;
     let spilled = nodes.metric("atoll_query_spilled_bytes_total");
     assert!(spilled.iter().all(|bytes| *bytes > 0.0), "spilled bytes: {spilled:?}");
+    let counted = "SELECT sum(temp_files) >= 3, sum(temp_bytes) FROM pg_stat_database";
+    assert_eq!(rows(&mut connect(&nodes), counted), [format!("t,{}", spilled.iter().sum::<f64>())]);
     Ok(())
 }
