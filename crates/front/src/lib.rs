@@ -139,7 +139,7 @@ fn start_listeners(
     );
     let sql_listener = ClientListener::open(config.sql_addr, "SQL", access.clone(), config.has_password)?;
     if config.http_addrs.is_empty() {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "at least one HTTP address is required"));
+        return Err(Error::invalid_value("at least one HTTP address is required"));
     }
     let http_listeners = config
         .http_addrs

@@ -106,6 +106,10 @@ impl Error {
     pub fn unsupported(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::NotSupported, message)
     }
+    /// Shorthand for [`ErrorKind::InvalidParameterValue`].
+    pub fn invalid_value(message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(ErrorKind::InvalidParameterValue, message)
+    }
     /// Shorthand for [`ErrorKind::Internal`], which indicates a bug in Atoll.
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Internal, message)

@@ -1,6 +1,6 @@
 //! The identity of a row within a statement.
 
-use atoll_model::{Error, ErrorKind, Result, Table, Value};
+use atoll_model::{Error, Result, Table, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_sql::eval::RowId;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) fn decode(id: &[u8]) -> Result<(usize, Vec<Value>)> {
 
 /// Returns the part of an ID from [`encode`] that holds the key.
 pub(crate) fn key_bytes(id: &[u8]) -> Result<&[u8]> {
-    let invalid = |_| Error::new(ErrorKind::InvalidParameterValue, "invalid row ID");
+    let invalid = |_| Error::invalid_value("invalid row ID");
     postcard::take_from_bytes::<usize>(id).map(|(_fragment, key)| key).map_err(invalid)
 }
 

@@ -90,10 +90,11 @@ impl Parameters {
     pub(super) fn optional<T: FromStr>(&mut self, name: &str) -> Result<Option<T>> {
         match self.take_all(name).as_slice() {
             [] => Ok(None),
-            [one] => {
-                one.parse().map(Some).map_err(|_| invalid_parameter(format!("invalid value for \"{name}\": \"{one}\"")))
-            }
-            _ => Err(invalid_parameter(format!("parameter \"{name}\" specified more than once"))),
+            [one] => one
+                .parse()
+                .map(Some)
+                .map_err(|_| Error::invalid_value(format!("invalid value for \"{name}\": \"{one}\""))),
+            _ => Err(Error::invalid_value(format!("parameter \"{name}\" specified more than once"))),
         }
     }
 
@@ -119,10 +120,6 @@ impl Parameters {
         Err(Error::new(ErrorKind::UndefinedParameter, format!("unrecognized parameter \"{name}\""))
             .hint("See /openapi.json for the parameters that each path accepts."))
     }
-}
-
-pub(super) fn invalid_parameter(message: String) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
 }
 
 pub(super) fn missing_parameter(name: &str) -> Error {

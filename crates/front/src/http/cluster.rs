@@ -159,7 +159,7 @@ pub(super) async fn timestamps(
     let count = count.unwrap_or(1);
     if !(1..=MAX_TIMESTAMPS).contains(&count) {
         let message = format!("timestamp count must be between 1 and {MAX_TIMESTAMPS}, not {count}");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message).into());
+        return Err(Error::invalid_value(message).into());
     }
     allocate_timestamps(&*process, count).await
 }

@@ -196,11 +196,7 @@ pub(super) async fn resolve_group(process: &dyn Process, name: Option<&str>) -> 
         None if names.is_empty() => {
             Error::new(ErrorKind::NotInPrerequisiteState, "no replica groups exist").hint(hint).into()
         }
-        None => {
-            Error::new(ErrorKind::InvalidParameterValue, "group must be specified when several replica groups exist")
-                .hint(hint)
-                .into()
-        }
+        None => Error::invalid_value("group must be specified when several replica groups exist").hint(hint).into(),
     })
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: the response is committed in the same transaction as the request's writes. It is replayed only for the
 //! same user, endpoint and request content.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use atoll_ports::session::{RequestKey, Session, StoredResponse};
 use axum::http::{HeaderMap, HeaderValue};
 use ring::digest::{Context, SHA256};
@@ -31,10 +31,7 @@ const MAX_KEY_BYTES: usize = 255;
 /// 22023 for an invalid key.
 pub(super) fn parse_key(value: &HeaderValue) -> Result<&str> {
     value.to_str().ok().filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len())).ok_or_else(|| {
-        Error::new(
-            ErrorKind::InvalidParameterValue,
-            format!("Idempotency-Key must consist of 1 to {MAX_KEY_BYTES} ASCII characters"),
-        )
+        Error::invalid_value(format!("Idempotency-Key must consist of 1 to {MAX_KEY_BYTES} ASCII characters"))
     })
 }
 
@@ -115,11 +112,8 @@ impl IdempotentRequest {
         session.take_usage();
         let Some(stored) = stored else { return Ok(None) };
         if stored.request != self.request_digest {
-            return Err(Error::new(
-                ErrorKind::InvalidParameterValue,
-                "Idempotency-Key was already used for a different request",
-            )
-            .hint("Use a new key for each request, and reuse it only for retries."));
+            return Err(Error::invalid_value("Idempotency-Key was already used for a different request")
+                .hint("Use a new key for each request, and reuse it only for retries."));
         }
         let StoredResponseBody { columns, data, message, rows_affected, truncated, timestamp } =
             serde_json::from_str(&stored.response)

@@ -130,7 +130,7 @@ async fn ready(
     for (_, value) in parameters.iter().filter(|(name, _)| name == "require") {
         if value != "majority" {
             let message = format!("invalid value for parameter \"require\": \"{value}\"");
-            return Err(Error::new(ErrorKind::InvalidParameterValue, message).hint("Use require=majority.").into());
+            return Err(Error::invalid_value(message).hint("Use require=majority.").into());
         }
         state.process.check_majority()?;
     }

@@ -5,7 +5,7 @@
 //! Invariant: each request runs in its own session, and these values are applied as session settings before its first
 //! statement. Error responses also carry the clock, because a write may have been applied despite error 40003.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use atoll_ports::session::Session;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::{IntoResponse, Response};
@@ -38,7 +38,7 @@ impl SessionContext {
     pub(super) fn from_headers(headers: &HeaderMap, request_id: Option<&str>) -> Result<Arc<SessionContext>> {
         let text = |value: &HeaderValue| value.to_str().map(str::to_owned);
         let clocks = headers.get_all(SESSION_HEADER).iter().map(text).collect::<Result<_, _>>().map_err(|_| {
-            Error::new(ErrorKind::InvalidParameterValue, "invalid session clock in Atoll-Session header")
+            Error::invalid_value("invalid session clock in Atoll-Session header")
                 .hint("Send the header exactly as it appeared in the last response.")
         })?;
         Ok(Arc::new(SessionContext { clocks, request_id: request_id.map(str::to_owned), final_clock: OnceLock::new() }))

@@ -84,7 +84,7 @@ pub(super) async fn issue(
     let seconds = seconds.unwrap_or(DEFAULT_TTL_SECONDS);
     if !(1..=MAX_TTL_SECONDS).contains(&seconds) {
         let message = format!("token lifetime must be between 1 and {MAX_TTL_SECONDS} seconds, not {seconds}");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message).into());
+        return Err(Error::invalid_value(message).into());
     }
     let token = Token::new(user, &verifier, now() + u64::from(seconds));
     Ok(Json(TokenAnswer { token: token.to_string(), seconds }))

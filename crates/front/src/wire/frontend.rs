@@ -176,7 +176,7 @@ fn format(code: u16) -> Result<Format> {
     match code {
         0 => Ok(Format::Text),
         1 => Ok(Format::Binary),
-        other => Err(Error::new(ErrorKind::InvalidParameterValue, format!("unsupported format code: {other}"))),
+        other => Err(Error::invalid_value(format!("unsupported format code: {other}"))),
     }
 }
 

@@ -54,10 +54,7 @@ impl ExplainOptions {
                 None | Some("true" | "on" | "1") => true,
                 Some("false" | "off" | "0") => false,
                 Some(other) => {
-                    return Err(Error::new(
-                        ErrorKind::InvalidParameterValue,
-                        format!("{name} requires a Boolean value, not \"{other}\""),
-                    ));
+                    return Err(Error::invalid_value(format!("{name} requires a Boolean value, not \"{other}\"")));
                 }
             };
             match name.as_str() {

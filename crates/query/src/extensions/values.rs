@@ -112,7 +112,7 @@ pub(super) fn result(array: &ArrayRef, ty: &Type) -> Result<Datum> {
 pub(super) fn function_error(error: DataFusionError) -> Error {
     let error = map_error(error);
     match error.kind() {
-        ErrorKind::Internal => Error::new(ErrorKind::InvalidParameterValue, error.message().to_owned()),
+        ErrorKind::Internal => Error::invalid_value(error.message().to_owned()),
         _ => error,
     }
 }

@@ -6,7 +6,7 @@ use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use atoll_model::{Error, ErrorKind, Result, clock};
+use atoll_model::{Error, Result, clock};
 use atoll_ports::cluster::SnapshotAt;
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_sql::algebra::{self, Expr};
@@ -96,8 +96,7 @@ async fn evaluate(time: &Expr, plan: &RowPlan, cx: &RunContext, parameters: &[Da
 /// 22023 unless the text is a timestamp in the past, a negative interval or a number of nanoseconds.
 pub async fn resolve_system_time(text: Option<&str>, settings: &Settings) -> Result<i64> {
     let invalid = |message: String| {
-        Error::new(ErrorKind::InvalidParameterValue, message)
-            .hint("Use a timestamp in the past, or a negative interval such as '-10s'.")
+        Error::invalid_value(message).hint("Use a timestamp in the past, or a negative interval such as '-10s'.")
     };
     let text = text.ok_or_else(|| invalid("argument of AS OF SYSTEM TIME must not be null".into()))?;
     let time = parse(text.trim(), settings).ok_or_else(|| invalid(format!("invalid system time \"{text}\"")))?;

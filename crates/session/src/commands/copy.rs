@@ -175,7 +175,7 @@ fn file_format(options: &[UtilityOption], path: &str) -> Result<(CopyFormat, Com
         Some("gzip") => Compression::Gzip,
         Some("zstd") => Compression::Zstd,
         Some(name) => {
-            return Err(invalid(format!("COPY compression \"{name}\" not recognized"))
+            return Err(Error::invalid_value(format!("COPY compression \"{name}\" not recognized"))
                 .hint("Use none, gzip or zstd. Parquet also has snappy."));
         }
     };
@@ -212,7 +212,10 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
                 return Err(Error::unsupported(format!("COPY encoding \"{}\" is not supported", string(option)?)));
             }
             "on_error" | "reject_limit" | "force_not_null" | "force_null" if !is_input => {
-                return Err(invalid(format!("COPY {} cannot be used with COPY TO", option.name.to_uppercase())));
+                return Err(Error::invalid_value(format!(
+                    "COPY {} cannot be used with COPY TO",
+                    option.name.to_uppercase()
+                )));
             }
             "force_quote" if is_input => {
                 return Err(Error::unsupported("COPY FORCE_QUOTE cannot be used with COPY FROM"));
@@ -255,7 +258,7 @@ fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[Resul
             ("log_verbosity", "verbose") => input.reports_rows = true,
             ("reject_limit", value) if let Ok(rows @ 1..) = value.parse::<u64>() => limit = Some(rows),
             (name @ ("on_error" | "log_verbosity" | "reject_limit"), value) => {
-                return Err(invalid(format!("COPY {} \"{value}\" not recognized", name.to_uppercase())));
+                return Err(Error::invalid_value(format!("COPY {} \"{value}\" not recognized", name.to_uppercase())));
             }
             ("header", value) => input.matches_header = value == "match",
             ("default", _) => input.default_marker = Some(string(option)?),
@@ -267,14 +270,14 @@ fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[Resul
     if ignores {
         input.reject_limit = limit.unwrap_or(u64::MAX);
     } else if limit.is_some() {
-        return Err(invalid("COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE".to_owned()));
+        return Err(Error::invalid_value("COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE"));
     }
     Ok(input)
 }
 
 fn check_default_marker(marker: &str, options: &CopyOptions) -> Result<()> {
     if marker.contains(['\r', '\n']) {
-        Err(invalid("COPY default representation cannot use newline or carriage return".to_owned()))
+        Err(Error::invalid_value("COPY default representation cannot use newline or carriage return"))
     } else if marker.as_bytes().contains(&options.delimiter) {
         Err(Error::unsupported("COPY delimiter character must not appear in the DEFAULT specification"))
     } else if options.format == CopyFormat::Csv && marker.as_bytes().contains(&options.quote) {
@@ -297,12 +300,10 @@ fn forced_columns(option: &UtilityOption, format: CopyFormat, columns: &[ResultC
         _ if format != CopyFormat::Csv => Err(Error::unsupported(format!("COPY {keyword} requires CSV mode"))),
         Some(OptionValue::Star) => Ok((0..columns.len()).collect()),
         Some(OptionValue::List(names)) => names.iter().map(Name::as_str).map(index).collect(),
-        _ => Err(invalid(format!("argument to option \"{}\" must be a list of column names", option.name))),
+        _ => {
+            Err(Error::invalid_value(format!("argument to option \"{}\" must be a list of column names", option.name)))
+        }
     }
-}
-
-fn invalid(message: String) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
 }
 
 fn copy_format(name: &str) -> Result<CopyFormat> {
@@ -311,7 +312,7 @@ fn copy_format(name: &str) -> Result<CopyFormat> {
         "csv" => Ok(CopyFormat::Csv),
         "binary" => Ok(CopyFormat::Binary),
         "parquet" => Ok(CopyFormat::Parquet),
-        _ => Err(Error::new(ErrorKind::InvalidParameterValue, format!("COPY format \"{name}\" not recognized"))),
+        _ => Err(Error::invalid_value(format!("COPY format \"{name}\" not recognized"))),
     }
 }
 

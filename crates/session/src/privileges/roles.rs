@@ -26,7 +26,7 @@ pub(super) fn check_not_removing_own_role(command: &CatalogCommand, identity: &I
 pub(crate) fn check_set_role(catalog: &Catalog, user: &str, role: Option<&str>) -> Result<()> {
     match role {
         Some(role) if catalog.roles().named(role).is_none() => {
-            Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")))
+            Err(Error::invalid_value(format!("role \"{role}\" does not exist")))
         }
         Some(role) if !catalog.security().can_set_role(user, role) => {
             Err(insufficient_privilege(format!("permission denied to set role \"{role}\"")))

@@ -55,13 +55,9 @@ fn set_with_modes(block: &mut TransactionBlock, name: &str, value: Option<&str>,
     let mut options = block.options();
     match name.to_ascii_lowercase().as_str() {
         "transaction_isolation" if block.is_open() => {
-            options.isolation =
-                value.and_then(|value| settings::isolation(&value.to_lowercase())).ok_or_else(|| {
-                    Error::new(
-                        ErrorKind::InvalidParameterValue,
-                        "invalid value for parameter \"transaction_isolation\"",
-                    )
-                })?;
+            options.isolation = value
+                .and_then(|value| settings::isolation(&value.to_lowercase()))
+                .ok_or_else(|| Error::invalid_value("invalid value for parameter \"transaction_isolation\""))?;
         }
         "transaction_read_only" if block.is_open() => {
             let mut probe = Settings::clone(block.settings());
@@ -110,7 +106,7 @@ fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: boo
     let (catalog, user) = (auth.current(), user.unwrap_or(&authenticated));
     if user != authenticated {
         if catalog.roles().named(user).is_none() {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{user}\" does not exist")));
+            return Err(Error::invalid_value(format!("role \"{user}\" does not exist")));
         }
         if !catalog.roles().is_superuser(&authenticated) {
             return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to set session authorization"));
@@ -129,8 +125,7 @@ fn interval_to_hours(block: &TransactionBlock, interval: &Expr) -> Result<String
     let text = text::to_text(&SqlType::Text, &value);
     let offset = text::parse_interval(&text)?;
     if offset.months != 0 || offset.days != 0 {
-        let message = format!("invalid value for parameter \"TimeZone\": \"{text}\"");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message)
+        return Err(Error::invalid_value(format!("invalid value for parameter \"TimeZone\": \"{text}\""))
             .hint("A time zone interval cannot contain months or days."));
     }
     Ok((offset.micros as f64 / 3.6e9).to_string())

@@ -6,7 +6,7 @@
 //! rollback does not remove them.
 
 use atoll_model::leaderless::Clock;
-use atoll_model::{Error, ErrorKind, FragmentId, Result};
+use atoll_model::{Error, FragmentId, Result};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::leaderless::SessionClock;
 
@@ -31,7 +31,7 @@ impl ClockChange {
             return Ok(());
         };
         self.added_versions.extend(SessionClock::parse(text.trim()).ok_or_else(|| {
-            Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{SESSION_CLOCK}\""))
+            Error::invalid_value(format!("invalid value for parameter \"{SESSION_CLOCK}\""))
                 .hint(format!("Use a value returned by SHOW {SESSION_CLOCK}."))
         })?);
         Ok(())

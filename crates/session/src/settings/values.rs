@@ -68,8 +68,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
 
 /// Validates a value of a built-in setting. A new `DateStyle` keeps the parts of `date_style` that it omits.
 pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -> Result<String> {
-    let invalid =
-        || Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{name}\": \"{value}\""));
+    let invalid = || Error::invalid_value(format!("invalid value for parameter \"{name}\": \"{value}\""));
     let lower = value.to_ascii_lowercase();
     let require_one_of =
         |allowed: &[&str]| allowed.contains(&lower.as_str()).then(|| value.to_owned()).ok_or_else(invalid);

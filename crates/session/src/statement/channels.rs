@@ -1,7 +1,7 @@
 //! LISTEN, UNLISTEN and NOTIFY. The transaction holds them until it commits.
 
 use super::SessionView;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use atoll_ports::mailbox::{Channel, ChannelCommand, Notification};
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) fn unlisten(view: &SessionView, name: Option<&str>) -> Result<()> {
 }
 
 pub(crate) fn notify(view: &SessionView, name: &str, payload: &str) -> Result<()> {
-    let invalid = |message| Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    let invalid = |message| Err(Error::invalid_value(message));
     if name.is_empty() {
         return invalid("channel name cannot be empty");
     }

@@ -1,6 +1,6 @@
 //! Finds the fragment that stores a row: `atoll.locate(table, value, …)`.
 
-use atoll_model::{ColumnId, Domain, Error, ErrorKind, Fragmentation, Result, Table, Value, Zone, text};
+use atoll_model::{ColumnId, Domain, Error, Fragmentation, Result, Table, Value, Zone, text};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(super) async fn locate(
     let parse_key = |positions: &[usize]| {
         if positions.len() != values.len() || positions.iter().any(|position| table.columns[*position].hidden) {
             let message = format!("table \"{}\" has no key with {} columns", table.name, values.len());
-            return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+            return Err(Error::invalid_value(message));
         }
         let value = |(position, value): (&usize, &&str)| text::parse_in(&table.columns[*position].ty, value, zone);
         positions.iter().zip(values).map(value).collect::<Result<Vec<Value>>>()

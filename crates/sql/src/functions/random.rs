@@ -5,7 +5,7 @@
 use super::Environment;
 use super::registry::{Registry, scalar_functions};
 use crate::types::{Array, Datum, Dimension, Numeric};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -20,10 +20,7 @@ pub(super) fn register(registry: &mut Registry) {
 /// Returns a uniformly distributed integer. Both bounds are inclusive.
 fn between(min: i128, max: i128, environment: &dyn Environment) -> Result<i128> {
     if min > max {
-        return Err(Error::new(
-            ErrorKind::InvalidParameterValue,
-            "lower bound must be less than or equal to upper bound",
-        ));
+        return Err(Error::invalid_value("lower bound must be less than or equal to upper bound"));
     }
     let width = max.abs_diff(min);
     loop {
@@ -37,7 +34,7 @@ fn between(min: i128, max: i128, environment: &dyn Environment) -> Result<i128> 
 
 fn numeric_between(min: &Numeric, max: &Numeric, environment: &dyn Environment) -> Result<Numeric> {
     if !min.is_finite() || !max.is_finite() {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "bounds cannot be NaN or infinity"));
+        return Err(Error::invalid_value("bounds cannot be NaN or infinity"));
     }
     let scale = min.scale().max(max.scale());
     let (Some(min), Some(max)) = (min.to_scaled(scale), max.to_scaled(scale)) else {
@@ -58,10 +55,7 @@ fn sample(array: &Array, count: Option<i32>, environment: &dyn Environment) -> R
     let available = dimensions.first().map_or(0, |first| first.length);
     let length = count.unwrap_or(available);
     if !(0..=available).contains(&length) {
-        return Err(Error::new(
-            ErrorKind::InvalidParameterValue,
-            format!("sample size must be between 0 and {available}"),
-        ));
+        return Err(Error::invalid_value(format!("sample size must be between 0 and {available}")));
     }
     if length == 0 {
         return Ok(Array::from_elements(array.element_type(), Vec::new()));

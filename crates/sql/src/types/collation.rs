@@ -95,7 +95,7 @@ impl Collation {
 
 /// Creates the collator for a locale such as `de-u-co-phonebk` or `de@collation=phonebook`.
 pub(crate) fn collator(name: &str) -> Result<CollatorBorrowed<'static>> {
-    let invalid = || Error::new(ErrorKind::InvalidParameterValue, format!("invalid ICU locale \"{name}\""));
+    let invalid = || Error::invalid_value(format!("invalid ICU locale \"{name}\""));
     let locale = Locale::try_from_str(&language_tag(name)).map_err(|_| invalid())?;
     let mut options = CollatorOptions::default();
     for (key, value) in locale.extensions.unicode.keywords.iter() {

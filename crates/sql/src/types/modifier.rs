@@ -139,7 +139,7 @@ fn declared_length(arguments: &[i32], type_name: &str, max: i32) -> Result<i32> 
         [length] => return Ok(length),
         _ => "invalid type modifier".to_string(),
     };
-    Err(Error::new(ErrorKind::InvalidParameterValue, message))
+    Err(Error::invalid_value(message))
 }
 
 impl Datum {

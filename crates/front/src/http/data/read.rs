@@ -6,7 +6,7 @@
 #![expect(unused_qualifications, reason = "triggered by the code that utoipa derives for `Paging`")]
 
 use super::statement::Statement;
-use crate::http::caller::{Caller, Parameters, invalid_parameter};
+use crate::http::caller::{Caller, Parameters};
 use crate::http::error::{ErrorAnswer, HttpError};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
@@ -114,7 +114,7 @@ pub(super) async fn range(mut read_request: ReadRequest<'_>) -> Result<Response,
     let ReadRequest { statement, parameters, .. } = &mut read_request;
     let key_prefix = parameters.take_all("partition_key");
     let Some(column) = statement.key.get(key_prefix.len()).copied() else {
-        let error = invalid_parameter(format!(
+        let error = Error::invalid_value(format!(
             "partition_key must have fewer values than the primary key ({})",
             statement.key_names()
         ));
@@ -167,11 +167,11 @@ impl ReadRequest<'_> {
         let max_rows = caller.queries.limits.max_http_rows;
         let limit = limit.unwrap_or(DEFAULT_LIMIT.min(max_rows));
         if !(1..=max_rows).contains(&limit) {
-            return Err(invalid_parameter(format!("limit must be between 1 and {max_rows}")));
+            return Err(Error::invalid_value(format!("limit must be between 1 and {max_rows}")));
         }
         let unfixed_columns = statement.key[statement.fixed.len()..].to_vec();
         if !after.is_empty() && after.len() != unfixed_columns.len() {
-            let error = invalid_parameter(format!(
+            let error = Error::invalid_value(format!(
                 "parameter \"after\" must be specified once for each of the last {} key columns",
                 unfixed_columns.len()
             ));

@@ -3,7 +3,7 @@
 //! Invariant: a request with an `Idempotency-Key` is applied at most once or is rejected. The header is never ignored.
 
 use super::statement::Statement;
-use crate::http::caller::{Caller, Parameters, invalid_parameter, quote_identifier};
+use crate::http::caller::{Caller, Parameters, quote_identifier};
 use crate::http::error::{ErrorAnswer, HttpError};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
@@ -125,8 +125,10 @@ pub(super) async fn update(write_request: WriteRequest<'_>, request: Request) ->
         // Accept unchanged key columns, so that a client can send back a row that it has read.
         let in_path = RawParam::UrlValues(vec![statement.fixed[key_position].clone()]);
         if !value.key_value(&column.ty)?.matches(&in_path.key_value(&column.ty)?) {
-            let error =
-                invalid_parameter(format!("value of primary key column \"{}\" does not match the path", column.name));
+            let error = Error::invalid_value(format!(
+                "value of primary key column \"{}\" does not match the path",
+                column.name
+            ));
             return Err(error.hint("To change the key, delete the row and insert a new one.").into());
         }
     }

@@ -8,7 +8,7 @@ use super::restore;
 use crate::backups::views::{backup_columns, backup_row};
 use crate::backups::{BackupFlags, Job, access, back_up};
 use atoll_backup::{Progress, Verified, backups_to_verify, verify_backups};
-use atoll_model::{Error, ErrorKind, Repository, Result, Row, SqlType, Value, text};
+use atoll_model::{Error, Repository, Result, Row, SqlType, Value, text};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_query::rows::number;
 use atoll_sql::syntax::tree::{BackupAction, BackupLocation, Name};
@@ -100,8 +100,7 @@ impl Request {
         if let BackupAction::Create(options) | BackupAction::Verify { options, .. } = &action
             && let Some((name, _)) = options.first()
         {
-            let message = format!("unrecognized {} option \"{name}\"", describe(&action).0);
-            return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+            return Err(Error::invalid_value(format!("unrecognized {} option \"{name}\"", describe(&action).0)));
         }
         Ok(Request { action, repository, wait: wait.unwrap_or(true), flags })
     }
@@ -140,8 +139,7 @@ impl Request {
 
 /// Removes a Boolean option and returns its last value.
 fn take_flag(options: &mut Vec<(Name, String)>, name: &str) -> Result<Option<bool>> {
-    let invalid =
-        |_| Error::new(ErrorKind::InvalidParameterValue, format!("option \"{name}\" requires a Boolean value"));
+    let invalid = |_| Error::invalid_value(format!("option \"{name}\" requires a Boolean value"));
     let last = options.extract_if(.., |option| option.0 == name).last();
     last.map(|(_, value)| text::parse_bool(&value).map_err(invalid)).transpose()
 }

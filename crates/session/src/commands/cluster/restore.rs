@@ -99,7 +99,7 @@ fn options(cx: &ClusterContext<'_>, statement: &tree::Restore) -> Result<(Source
             "salvaged" => options.salvaged = text::parse_bool(value)?,
             "sites" => sites = SiteMapping::parse(value)?,
             _ => {
-                return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized option \"{name}\""))
+                return Err(Error::invalid_value(format!("unrecognized option \"{name}\""))
                     .detail("Valid options for RESTORE are: backup, cluster, salvaged, sites, wait."));
             }
         }
@@ -109,7 +109,7 @@ fn options(cx: &ClusterContext<'_>, statement: &tree::Restore) -> Result<(Source
 
 fn cluster_id(text: &str) -> Result<ClusterId> {
     u64::from_str_radix(text, 16).map(ClusterId).map_err(|_| {
-        Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for option \"cluster\": \"{text}\""))
+        Error::invalid_value(format!("invalid value for option \"cluster\": \"{text}\""))
             .hint("SHOW BACKUPS lists the cluster of each backup.")
     })
 }

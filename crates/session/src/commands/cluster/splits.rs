@@ -38,8 +38,7 @@ pub(super) async fn merge(
     let (root, lower) = root_fragment(cx, catalog, table, first)?;
     let (other, upper) = root_fragment(cx, catalog, table, second)?;
     if root.id != other.id {
-        let message = format!("fragments \"{first}\" and \"{second}\" belong to different tables");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        return Err(Error::invalid_value(format!("fragments \"{first}\" and \"{second}\" belong to different tables")));
     }
     cx.shared.cluster.splitter().repartition(&root.name, RepartitionOp::Merge(lower, upper)).await
 }

@@ -172,7 +172,7 @@ fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAct
         return Ok(BoundDdl::empty("ALTER DATABASE"));
     }
     if !altered.allows_connections && database.id == binder.identity.database {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot disallow connections for current database"));
+        return Err(Error::invalid_value("cannot disallow connections for current database"));
     }
     Ok(single("ALTER DATABASE", NamespaceCommand::AlterDatabase(altered)))
 }

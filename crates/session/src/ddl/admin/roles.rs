@@ -104,7 +104,7 @@ fn drop_roles(roles: &[RoleName], if_exists: bool, binder: &Binder<'_>) -> Resul
     let mut bound = BoundDdl::empty("DROP ROLE");
     for role in roles {
         let RoleName::Named(name) = role else {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot use special role specifier in DROP ROLE"));
+            return Err(Error::invalid_value("cannot use special role specifier in DROP ROLE"));
         };
         if if_exists && binder.catalog.roles().named(name).is_none() {
             bound.notice("00000", format!("role \"{name}\" does not exist, skipping"));
@@ -203,7 +203,7 @@ fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
 /// Converts the value of CONNECTION LIMIT, for which -1 means no limit.
 pub(super) fn connection_limit(limit: i32) -> Result<Option<u32>> {
     if limit < -1 {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid connection limit: {limit}")));
+        return Err(Error::invalid_value(format!("invalid connection limit: {limit}")));
     }
     Ok(u32::try_from(limit).ok())
 }

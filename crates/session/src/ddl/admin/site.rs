@@ -43,7 +43,7 @@ fn create_site(name: &str, engine: Option<&str>, options: &[ForeignOption]) -> R
         "kafka" => SiteEngine::Kafka,
         "redis" | "valkey" => SiteEngine::Redis,
         engine => {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized site engine \"{engine}\""))
+            return Err(Error::invalid_value(format!("unrecognized site engine \"{engine}\""))
                 .hint("Valid engines: embedded, postgres, mysql, quorum, kafka, redis, s3."));
         }
     };

@@ -1,8 +1,8 @@
 //! Parses the options and column types of leaderless tables. The catalog validates which combinations are allowed.
 
 use atoll_model::{
-    Catalog, Conflict, Error, ErrorKind, LeaderlessChange, LeaderlessOptions, Merge, NewColumn, Result, SqlType,
-    Topology, Value, name_in_option, text,
+    Catalog, Conflict, Error, LeaderlessChange, LeaderlessOptions, Merge, NewColumn, Result, SqlType, Topology, Value,
+    name_in_option, text,
 };
 
 /// Parses the options of a new table.
@@ -87,5 +87,5 @@ pub(crate) fn apply_merge_defaults(column: &mut NewColumn) {
 }
 
 fn invalid(name: &str, value: &str) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for option \"{name}\": \"{value}\""))
+    Error::invalid_value(format!("invalid value for option \"{name}\": \"{value}\""))
 }

@@ -238,7 +238,7 @@ fn check_intervals(kind: ObjectKind, options: &TableOptions) -> Result<()> {
     } else {
         return Ok(());
     };
-    Err(Error::new(ErrorKind::InvalidParameterValue, message))
+    Err(Error::invalid_value(message))
 }
 
 fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) -> Result<()> {

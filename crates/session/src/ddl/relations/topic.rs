@@ -6,7 +6,7 @@ use crate::ddl::clauses::options;
 use crate::ddl::clauses::options::TableOptions;
 use crate::ddl::table_parts::placement;
 use crate::ddl::{Binder, BoundDdl, own_name};
-use atoll_model::{BrokerTopic, CatalogCommand, Error, ErrorKind, NewTable, Result, SiteEngine};
+use atoll_model::{BrokerTopic, CatalogCommand, Error, NewTable, Result, SiteEngine};
 use atoll_sql::syntax::tree::{AlterTable, CreateTable, ObjectKind, PartitionStrategy, Statement, TableAction};
 
 /// Binds ALTER TOPIC … SET. Returns `None` for any other statement.
@@ -31,7 +31,7 @@ pub(super) fn broker_topic_definition(
     create: &CreateTable,
     options: &TableOptions,
 ) -> Result<Option<BrokerTopic>> {
-    let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    let invalid = |message: String| Err(Error::invalid_value(message));
     let is_broker = |site| binder.catalog.services().named(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
     let site = match (create.kind, &options.sites[..]) {
         (ObjectKind::Topic, [site]) if is_broker(site) => site.clone(),
@@ -76,7 +76,7 @@ fn alter_topic(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
     let (name, changes) = (own_name(binder, &alter.table.name)?, options::pairs(changes));
     let mut bound = BoundDdl::empty("ALTER TOPIC");
     if let Some((option, _)) = changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields") {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{option}\""))
+        return Err(Error::invalid_value(format!("unrecognized parameter \"{option}\""))
             .hint("ALTER TOPIC … SET accepts retention and unknown_fields. Use ALTER TABLE for other changes."));
     }
     let options = options::parse_table_options(&changes, None)?;

@@ -41,8 +41,7 @@ pub(super) fn apply(binder: &Binder<'_>, routine: &mut Routine, options: &[Funct
             O::Leakproof(is_leakproof) => routine.leakproof = *is_leakproof,
             O::Cost(cost) => routine.cost = Some(estimate("COST", cost)?),
             O::Rows(_) if !routine.returns_set => {
-                let message = "ROWS is not applicable when function does not return a set";
-                return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+                return Err(Error::invalid_value("ROWS is not applicable when function does not return a set"));
             }
             O::Rows(rows) => routine.rows = Some(estimate("ROWS", rows)?),
             O::Parallel(mode) => routine.parallel = parallel_safety(mode)?,
@@ -58,7 +57,7 @@ pub(super) fn text(value: &OptionValue) -> String {
 
 fn estimate(name: &str, value: &OptionValue) -> Result<String> {
     let positive = Some(text(value)).filter(|number| number.parse::<f32>().is_ok_and(|number| number > 0.0));
-    positive.ok_or_else(|| Error::new(ErrorKind::InvalidParameterValue, format!("{name} must be positive")))
+    positive.ok_or_else(|| Error::invalid_value(format!("{name} must be positive")))
 }
 
 pub(super) fn parallel_safety(mode: &str) -> Result<ParallelSafety> {

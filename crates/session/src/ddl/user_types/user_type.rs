@@ -150,9 +150,10 @@ fn alter_enum(binder: &Binder<'_>, ty: &UserType, action: &TypeAction) -> Result
     let wrong_kind = |kind: &str| Error::new(ErrorKind::WrongObjectType, format!("{} is not {kind}", ty.name));
     let TypeKind::Enum(labels) = &ty.kind else { return Err(wrong_kind("an enum")) };
     let position = |label: &str| {
-        labels.iter().position(|own| own.label == label).ok_or_else(|| {
-            Error::new(ErrorKind::InvalidParameterValue, format!("\"{label}\" is not an existing enum label"))
-        })
+        labels
+            .iter()
+            .position(|own| own.label == label)
+            .ok_or_else(|| Error::invalid_value(format!("\"{label}\" is not an existing enum label")))
     };
     match action {
         TypeAction::AddValue { label, if_not_exists: true, .. } if position(label).is_ok() => {

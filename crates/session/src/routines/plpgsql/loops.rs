@@ -120,7 +120,7 @@ async fn integers(i: &mut Interpreter<'_>, range: &IntegerRange) -> Result<Items
         None => 1,
     };
     let Ok(step @ 1..) = usize::try_from(step) else {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "BY value of FOR loop must be greater than zero"));
+        return Err(Error::invalid_value("BY value of FOR loop must be greater than zero"));
     };
     let item = |value: i32| Ok(Typed::new(value, TypeId::INT4));
     let items: Items = if range.reverse {

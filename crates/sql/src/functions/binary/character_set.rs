@@ -103,7 +103,7 @@ impl Encoding {
             Some("LATIN1") => Ok(Encoding::Latin1),
             Some("SQL_ASCII") => Ok(Encoding::SqlAscii),
             Some(other) => Err(Error::unsupported(format!("encoding \"{other}\" is not supported"))),
-            None => Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid {role} name \"{name}\""))),
+            None => Err(Error::invalid_value(format!("invalid {role} name \"{name}\""))),
         }
     }
 

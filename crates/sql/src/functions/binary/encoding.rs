@@ -4,7 +4,7 @@
 
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Datum;
-use atoll_model::{Error, ErrorKind, Result, check_value_size};
+use atoll_model::{Error, Result, check_value_size};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
@@ -69,7 +69,7 @@ fn decode_base64(text: &str) -> Result<Vec<u8>> {
     for symbol in text.chars().filter(|c| !matches!(c, ' ' | '\t' | '\n' | '\r')) {
         if symbol == '=' && bytes_per_group == 3 {
             if symbols < 2 {
-                return Err(invalid("unexpected \"=\" while decoding base64 sequence".to_string()));
+                return Err(Error::invalid_value("unexpected \"=\" while decoding base64 sequence"));
             }
             bytes_per_group = symbols - 1;
         }
@@ -81,7 +81,7 @@ fn decode_base64(text: &str) -> Result<Vec<u8>> {
         }
     }
     if symbols != 0 {
-        return Err(invalid("invalid base64 end sequence".to_string())
+        return Err(Error::invalid_value("invalid base64 end sequence")
             .hint("Input data is missing padding, is truncated, or is otherwise corrupted."));
     }
     Ok(bytes)
@@ -96,16 +96,16 @@ fn base64_value(symbol: char) -> Result<u32> {
         '+' => 62,
         '/' => 63,
         '=' => 0,
-        _ => return Err(invalid(format!("invalid symbol \"{symbol}\" found while decoding base64 sequence"))),
+        _ => {
+            return Err(Error::invalid_value(format!(
+                "invalid symbol \"{symbol}\" found while decoding base64 sequence"
+            )));
+        }
     })
 }
 
 fn unrecognized(format: &str) -> Error {
-    invalid(format!("unrecognized encoding: \"{format}\""))
-}
-
-fn invalid(message: String) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
+    Error::invalid_value(format!("unrecognized encoding: \"{format}\""))
 }
 
 #[cfg(test)]

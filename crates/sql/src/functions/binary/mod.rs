@@ -13,7 +13,7 @@ pub(super) use encoding::encode_base64;
 use super::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Datum, Interval, TimestampTz, Uuid};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use md5::Md5;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
@@ -54,7 +54,7 @@ fn shifted_uuid(shift: Interval, environment: &dyn Environment) -> Result<Uuid> 
     let time = environment.clock_time().checked_add(shift, &environment.settings().zone)?;
     let micros = u64::try_from(time.micros().saturating_sub(TimestampTz::from_unix_micros(0).micros()));
     let Some(micros) = micros.ok().filter(|micros| micros / 1000 < (1 << 48)) else {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "timestamp out of range for UUID version 7"));
+        return Err(Error::invalid_value("timestamp out of range for UUID version 7"));
     };
     let mut uuid = random_uuid(environment);
     uuid.0[..8].copy_from_slice(&(((micros / 1000) << 16) | 0x7000 | (micros % 1000 * 4096 / 1000)).to_be_bytes());
@@ -69,8 +69,7 @@ fn md5_hex(data: &[u8]) -> String {
 
 fn random_bytes(count: i32, environment: &dyn Environment) -> Result<Vec<u8>> {
     if !(1..=MAX_RANDOM_BYTES).contains(&count) {
-        let message = format!("number of random bytes must be between 1 and {MAX_RANDOM_BYTES}");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        return Err(Error::invalid_value(format!("number of random bytes must be between 1 and {MAX_RANDOM_BYTES}")));
     }
     let mut bytes = vec![0; count as usize];
     environment.secure_random(&mut bytes);

@@ -39,7 +39,7 @@ pub(super) fn find(haystack: &[u8], needle: &[u8]) -> i32 {
 pub(super) fn new_bit(value: i32) -> Result<bool> {
     match value {
         0 | 1 => Ok(value == 1),
-        _ => Err(Error::new(ErrorKind::InvalidParameterValue, "new bit must be 0 or 1")),
+        _ => Err(Error::invalid_value("new bit must be 0 or 1")),
     }
 }
 

@@ -5,7 +5,7 @@
 use crate::functions::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Datum, Uuid};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
 use sha1::Sha1;
@@ -50,10 +50,7 @@ fn hash(algorithm: &str, data: &[u8], key: Option<&[u8]>) -> Result<Vec<u8>> {
         "sha256" => with!(Sha256),
         "sha384" => with!(Sha384),
         "sha512" => with!(Sha512),
-        _ => {
-            let message = format!("Cannot use \"{algorithm}\": No such hash algorithm");
-            Err(Error::new(ErrorKind::InvalidParameterValue, message))
-        }
+        _ => Err(Error::invalid_value(format!("Cannot use \"{algorithm}\": No such hash algorithm"))),
     }
 }
 

@@ -97,7 +97,7 @@ fn satisfies(labels: &[&str], query: &Ltxtquery, timer: &mut InterruptTimer<'_>)
 fn slice(path: &Ltree, start: i64, end: i64) -> Result<Ltree> {
     let labels = path.labels();
     if !(0..labels.len() as i64).contains(&start) || start > end {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "invalid positions"));
+        return Err(Error::invalid_value("invalid positions"));
     }
     Ltree::from_labels(&labels[start as usize..labels.len().min(end as usize)])
 }

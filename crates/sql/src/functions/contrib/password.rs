@@ -4,7 +4,7 @@
 
 use crate::functions::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use blowfish::Blowfish;
@@ -35,10 +35,6 @@ fn unsupported() -> Error {
     Error::unsupported("only the crypt algorithms bf and md5 are supported")
 }
 
-fn invalid(message: &'static str) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
-}
-
 fn crypt_digit(bits: u32) -> char {
     CRYPT_DIGITS[bits as usize % 64].into()
 }
@@ -48,10 +44,10 @@ fn new_salt(algorithm: &str, rounds: Option<i32>, environment: &dyn Environment)
     environment.secure_random(&mut random);
     match algorithm.to_ascii_lowercase().as_str() {
         "bf" if COSTS.contains(&cost) => Ok(format!("$2a${cost:02}${}", BCRYPT_BASE64.encode(random))),
-        "bf" => Err(invalid("gen_salt: Incorrect number of rounds")),
+        "bf" => Err(Error::invalid_value("gen_salt: Incorrect number of rounds")),
         "md5" => Ok("$1$".chars().chain(random[..8].iter().map(|byte| crypt_digit((*byte).into()))).collect()),
         "des" | "xdes" => Err(unsupported()),
-        _ => Err(invalid("gen_salt: Unknown salt algorithm")),
+        _ => Err(Error::invalid_value("gen_salt: Unknown salt algorithm")),
     }
 }
 
@@ -60,7 +56,7 @@ fn bcrypt(password: &[u8], setting: &str, environment: &dyn Environment) -> Resu
     let parsed = setting.split_once('$').filter(|(cost, _)| cost.len() == 2).and_then(|(cost, rest)| {
         cost.parse::<i32>().ok().filter(|cost| COSTS.contains(cost)).zip(BCRYPT_BASE64.decode(rest.get(..22)?).ok())
     });
-    let (cost, salt) = parsed.ok_or_else(|| invalid("invalid salt"))?;
+    let (cost, salt) = parsed.ok_or_else(|| Error::invalid_value("invalid salt"))?;
     let (key, mut cipher) = ([password, &[0][..]].concat(), Blowfish::bc_init_state());
     cipher.salted_expand_key(&salt, &key);
     for _ in 0..1_u32 << cost {
@@ -78,7 +74,7 @@ fn bcrypt(password: &[u8], setting: &str, environment: &dyn Environment) -> Resu
 fn md5_crypt(password: &[u8], setting: &str, environment: &dyn Environment) -> Result<String> {
     let md5 = |parts: &[&[u8]]| Md5::digest(parts.concat()).to_vec();
     let name = setting.split('$').next().and_then(|salt| salt.get(..salt.len().min(8)));
-    let name = name.ok_or_else(|| invalid("invalid salt"))?;
+    let name = name.ok_or_else(|| Error::invalid_value("invalid salt"))?;
     let (salt, length) = (name.as_bytes(), password.len());
     let mut padding: Vec<u8> = md5(&[password, salt, password]).into_iter().cycle().take(length).collect();
     let bits = 0..usize::BITS - length.leading_zeros();

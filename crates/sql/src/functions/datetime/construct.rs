@@ -59,14 +59,15 @@ fn make_timestamp(call: &Call<'_>) -> Result<Timestamp> {
 
 /// Interprets `local` in a zone. Unlike in AT TIME ZONE, a numeric offset counts east of Greenwich.
 fn in_named_zone(local: Timestamp, name: &str) -> Result<TimestampTz> {
-    let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
     if name.starts_with(|c: char| c.is_ascii_digit()) {
-        return Err(invalid(format!("invalid input syntax for type numeric time zone: \"{name}\""))
+        return Err(Error::invalid_value(format!("invalid input syntax for type numeric time zone: \"{name}\""))
             .hint("Numeric time zones must have \"-\" or \"+\" as first character."));
     }
     let offset = match parse_offset(name) {
         Ok(offset) => offset,
-        Err(InputError::OffsetRange) => return Err(invalid(format!("numeric time zone \"{name}\" out of range"))),
+        Err(InputError::OffsetRange) => {
+            return Err(Error::invalid_value(format!("numeric time zone \"{name}\" out of range")));
+        }
         Err(_) => ZoneReference::resolve(name)?.offset_for_local(local.micros()),
     };
     local.at_offset(offset)

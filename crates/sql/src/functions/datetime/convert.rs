@@ -8,7 +8,7 @@ use crate::types::datetime::calendar::SECOND;
 use crate::types::datetime::out_of_range;
 use crate::types::datetime::zone::{UTC, ZoneReference};
 use crate::types::{Date, Datum, Interval, Settings, Time, TimeTz, Timestamp, TimestampTz};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use std::borrow::Borrow;
 
 pub(super) fn register(registry: &mut Registry) {
@@ -60,7 +60,7 @@ fn resolve_zone(zone: &Datum, settings: &Settings) -> Result<ZoneReference> {
     let Datum::Interval(span) = zone else { return ZoneReference::resolve(zone.get()?) };
     if span.months != 0 || span.days != 0 {
         let message = format!("interval time zone \"{}\" must not include months or days", zone.to_text(settings));
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        return Err(Error::invalid_value(message));
     }
     i32::try_from(span.micros / SECOND).map(ZoneReference::Offset).map_err(|_| out_of_range("interval"))
 }

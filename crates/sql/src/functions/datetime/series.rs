@@ -6,7 +6,7 @@ use super::truncate::zone_named;
 use crate::functions::registry::{Registry, Rows, set_functions};
 use crate::types::datetime::zone::UTC;
 use crate::types::{Datum, Interval, TimeZone, Timestamp, TimestampTz};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 
 pub(super) fn register(registry: &mut Registry) {
     set_functions! { registry, call;
@@ -28,7 +28,7 @@ fn series(
 ) -> Result<Rows> {
     let direction = step.length().cmp(&0);
     if direction.is_eq() {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "step size cannot equal zero"));
+        return Err(Error::invalid_value("step size cannot equal zero"));
     }
     let zone = zone.clone();
     let mut next = Some(start);

@@ -3,7 +3,7 @@
 //! Invariant: a word that is not a unit is reported as 22023, and a unit that the type lacks as 0A000.
 
 use crate::types::datetime::input::{Keyword, Unit};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 
 pub(super) const DATE: &str = "date";
 pub(super) const TIME: &str = "time without time zone";
@@ -48,7 +48,6 @@ impl UnitName {
     }
 
     fn unrecognized(&self) -> Error {
-        let message = format!("unit \"{}\" not recognized for type {}", self.name, self.type_name);
-        Error::new(ErrorKind::InvalidParameterValue, message)
+        Error::invalid_value(format!("unit \"{}\" not recognized for type {}", self.name, self.type_name))
     }
 }

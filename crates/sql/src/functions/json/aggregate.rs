@@ -3,13 +3,12 @@
 //! Invariant: the result is NULL if there were no rows, and the state never exceeds the size limit of a value.
 
 use super::convert::{Writer, key_text, to_jsonb};
-use super::errors::invalid_argument;
 use super::validate::UniqueKeys;
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};
 use crate::types::json::Member;
 use crate::types::{Datum, Jsonb};
-use atoll_model::{Result, check_value_size};
+use atoll_model::{Error, Result, check_value_size};
 use std::sync::Arc;
 
 pub(super) fn register(registry: &mut Registry) {
@@ -34,7 +33,7 @@ fn create<T: Accumulator + Default + 'static>() -> Box<dyn Accumulator> {
 /// Returns the key in the first argument.
 fn key(call: &Call<'_>) -> Result<String> {
     match call.argument::<&Datum>(0)? {
-        Datum::Null => Err(invalid_argument("field name must not be null")),
+        Datum::Null => Err(Error::invalid_value("field name must not be null")),
         key => key_text(key, call.settings()),
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: the `json` variants use PostgreSQL's spacing, and keep duplicate keys in order.
 
 use super::convert::{Writer, jsonb_object, key_text, to_jsonb};
-use super::errors::{invalid_argument, wrong_dimensions};
+use super::errors::wrong_dimensions;
 use super::validate::UniqueKeys;
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
@@ -58,7 +58,7 @@ fn build_object(call: &Call<'_>, target: Target) -> Result<Datum> {
     let Some(arguments) = call.variadic_arguments(0) else { return Ok(Datum::Null) };
     let (pairs, []) = arguments.as_chunks::<2>() else {
         let function = if target == Target::Json { "json_build_object" } else { "jsonb_build_object" };
-        return Err(invalid_argument("argument list must have even number of elements")
+        return Err(Error::invalid_value("argument list must have even number of elements")
             .hint(format!("The arguments of {function}() must consist of alternating keys and values.")));
     };
     let mut members = Vec::new();
@@ -97,9 +97,9 @@ fn null_key() -> Error {
 fn null_key_argument(position: usize, target: Target) -> Error {
     match target {
         Target::Json => {
-            invalid_argument(format!("argument {position} cannot be null")).hint("Object keys should be text.")
+            Error::invalid_value(format!("argument {position} cannot be null")).hint("Object keys should be text.")
         }
-        Target::Jsonb => invalid_argument(format!("argument {position}: key must not be null")),
+        Target::Jsonb => Error::invalid_value(format!("argument {position}: key must not be null")),
     }
 }
 

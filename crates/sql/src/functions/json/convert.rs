@@ -2,7 +2,6 @@
 //!
 //! Invariant: dates and timestamps use ISO 8601, whatever `DateStyle` is. NaN and the infinities become strings.
 
-use super::errors::invalid_argument;
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::stack::grow;
@@ -37,7 +36,7 @@ fn number<'a>(json: &'a Jsonb, target: &str) -> Result<&'a Numeric> {
 
 fn cannot_cast(json: &Jsonb, target: &str) -> Error {
     let kind = if json.kind() == Kind::Number { "numeric" } else { json.kind().name() };
-    invalid_argument(format!("cannot cast jsonb {kind} to type {target}"))
+    Error::invalid_value(format!("cannot cast jsonb {kind} to type {target}"))
 }
 
 fn is_number(value: &Datum) -> bool {
@@ -69,7 +68,7 @@ pub(crate) fn scalar_text(value: &Datum, settings: &Settings) -> String {
 /// 22023 if the value is not a scalar.
 pub(super) fn key_text(key: &Datum, settings: &Settings) -> Result<String> {
     if matches!(key, Datum::Array(_) | Datum::Record(_) | Datum::Json(_) | Datum::Jsonb(_)) {
-        return Err(invalid_argument("key value must be scalar, not array, composite, or json"));
+        return Err(Error::invalid_value("key value must be scalar, not array, composite, or json"));
     }
     Ok(scalar_text(key, settings))
 }

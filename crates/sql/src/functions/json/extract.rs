@@ -2,13 +2,13 @@
 //!
 //! Invariant: where several parts of a `json` value match a path, the last one is the result.
 
-use super::errors::{cannot_call, invalid_argument};
+use super::errors::cannot_call;
 use super::value::{Input, Output, Value};
 use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
 use crate::functions::{Call, Rows};
 use crate::types::json::{Cursor, Document, Escapes, Kind, Node, order, parse_index, resolve_index};
 use crate::types::{Array, Datum, Jsonb};
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 use smol_str::SmolStr;
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -143,8 +143,8 @@ pub(crate) fn jsonb_length(value: Cursor<'_>) -> Result<i32> {
 fn array_length(kind: Kind, items: usize) -> Result<i32> {
     match kind {
         Kind::Array => Ok(items as i32),
-        Kind::Object => Err(invalid_argument("cannot get array length of a non-array")),
-        _ => Err(invalid_argument("cannot get array length of a scalar")),
+        Kind::Object => Err(Error::invalid_value("cannot get array length of a non-array")),
+        _ => Err(Error::invalid_value("cannot get array length of a scalar")),
     }
 }
 
@@ -197,8 +197,8 @@ fn each(json: &Datum, output: Output) -> Result<Rows> {
     match (root.kind(), root) {
         (Kind::Object, _) => {}
         (kind, Value::Jsonb(_)) => check_has_members(kind, output)?,
-        (Kind::Array, _) => return Err(invalid_argument("cannot deconstruct an array as an object")),
-        _ => return Err(invalid_argument("cannot deconstruct a scalar")),
+        (Kind::Array, _) => return Err(Error::invalid_value("cannot deconstruct an array as an object")),
+        _ => return Err(Error::invalid_value("cannot deconstruct a scalar")),
     }
     let mut rows: Vec<Result<Vec<Datum>>> = Vec::new();
     for (key, value) in root.members()? {
@@ -224,8 +224,8 @@ fn elements(json: &Datum, output: Output) -> Result<Rows> {
 pub(crate) fn check_has_elements(kind: Kind) -> Result<()> {
     match kind {
         Kind::Array => Ok(()),
-        Kind::Object => Err(invalid_argument("cannot extract elements from an object")),
-        _ => Err(invalid_argument("cannot extract elements from a scalar")),
+        Kind::Object => Err(Error::invalid_value("cannot extract elements from an object")),
+        _ => Err(Error::invalid_value("cannot extract elements from a scalar")),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The functions and operators that return a changed copy of a JSON value.
 
 use super::convert::Writer;
-use super::errors::{invalid_argument, wrong_dimensions};
+use super::errors::wrong_dimensions;
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::stack::grow;
@@ -38,7 +38,7 @@ fn concatenate(left: &Jsonb, right: &Jsonb) -> Result<Jsonb> {
 }
 
 fn delete_from_scalar() -> Error {
-    invalid_argument("cannot delete from scalar")
+    Error::invalid_value("cannot delete from scalar")
 }
 
 /// Removes the matching keys of an object, or the matching strings of an array.
@@ -66,7 +66,7 @@ fn delete_element(json: &Jsonb, index: i32) -> Result<Jsonb> {
             }
             Jsonb::array(elements)
         }
-        Jsonb::Object(_) => Err(invalid_argument("cannot delete from object using integer index")),
+        Jsonb::Object(_) => Err(Error::invalid_value("cannot delete from object using integer index")),
         _ => Err(delete_from_scalar()),
     }
 }
@@ -83,7 +83,7 @@ fn edit_path(json: &Jsonb, path: &Array, change: Edit<'_>) -> Result<Jsonb> {
     let path = one_dimension(path)?;
     if json.kind().is_scalar() {
         let action = if matches!(change, Edit::Delete) { "delete" } else { "set" };
-        return Err(invalid_argument(format!("cannot {action} path in scalar")));
+        return Err(Error::invalid_value(format!("cannot {action} path in scalar")));
     }
     // PostgreSQL does not validate the path if there is nothing to change.
     let is_empty = if json.kind() == Kind::Object { json.members().is_empty() } else { json.as_elements().is_empty() };
@@ -107,7 +107,7 @@ fn set_lax(call: &Call<'_>) -> Result<Option<Jsonb>> {
         (None, Some("delete_key")) => edit_path(json, path, Edit::Delete),
         (None, Some("return_target")) => Ok(json.clone()),
         (None, Some("raise_exception")) => Err(null_replacement()),
-        _ => Err(invalid_argument(
+        _ => Err(Error::invalid_value(
             "null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"",
         )),
     };

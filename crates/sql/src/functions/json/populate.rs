@@ -3,7 +3,7 @@
 //! Invariant: a field whose name is not a key of the object keeps its value from the base row, or else is NULL.
 
 use super::convert::Writer;
-use super::errors::{cannot_call, invalid_argument};
+use super::errors::cannot_call;
 use super::value::{Input, Value};
 use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, scalar_functions, set_functions};
@@ -85,7 +85,7 @@ impl<'a> Target<'a> {
         let mut rows: Vec<Result<Vec<Datum>>> = Vec::new();
         for element in root.elements() {
             if element.kind() != Kind::Object {
-                return Err(invalid_argument(format!("argument of {} must be an array of objects", self.function)));
+                return Err(Error::invalid_value(format!("argument of {} must be an array of objects", self.function)));
             }
             rows.push(Ok(convert_fields(element, self.lookup, self.base, self.settings)?));
         }

@@ -59,7 +59,7 @@ fn set_prefix(value: Inet, length: i32) -> Result<Inet> {
     match u8::try_from(length) {
         Ok(prefix) if prefix <= value.width() => Ok(value.with_prefix(prefix)),
         _ if length == -1 => Ok(value.with_prefix(value.width())),
-        _ => Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid mask length: {length}"))),
+        _ => Err(Error::invalid_value(format!("invalid mask length: {length}"))),
     }
 }
 
@@ -72,7 +72,7 @@ fn overlaps(a: Inet, b: Inet) -> bool {
 /// Returns `a` with the longest prefix whose network contains both networks.
 fn merge(a: Inet, b: Inet) -> Result<Inet> {
     if a.width() != b.width() {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot merge addresses from different families"));
+        return Err(Error::invalid_value("cannot merge addresses from different families"));
     }
     let differing_bits = 128 - (a.number() ^ b.number()).leading_zeros() as u8;
     Ok(a.with_prefix((a.width() - differing_bits).min(a.prefix()).min(b.prefix())))
@@ -100,7 +100,7 @@ fn check_same_family(a: Inet, b: Inet, operation: &str) -> Result<()> {
     if a.width() == b.width() {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::InvalidParameterValue, format!("cannot {operation} inet values of different sizes")))
+    Err(Error::invalid_value(format!("cannot {operation} inet values of different sizes")))
 }
 
 fn out_of_range() -> Error {

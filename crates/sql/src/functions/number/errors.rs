@@ -6,7 +6,3 @@ use std::borrow::Cow;
 pub(super) fn out_of_range(message: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::NumericOutOfRange, message)
 }
-
-pub(super) fn invalid_parameter(message: impl Into<Cow<'static, str>>) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
-}

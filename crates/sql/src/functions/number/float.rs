@@ -2,7 +2,7 @@
 //!
 //! Invariant: finite operands never produce an infinity, and a result that is rounded to zero is an underflow.
 
-use super::errors::{invalid_parameter, out_of_range};
+use super::errors::out_of_range;
 use super::integer::{SqlInteger, fit};
 use crate::functions::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
@@ -103,7 +103,7 @@ pub(super) fn to_integer<T: SqlInteger>(value: f64) -> Result<T> {
 
 fn set_seed(seed: f64, environment: &dyn Environment) -> Result<Datum> {
     if !(-1.0..=1.0).contains(&seed) {
-        return Err(invalid_parameter(format!(
+        return Err(Error::invalid_value(format!(
             "setseed parameter {} is out of allowed range [-1,1]",
             abbreviate(seed)
         )));

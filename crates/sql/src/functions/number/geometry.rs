@@ -273,7 +273,7 @@ fn regular_polygon(count: i32, circle: &Circle) -> Result<Polygon> {
         return Err(Error::unsupported("cannot convert circle with radius zero to polygon"));
     }
     if count < 2 {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "must request at least 2 points"));
+        return Err(Error::invalid_value("must request at least 2 points"));
     }
     check_value_size(count as usize * size_of::<Xy>())?;
     let points = (0..count).map(|index| {
@@ -285,7 +285,7 @@ fn regular_polygon(count: i32, circle: &Circle) -> Result<Polygon> {
 
 fn path_to_polygon(path: &Path) -> Result<Polygon> {
     if !path.is_closed {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "open path cannot be converted to polygon"));
+        return Err(Error::invalid_value("open path cannot be converted to polygon"));
     }
     Ok(Polygon::new(path.points.clone()))
 }

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a position is rounded to whole bytes, and one that does not fit into 64 bits is an error.
 
-use super::errors::invalid_parameter;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Numeric;
 use crate::types::extended::Lsn;
@@ -30,5 +29,5 @@ fn position(number: &Numeric) -> Result<Lsn> {
         return Err(Error::unsupported(format!("cannot convert {value} to pg_lsn")));
     }
     let whole = number.round(0)?.to_scaled(0).and_then(|whole| u64::try_from(whole).ok());
-    whole.map(Lsn).ok_or_else(|| invalid_parameter("pg_lsn out of range"))
+    whole.map(Lsn).ok_or_else(|| Error::invalid_value("pg_lsn out of range"))
 }

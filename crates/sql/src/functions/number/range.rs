@@ -2,7 +2,6 @@
 //!
 //! Invariant: a series or a frame that reaches the limit of an integer type ends there instead of overflowing.
 
-use super::errors::invalid_parameter;
 use super::float::to_integer;
 use super::integer::fit;
 use crate::functions::Rows;
@@ -41,7 +40,7 @@ pub(super) fn register(registry: &mut Registry) {
 }
 
 fn zero_step() -> Error {
-    invalid_parameter("step size cannot equal zero")
+    Error::invalid_value("step size cannot equal zero")
 }
 
 fn integer_series(start: i64, stop: i64, step: i64) -> Result<impl Iterator<Item = i64> + Send + 'static> {
@@ -56,7 +55,7 @@ fn numeric_series(start: Numeric, stop: Numeric, step: Numeric) -> Result<Rows> 
     for (name, value) in [("start value", &start), ("stop value", &stop), ("step size", &step)] {
         if !value.is_finite() {
             let special = if value.is_nan() { "NaN" } else { "infinity" };
-            return Err(invalid_parameter(format!("{name} cannot be {special}")));
+            return Err(Error::invalid_value(format!("{name} cannot be {special}")));
         }
     }
     let direction = step.compare(&Numeric::ZERO);

@@ -2,11 +2,10 @@
 //!
 //! Invariant: each unit is 1024 times the previous one.
 
-use super::errors::invalid_parameter;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Numeric;
 use crate::types::float::{is_space, split_digits, split_exponent, split_sign};
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 
 const UNITS: [&str; 6] = ["bytes", "kB", "MB", "GB", "TB", "PB"];
 /// The next unit is used from this amount on.
@@ -36,7 +35,7 @@ fn format_size(bytes: &Numeric) -> Result<String> {
 }
 
 fn parse_size(text: &str) -> Result<i64> {
-    let invalid = || invalid_parameter(format!("invalid size: \"{text}\""));
+    let invalid = || Error::invalid_value(format!("invalid size: \"{text}\""));
     let trimmed = text.trim_matches(is_space);
     let (integer, rest) = split_digits(split_sign(trimmed).1);
     let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);

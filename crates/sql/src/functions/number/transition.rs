@@ -6,7 +6,7 @@ use super::moments::{Moments, Regression};
 use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Array, Datum};
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -36,7 +36,7 @@ pub(super) fn register(registry: &mut Registry) {
 fn read<const N: usize>(state: &Array) -> Result<[f64; N]> {
     let values: Option<Vec<f64>> = state.elements().iter().map(|value| value.get().ok()).collect();
     let values = values.filter(|_| state.dimensions().len() == 1).and_then(|values| <[f64; N]>::try_from(values).ok());
-    values.ok_or_else(|| super::errors::invalid_parameter(format!("expected {N}-element float8 array")))
+    values.ok_or_else(|| Error::invalid_value(format!("expected {N}-element float8 array")))
 }
 
 fn moments(state: &Array) -> Result<Moments> {

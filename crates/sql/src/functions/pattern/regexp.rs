@@ -80,20 +80,16 @@ fn compile(call: &Call<'_>, function: &str, flags_index: usize) -> Result<Arc<Re
     if !options.global {
         return options.compile(call);
     }
-    let error = invalid(format!("{function}() does not support the \"global\" option"));
+    let error = Error::invalid_value(format!("{function}() does not support the \"global\" option"));
     Err(if function == "regexp_match" { error.hint("Use the regexp_matches function instead.") } else { error })
 }
 
-fn invalid(message: String) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
-}
-
 fn invalid_option(letter: char) -> Error {
-    invalid(format!("invalid regular expression option: \"{letter}\""))
+    Error::invalid_value(format!("invalid regular expression option: \"{letter}\""))
 }
 
 fn invalid_parameter(name: &str, value: impl std::fmt::Display) -> Error {
-    invalid(format!("invalid value for parameter \"{name}\": {value}"))
+    Error::invalid_value(format!("invalid value for parameter \"{name}\": {value}"))
 }
 
 /// Reads an optional integer argument whose default is its minimum.

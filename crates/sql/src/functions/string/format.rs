@@ -54,7 +54,7 @@ impl<'a> Arguments<'a> {
     /// Returns the value at `position`, which is at least 1, or else the next value.
     fn take(&mut self, position: Option<usize>) -> Result<&'a Datum> {
         self.last = position.unwrap_or(self.last + 1);
-        self.values.get(self.last - 1).ok_or_else(|| invalid("too few arguments for format()"))
+        self.values.get(self.last - 1).ok_or_else(|| Error::invalid_value("too few arguments for format()"))
     }
 }
 
@@ -83,7 +83,7 @@ impl Specifier {
         let width = if eat(rest, '*') {
             let position = parse_position(rest)?;
             if position.is_none() && parse_number(rest)?.is_some() {
-                return Err(invalid("width argument position must be ended by \"$\""));
+                return Err(Error::invalid_value("width argument position must be ended by \"$\""));
             }
             Width::Argument(position)
         } else {
@@ -91,7 +91,8 @@ impl Specifier {
         };
         let conversion = rest.chars().next().ok_or_else(unterminated)?;
         if !matches!(conversion, 's' | 'I' | 'L') {
-            return Err(invalid(format!("unrecognized format() type specifier \"{conversion}\"")).hint(PERCENT_HINT));
+            return Err(Error::invalid_value(format!("unrecognized format() type specifier \"{conversion}\""))
+                .hint(PERCENT_HINT));
         }
         *rest = &rest[1..];
         Ok(Specifier { position, align_left, width, conversion })
@@ -149,7 +150,7 @@ fn parse_position(rest: &mut &str) -> Result<Option<usize>> {
         return Ok(None);
     }
     if position == 0 {
-        return Err(invalid("format specifies argument 0, but arguments are numbered from 1"));
+        return Err(Error::invalid_value("format specifies argument 0, but arguments are numbered from 1"));
     }
     *rest = after;
     Ok(Some(non_negative(position)))
@@ -166,12 +167,8 @@ fn parse_number(rest: &mut &str) -> Result<Option<i32>> {
     if after.is_empty() { Err(unterminated()) } else { Ok(Some(number)) }
 }
 
-fn invalid(message: impl Into<Cow<'static, str>>) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
-}
-
 fn unterminated() -> Error {
-    invalid("unterminated format() type specifier").hint(PERCENT_HINT)
+    Error::invalid_value("unterminated format() type specifier").hint(PERCENT_HINT)
 }
 
 fn out_of_range() -> Error {

@@ -7,7 +7,7 @@ use super::cast::to_text;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::syntax::{quote_identifier, quote_literal};
 use crate::types::{Datum, Settings};
-use atoll_model::{Error, ErrorKind, Result, check_value_size};
+use atoll_model::{Error, Result, check_value_size};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -29,8 +29,7 @@ fn literal(value: &Datum, settings: &Settings) -> Result<String> {
 
 /// Splits a qualified name into identifiers. Unless `strict` is set, any text may follow the last one.
 fn parse_qualified_name(text: &str, strict: bool) -> Result<Vec<String>> {
-    let invalid =
-        || Error::new(ErrorKind::InvalidParameterValue, format!("string is not a valid identifier: \"{text}\""));
+    let invalid = || Error::invalid_value(format!("string is not a valid identifier: \"{text}\""));
     let mut names = Vec::new();
     let mut rest = text;
     loop {

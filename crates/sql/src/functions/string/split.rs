@@ -6,7 +6,7 @@ use super::build::text_array;
 use super::slice::{non_negative, split_after};
 use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
 use crate::types::Datum;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use smol_str::SmolStr;
 
 pub(super) fn register(registry: &mut Registry) {
@@ -23,7 +23,7 @@ pub(super) fn register(registry: &mut Registry) {
 
 fn split_part<'a>(text: &'a str, delimiter: &str, field: i32) -> Result<&'a str> {
     if field == 0 {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "field position must not be zero"));
+        return Err(Error::invalid_value("field position must not be zero"));
     }
     let number = non_negative(field.unsigned_abs());
     if delimiter.is_empty() {

@@ -27,7 +27,7 @@ fn character(code: i32) -> Result<char> {
         Error::new(ErrorKind::ProgramLimit, format!("requested character {problem} for encoding: {code}"))
     };
     match u32::try_from(code) {
-        Err(_) => Err(Error::new(ErrorKind::InvalidParameterValue, "character number must be positive")),
+        Err(_) => Err(Error::invalid_value("character number must be positive")),
         Ok(0) => Err(Error::new(ErrorKind::ProgramLimit, "null character not permitted")),
         Ok(code @ 1..=MAX_CODE_POINT) => char::from_u32(code).ok_or_else(|| unrepresentable("not valid")),
         Ok(_) => Err(unrepresentable("too large")),
@@ -67,9 +67,7 @@ fn read_escape(text: &str) -> Result<(u32, &str)> {
     let parse = |digits: &str| digits.chars().try_fold(0_u32, |code, c| Some(code * 16 + c.to_digit(16)?));
     match text.get(start..end).and_then(parse) {
         Some(code @ 1..=MAX_CODE_POINT) => Ok((code, &text[end..])),
-        Some(code) => {
-            Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid Unicode code point: {code:04X}")))
-        }
+        Some(code) => Err(Error::invalid_value(format!("invalid Unicode code point: {code:04X}"))),
         None => Err(Error::new(ErrorKind::Syntax, "invalid Unicode escape")
             .hint(r"Unicode escapes must be \XXXX, \+XXXXXX, \uXXXX, or \UXXXXXXXX.")),
     }
@@ -91,7 +89,7 @@ impl Form {
             "NFD" => Ok(Form::D),
             "NFKC" => Ok(Form::Kc),
             "NFKD" => Ok(Form::Kd),
-            _ => Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid normalization form: {name}"))),
+            _ => Err(Error::invalid_value(format!("invalid normalization form: {name}"))),
         }
     }
 

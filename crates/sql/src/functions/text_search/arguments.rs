@@ -3,7 +3,7 @@
 use crate::catalog::TypeId;
 use crate::functions::Call;
 use crate::types::Language;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::Result;
 
 /// Returns the configuration of a call, and the call without that argument.
 pub(super) fn configured<'a>(call: &Call<'a>) -> Result<(&'static Language, Call<'a>)> {
@@ -13,8 +13,4 @@ pub(super) fn configured<'a>(call: &Call<'a>) -> Result<(&'static Language, Call
     }
     let name = call.environment.parameter("default_text_search_config");
     Ok((Language::of_configuration(name.as_deref().unwrap_or("english"))?, *call))
-}
-
-pub(super) fn invalid_argument(message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message.into())
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each token that has a dictionary takes one position, even if it is a stop word.
 
-use super::arguments::{configured, invalid_argument};
+use super::arguments::configured;
 use super::tokens::{self, ALL_KINDS, KINDS, Kind};
 use crate::catalog::TypeId;
 use crate::functions::contrib::unaccent;
@@ -150,7 +150,9 @@ fn json_to_vector(call: &Call<'_>) -> Result<TsVector> {
     let (language, call) = configured(call)?;
     let mut flags = match call.argument::<Option<&Jsonb>>(1)? {
         None => vec!["string"],
-        Some(Jsonb::Object(_)) => return Err(invalid_argument("wrong flag type, only arrays and scalars are allowed")),
+        Some(Jsonb::Object(_)) => {
+            return Err(Error::invalid_value("wrong flag type, only arrays and scalars are allowed"));
+        }
         Some(Jsonb::Array(flags)) => flags.iter().map(json_flag).collect::<Result<_>>()?,
         Some(flag) => vec![json_flag(flag)?],
     };
@@ -163,9 +165,9 @@ fn json_to_vector(call: &Call<'_>) -> Result<TsVector> {
 }
 
 fn json_flag(flag: &Jsonb) -> Result<&'static str> {
-    let name = flag.as_str().ok_or_else(|| invalid_argument("flag array element is not a string"))?;
+    let name = flag.as_str().ok_or_else(|| Error::invalid_value("flag array element is not a string"))?;
     let known = ["string", "numeric", "boolean", "key", "all"].into_iter().find(|flag| flag.eq_ignore_ascii_case(name));
-    known.ok_or_else(|| invalid_argument(format!("wrong flag in flag array: \"{name}\"")))
+    known.ok_or_else(|| Error::invalid_value(format!("wrong flag in flag array: \"{name}\"")))
 }
 
 /// Returns the lexemes for a word, or `None` if the dictionary does not know it.

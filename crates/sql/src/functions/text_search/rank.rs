@@ -2,7 +2,6 @@
 //!
 //! Invariant: each step is rounded to the precision that PostgreSQL uses for it, so that ranks are identical.
 
-use super::arguments::invalid_argument;
 use super::matching::{Hit, Matcher};
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
@@ -197,7 +196,7 @@ fn weights(array: &Array) -> Result<[f32; 4]> {
     for (weight, given) in weights.iter_mut().zip(given) {
         match given.get::<Option<f32>>()? {
             None => return Err(error(ErrorKind::NullValueNotAllowed, "must not contain nulls")),
-            Some(given) if given > 1.0 => return Err(invalid_argument("weight out of range")),
+            Some(given) if given > 1.0 => return Err(Error::invalid_value("weight out of range")),
             Some(given) if given >= 0.0 => *weight = given,
             Some(_) => {}
         }

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a lexeme without positions has no weight, so functions on weights leave it as it is or drop it.
 
-use super::arguments::invalid_argument;
 use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, scalar_functions, set_functions};
 use crate::functions::string::build::text_array;
@@ -38,7 +37,7 @@ pub(super) fn register(registry: &mut Registry) {
 
 fn weight(letter: u8) -> Result<u8> {
     let letter = char::from(letter);
-    weight_of(letter).ok_or_else(|| invalid_argument(format!("unrecognized weight: \"{}\"", letter.escape_debug())))
+    weight_of(letter).ok_or_else(|| Error::invalid_value(format!("unrecognized weight: \"{}\"", letter.escape_debug())))
 }
 
 /// Returns the elements that are not NULL.

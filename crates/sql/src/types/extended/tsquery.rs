@@ -64,8 +64,7 @@ impl Connective {
         u16::try_from(distance).ok().filter(|distance| *distance <= MAX_DISTANCE).map(Connective::Phrase).ok_or_else(
             || {
                 let range = format!("between zero and {MAX_DISTANCE} inclusive");
-                let message = format!("distance in phrase operator must be an integer value {range}");
-                Error::new(ErrorKind::InvalidParameterValue, message)
+                Error::invalid_value(format!("distance in phrase operator must be an integer value {range}"))
             },
         )
     }

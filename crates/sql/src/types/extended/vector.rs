@@ -41,7 +41,7 @@ impl Vector {
             [_] => format!("dimensions for type vector cannot exceed {MAX_DIMENSIONS}"),
             _ => "invalid type modifier".to_owned(),
         };
-        Err(Error::new(ErrorKind::InvalidParameterValue, message))
+        Err(Error::invalid_value(message))
     }
 
     pub(crate) fn check_modifier(&self, modifier: i32) -> Result<()> {

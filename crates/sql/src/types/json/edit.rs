@@ -127,5 +127,5 @@ fn step_error(kind: ErrorKind, level: usize, problem: &str) -> Error {
 }
 
 fn existing_key() -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, "cannot replace existing key")
+    Error::invalid_value("cannot replace existing key")
 }

@@ -10,7 +10,7 @@ const OFFSET: i32 = 4;
 const MAX_PRECISION: i32 = 1000;
 
 pub(super) fn encode(arguments: &[i32]) -> Result<i32> {
-    let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    let invalid = |message: String| Err(Error::invalid_value(message));
     let (precision, scale) = match *arguments {
         [precision] => (precision, 0),
         [precision, scale] => (precision, scale),

@@ -2,7 +2,6 @@
 
 use super::object_ids::ObjectIds;
 use crate::functions::Environment;
-use crate::functions::json::errors::invalid_argument;
 use crate::functions::pattern::regex::{Flags, Regex};
 use crate::types::json::Kind;
 use crate::types::json::path::tree::{Pattern, Tree};
@@ -136,7 +135,7 @@ impl<'a> Context<'a> {
     ) -> Result<Self> {
         let regexes = tree.patterns.iter().map(compile).collect::<Result<Vec<_>>>()?;
         if variables.is_some_and(|variables| variables.kind() != Kind::Object) {
-            return Err(invalid_argument("\"vars\" argument is not an object")
+            return Err(Error::invalid_value("\"vars\" argument is not an object")
                 .detail("Jsonpath parameters should be encoded as key-value pairs of \"vars\" object."));
         }
         let mut ids = ObjectIds::default();

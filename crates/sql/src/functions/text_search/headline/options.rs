@@ -5,8 +5,6 @@
 use atoll_model::text::parse_i32;
 use atoll_model::{Error, ErrorKind, Result};
 
-use crate::functions::text_search::arguments::invalid_argument;
-
 pub(super) struct Options {
     pub(super) min_words: usize,
     pub(super) max_words: usize,
@@ -39,7 +37,7 @@ impl Options {
                 "highlightall" => {
                     highlight_all = ["1", "on", "true", "t", "y", "yes"].contains(&value.to_ascii_lowercase().as_str());
                 }
-                _ => return Err(invalid_argument(format!("unrecognized headline parameter: \"{name}\""))),
+                _ => return Err(Error::invalid_value(format!("unrecognized headline parameter: \"{name}\""))),
             }
             rest = after.trim_start_matches(is_separator);
         }
@@ -50,7 +48,7 @@ impl Options {
             (max_fragments >= 0, "MaxFragments should be >= 0"),
         ];
         if let Some((_, message)) = rules.into_iter().find(|(holds, _)| !holds && !highlight_all) {
-            return Err(invalid_argument(message));
+            return Err(Error::invalid_value(message));
         }
         let [min_words, max_words] = [min_words, max_words].map(|count: i32| count.max(1) as usize);
         let [short_word, max_fragments] = [short_word, max_fragments].map(|count: i32| count.max(0) as usize);

@@ -145,9 +145,7 @@ pub(super) fn partition_by(p: &mut Parser) -> Result<PartitionBy> {
     let keys = p.parenthesized_list(partition_key)?;
     match PartitionStrategy::ALL.iter().find(|strategy| strategy.keywords().eq_ignore_ascii_case(&name)) {
         Some(&strategy) => Ok(PartitionBy { strategy, keys }),
-        None => {
-            Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized partitioning strategy \"{name}\"")))
-        }
+        None => Err(Error::invalid_value(format!("unrecognized partitioning strategy \"{name}\""))),
     }
 }
 
