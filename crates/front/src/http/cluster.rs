@@ -5,7 +5,7 @@
 
 use super::auth::Authenticator;
 use super::error::HttpError;
-use super::groups::{self, LeaderElection, MemberMetrics};
+use super::groups::{self, LeaderElection, MemberMetrics, Metric};
 use super::process::{Election, NodeMetrics, Process};
 use super::{body, idempotency};
 use crate::client::Client;
@@ -17,7 +17,6 @@ use axum::extract::{Extension, Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::sync::Arc;
 use utoipa::ToSchema;
 
@@ -213,10 +212,7 @@ pub(super) async fn node_metrics(
     Err(HttpError::with_status(StatusCode::NOT_FOUND, error))
 }
 
-/// A gauge's name, help text and value. The value is `None` while it is unknown.
-type Gauge = (&'static str, &'static str, fn(&NodeMetrics) -> Option<f64>);
-
-const GAUGES: [Gauge; 9] = [
+const GAUGES: [Metric<NodeMetrics>; 9] = [
     ("atoll_node_alive", "1 if the node is alive according to the failure detector", |n| {
         flag(n.state == NodeInfo::ALIVE)
     }),
@@ -244,11 +240,6 @@ fn seconds(micros: u64) -> Option<f64> {
 /// node leaves none behind.
 pub(super) fn write_gauges(nodes: &[NodeMetrics], out: &mut String) {
     let nodes = &nodes[..nodes.len().min(MAX_EXPORTED_NODES)];
-    for (name, help, value_of) in GAUGES.iter().filter(|_| !nodes.is_empty()) {
-        // Writing to a string does not fail.
-        let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
-        for (node, value) in nodes.iter().filter_map(|node| Some((node.node, value_of(node)?))) {
-            let _ = writeln!(out, "{name}{{node=\"{node}\"}} {value}");
-        }
-    }
+    let series: Vec<_> = nodes.iter().map(|node| (groups::label("node", &node.node.to_string()), node)).collect();
+    groups::write_series(&GAUGES, &series, out);
 }
