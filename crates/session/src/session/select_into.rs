@@ -13,21 +13,8 @@ pub(super) fn desugar(statement: Statement) -> Statement {
         return Statement::Dml(Dml::Query(query));
     };
     Statement::CreateTable(Box::new(CreateTable {
-        kind: ObjectKind::Table,
-        name: table,
-        persistence,
-        if_not_exists: false,
-        of_type: None,
-        partition_of: None,
-        elements: vec![],
-        inherits: vec![],
-        partition_by: None,
-        access_method: None,
-        options: vec![],
-        on_commit: None,
-        tablespace: None,
-        site_options: vec![],
         query: Some(TableQuery { columns: vec![], source: TableSource::Query(query), with_data: true }),
+        ..CreateTable::new(ObjectKind::Table, table, persistence)
     }))
 }
 

@@ -127,19 +127,8 @@ pub fn exists(query: Query) -> Expr {
 
 /// Builds a call of a function or aggregate.
 pub fn call(function: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
-    let call = FunctionCall {
-        name: name(function),
-        arguments: arguments.into_iter().map(|value| Argument { name: None, value }).collect(),
-        star: false,
-        distinct: false,
-        variadic: false,
-        order_by: vec![],
-        within_group: false,
-        filter: None,
-        over: None,
-        json: None,
-    };
-    ExprKind::Call(Box::new(call)).into()
+    let arguments = arguments.into_iter().map(|value| Argument { name: None, value }).collect();
+    ExprKind::Call(Box::new(FunctionCall::new(name(function), arguments))).into()
 }
 
 /// Builds a select list or a RETURNING list.

@@ -65,18 +65,7 @@ pub(crate) fn check_implemented(b: &Binder<'_>, function: &Function, position: P
 
 /// Returns a call without any clause, for syntax that implies one. Its arguments are passed separately.
 pub(crate) fn plain(name: &str, position: Position) -> tree::FunctionCall {
-    tree::FunctionCall {
-        name: QualifiedName { qualifiers: Vec::new(), name: name.into(), position },
-        arguments: Vec::new(),
-        star: false,
-        distinct: false,
-        variadic: false,
-        order_by: Vec::new(),
-        within_group: false,
-        filter: None,
-        over: None,
-        json: None,
-    }
+    tree::FunctionCall::new(QualifiedName { qualifiers: Vec::new(), name: name.into(), position }, Vec::new())
 }
 
 /// Binds a call of any kind of function. `is_in_from` is true if the call is itself an item of FROM.

@@ -116,18 +116,7 @@ pub(super) fn positional(value: Expr) -> Argument {
 
 /// Returns a call without any optional clauses.
 pub(super) fn new_call(name: QualifiedName, arguments: Vec<Argument>) -> Box<FunctionCall> {
-    Box::new(FunctionCall {
-        name,
-        arguments,
-        star: false,
-        distinct: false,
-        variadic: false,
-        order_by: Vec::new(),
-        within_group: false,
-        filter: None,
-        over: None,
-        json: None,
-    })
+    Box::new(FunctionCall::new(name, arguments))
 }
 
 /// Returns a call of a function in `pg_catalog`.

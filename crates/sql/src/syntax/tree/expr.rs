@@ -194,6 +194,23 @@ pub struct FunctionCall {
     pub json: Option<Box<JsonClauses>>,
 }
 
+impl FunctionCall {
+    pub(crate) fn new(name: QualifiedName, arguments: Vec<Argument>) -> Self {
+        FunctionCall {
+            name,
+            arguments,
+            star: false,
+            distinct: false,
+            variadic: false,
+            order_by: Vec::new(),
+            within_group: false,
+            filter: None,
+            over: None,
+            json: None,
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Debug)]
 pub struct Argument {
     /// The name in `name => value`.

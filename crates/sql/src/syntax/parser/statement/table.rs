@@ -16,23 +16,7 @@ use atoll_model::{Error, ErrorKind, Result};
 pub(super) fn create_table(p: &mut Parser, kind: ObjectKind, persistence: Persistence) -> Result<Statement> {
     let if_not_exists = words::if_not_exists(p)?;
     let name = if kind == ObjectKind::Topic { words::qualified_label(p)? } else { names::qualified_name(p)? };
-    let mut table = CreateTable {
-        kind,
-        name,
-        persistence,
-        if_not_exists,
-        of_type: None,
-        partition_of: None,
-        elements: Vec::new(),
-        inherits: Vec::new(),
-        partition_by: None,
-        access_method: None,
-        options: Vec::new(),
-        on_commit: None,
-        tablespace: None,
-        site_options: Vec::new(),
-        query: None,
-    };
+    let mut table = CreateTable { if_not_exists, ..CreateTable::new(kind, name, persistence) };
     let mut query_columns = Vec::new();
     let mut has_shape = true;
     if kind == ObjectKind::Table && eat(p, "PARTITION OF") {

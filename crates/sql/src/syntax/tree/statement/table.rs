@@ -29,6 +29,28 @@ pub struct CreateTable {
     pub query: Option<TableQuery>,
 }
 
+impl CreateTable {
+    pub fn new(kind: ObjectKind, name: QualifiedName, persistence: Persistence) -> Self {
+        CreateTable {
+            kind,
+            name,
+            persistence,
+            if_not_exists: false,
+            of_type: None,
+            partition_of: None,
+            elements: Vec::new(),
+            inherits: Vec::new(),
+            partition_by: None,
+            access_method: None,
+            options: Vec::new(),
+            on_commit: None,
+            tablespace: None,
+            site_options: Vec::new(),
+            query: None,
+        }
+    }
+}
+
 /// The AS clause of CREATE TABLE.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TableQuery {
