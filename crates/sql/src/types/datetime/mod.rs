@@ -5,4 +5,4 @@ pub(crate) mod template;
 mod tests;
 
 pub use atoll_model::datetime::*;
-pub use template::{parse_with_template, parse_with_template_and_offset};
+pub use template::parse_with_template;

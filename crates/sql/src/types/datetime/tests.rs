@@ -107,8 +107,11 @@ fn parses_with_templates() {
     ] {
         assert_eq!(outcome(template::parse_timestamptz(text, format, &settings.zone), &settings), expected, "{text}");
     }
-    assert_eq!(outcome(parse_with_template("12:34 +05", "HH24:MI TZH", &settings), &settings), "12:34:00+05");
-    assert_eq!(outcome(parse_with_template("12:34 x", "HH24:MI", &settings), &settings), "22007");
+    assert_eq!(
+        outcome(parse_with_template("12:34 +05", "HH24:MI TZH").map(|(value, _)| value), &settings),
+        "12:34:00+05"
+    );
+    assert_eq!(outcome(parse_with_template("12:34 x", "HH24:MI").map(|(value, _)| value), &settings), "22007");
 }
 
 #[test]
@@ -234,7 +237,7 @@ proptest! {
         outcome(TimeTz::parse(&text, &settings), &settings);
         outcome(Interval::parse(&text, NO_MODIFIER, &settings), &settings);
         outcome(template::parse_timestamptz(&text, &format, &settings.zone), &settings);
-        outcome(parse_with_template(&text, &format, &settings), &settings);
+        outcome(parse_with_template(&text, &format).map(|(value, _)| value), &settings);
         TimeZone::parse_setting(&text).ok();
     }
 }

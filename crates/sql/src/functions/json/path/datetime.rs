@@ -4,7 +4,7 @@
 
 use super::state::{Datetime, Flow, Item, Stop, failure};
 use crate::functions::json::convert::scalar_text;
-use crate::types::datetime::parse_with_template_and_offset;
+use crate::types::datetime::parse_with_template;
 use crate::types::{Datum, Settings, TimestampTz};
 use atoll_model::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
@@ -20,9 +20,7 @@ pub(super) fn parse(item: &Item, template: Option<&str>) -> Flow<Datetime> {
     let text = item.as_str().ok_or_else(|| {
         failure(ErrorKind::InvalidJsonDatetime, "jsonpath item method .datetime() can only be applied to a string")
     })?;
-    let read = |template: &str| {
-        parse_with_template_and_offset(text, template).map(|(value, offset)| Datetime { value, offset })
-    };
+    let read = |template: &str| parse_with_template(text, template).map(|(value, offset)| Datetime { value, offset });
     if let Some(template) = template {
         // An invalid separator is a mistake in the path, not in the data.
         let is_in_path = |error: &Error| error.message().starts_with("invalid datetime format separator");

@@ -5,8 +5,8 @@
 use super::scanner::scan;
 use super::values::Resolved;
 use super::{Field, Node, Template, invalid};
+use crate::types::Datum;
 use crate::types::datetime::{Date, Time, TimeTz, TimeZone, TimestampTz, input_out_of_range, out_of_range};
-use crate::types::{Datum, Settings};
 use atoll_model::Result;
 
 /// The characters that a strict template allows outside patterns and quotes.
@@ -25,20 +25,12 @@ pub(crate) fn parse_timestamptz(text: &str, template: &str, zone: &TimeZone) -> 
 }
 
 /// Parses `text` by the strict rules of the SQL standard. The template's fields determine whether the result is a date,
-/// a time or a timestamp, and whether it has a zone.
+/// a time or a timestamp, and whether it has a zone. Also returns the text's offset in seconds east of Greenwich.
 ///
 /// # Errors
 /// 22007 if the template is invalid or the text does not match it, 22008 or 22009 for a value out of range, and 0A000
 /// for the patterns `TZ` and `OF`.
-pub fn parse_with_template(text: &str, template: &str, _settings: &Settings) -> Result<Datum> {
-    parse_with_template_and_offset(text, template).map(|(value, _)| value)
-}
-
-/// Parses like [`parse_with_template`], and also returns the text's offset in seconds east of Greenwich.
-///
-/// # Errors
-/// Those of [`parse_with_template`].
-pub fn parse_with_template_and_offset(text: &str, template: &str) -> Result<(Datum, Option<i32>)> {
+pub fn parse_with_template(text: &str, template: &str) -> Result<(Datum, Option<i32>)> {
     let (has_date, has_time) = inspect_strict_template(template)?;
     let Resolved { days, time, offset, modifier } = scan(text, template, true)?.resolve(text)?;
     let instant = |offset: i32| TimestampTz::from_local(days, time, |_| offset)?.with_modifier(modifier);

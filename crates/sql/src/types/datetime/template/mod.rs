@@ -6,8 +6,8 @@ mod convert;
 mod scanner;
 mod values;
 
+pub use convert::parse_with_template;
 pub(crate) use convert::{parse_date, parse_timestamptz};
-pub use convert::{parse_with_template, parse_with_template_and_offset};
 
 use super::is_space;
 use atoll_model::{Error, ErrorKind};
