@@ -10,6 +10,7 @@ use atoll_model::{
 use atoll_query::names::{self, PG_TEMP, PUBLIC, SearchPath, is_system_schema};
 use atoll_sql::syntax::tree::{EndpointName, HttpMethod, Name, ObjectName, QualifiedName};
 use atoll_sql::syntax::{build, quote_identifier};
+use std::fmt::Display;
 
 /// The schema of a missing relation if the search path is empty. No schema has this ID.
 const NO_SCHEMA: SchemaId = SchemaId(0);
@@ -193,6 +194,10 @@ pub(crate) fn undefined_table(name: &str) -> Error {
 pub(super) fn wrong_kind(name: &str, kind: &str) -> Error {
     let article = if kind == "index" { "an" } else { "a" };
     Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not {article} {kind}"))
+}
+
+pub(super) fn undefined_column(name: &str, relation: impl Display) -> Error {
+    Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" of relation \"{relation}\" does not exist"))
 }
 
 pub(super) fn duplicate_column(name: &str) -> Error {

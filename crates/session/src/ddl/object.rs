@@ -3,7 +3,7 @@
 //! Invariant: a missing object gives an error for which [`is_missing`] is true. An object of another kind gives 42809.
 
 use super::clauses::type_definition;
-use super::names::{split_column, wrong_kind};
+use super::names::{split_column, undefined_column, wrong_kind};
 use super::ownership::{name_of, owns};
 use super::{Binder, endpoint_name, plain_name, routine, undefined_table};
 use atoll_model::{
@@ -118,10 +118,7 @@ fn relation_id(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationId> 
 /// Looks up a column of a table, view or composite type.
 pub(super) fn column(catalog: &Catalog, parent: RelationId, name: &str) -> Result<ObjectId> {
     let found = catalog.objects().columns_of(parent).into_iter().find(|(_, column)| *column == name);
-    found.map(|(id, _)| ObjectId::Column(parent, id)).ok_or_else(|| {
-        let message = format!("column \"{name}\" of relation \"{}\" does not exist", name_of(catalog, parent));
-        Error::new(ErrorKind::UndefinedColumn, message)
-    })
+    found.map(|(id, _)| ObjectId::Column(parent, id)).ok_or_else(|| undefined_column(name, name_of(catalog, parent)))
 }
 
 /// Looks up a trigger that was declared on a fragment.

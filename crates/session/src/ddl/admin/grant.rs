@@ -4,6 +4,7 @@
 
 use super::database::{check_member, database_named};
 use super::roles::{check_granted_by, grantee, role_name};
+use crate::ddl::names::undefined_column;
 use crate::ddl::{Binder, BoundDdl, endpoint_name, object, ownership, plain_name, public_name, undefined_table};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, DefaultKind, Error, ErrorKind, Grant, GrantObject, NamedObject, ObjectId, Privileges,
@@ -88,8 +89,7 @@ fn change_columns(
         for name in &privilege.columns {
             let column = columns.iter().find(|(_, other)| name == other).ok_or_else(|| {
                 let (_, relation) = binder.catalog.objects().kind_and_name(object);
-                let message = format!("column \"{name}\" of relation \"{relation}\" does not exist");
-                Error::new(ErrorKind::UndefinedColumn, message)
+                undefined_column(name, relation)
             })?;
             let sum = requested.entry(*column).or_default();
             *sum = sum.union(parse_privileges([*privilege], Privileges::COLUMN, "column", &grant.change)?);

@@ -4,7 +4,8 @@
 //! for PostgreSQL 15 drop CHECK constraints that have the names that PostgreSQL 18 would generate.
 
 use crate::ddl::Binder;
-use atoll_model::{Error, ErrorKind, NewTable, Result, Table, TableChange};
+use crate::ddl::names::undefined_column;
+use atoll_model::{NewTable, Result, Table, TableChange};
 use atoll_sql::syntax::tree::{Constraint, ConstraintKind};
 
 /// Returns the column whose NOT NULL constraint has this name.
@@ -27,8 +28,7 @@ pub(super) fn naming(binder: &Binder<'_>, syntax: &Constraint, column: Option<&s
 /// Applies `NOT NULL name` to a new table.
 pub(super) fn declare(table: &mut NewTable, name: &str) -> Result<()> {
     let Some(column) = table.columns.iter_mut().find(|column| column.name == name) else {
-        let message = format!("column \"{name}\" of relation \"{}\" does not exist", table.name);
-        return Err(Error::new(ErrorKind::UndefinedColumn, message));
+        return Err(undefined_column(name, &table.name));
     };
     column.not_null = true;
     Ok(())

@@ -1,5 +1,6 @@
 //! Resolves the table or view of a trigger, a policy or a view option.
 
+use crate::ddl::names::undefined_column;
 use crate::ddl::{Binder, undefined_table};
 use atoll_model::{Error, ErrorKind, NamedObject, RelationId, RelationName, Result};
 use atoll_sql::algebra::{self, Plan};
@@ -54,10 +55,7 @@ impl Target {
     }
 
     pub(super) fn column_index(&self, name: &str) -> Result<usize> {
-        self.definition.column_index(name).ok_or_else(|| {
-            let message = format!("column \"{name}\" of relation \"{}\" does not exist", self.name);
-            Error::new(ErrorKind::UndefinedColumn, message)
-        })
+        self.definition.column_index(name).ok_or_else(|| undefined_column(name, &self.name))
     }
 }
 

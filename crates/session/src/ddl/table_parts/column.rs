@@ -5,7 +5,7 @@
 use super::sequence;
 use crate::ddl::Binder;
 use crate::ddl::clauses::{collation, expression, leaderless, types};
-use crate::ddl::names::duplicate_column;
+use crate::ddl::names::{duplicate_column, undefined_column};
 use atoll_model::{Column, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, RelationName, Result, SqlType, Table};
 use atoll_query::user_types::ColumnType;
 use atoll_sql::algebra::OutputColumn;
@@ -73,10 +73,7 @@ pub(crate) fn visible(table: &Table) -> impl Iterator<Item = &Column> {
 
 /// Looks up a visible column.
 pub(crate) fn find<'t>(table: &'t Table, name: &str) -> Result<&'t Column> {
-    visible(table).find(|column| column.name == name).ok_or_else(|| {
-        let message = format!("column \"{name}\" of relation \"{}\" does not exist", table.name);
-        Error::new(ErrorKind::UndefinedColumn, message)
-    })
+    visible(table).find(|column| column.name == name).ok_or_else(|| undefined_column(name, &table.name))
 }
 
 /// Binds the definition of a column of `table`.

@@ -6,7 +6,7 @@ use super::domain;
 use crate::ddl::admin::{cascade, rename};
 use crate::ddl::clauses::type_definition::{component, find, redefine};
 use crate::ddl::clauses::{collation, types};
-use crate::ddl::names::duplicate_column;
+use crate::ddl::names::{duplicate_column, undefined_column};
 use crate::ddl::relations::alter::bind_actions;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::column;
@@ -228,9 +228,7 @@ fn composite<'a>(binder: &Binder<'a>, name: &QualifiedName) -> Result<(&'a UserT
 }
 
 fn position_of(ty: &UserType, attributes: &[TypeAttribute], name: &str) -> Result<usize> {
-    attributes.iter().position(|own| own.name == name).ok_or_else(|| {
-        Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" of relation \"{}\" does not exist", ty.name))
-    })
+    attributes.iter().position(|own| own.name == name).ok_or_else(|| undefined_column(name, &ty.name))
 }
 
 fn check_unused(ty: &UserType, attributes: &[TypeAttribute], name: &str) -> Result<()> {
