@@ -4,7 +4,7 @@
 //! functions (`src/backend/utils/adt`), which use the epoch 2000-01-01 and big-endian integers.
 
 use crate::cells::{Cell, List, item_type};
-use atoll_model::text::{self, Inet, Interval};
+use atoll_model::text::{self, Inet};
 use atoll_model::{Error, ErrorKind, OutputFormats, Result, SqlType, Zone};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
@@ -123,9 +123,9 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
         (SqlType::Timestamp(_) | SqlType::TimestampTz(_), Cell::Timestamp(v)) => {
             out.extend_from_slice(&text::timestamp_to_postgres(v).to_be_bytes());
         }
-        (SqlType::Interval, Cell::Interval(v)) => write_interval(v, out),
+        (SqlType::Interval, Cell::Interval(v)) => v.encode(out),
         (SqlType::Interval, Cell::Text(v)) if zone.formats() == OutputFormats::DEFAULT => {
-            write_interval(text::parse_interval(v)?, out);
+            text::parse_interval(v)?.encode(out);
         }
         (SqlType::Uuid, Cell::Text(v)) => {
             out.extend_from_slice(&text::uuid_bytes(v).ok_or_else(|| mismatch(ty, cell))?);
@@ -153,12 +153,6 @@ fn write_binary_from_text(oid: u32, text: &str, zone: &Zone, out: &mut Vec<u8>) 
     let ty = TypeId::from_oid(oid).ok_or_else(|| Error::internal(format!("result column has unknown type {oid}")))?;
     Datum::parse(text, &ty.into(), &Settings::with_zone(zone))?.encode(out);
     Ok(())
-}
-
-fn write_interval(interval: Interval, out: &mut Vec<u8>) {
-    out.extend_from_slice(&interval.micros.to_be_bytes());
-    out.extend_from_slice(&interval.days.to_be_bytes());
-    out.extend_from_slice(&interval.months.to_be_bytes());
 }
 
 /// Removes trailing zeros after the decimal point.

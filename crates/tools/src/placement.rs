@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use atoll_cli::client::quote_literal;
+
 /// The unparsed value of a `--site` argument.
 #[derive(Clone)]
 pub struct SiteArg(String);
@@ -106,12 +108,13 @@ impl Placement {
         let Some(site) = created_site_name(&sql).and_then(|name| self.0.iter().find(|site| site.name == name)) else {
             return sql;
         };
-        format!("CREATE SITE {} ENGINE {} OPTIONS (url {})", site.name, site.engine, literal(&site.url))
+        format!("CREATE SITE {} ENGINE {} OPTIONS (url {})", site.name, site.engine, quote_literal(&site.url))
     }
 
     /// Returns each site's name with the statement that redirects the existing site to its server.
     pub fn redirect_statements(&self) -> impl Iterator<Item = (&str, String)> {
-        let sql = |site: &ExternalSite| format!("ALTER SITE {} OPTIONS (SET url {})", site.name, literal(&site.url));
+        let sql =
+            |site: &ExternalSite| format!("ALTER SITE {} OPTIONS (SET url {})", site.name, quote_literal(&site.url));
         self.0.iter().map(move |site| (site.name.as_str(), sql(site)))
     }
 }
@@ -138,10 +141,6 @@ fn engine(url: &str) -> Option<&'static str> {
         "redis" | "rediss" => Some("redis"),
         _ => None,
     }
-}
-
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 #[cfg(test)]

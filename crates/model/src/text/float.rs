@@ -279,7 +279,7 @@ impl<'a> Literal<'a> {
     }
 }
 
-/// Returns true for the white space that may surround a number.
+/// Returns true for the characters of C's `isspace`. Unlike Rust's ASCII whitespace, they include the vertical tab.
 #[inline]
 pub fn is_space(c: char) -> bool {
     matches!(c, ' ' | '\t'..='\r')

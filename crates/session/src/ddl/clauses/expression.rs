@@ -92,7 +92,7 @@ pub(crate) fn is_volatile(binder: &Binder<'_>, expr: &Expr, ty: &Type) -> Result
     Ok(binder.plan(|context| context.value(expr, ty))?.root.is_volatile())
 }
 
-fn reject_parameters(plan: &Plan) -> Result<()> {
+pub(crate) fn reject_parameters(plan: &Plan) -> Result<()> {
     match plan.parameters.len() {
         0 => Ok(()),
         number => Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"))),

@@ -2,9 +2,10 @@
 //!
 //! Invariant: a policy has only the conditions that its command evaluates.
 
-use super::target::{Target, reject_parameters};
+use super::target::Target;
 use crate::ddl::Binder;
 use crate::ddl::admin::roles;
+use crate::ddl::clauses::expression::reject_parameters;
 use crate::ddl::clauses::stored;
 use atoll_model::{CatalogCommand, Error, ErrorKind, Policy, PolicyCommand, RelationId, Result, RuleChange};
 use atoll_sql::syntax::tree;

@@ -3,7 +3,7 @@
 use crate::ddl::names::undefined_column;
 use crate::ddl::{Binder, undefined_table};
 use atoll_model::{Error, ErrorKind, NamedObject, RelationId, RelationName, Result};
-use atoll_sql::algebra::{self, Plan};
+use atoll_sql::algebra;
 use std::sync::Arc;
 
 /// A table or view that can have rules.
@@ -56,12 +56,5 @@ impl Target {
 
     pub(super) fn column_index(&self, name: &str) -> Result<usize> {
         self.definition.column_index(name).ok_or_else(|| undefined_column(name, &self.name))
-    }
-}
-
-pub(super) fn reject_parameters(plan: &Plan) -> Result<()> {
-    match plan.parameters.len() {
-        0 => Ok(()),
-        number => Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"))),
     }
 }

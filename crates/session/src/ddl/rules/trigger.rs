@@ -2,7 +2,8 @@
 //!
 //! Invariant: a trigger's condition and transition tables refer only to rows that its events have.
 
-use super::target::{Target, reject_parameters};
+use super::target::Target;
+use crate::ddl::clauses::expression::reject_parameters;
 use crate::ddl::clauses::stored;
 use crate::ddl::names::{duplicate_column, strings};
 use crate::ddl::{Binder, routine};

@@ -2,7 +2,8 @@
 //!
 //! Invariant: only a view whose own query is automatically updatable has a check option.
 
-use super::target::{Target, reject_parameters};
+use super::target::Target;
+use crate::ddl::clauses::expression::reject_parameters;
 use crate::ddl::clauses::options::{invalid, pairs, parse_boolean, unrecognized};
 use crate::ddl::clauses::stored;
 use crate::ddl::steps::CatalogPreview;

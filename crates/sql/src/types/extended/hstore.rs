@@ -3,8 +3,9 @@
 //! Invariant: the keys are distinct, and sorted by length and then bytewise.
 
 use super::input::invalid_binary;
-use super::scanner::{Scanner, is_space};
+use super::scanner::Scanner;
 use crate::types::binary_reader::Reader;
+use crate::types::float::is_space;
 use crate::types::{Datum, json};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use smol_str::SmolStr;

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a `macaddr` has six bytes and a `macaddr8` has eight.
 
-use super::scanner::is_space;
 use crate::catalog::TypeId;
 use crate::types::Datum;
+use crate::types::float::is_space;
 use atoll_model::Result;
 
 /// A `macaddr` or `macaddr8` value.

@@ -2,7 +2,8 @@
 //!
 //! Invariant: amounts are read and printed as in the locale `C`, with a dollar sign and two decimals.
 
-use super::scanner::{Scanner, is_space};
+use super::scanner::Scanner;
+use crate::types::float::is_space;
 use atoll_model::{Error, ErrorKind, Result};
 
 /// A `money` value, in cents.

@@ -2,6 +2,8 @@
 //!
 //! Invariant: the cursor only moves forward, by whole characters.
 
+use crate::types::float::is_space;
+
 /// The text and what has not been read of it.
 pub(super) struct Scanner<'a> {
     pub(super) text: &'a str,
@@ -62,8 +64,4 @@ impl<'a> Scanner<'a> {
             out.push(self.take_if(|_| true)?);
         }
     }
-}
-
-pub(super) fn is_space(c: char) -> bool {
-    matches!(c, ' ' | '\t'..='\r')
 }

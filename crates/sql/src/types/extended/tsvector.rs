@@ -3,9 +3,10 @@
 //! Invariant: the lexemes are distinct, not empty and sorted bytewise. The positions of each are distinct and sorted.
 
 use super::input::invalid_binary;
-use super::scanner::{Scanner, is_space};
+use super::scanner::Scanner;
 use crate::types::Datum;
 use crate::types::binary_reader::Reader;
+use crate::types::float::is_space;
 use atoll_model::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a vector has between 1 and [`MAX_DIMENSIONS`] elements, and all are finite.
 
-use super::scanner::is_space;
 use crate::types::binary_reader::Reader;
+use crate::types::float::is_space;
 use crate::types::{NO_MODIFIER, float};
 use atoll_model::{Error, ErrorKind, Result};
 

@@ -1,6 +1,7 @@
 //! The text formats of `boolean` and `"char"`.
 
 use super::bytea::write_octal;
+use crate::types::float::is_space;
 use atoll_model::Result;
 use atoll_model::text::invalid_text;
 
@@ -23,11 +24,6 @@ pub(super) fn write_char(byte: u8, out: &mut String) {
         1..=0x7f => out.push(char::from(byte)),
         _ => write_octal(byte, out),
     }
-}
-
-/// Returns true for the characters of C's `isspace`. Unlike Rust's ASCII whitespace, they include the vertical tab.
-pub(super) fn is_space(c: char) -> bool {
-    matches!(c, ' ' | '\t'..='\r')
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //!
 //! Invariant: an omitted bound is infinite, so an empty string is always quoted.
 
-use super::primitive::is_space;
 use super::quote_from;
 use super::record::{needs_quotes, split_field};
+use crate::types::float::is_space;
 use crate::types::{Datum, Ranges, Settings, Span, Type};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 

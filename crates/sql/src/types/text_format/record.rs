@@ -2,8 +2,8 @@
 //!
 //! Invariant: an empty field is NULL, so an empty string is always quoted.
 
-use super::primitive::is_space;
 use super::quote_from;
+use crate::types::float::is_space;
 use crate::types::{Datum, Record, Settings, Type};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 

@@ -1,7 +1,7 @@
 //! The text format of `int2vector` and `oidvector`: the elements with spaces between them.
 
-use super::primitive::is_space;
 use crate::catalog::TypeId;
+use crate::types::float::is_space;
 use crate::types::{Array, Datum, Settings, Type};
 use atoll_model::Result;
 

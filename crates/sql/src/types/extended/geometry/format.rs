@@ -8,8 +8,7 @@ use crate::catalog::TypeId;
 use crate::types::binary_reader::Reader;
 use crate::types::extended::Point;
 use crate::types::extended::input::{invalid_binary, invalid_text};
-use crate::types::extended::scanner::is_space;
-use crate::types::float;
+use crate::types::float::{self, is_space};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 
 impl Geometry {
