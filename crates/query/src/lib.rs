@@ -10,6 +10,7 @@ pub mod collations;
 pub mod datums;
 mod explain;
 mod extensions;
+mod job_state;
 mod lower;
 mod metrics;
 pub mod names;

@@ -6,14 +6,13 @@
 //! - A record is locked before it is changed, and the [`Subscription`] before the others.
 //! - No record has the connection string, because superusers and backups can read the table.
 
+pub use crate::job_state::{Record, lock, read, write};
+
+use crate::job_state::Messages;
 use atoll_model::{
-    Catalog, DatabaseId, Error, ErrorKind, NewColumn, NewTable, RelationId, RelationName, Result, Row, SYSTEM_SCHEMA,
-    SqlType, Table, Value,
+    Catalog, DatabaseId, Error, ErrorKind, NewColumn, NewTable, RelationId, RelationName, SYSTEM_SCHEMA, SqlType, Table,
 };
-use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::publisher::{CopySnapshot, Lsn};
-use atoll_ports::site::{BranchOptions, LockMode, LockWait, RowChange};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,11 +22,11 @@ pub const JOB: &str = "subscription";
 /// Precedes a subscription's name in the name of its table.
 const PREFIX: &str = "sub_";
 
-/// A row of a subscription's table.
-pub trait Record: Serialize + DeserializeOwned + Send + Sync {
-    /// The row's key.
-    const KEY: i32;
-}
+const MESSAGES: Messages = Messages {
+    dropped: "subscription was changed concurrently",
+    lost: "the state of the subscription is lost",
+    lost_hint: "Drop the subscription, and then its replication slot on the publisher.",
+};
 
 /// The definition of a subscription, and the state of its tables.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -82,14 +81,17 @@ pub struct PublisherStatus {
 
 impl Record for Subscription {
     const KEY: i32 = 1;
+    const MESSAGES: Messages = MESSAGES;
 }
 
 impl Record for Progress {
     const KEY: i32 = 2;
+    const MESSAGES: Messages = MESSAGES;
 }
 
 impl Record for PublisherStatus {
     const KEY: i32 = 3;
+    const MESSAGES: Messages = MESSAGES;
 }
 
 /// Returns the name of a subscription's table.
@@ -115,60 +117,7 @@ pub fn list(catalog: &Catalog) -> Vec<(RelationId, String)> {
     catalog.tables().values().filter_map(|table| Some((table.id, name_of(table)?.to_owned()))).collect()
 }
 
-/// Reads a committed record.
-///
-/// # Errors
-/// `SerializationFailure` if the subscription was dropped, or the error of the table's site.
-pub async fn read<R: Record>(cluster: &dyn Cluster, id: RelationId) -> Result<R> {
-    let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
-    txn.begin_statement().await?;
-    decode(txn.get(&fragment(&*txn, id)?, &[Value::Int4(R::KEY)]).await?)
-}
-
-/// Locks and returns a record.
-///
-/// # Errors
-/// As [`read`].
-pub async fn lock<R: Record>(txn: &dyn Transaction, id: RelationId) -> Result<R> {
-    decode(lock_row(txn, &fragment(txn, id)?, R::KEY).await?)
-}
-
-/// Inserts or replaces a record.
-///
-/// # Errors
-/// As [`read`].
-pub async fn write<R: Record>(txn: &dyn Transaction, id: RelationId, record: &R) -> Result<()> {
-    let text = serde_json::to_string(record).map_err(|error| Error::internal(error.to_string()))?;
-    let (fragment, new) = (fragment(txn, id)?, vec![Value::Int4(R::KEY), Value::Text(text)]);
-    let change = match lock_row(txn, &fragment, R::KEY).await? {
-        Some(old) => RowChange::Update { old, new },
-        None => RowChange::Insert(new),
-    };
-    txn.write(&fragment.table, vec![change]).await
-}
-
 /// Returns the error for work that another transaction has made obsolete.
 pub fn changed_concurrently() -> Error {
-    Error::new(ErrorKind::SerializationFailure, "subscription was changed concurrently")
-}
-
-async fn lock_row(txn: &dyn Transaction, fragment: &FragmentRef, key: i32) -> Result<Option<Row>> {
-    txn.lock_table(&fragment.table, TableLock::Write).await?;
-    let mut locked = txn.lock(fragment, &[vec![Value::Int4(key)]], LockMode::Exclusive, LockWait::Wait).await?;
-    Ok(locked.pop().and_then(|locked| locked.row))
-}
-
-fn fragment(txn: &dyn Transaction, id: RelationId) -> Result<FragmentRef> {
-    Ok(FragmentRef { table: txn.catalog().tables().get(&id).cloned().ok_or_else(changed_concurrently)?, position: 0 })
-}
-
-fn decode<R: Record>(row: Option<Row>) -> Result<R> {
-    let record = match row.as_deref() {
-        Some([_, Value::Text(text)]) => serde_json::from_str(text).ok(),
-        _ => None,
-    };
-    record.ok_or_else(|| {
-        Error::new(ErrorKind::DataCorrupted, "the state of the subscription is lost")
-            .hint("Drop the subscription, and then its replication slot on the publisher.")
-    })
+    Error::new(ErrorKind::SerializationFailure, MESSAGES.dropped)
 }

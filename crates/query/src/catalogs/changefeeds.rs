@@ -29,7 +29,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 async fn row(context: &Context<'_>, feed: &Changefeed, jobs: &[JobStatus]) -> Row {
-    let (catalog, progress) = (context.cluster.catalog(), feeds::read(&**context.cluster, feed.id).await);
+    let (catalog, progress) =
+        (context.cluster.catalog(), feeds::read::<FeedProgress>(&**context.cluster, feed.id).await);
     let name = |id: &RelationId| Some(catalog.display_name(catalog.relation_name(*id)?));
     let tables: Vec<String> = feed.tables.iter().filter_map(name).collect();
     let mut row = vec![t(&feed.name), t(tables.join(", ")), optional_text(name(&feed.topic))];

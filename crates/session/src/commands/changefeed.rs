@@ -28,9 +28,9 @@ pub(super) async fn run(cx: &StatementContext, name: &str, action: &ChangefeedAc
         }
         ChangefeedAction::Pause | ChangefeedAction::Resume => {
             let is_paused = *action == ChangefeedAction::Pause;
-            FeedProgress { is_paused, error: None, ..feeds::lock(&*cx.txn, id()?).await? }
+            FeedProgress { is_paused, error: None, ..feeds::lock::<FeedProgress>(&*cx.txn, id()?).await? }
         }
-        ChangefeedAction::SkipGap => skip_gap(name, feeds::lock(&*cx.txn, id()?).await?)?,
+        ChangefeedAction::SkipGap => skip_gap(name, feeds::lock::<FeedProgress>(&*cx.txn, id()?).await?)?,
         ChangefeedAction::Restart(options) => restart(cx, id()?, changefeed::initial(options)?.unwrap_or(true)).await?,
     };
     feeds::write(&*cx.txn, id()?, &progress).await?;
@@ -49,7 +49,7 @@ async fn start(cx: &StatementContext, has_snapshot: bool, truncates: bool) -> Re
 }
 
 async fn restart(cx: &StatementContext, id: RelationId, has_snapshot: bool) -> Result<FeedProgress> {
-    let (events, last_event) = match feeds::lock(&*cx.txn, id).await {
+    let (events, last_event) = match feeds::lock::<FeedProgress>(&*cx.txn, id).await {
         Err(error) if error.kind() == ErrorKind::DataCorrupted => (0, None),
         old => old.map(|old| (old.events, old.last_event))?,
     };

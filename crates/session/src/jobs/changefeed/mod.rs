@@ -57,7 +57,7 @@ fn is_reported(error: &Error) -> bool {
 impl Worker {
     /// Publishes one batch, or stores the error that prevents it. Returns true if the position has advanced.
     async fn step(&mut self, engine: &Arc<EngineShared>, feed: &Arc<Changefeed>) -> Result<bool> {
-        let old = self.progress.insert(feeds::read(&*engine.cluster, feed.id).await?).clone();
+        let old = self.progress.insert(feeds::read::<FeedProgress>(&*engine.cluster, feed.id).await?).clone();
         if old.is_paused || (old.error.is_none() && self.retry_at.take().is_some()) {
             self.job.record_success();
         }

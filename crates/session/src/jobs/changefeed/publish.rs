@@ -37,7 +37,7 @@ pub(super) fn publish<'a>(
         let mut session = SqlSession::internal(engine, catalog.security().owner_of(feed.topic), feed.id, &name)?;
         let work = async {
             let txn = session.begin_statement().await?.txn;
-            if feeds::lock(&*txn, feed.id).await? != *old {
+            if feeds::lock::<FeedProgress>(&*txn, feed.id).await? != *old {
                 return Err(concurrent_worker_error());
             }
             match catalog.topics().broker_topic(feed.topic) {
