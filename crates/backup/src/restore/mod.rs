@@ -52,6 +52,8 @@ pub struct Restored {
     pub rows: u64,
     /// The ways in which the restored objects differ from the original ones.
     pub warnings: Vec<String>,
+    /// The indexes of a single table that the caller must build, because their entries came from object IDs.
+    pub omitted_indexes: Vec<String>,
 }
 
 impl Restore<'_> {
@@ -74,7 +76,8 @@ impl Restore<'_> {
         {
             tracing::warn!(%error, "could not clean up after a failed restore; its tables are dropped later");
         }
-        Ok(Restored { tables: plan.tables().count() as u64, rows: result?, warnings })
+        let omitted_indexes = self.name_conversion().iter().flat_map(NameConversion::omitted_indexes).collect();
+        Ok(Restored { tables: plan.tables().count() as u64, rows: result?, warnings, omitted_indexes })
     }
 
     /// Returns the conversion for a single table whose object IDs would name other objects in the target.

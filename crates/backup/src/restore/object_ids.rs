@@ -34,16 +34,21 @@ impl NameConversion {
         })
     }
 
+    pub(super) fn omitted_indexes(&self) -> Vec<String> {
+        let outdated = self.table.indexes.iter().filter(|index| !index.invalid && self.is_outdated(index));
+        outdated.map(|index| index.name.clone()).collect()
+    }
+
     /// Returns the definition to restore.
     pub(super) fn definition(&self) -> Result<Table> {
         let mut table = Table::clone(&self.table);
-        // The plan omits invalid indexes.
-        for index in &mut table.indexes {
-            index.invalid = index.invalid || self.is_outdated(index);
-        }
         for (position, column) in self.columns() {
             let missing = (self.namer)(&self.table, column, column.missing.clone())?;
             table.columns[position] = Column { ty: column.type_of_names(), declared: None, missing, ..column.clone() };
+        }
+        for name in self.omitted_indexes() {
+            table.take_index(&name);
+            table.partition_members.retain(|member| member.name != name);
         }
         Ok(table)
     }
@@ -60,10 +65,8 @@ impl NameConversion {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let names = self.columns().map(|(_, column)| &column.name);
-        let outdated = self.table.indexes.iter().filter(|index| self.is_outdated(index));
         names
             .map(|name| format!("column \"{name}\" is restored as text, because it names objects of another cluster"))
-            .chain(outdated.map(|index| format!("index \"{}\" uses object IDs, and must be created again", index.name)))
             .collect()
     }
 }

@@ -36,7 +36,7 @@ pub(crate) use names::{
 pub(crate) use relations::create::create_table;
 pub(crate) use relations::import::{check_import, import_schema};
 pub(crate) use services::consumer::consumer_definition;
-pub(crate) use steps::{BoundDdl, CopyRole, DdlStep};
+pub(crate) use steps::{BoundDdl, CatalogPreview, CopyRole, DdlStep};
 pub(crate) use table_parts::column::columns_from_query;
 pub(crate) use table_parts::index::reindex_targets;
 pub(crate) use table_parts::index_constraint::constraint_names;

@@ -140,12 +140,12 @@ pub(crate) struct CatalogPreview<'a> {
 
 impl<'a> CatalogPreview<'a> {
     /// Starts from the catalog of `binder`, which includes the steps that `bound` has so far.
-    pub(super) fn new(binder: &'a Binder<'a>, bound: &BoundDdl) -> Self {
+    pub(crate) fn new(binder: &'a Binder<'a>, bound: &BoundDdl) -> Self {
         CatalogPreview { binder, definitions: binder.definitions.clone(), applied_steps: bound.steps.len() }
     }
 
     /// Applies the steps that `bound` has gained since the last call, and returns a binder for the result.
-    pub(super) fn after(&mut self, bound: &BoundDdl) -> Result<Binder<'_>> {
+    pub(crate) fn after(&mut self, bound: &BoundDdl) -> Result<Binder<'_>> {
         for command in bound.steps[self.applied_steps..].iter().filter_map(DdlStep::command) {
             self.definitions = Arc::new(Definitions::new(Arc::new(self.definitions.catalog().apply(command)?)));
         }

@@ -9,7 +9,8 @@ use super::prepare::Preparer;
 use super::transaction::outside_block;
 use super::{set, show, snapshot};
 use crate::commands::analyze::Analyzer;
-use crate::commands::cluster::{self, ClusterContext};
+use crate::commands::cluster::{self, ClusterContext, DdlOptions};
+use crate::routines::Routines;
 use crate::statement::cancellable;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
@@ -229,6 +230,12 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
         identity: block.identity(),
         is_in_block: block.current.is_explicit(),
         txn: block.current.txn().map(|txn| &**txn),
+        ddl: DdlOptions {
+            settings: block.settings().clone(),
+            routines: &Routines,
+            process_id: block.state.process_id,
+            lock_timeout: block.options().lock_timeout,
+        },
     };
     if cluster::resolves_tables(&cx, operation) {
         crate::commands::temporary::share(&block.state, block.options().lock_timeout).await?;

@@ -53,10 +53,10 @@ pub(super) async fn run(
         let result = request.execute(cx, &job.progress, notices).await;
         return job.finish(result).await;
     }
-    let (shared, identity) = (cx.shared.clone(), cx.identity.clone());
+    let (shared, identity, ddl) = (cx.shared.clone(), cx.identity.clone(), cx.ddl.clone());
     tokio::spawn(async move {
         let (cx, mut notices) =
-            (ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None }, vec![]);
+            (ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl }, vec![]);
         let result = request.execute(&cx, &job.progress, &mut notices).await.map(drop);
         notices.iter().for_each(|notice| tracing::warn!(kind, "{}", notice.message));
         if let Err(error) = job.finish(result).await {

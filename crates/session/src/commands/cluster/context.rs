@@ -1,13 +1,19 @@
 //! The context in which a cluster operation runs.
 
-use crate::ddl::{Binder, user_relation_name};
+use crate::commands::steps;
+use crate::ddl::{Binder, BoundDdl, user_relation_name};
+use crate::settings::Settings;
 use crate::shared::EngineShared;
-use atoll_model::{RelationName, Result};
+use crate::statement::{RoutineRunner, SessionState, SessionView, StatementContext};
+use atoll_model::{RelationName, Result, clock};
 use atoll_ports::cluster::Transaction;
+use atoll_ports::session::Notice;
+use atoll_ports::site::BranchOptions;
 use atoll_query::access::Identity;
 use atoll_query::names::SearchPath;
 use atoll_sql::syntax::tree::QualifiedName;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The state of the session that a cluster operation depends on.
 pub(crate) struct ClusterContext<'a> {
@@ -19,9 +25,42 @@ pub(crate) struct ClusterContext<'a> {
     pub(crate) is_in_block: bool,
     /// The session's open transaction, if any.
     pub(crate) txn: Option<&'a dyn Transaction>,
+    pub(crate) ddl: DdlOptions,
+}
+
+/// What an operation needs to run DDL, even after its session has ended.
+#[derive(Clone)]
+pub(crate) struct DdlOptions {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) routines: &'static dyn RoutineRunner,
+    pub(crate) process_id: i32,
+    pub(crate) lock_timeout: Duration,
 }
 
 impl ClusterContext<'_> {
+    /// Runs DDL in a transaction of its own, and returns its notices.
+    pub(super) async fn run_ddl(&self, bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync) -> Result<Vec<Notice>> {
+        let DdlOptions { settings, routines, process_id, lock_timeout } = self.ddl.clone();
+        let (session, now) = (Arc::new(SessionState::new(self.shared, process_id, vec![])), clock::now());
+        let cx = StatementContext::new(SessionView {
+            txn: session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() }),
+            session,
+            settings,
+            routines,
+            transaction_start: now,
+            statement_start: now,
+            settings_version: 0,
+            routine_depth: 0,
+            savepoints: 0,
+            cursors: vec![],
+        });
+        cx.txn.begin_statement().await?;
+        let bound = steps::bind_with(&cx, "", bind).await?;
+        Box::pin(steps::execute(&cx, bound)).await?;
+        cx.txn.commit().await?;
+        Ok(std::mem::take(&mut *cx.view.session.notices.lock()))
+    }
+
     pub(super) fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {
         let definitions = self.shared.definitions(&self.shared.cluster.catalog());
         user_relation_name(&Binder::new(&definitions, self.identity, ""), name)

@@ -4,9 +4,9 @@
 
 use super::context::ClusterContext;
 use crate::ddl::relations::layout;
-use crate::ddl::{Binder, DdlStep};
+use crate::ddl::{Binder, BoundDdl, CatalogPreview, DdlStep};
 use crate::privileges;
-use atoll_model::{Catalog, CatalogCommand, LayoutStep, NewFragmentation, Result};
+use atoll_model::{Catalog, CatalogCommand, LayoutRequest, LayoutStep, NewFragmentation, Result, Table};
 use atoll_ports::session::{Execution, Notice};
 use atoll_sql::syntax::tree::{ChangeLayout, ObjectKind, QualifiedName};
 use std::sync::Arc;
@@ -23,19 +23,21 @@ pub(super) async fn change(
         _ => "ALTER TABLE",
     };
     let notice = |message: String| Notice::new("NOTICE", "00000", message);
-    let ((request, wait), table) = {
+    let conversion = {
         let definitions = cx.shared.definitions(catalog);
         let binder = Binder::new(&definitions, cx.identity, "");
         if change.if_exists && binder.find_relation(&change.table)?.is_none() {
             notices.push(notice(format!("relation \"{}\" does not exist, skipping", change.table.name)));
             return Ok(Execution::Done { tag, rows: None });
         }
-        let table = layout::owned_table(&binder, change.kind, &change.table)?;
-        (layout::bind(&binder, &table, change)?, table)
+        bind_conversion(&binder, change)?
     };
-    let command =
-        CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request.clone())) };
-    privileges::check_steps(&[DdlStep::Apply(command)], catalog, cx.identity)?;
+    let mut catalog = catalog.clone();
+    if !conversion.steps.is_empty() {
+        notices.extend(Box::pin(cx.run_ddl(|binder| bind_conversion(binder, change))).await?);
+        catalog = cx.shared.cluster.catalog();
+    }
+    let (table, request, wait) = bind(&Binder::new(&cx.shared.definitions(&catalog), cx.identity, ""), change)?;
     if let Some(NewFragmentation::Derived { parent, .. }) = &request.fragmentation
         && let Some(parent) =
             catalog.table(parent).filter(|parent| parent.id != table.id && catalog.placement().can_spread(parent))
@@ -55,6 +57,36 @@ pub(super) async fn change(
         }
     }
     Ok(Execution::Done { tag, rows: None })
+}
+
+/// Returns the table, the authorized request, and whether the statement waits for the change.
+fn bind(binder: &Binder<'_>, change: &ChangeLayout) -> Result<(Arc<Table>, LayoutRequest, bool)> {
+    let table = layout::owned_table(binder, change.kind, &change.table)?;
+    let (request, wait) = layout::bind(binder, &table, change)?;
+    privileges::check_steps(
+        &[DdlStep::Apply(begin_command(&table, request.clone()))],
+        binder.catalog,
+        binder.identity,
+    )?;
+    Ok((table, request, wait))
+}
+
+fn begin_command(table: &Table, request: LayoutRequest) -> CatalogCommand {
+    CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request)) }
+}
+
+/// Binds the conversion of object IDs to names. It commits before the layout changes, so the layout must be valid.
+fn bind_conversion(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
+    let bound = layout::store_object_names(binder, change)?;
+    if !bound.steps.is_empty() {
+        let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
+        let converted = preview.after(&bound)?;
+        let (table, request, _) = bind(&converted, change)?;
+        let mut command = begin_command(&table, request);
+        let groups = atoll_model::allocate_to_groups(converted.catalog, &mut command)?;
+        groups.iter().chain([&command]).try_fold(converted.catalog.clone(), |catalog, next| catalog.apply(next))?;
+    }
+    Ok(bound)
 }
 
 pub(super) async fn cancel(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &QualifiedName) -> Result<()> {

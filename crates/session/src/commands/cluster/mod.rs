@@ -18,7 +18,7 @@ use atoll_ports::cluster::{MoveRequest, RebalanceRequest};
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name};
-pub(crate) use context::ClusterContext;
+pub(crate) use context::{ClusterContext, DdlOptions};
 
 /// Returns the result columns of an operation.
 pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {

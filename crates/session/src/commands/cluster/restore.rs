@@ -3,6 +3,7 @@
 //! Invariant: every stored text of a restored object can be bound in the target.
 
 use super::context::ClusterContext;
+use crate::ddl::relations::object_names::restore_index;
 use crate::ddl::{self, Binder, DdlStep};
 use atoll_backup::log::LogEnd;
 use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions};
@@ -67,6 +68,8 @@ pub(super) async fn run(
         name_objects,
     };
     let restored = Box::pin(restore.run()).await?;
+    notices
+        .extend(Box::pin(build_indexes(cx, definitions.catalog(), &restored_scope, &restored.omitted_indexes)).await);
 
     let warnings = backup.salvage.into_iter().flatten().chain(restored.warnings);
     notices.extend(warnings.map(|message| Notice::new("WARNING", "01000", message)));
@@ -77,6 +80,27 @@ pub(super) async fn run(
     let (tables, count) = (rows::number(restored.tables), rows::number(restored.rows));
     let row = vec![Value::Text(backup.id), Value::TimestampTz(time), tables, count];
     Ok(Execution::Rows { columns: columns(), rows: vec![row], tag: "RESTORE" })
+}
+
+/// Builds the named indexes of a restored table. The table has already committed, so a failure is only a warning.
+async fn build_indexes(
+    cx: &ClusterContext<'_>,
+    source: &Catalog,
+    scope: &RestoreScope,
+    names: &[String],
+) -> Vec<Notice> {
+    let mut notices = vec![];
+    if let RestoreScope::Table(id, target) = scope
+        && let Some(table) = source.tables().get(id)
+    {
+        for name in names {
+            if let Err(error) = cx.run_ddl(|binder| restore_index(binder, table, name, target)).await {
+                let message = format!("index \"{name}\" is not restored: {}", error.message());
+                notices.push(Notice::new("WARNING", "01000", message));
+            }
+        }
+    }
+    notices
 }
 
 fn options(cx: &ClusterContext<'_>, statement: &tree::Restore) -> Result<(SourceOptions, SiteMapping)> {

@@ -1,12 +1,12 @@
 //! ALTER TABLE … ADD COLUMN.
 
 use super::alter_column::describe;
-use super::alter_constraint;
+use super::{alter_constraint, object_names};
 use crate::ddl::clauses::{expression, generated, types, validation};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, rebuild};
 use crate::ddl::{Binder, BoundDdl, CopyRole};
-use atoll_model::{Error, ErrorKind, NewColumn, NewLayout, Result, Table, TableChange, Value};
+use atoll_model::{Error, ErrorKind, NewColumn, NewLayout, Result, SqlType, Table, TableChange, Value};
 use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::parse_expression;
 use atoll_sql::syntax::tree::{ColumnDefinition, ExprKind, Literal};
@@ -22,7 +22,11 @@ pub(super) fn add_column(
     if table.position_of(name).is_some() {
         return Err(Error::new(ErrorKind::DuplicateColumn, describe(table, name, "already exists")));
     }
-    if !table.can_hold_object_ids(catalog, name)
+    let mut referenced = definition
+        .constraints
+        .iter()
+        .flat_map(|syntax| object_names::referenced_columns(binder, &table.name, syntax, Some(name)));
+    if (!table.can_hold_object_ids(catalog, name) || referenced.any(|(_, (_, parent))| parent.ty == SqlType::Text))
         && let Some(message) = types::store_names(binder, &mut column)?
     {
         bound.warning("01000", message);

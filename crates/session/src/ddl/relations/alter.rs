@@ -5,7 +5,7 @@
 
 use super::add_column;
 use super::column_type::{self, TypeChange};
-use super::{alter_column, alter_constraint, alter_options, not_null, partition, partition_member};
+use super::{alter_column, alter_constraint, alter_options, not_null, object_names, partition, partition_member};
 use crate::ddl::admin::{cascade, rename};
 use crate::ddl::ownership;
 use crate::ddl::steps::CatalogPreview;
@@ -98,6 +98,10 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
     actions.sort_by_key(|action| pass(action));
     let mut preview = CatalogPreview::new(binder, &bound);
     for group in actions.chunk_by(|a, b| pass(a) == Pass::ChangeType && pass(b) == Pass::ChangeType) {
+        if let (Some(table), [action]) = (table, group) {
+            let (binder, table) = preview.table_after(&bound, &table.name)?;
+            object_names::convert_for_action(&binder, table, action, &mut bound)?;
+        }
         bind_actions(&preview.after(&bound)?, &object, group, &mut bound)?;
     }
     rebuild::absorb_indexes(binder, &mut bound)?;

@@ -3,7 +3,7 @@
 //! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
-use super::{alter_constraint, not_null, topic, view};
+use super::{alter_constraint, not_null, object_names, topic, view};
 use crate::ddl::clauses::options::{self, TableOptions};
 use crate::ddl::clauses::{types, validation};
 use crate::ddl::steps::CatalogPreview;
@@ -26,11 +26,12 @@ pub(crate) fn create_table(
     columns: Option<Vec<NewColumn>>,
 ) -> Result<BoundDdl> {
     reject_unsupported_clauses(create)?;
-    let mut warnings = vec![];
-    let mut bound = define(binder, create, columns, &mut warnings)?;
+    let mut conversions = BoundDdl::empty("CREATE TABLE");
+    let mut bound = define(binder, create, columns, &mut conversions)?;
+    bound.steps.splice(..0, conversions.steps);
     // The caller warns of the columns of a query.
-    for message in warnings.into_iter().filter(|_| create.query.is_none()) {
-        bound.warning("01000", message);
+    if create.query.is_none() {
+        bound.notices.extend(conversions.notices);
     }
     if let Some(method) = create.access_method.as_deref().filter(|method| *method != "heap") {
         bound.warning("01000", format!("table access method \"{method}\" has no effect"));
@@ -49,7 +50,7 @@ fn define(
     binder: &Binder<'_>,
     create: &CreateTable,
     columns: Option<Vec<NewColumn>>,
-    warnings: &mut Vec<String>,
+    conversions: &mut BoundDdl,
 ) -> Result<BoundDdl> {
     let name = if create.kind == ObjectKind::Topic {
         own_name(binder, &create.name)?
@@ -85,7 +86,7 @@ fn define(
         Some(ty) => properties.of_type = Some(typed::add_columns(binder, &mut table, ty, &create.elements)?),
         None => add_columns(binder, &mut table, create)?,
     }
-    warnings.extend(store_object_names(binder, &mut table, create, &options)?);
+    store_object_names(binder, &mut table, create, &options, conversions)?;
     let no_inherit = add_constraints(binder, &mut table, &create.elements)?;
     if create.partition_by.is_none() && !binder.has_older_nodes {
         properties.no_inherit = no_inherit;
@@ -256,20 +257,36 @@ fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) 
     if create.kind == ObjectKind::Topic { add_event_columns(table) } else { Ok(()) }
 }
 
-/// Gives the type `text` to the columns that cannot hold object IDs, and returns a warning for each.
+/// Gives the type `text` to the columns that cannot hold object IDs, and converts the columns that they reference.
+/// A column that references text also gets that type, because its parent may have been declared as `regclass`.
 fn store_object_names(
     binder: &Binder<'_>,
     table: &mut NewTable,
     create: &CreateTable,
     options: &TableOptions,
-) -> Result<Vec<String>> {
+    conversions: &mut BoundDdl,
+) -> Result<()> {
     let affects_all =
         create.kind == ObjectKind::Topic || matches!(options.replication, Some(Replication::Leaderless(_)));
     let with_bounds = create.partition_by.as_ref().filter(|by| by.strategy != PartitionStrategy::Hash);
     let keys = with_bounds.into_iter().flat_map(|by| &by.keys);
     let key: Vec<_> = keys.filter_map(|key| index::key_column(key, "partition keys").ok()).collect();
-    let columns = table.columns.iter_mut().filter(|column| affects_all || key.contains(&column.name));
-    columns.filter_map(|column| types::store_names(binder, column).transpose()).collect()
+    let referenced: Vec<_> = constraints(&create.elements)
+        .flat_map(|(syntax, column)| object_names::referenced_columns(binder, &table.name, syntax, column))
+        .collect();
+    let mut converted = vec![];
+    for column in &mut table.columns {
+        let parents: Vec<_> =
+            referenced.iter().filter(|(name, _)| *name == column.name).map(|(_, parent)| *parent).collect();
+        let is_restricted = affects_all || key.contains(&column.name);
+        if (is_restricted || parents.iter().any(|(_, parent)| parent.ty == SqlType::Text))
+            && let Some(message) = types::store_names(binder, column)?
+        {
+            conversions.warning("01000", message);
+            converted.extend(parents.into_iter().filter(|_| is_restricted));
+        }
+    }
+    object_names::convert(binder, converted, conversions)
 }
 
 /// Adds the columns that every topic has. They come last, so that an INSERT without a column list can omit them.

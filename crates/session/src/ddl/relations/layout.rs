@@ -2,11 +2,12 @@
 //!
 //! Invariant: the request has only what the statement says. The catalog derives the rest from the current layout.
 
+use super::object_names;
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::leaderless;
 use crate::ddl::clauses::options::{self, TableOptions, invalid};
 use crate::ddl::table_parts::{column, fragment, placement};
-use crate::ddl::{Binder, names, object, undefined_table, user_relation_name};
+use crate::ddl::{Binder, BoundDdl, names, object, undefined_table, user_relation_name};
 use atoll_model::{
     BLOBS_TABLE, Conflict, Error, ErrorKind, Fragmentation, LayoutRequest, NewFragment, NewFragmentation, ObjectId,
     Replication, Result, SYSTEM_SCHEMA, Table,
@@ -60,6 +61,24 @@ pub(crate) fn owned_table(binder: &Binder<'_>, kind: ObjectKind, name: &Qualifie
 /// Returns true for a system table whose only valid layout change is to become a default table.
 fn is_internal(table: &Table) -> bool {
     table.name.starts_with(SYSTEM_SCHEMA) && table.name.as_str() != BLOBS_TABLE
+}
+
+/// Binds the conversion of the columns whose object IDs the new layout cannot hold.
+pub(crate) fn store_object_names(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
+    let (table, mut bound) = (owned_table(binder, change.kind, &change.table)?, BoundDdl::empty("ALTER TABLE"));
+    let is_leaderless = options::pairs(&change.options)
+        .iter()
+        .any(|(name, value)| name == "replication" && value.eq_ignore_ascii_case("leaderless"));
+    let key = match &change.partitioning {
+        Some(Partitioning::By(key, _)) if key.strategy != PartitionStrategy::Hash => placement::partition_columns(key)?,
+        _ => vec![],
+    };
+    // The query of a materialized view decides the types of its columns.
+    if !binder.catalog.materialized().contains_key(&table.id) {
+        let columns = column::visible(&table).filter(|own| is_leaderless || key.contains(&own.name));
+        object_names::convert(binder, columns.map(|own| (&*table, own)).collect(), &mut bound)?;
+    }
+    Ok(bound)
 }
 
 /// Returns the request, and whether the statement waits for the change.

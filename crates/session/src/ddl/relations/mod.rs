@@ -10,6 +10,7 @@ pub(super) mod create;
 pub(super) mod import;
 pub(crate) mod layout;
 mod not_null;
+pub(crate) mod object_names;
 mod partition;
 pub(super) mod partition_member;
 pub(super) mod topic;

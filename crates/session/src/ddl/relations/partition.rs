@@ -384,13 +384,13 @@ fn copy_trigger(
 }
 
 /// Returns true if `table` has a declared fragment of this name.
-fn has_partition(catalog: &Catalog, table: &RelationName, name: &str) -> bool {
+pub(super) fn has_partition(catalog: &Catalog, table: &RelationName, name: &str) -> bool {
     catalog.fragment(table.sibling(name)).is_some_and(|(owner, _)| owner.name == *table)
 }
 
 /// Adds the selected indexes and constraints of `source` to the table `target`, or to only its `fragment`.
 /// Those of a subpartition stay with it.
-fn copy_members(
+pub(super) fn copy_members(
     binder: &Binder<'_>,
     source: &Table,
     is_selected: impl Fn(&str) -> bool,

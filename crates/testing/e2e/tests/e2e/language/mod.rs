@@ -6,6 +6,7 @@ mod differential;
 mod exact_columns;
 mod indexes;
 mod namespaces;
+mod object_names;
 mod routines;
 mod slt;
 mod stale_state;

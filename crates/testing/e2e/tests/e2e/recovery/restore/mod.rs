@@ -231,7 +231,7 @@ fn regclass_columns_keep_naming_their_objects() {
         client,
         "CREATE TABLE parted (k int) PARTITION BY LIST (k); CREATE TABLE part PARTITION OF parted FOR VALUES IN (1);
          CREATE TABLE tracked (rel regclass PRIMARY KEY, types regtype[]); INSERT INTO tracked VALUES ('part', '{int4}');
-         TRUNCATE parted; ALTER TABLE parted ADD n serial; CREATE INDEX ON tracked (cardinality(types))",
+         TRUNCATE parted; ALTER TABLE parted ADD n serial; CREATE UNIQUE INDEX ON tracked (cardinality(types))",
     );
     assert_eq!(rows(client, "SELECT relname FROM tracked JOIN pg_class c ON c.oid = rel"), ["part"]);
     run(client, &format!("BACKUP TO {}", vault.url));
@@ -241,6 +241,7 @@ fn regclass_columns_keep_naming_their_objects() {
         run(client, &format!("RESTORE {scope} FROM {}", vault.url));
         assert_eq!(rows(client, "SELECT *, pg_typeof(rel) FROM tracked"), [expected]);
         assert_eq!(rows(client, "SELECT rel FROM tracked WHERE cardinality(types) = 1"), ["part"]);
+        assert_eq!(expect_sql_error(client, "INSERT INTO tracked VALUES ('tracked', '{text}')").0, "23505");
     }
     // Events cannot be updated when an ID changes, so topics store names.
     run(client, "CREATE TOPIC mentions (rel regclass)");
