@@ -40,8 +40,9 @@ FROM relations WHERE relkind = 'r' AND relpersistence = 'u'
 UNION ALL SELECT true, format('table %s has no column that can be published.', name)
 FROM relations WHERE is_table AND NOT EXISTS (
     SELECT FROM pg_attribute WHERE attrelid = oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
-UNION ALL SELECT true, 'the database has large objects, which cannot be published. Move it with pg_dump, or store them in bytea columns.'
-WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
+UNION ALL SELECT NOT rolsuper, CASE WHEN rolsuper THEN 'the cutover cannot keep superusers from writing large objects.'
+    ELSE 'the database has large objects, which only a superuser can copy.' END
+FROM pg_roles WHERE rolname = current_user AND EXISTS (SELECT FROM pg_largeobject_metadata)
 UNION ALL SELECT true, format('the cutover cannot stop the writes of subscription %I. Drop it.', subname)
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()
 UNION ALL SELECT false, format('publication %I is not moved.', pubname)

@@ -64,11 +64,13 @@ impl Migration {
     pub(super) async fn cut_over(&mut self) -> Result<()> {
         let (bar, mut copied) = (step("cutover"), BTreeSet::new());
         for _ in 0..MAX_PAUSES {
-            // This leaves only the busy sequences for the pause.
+            // This leaves only the busy large objects and sequences for the pause.
+            self.copy_large_objects().await?;
             self.copy_sequences(&mut copied).await?;
             let Some(pause) = self.pause(&bar).await? else { continue };
             self.check_schema().await?;
             self.catch_up(&bar).await?;
+            self.copy_large_objects().await?;
             self.copy_sequences(&mut copied).await?;
             if let Some(length) = pause.end_with("SELECT setval('atoll_migration.closed', 1); COMMIT").await {
                 drop(bar);

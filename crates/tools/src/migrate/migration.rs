@@ -39,4 +39,6 @@ pub(super) struct Migration {
     pub(super) target: Connection,
     pub(super) state: State,
     pub(super) max_pause: Duration,
+    /// True once the target has the table of large objects' versions.
+    pub(super) moves_large_objects: bool,
 }

@@ -7,6 +7,7 @@
 mod compare;
 mod connection;
 mod cutover;
+mod large_objects;
 mod messages;
 mod migration;
 mod report;
@@ -70,42 +71,53 @@ async fn migrate(args: &MigrateArgs) -> Result<()> {
         return Ok(());
     }
     let state = State::read(&mut source).await?.ok_or_else(|| must_restart("the migration's state is missing"))?;
-    let target = Connection::open_exclusive(TARGET, &address).await?;
+    let mut target = Connection::open_exclusive(TARGET, &address).await?;
+    let moves_large_objects = large_objects::has_version_table(&mut target, &state).await?;
     let max_pause = Duration::from_secs(args.max_pause.into());
-    let result = Migration { source, target, state, max_pause }.complete(args).await;
+    let result = Migration { source, target, state, max_pause, moves_large_objects }.complete(args).await;
     if result.is_err() {
         term::eprint_line("The migration is unfinished, and the source may retain WAL. Resume it, or use --abandon.");
     }
-    result
+    if result? {
+        Ok(())
+    } else {
+        Err(Error::Stopped("the source has moved, but the target lacks these changes of large objects".into()))
+    }
 }
 
 impl Migration {
-    async fn complete(mut self, args: &MigrateArgs) -> Result<()> {
+    /// Returns false if the source has accepted a change after the cutover.
+    async fn complete(mut self, args: &MigrateArgs) -> Result<bool> {
         if !self.state.is_closed {
             self.subscribe().await?;
             self.catch_up(&step("copy")).await?;
             self.check_schema().await?;
+            if self.detect_large_objects().await? {
+                let _bar = step("objects");
+                self.copy_large_objects().await?;
+            }
             if !args.no_compare {
                 self.compare().await?;
             }
             if args.no_cutover {
                 term::eprint_line("The target follows the source. Run the command without --no-cutover to finish.");
-                return Ok(());
+                return Ok(true);
             }
             self.refresh_views().await?;
             self.cut_over().await?;
         }
+        self.close_large_objects().await?;
         term::eprint_line("The source now rejects writes. Point the applications to the target.");
         let bar = step("clean up");
         subscription::remove(&mut self.target, &self.source.address, &self.state).await?;
         source::unpublish(&mut self.source, &self.state).await?;
+        let is_complete = self.verify_large_objects().await?;
         drop_marker(&mut self.target, &self.state).await?;
         drop(bar);
-        if self.has_large_objects().await? {
-            warn("large objects were created in the source during or after the cutover, and the target lacks them");
+        if is_complete {
+            term::eprint_line("The migration is complete.");
         }
-        term::eprint_line("The migration is complete.");
-        Ok(())
+        Ok(is_complete)
     }
 }
 
@@ -133,7 +145,7 @@ async fn detach(address: &Target, origin: &Target, state: &State) -> Result<()> 
     subscription::remove(&mut target, origin, state).await
 }
 
-/// Returns true if the target has the marker: an empty schema with the migration's name, which commits together with
+/// Returns true if the target has the marker: a schema with the migration's name, which commits together with
 /// the restored schema.
 async fn has_marker(address: &Target, state: &State) -> Result<bool> {
     let Some(mut target) = Connection::open_if_exists(address).await? else { return Ok(false) };
@@ -141,5 +153,6 @@ async fn has_marker(address: &Target, state: &State) -> Result<bool> {
 }
 
 async fn drop_marker(target: &mut Connection, state: &State) -> Result<()> {
-    target.run(&format!("DROP SCHEMA IF EXISTS {}", quote_ident(&state.name))).await
+    let (table, schema) = (large_objects::version_table(state), quote_ident(&state.name));
+    target.run(&format!("DROP TABLE IF EXISTS {table}; DROP SCHEMA IF EXISTS {schema}")).await
 }

@@ -76,7 +76,8 @@ async fn restore(source: &mut Connection, mut target: Connection, is_trial: bool
 
 async fn check_target(target: &mut Connection) -> Result<()> {
     let relations = "SELECT 1 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-                     WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'atoll') LIMIT 1";
+                     WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'atoll') \
+                     UNION ALL SELECT 1 FROM pg_largeobject_metadata LIMIT 1";
     let problem = if target.value("SELECT to_regclass('atoll.subscriptions')").await?.is_empty() {
         "the target is not an Atoll server that supports subscriptions"
     } else if !target.has_rows("SELECT 1 FROM pg_roles WHERE rolname = current_user AND rolsuper").await? {

@@ -100,20 +100,9 @@ impl Migration {
         Err(must_restart(&format!("the source's schema has changed{}", detail.unwrap_or_default())))
     }
 
-    /// No trigger can guard large objects, so the source may get them at any time.
-    pub(super) async fn has_large_objects(&mut self) -> Result<bool> {
-        self.source.has_rows("SELECT 1 FROM pg_largeobject_metadata LIMIT 1").await
-    }
-
     /// Also checks that no table has been replaced by one with the same definition, which would not be published.
     pub(super) async fn check_schema(&mut self) -> Result<()> {
         self.check_definitions().await?;
-        if self.has_large_objects().await? {
-            let hint = "Store them in bytea columns and unlink them, or use --abandon and pg_dump.";
-            return Err(Error::Stopped(format!(
-                "the source now has large objects, which are not copied\nHINT:  {hint}"
-            )));
-        }
         match source::unguarded_table(&mut self.source).await? {
             Some(table) => Err(must_restart(&format!("table {table} has lost the trigger atoll_migration"))),
             None => Ok(()),

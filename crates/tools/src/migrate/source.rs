@@ -129,7 +129,7 @@ pub(super) async fn unpublish(source: &mut Connection, state: &State) -> Result<
 
 /// Lets the source accept writes after a cutover.
 pub(super) async fn reopen(source: &mut Connection) -> Result<()> {
-    source.run("SELECT setval('atoll_migration.closed', 1, false)").await
+    source.run(include_str!("reopen.sql")).await
 }
 
 /// Removes all that the migration has added.

@@ -139,6 +139,50 @@ fn migration_resumes_after_kills_and_crashes() -> io::Result<()> {
     Ok(())
 }
 
+const FUNCTION_PRIVILEGES: &str = "SELECT oid, proacl FROM pg_proc WHERE proacl IS NOT NULL ORDER BY 1";
+const LARGE_OBJECTS: &str = "CREATE ROLE ann; CREATE ROLE bob; CREATE TABLE t (id int PRIMARY KEY);
+    SELECT lo_from_bytea(id, 'abc') FROM generate_series(1, 6) id;
+    SELECT lo_create(4000000000), lo_put(1, 3000000, 'far'), lo_truncate(lo_open(2, 131072), 2097152);
+    ALTER LARGE OBJECT 1 OWNER TO bob; GRANT SELECT ON LARGE OBJECT 1 TO ann WITH GRANT OPTION;
+    SET ROLE ann; GRANT SELECT ON LARGE OBJECT 1 TO PUBLIC; RESET ROLE";
+const LARGE_OBJECT_CHANGES: &str = "SELECT lo_put(3, 1, 'x'), lo_unlink(4), lo_from_bytea(7, 'new');
+    COMMENT ON LARGE OBJECT 5 IS 'it''s'; REVOKE ALL ON LARGE OBJECT 7 FROM CURRENT_USER";
+const LARGE_OBJECT_STATE: &str = "SELECT oid, md5(lo_get(oid)), pg_get_userbyid(lomowner), lomacl IS NULL,
+        ARRAY(SELECT entry::text COLLATE \"C\" FROM unnest(lomacl) entry ORDER BY 1),
+        (SELECT description FROM pg_description WHERE objoid = m.oid AND classoid = 2613)
+    FROM pg_largeobject_metadata m WHERE oid <> 6 ORDER BY 1";
+
+#[test]
+fn large_objects_move_with_their_later_changes() {
+    let (source, atoll) = (start_source(), Atoll::start());
+    let mut old = connect(&source);
+    run(&mut old, LARGE_OBJECTS);
+    let privileges = rows(&mut old, FUNCTION_PRIVILEGES);
+    assert_outcome(migrate(&source, &atoll, &["--no-cutover", "--no-compare"]), 0, &[]);
+    let mut new = connect_to_shop(&atoll, "atoll");
+    run(&mut new, "SELECT lo_put(6, 0, 'once')");
+    run(&mut old, LARGE_OBJECT_CHANGES);
+    assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 0, &["is complete"]);
+    assert_eq!(rows(&mut new, LARGE_OBJECT_STATE), rows(&mut old, LARGE_OBJECT_STATE));
+    assert_eq!(rows(&mut new, "SELECT encode(lo_get(6), 'escape')"), ["once"], "an unchanged object is copied once");
+
+    let write = "SET ROLE bob; SELECT lo_put(1, 0, 'late')";
+    assert_eq!(expect_sql_error(&mut old, write).0, "42501");
+    assert_outcome(migrate(&source, &atoll, &["--abandon"]), 0, &["is abandoned"]);
+    assert_eq!(rows(&mut old, FUNCTION_PRIVILEGES), privileges);
+    run(&mut old, write);
+}
+
+#[test]
+fn source_without_large_objects_keeps_its_privileges() {
+    let (source, atoll) = (start_source(), Atoll::start());
+    let mut old = connect(&source);
+    run(&mut old, "CREATE TABLE t (id int PRIMARY KEY)");
+    let privileges = rows(&mut old, FUNCTION_PRIVILEGES);
+    assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 0, &["is complete"]);
+    assert_eq!(rows(&mut old, FUNCTION_PRIVILEGES), privileges);
+}
+
 #[test]
 fn report_names_all_problems_and_changes_nothing() {
     let (source, atoll) = (start_source(), Atoll::start());
@@ -151,10 +195,10 @@ fn report_names_all_problems_and_changes_nothing() {
 
     run(
         &mut old,
-        "CREATE TABLE keyless (a int); CREATE UNLOGGED TABLE fast (id int PRIMARY KEY); SELECT lo_create(0);
+        "CREATE TABLE keyless (a int); CREATE UNLOGGED TABLE fast (id int PRIMARY KEY);
          CREATE RULE skip AS ON INSERT TO t DO INSTEAD NOTHING",
     );
-    let problems = ["keyless has no replica identity", "fast is unlogged", "large objects", "in CREATE RULE skip"];
+    let problems = ["keyless has no replica identity", "fast is unlogged", "in CREATE RULE skip"];
     assert_outcome(migrate(&source, &atoll, &[]), 1, &problems);
     assert_eq!(rows(&mut new, unchanged), ["0"]);
     assert_eq!(rows(&mut old, TRACES), ["0"]);
@@ -169,9 +213,7 @@ fn differences_prevent_the_cutover_and_abandoning_needs_no_target() {
 
     run(&mut connect_to_shop(&atoll, "atoll"), "UPDATE t SET v = '' WHERE id = 1");
     assert_outcome(migrate(&source, &atoll, &[]), 1, &["public.t: 2 rows in the source, 2 in the target"]);
-    run(&mut old, "SELECT lo_create(7)");
-    assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 1, &["now has large objects"]);
-    run(&mut old, "SELECT lo_unlink(7); CREATE TABLE later (a int); INSERT INTO later VALUES (1)");
+    run(&mut old, "CREATE TABLE later (a int); INSERT INTO later VALUES (1)");
     assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 1, &["schema has changed", "public.later"]);
     run(&mut old, "INSERT INTO t VALUES (3)");
 
