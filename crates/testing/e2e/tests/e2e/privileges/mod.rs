@@ -3,6 +3,7 @@
 mod boundaries;
 mod databases;
 mod interfaces;
+mod large_objects;
 mod maintenance;
 mod predefined_roles;
 mod search_path;
