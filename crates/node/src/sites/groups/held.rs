@@ -5,7 +5,7 @@
 //! log that a driver can adopt has the original or the copy, with all parts.
 //!
 //! Invariants:
-//! - No copy follows the branch's outcome, and a commit refers to the last copy. Checked in `log_again`.
+//! - No copy follows the branch's outcome, and a commit refers to the last copy. Checked in `replace_prepare`.
 //! - The checkpoint passes a prepare entry only together with its copy. Test: `repeated_prepare_moves_the_checkpoint`.
 
 use super::completion::run_to_completion;
@@ -42,7 +42,7 @@ pub(super) async fn run(leader: &Arc<Leader>) {
             continue;
         }
         for (name, work) in old {
-            if let Err(error) = run_to_completion(log_again(leader.clone(), name, work)).await {
+            if let Err(error) = log_again(leader, name, &work).await {
                 tracing::warn!(group = driver.name(), %error, "could not log a prepared transaction again");
             }
         }
@@ -54,17 +54,19 @@ fn logged_bytes(work: &TransactionWork) -> u64 {
     (work.ops.len() * PIECE_BYTES + work.last_piece.0.len()) as u64
 }
 
-async fn log_again(leader: Arc<Leader>, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
+async fn log_again(leader: &Arc<Leader>, name: PreparedName, work: &TransactionWork) -> Result<()> {
     let (handle, driver) = (&leader.handle, &leader.handle.driver);
-    let slot = leader.prepared.lock().get(&name).cloned();
-    let Some(slot) = slot else { return Ok(()) };
-    handle.member.site.check_free_space(logged_bytes(&work))?;
+    handle.member.site.check_free_space(logged_bytes(work))?;
     let (pin, mut ops) = (work.first_part().map(|_| driver.pin_log()), vec![]);
     for index in pieces(&work.ops, &work.last_piece).parts {
+        if !leader.prepared.lock().contains_key(&name) {
+            return Ok(());
+        }
         let batches = log_reader::read_batches(driver, index, index).await?;
         let piece = LogHeader::piece(&batches[0].body)?;
         ops.push(Op::Part(handle.clone().log_part(piece.0.into()).await?, Extent::default()));
     }
+    // The pieces contain the locks and the definitions, so `locks` and `written` are not needed.
     let copy = Arc::new(TransactionWork {
         ops: Arc::new(ops),
         locks: vec![],
@@ -76,6 +78,15 @@ async fn log_again(leader: Arc<Leader>, name: PreparedName, work: Arc<Transactio
         writes: work.writes.clone(),
         ballot: work.ballot.clone(),
     });
+    run_to_completion(replace_prepare(leader.clone(), name, copy)).await
+}
+
+/// Logs the copy's prepare entry. Only this step refers to the slot, which keeps the branch's locks even after the
+/// leadership has ended.
+async fn replace_prepare(leader: Arc<Leader>, name: PreparedName, copy: Arc<TransactionWork>) -> Result<()> {
+    let (handle, driver) = (&leader.handle, &leader.handle.driver);
+    let slot = leader.prepared.lock().get(&name).cloned();
+    let Some(slot) = slot else { return Ok(()) };
     // This leader logs an outcome only while it holds the slot, and it logs nothing once it has a successor.
     let mut slot_guard = slot.lock().await;
     let Some(staged) = slot_guard.as_mut() else { return Ok(()) };
@@ -88,7 +99,7 @@ async fn log_again(leader: Arc<Leader>, name: PreparedName, work: Arc<Transactio
     invariant!(is_prepared_in(None), "{name} has no outcome before it is logged again");
     let index = handle.log(Entry::Prepare(name.clone(), copy.clone())).await?;
     invariant!(is_prepared_in(Some(index)), "the commit of {name} will refer to batch {index}");
-    // The original holds the pin of its parts.
+    // Release the original's pin.
     staged.work = copy;
     tracing::info!(group = driver.name(), gid = %name, "logged a prepared transaction again");
     Ok(())
