@@ -89,6 +89,9 @@ const WELL_KNOWN_OIDS: [(&str, u32); 22] = [
     ("pg_cast", 2605),
 ];
 
+/// The OID of `pg_largeobject` in the routines that release 0.3 has stored.
+const FORMER_LARGE_OBJECT_OID: u32 = 13_168;
+
 /// The other system tables are numbered from here. The IDs of user objects start at 16,384.
 const FIRST_ASSIGNED_OID: u32 = 13_100;
 
@@ -167,6 +170,7 @@ fn well_known_oid(schema: &str, name: &str) -> Option<u32> {
 
 /// Looks up a system table by OID.
 pub(crate) fn by_oid(oid: u32) -> Option<&'static SystemTable> {
+    let oid = if oid == FORMER_LARGE_OBJECT_OID { large_objects::CLASS } else { oid };
     TABLES.get(&oid)
 }
 
@@ -219,6 +223,10 @@ mod tests {
         for (name, oid) in WELL_KNOWN_OIDS {
             assert_eq!(oid_of(PG_CATALOG, name), Some(oid), "{name}");
         }
-        assert_eq!(oid_of(INFORMATION_SCHEMA, "triggers"), Some(13_220));
+        // The OIDs in release 0.3.
+        assert_eq!(name_of(13_168), Some((PG_CATALOG, "pg_largeobject")));
+        assert_eq!(name_of(13_178), Some((PG_CATALOG, "pg_stat_ssl")));
+        assert_eq!(name_of(13_219), Some((INFORMATION_SCHEMA, "triggers")));
+        assert_eq!(name_of(13_262), Some((ATOLL, "cluster_history")));
     }
 }

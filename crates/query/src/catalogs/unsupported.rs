@@ -91,12 +91,6 @@ pub(super) const CONVERSIONS: &[(&str, &str)] = &[
 pub(super) const OTHER_DEFINITIONS: &[(&str, &str)] = &[
     ("pg_transform", "oid:oid trftype:oid trflang:oid trffromsql:regproc trftosql:regproc"),
     ("pg_parameter_acl", "oid:oid parname:text paracl:aclitem[]"),
-    (
-        "pg_stat_wal_receiver",
-        "pid:int4 status:text receive_start_lsn:pg_lsn receive_start_tli:int4 written_lsn:pg_lsn flushed_lsn:pg_lsn \
-         received_tli:int4 last_msg_send_time:timestamptz last_msg_receipt_time:timestamptz latest_end_lsn:pg_lsn \
-         latest_end_time:timestamptz slot_name:text sender_host:text sender_port:int4 conninfo:text",
-    ),
 ];
 
 /// The tables of `pg_catalog` with statistics and with the state of the server.
@@ -159,6 +153,12 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
          n_mod_since_analyze:int8 n_ins_since_vacuum:int8 last_vacuum:timestamptz last_autovacuum:timestamptz \
          last_analyze:timestamptz last_autoanalyze:timestamptz vacuum_count:int8 autovacuum_count:int8 \
          analyze_count:int8 autoanalyze_count:int8",
+    ),
+    (
+        "pg_stat_wal_receiver",
+        "pid:int4 status:text receive_start_lsn:pg_lsn receive_start_tli:int4 written_lsn:pg_lsn flushed_lsn:pg_lsn \
+         received_tli:int4 last_msg_send_time:timestamptz last_msg_receipt_time:timestamptz latest_end_lsn:pg_lsn \
+         latest_end_time:timestamptz slot_name:text sender_host:text sender_port:int4 conninfo:text",
     ),
     (
         "pg_stat_xact_sys_tables",
