@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 /// The number of entries beyond which a relation gets one only from the catalog. Temporary tables could otherwise add
 /// them without limit.
 const MAX_ENTRIES: usize = 1 << 16;
-/// The number of subjects beyond which a transaction or a buffer passes its counts on.
+/// The length beyond which a transaction or a buffer passes its counts on.
 const MAX_BUFFERED: usize = 4096;
 
 const EVENTS: usize = Event::SyncError as usize + 1;
@@ -31,7 +31,7 @@ thread_local! {
 
 /// Aligned so that no two share a cache line.
 #[repr(align(128))]
-struct Buffer(Mutex<SubjectCounts>);
+struct Buffer(Mutex<BTreeMap<Subject, Counts>>);
 
 /// An object that has counters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -54,6 +54,10 @@ impl Subject {
     /// Returns what a scan counts for. `uses_key` is true if the scan is restricted or ordered by the primary key.
     pub fn of_scan(table: RelationId, index: Option<IndexId>, uses_key: bool) -> Subject {
         if uses_key || index.is_some() { Subject::Index(table, index) } else { Subject::Table(table) }
+    }
+
+    fn scan_events(self, scans: u64, rows: u64) -> [(Event, u64); 2] {
+        [(Event::Scan, scans), (if matches!(self, Subject::Index(..)) { Event::Fetch } else { Event::Read }, rows)]
     }
 
     /// Returns the key and the valid indexes of a table.
@@ -81,7 +85,7 @@ impl Subject {
 }
 
 /// What is counted. Nodes exchange [`Counts`] in this order, so released variants never change.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Event {
     /// A client's transaction has committed.
     Commit,
@@ -121,7 +125,7 @@ pub enum Event {
     Scan,
     /// A scan has read a row.
     Read,
-    /// A scan of an index has read a row.
+    /// A scan of an index has read a row. This implies [`Event::Read`].
     Fetch,
     /// A function has returned.
     Call,
@@ -140,21 +144,6 @@ pub enum Event {
 pub struct Counts([u64; EVENTS]);
 
 impl Counts {
-    /// Counts events of one kind.
-    pub fn of(event: Event, count: u64) -> Counts {
-        let mut counts = Counts::default();
-        counts.increase(event, count);
-        counts
-    }
-
-    /// Counts scans of a table or an index, and their rows.
-    pub fn of_scans(subject: Subject, scans: u64, rows: u64) -> Counts {
-        let mut counts = Counts::of(Event::Scan, scans);
-        counts.increase(Event::Read, rows);
-        counts.increase(Event::Fetch, if matches!(subject, Subject::Index(..)) { rows } else { 0 });
-        counts
-    }
-
     /// Adds to one counter.
     pub fn increase(&mut self, event: Event, count: u64) {
         self.0[event as usize] += count;
@@ -169,12 +158,12 @@ impl Counts {
 
     /// Returns the value of one counter.
     pub fn get(&self, event: Event) -> u64 {
-        self.0[event as usize]
+        self.0[event as usize] + if event == Event::Read { self.0[Event::Fetch as usize] } else { 0 }
     }
 }
 
-/// The counts of several objects.
-pub type SubjectCounts = BTreeMap<Subject, Counts>;
+/// The nonzero counts of a transaction, sorted by subject and event.
+pub type SubjectCounts = Vec<(Subject, Event, u64)>;
 
 /// An object's counts, with times in microseconds since the Unix epoch.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -239,22 +228,38 @@ impl TransactionCounters {
     }
 
     /// Counts events.
-    pub fn add(&self, subject: Subject, counts: &Counts) {
+    pub fn add(&self, subject: Subject, events: &[(Event, u64)]) {
+        self.add_all(events.iter().map(|&(event, count)| (subject, event, count)));
+    }
+
+    /// Counts scans and their rows.
+    pub fn add_scans(&self, subject: Subject, scans: u64, rows: u64) {
+        self.add(subject, &subject.scan_events(scans, rows));
+    }
+
+    /// Counts the events of several objects.
+    pub fn add_all(&self, counts: impl Iterator<Item = (Subject, Event, u64)>) {
         let mut pending = self.pending.lock();
-        pending.counts.entry(subject).or_default().merge(counts);
+        for (subject, event, count) in counts.filter(|(_, _, count)| *count > 0) {
+            match pending.counts.binary_search_by_key(&(subject, event), |own| (own.0, own.1)) {
+                Ok(position) => pending.counts[position].2 += count,
+                Err(position) => pending.counts.insert(position, (subject, event, count)),
+            }
+        }
         if pending.has_ended || pending.counts.len() > MAX_BUFFERED {
             self.flush(&mut pending);
         }
     }
 
-    /// Counts scans and their rows.
-    pub fn add_scans(&self, subject: Subject, scans: u64, rows: u64) {
-        self.add(subject, &Counts::of_scans(subject, scans, rows));
-    }
-
     /// Returns the counts of an object, if it has any.
     pub fn get(&self, subject: Subject) -> Option<Counts> {
-        self.pending.lock().counts.get(&subject).copied()
+        let pending = self.pending.lock();
+        let first = pending.counts.partition_point(|own| own.0 < subject);
+        let mut counts: Option<Counts> = None;
+        for &(_, event, count) in pending.counts[first..].iter().take_while(|own| own.0 == subject) {
+            counts.get_or_insert_default().increase(event, count);
+        }
+        counts
     }
 
     /// Removes the counts, so that the node which has shipped a statement can add them to its transaction.
@@ -270,35 +275,44 @@ impl TransactionCounters {
     }
 
     fn flush(&self, pending: &mut Pending) {
-        if !pending.counts.is_empty() {
-            let database = Subject::Database(self.database());
-            add_all(pending.counts.iter().flat_map(|(subject, counts)| [(*subject, counts), (database, counts)]));
-            pending.counts.clear();
+        if pending.counts.is_empty() {
+            return;
         }
+        let counts = pending.counts.as_slice();
+        let objects = counts.chunk_by(|a, b| a.0 == b.0).map(|events| (events[0].0, events));
+        with_buffer(|buffer| {
+            for (subject, events) in objects.chain([(Subject::Database(self.database()), counts)]) {
+                let total = buffer.entry(subject).or_default();
+                events.iter().for_each(|&(_, event, count)| total.increase(event, count));
+            }
+        });
+        pending.counts.clear();
     }
 }
 
 /// Counts one event outside a transaction.
 pub fn record(subject: Subject, event: Event) {
-    add(subject, &Counts::of(event, 1));
+    add(subject, &[(event, 1)]);
 }
 
 /// Counts events outside a transaction.
-pub fn add(subject: Subject, counts: &Counts) {
-    add_all([(subject, counts)]);
+pub fn add(subject: Subject, events: &[(Event, u64)]) {
+    with_buffer(|buffer| {
+        let total = buffer.entry(subject).or_default();
+        events.iter().for_each(|&(event, count)| total.increase(event, count));
+    });
 }
 
 /// Like [`TransactionCounters::add_scans`], where the transaction is not available.
 pub fn add_scans(schema: SchemaId, subject: Subject, scans: u64, rows: u64) {
-    let counts = Counts::of_scans(subject, scans, rows);
-    add_all([(subject, &counts), (Subject::DatabaseOf(schema), &counts)]);
+    let events = subject.scan_events(scans, rows);
+    add(subject, &events);
+    add(Subject::DatabaseOf(schema), &events);
 }
 
-fn add_all<'a>(all: impl IntoIterator<Item = (Subject, &'a Counts)>) {
+fn with_buffer(change: impl FnOnce(&mut BTreeMap<Subject, Counts>)) {
     let mut buffer = BUFFER.with(|buffer| *buffer).0.lock();
-    for (subject, counts) in all {
-        buffer.entry(subject).or_default().merge(counts);
-    }
+    change(&mut buffer);
     if buffer.len() > MAX_BUFFERED {
         drop(buffer);
         empty_buffers(&mut ENTRIES.lock());
@@ -388,5 +402,29 @@ pub fn reset(catalog: &Catalog, target: Subject) {
         } else if Some(*subject) == database {
             entry.reset_at = now;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_keeps_only_nonzero_counts_and_adds_them_to_its_database() {
+        let (table, key) = (Subject::Table(RelationId(1)), Subject::Index(RelationId(1), None));
+        let counters = TransactionCounters::default();
+        counters.add_scans(key, 1, 1);
+        counters.add_scans(table, 0, 10);
+        counters.add_scans(key, 1, 0);
+        let expected = [(table, Event::Read, 10), (key, Event::Scan, 2), (key, Event::Fetch, 1)];
+        assert_eq!(counters.pending.lock().counts, expected);
+        assert_eq!(counters.get(key).map(|counts| counts.get(Event::Read)), Some(1));
+
+        counters.end();
+        counters.add_scans(key, 1, 1);
+        let mut entries = CounterReport::new();
+        empty_buffers(&mut entries);
+        let subjects = [table, key, Subject::Database(DatabaseId::DEFAULT)];
+        assert_eq!(subjects.map(|subject| entries[&subject].counts.get(Event::Read)), [10, 2, 12]);
     }
 }

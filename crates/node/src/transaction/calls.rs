@@ -44,7 +44,7 @@ pub(super) async fn ship(
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {
         used = &effects.locked;
-        effects.counts.iter().for_each(|(subject, counts)| txn.counters.add(*subject, counts));
+        txn.counters.add_all(effects.counts.iter().copied());
         effects.accesses.iter().for_each(|(fragment, writes)| txn.usage().record_access(*fragment, site, *writes));
         txn.capture().record_shipped(site, &effects.logged).await?;
     }

@@ -29,7 +29,7 @@ pub(super) async fn run(
         branch.run_shipped(&replicas, query).await
     };
     let result = txn.branches().detect_site_failure(site, result)?;
-    result.counts.iter().for_each(|(subject, counts)| txn.counters.add(*subject, counts));
+    txn.counters.add_all(result.counts.iter().copied());
     // The branch takes its snapshot with the request, so the replicas are checked afterwards.
     txn.node.role.confirm_term().await?;
     result.reads.iter().try_for_each(|read| check_read(txn, site, tables, read, indexes))?;

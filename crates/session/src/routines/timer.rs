@@ -5,7 +5,7 @@
 
 use crate::statement::StatementContext;
 use atoll_model::{Routine, RoutineBody};
-use atoll_ports::counters::{Counts, Event, Subject};
+use atoll_ports::counters::{Event, Subject};
 use atoll_query::system::functions::routines as built_in;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -36,9 +36,11 @@ impl CallTimer {
         let elapsed = self.started_at.elapsed().as_micros() as u64;
         let tracked = cx.view.session.tracked_micros.swap(self.tracked_before + elapsed, Ordering::Relaxed);
         let recursive = total_time(cx, self.subject).saturating_sub(self.total_before);
-        let mut counts = Counts::of(Event::Call, 1);
-        counts.increase(Event::TotalTime, elapsed.saturating_sub(recursive));
-        counts.increase(Event::SelfTime, elapsed.saturating_sub(tracked.saturating_sub(self.tracked_before)));
+        let counts = [
+            (Event::Call, 1),
+            (Event::TotalTime, elapsed.saturating_sub(recursive)),
+            (Event::SelfTime, elapsed.saturating_sub(tracked.saturating_sub(self.tracked_before))),
+        ];
         cx.txn.counters().add(self.subject, &counts);
     }
 }

@@ -205,7 +205,8 @@ impl SessionEntry {
     fn report_times(&self, activity: &mut Activity) {
         let times = std::mem::take(&mut activity.unreported);
         if self.process_id >= 0 {
-            counters::add(Subject::Database(self.database), &times);
+            let events = [Event::SessionTime, Event::ActiveTime, Event::IdleInTransactionTime];
+            counters::add(Subject::Database(self.database), &events.map(|event| (event, times.get(event))));
         }
     }
 

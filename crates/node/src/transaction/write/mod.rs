@@ -27,7 +27,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
-use atoll_ports::counters::{Counts, Event, Subject, TransactionCounters};
+use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
 use backfill::BackfillWriter;
@@ -47,17 +47,16 @@ const MAX_CASCADE_DEPTH: usize = 200;
 /// avoiding deadlocks through ordering.
 const PARALLEL_WRITE_ROWS: usize = 1000;
 
-fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> Counts {
-    let mut counts = Counts::default();
+fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> [(Event, u64); 3] {
+    let (mut inserts, mut updates, mut deletes) = (0, 0, 0);
     for change in changes {
-        let event = match change {
-            RowChange::Insert(_) => Event::Insert,
-            RowChange::Update { .. } => Event::Update,
-            RowChange::Delete(_) => Event::Delete,
-        };
-        counts.increase(event, 1);
+        match change {
+            RowChange::Insert(_) => inserts += 1,
+            RowChange::Update { .. } => updates += 1,
+            RowChange::Delete(_) => deletes += 1,
+        }
     }
-    counts
+    [(Event::Insert, inserts), (Event::Update, updates), (Event::Delete, deletes)]
 }
 
 /// Inserts, updates and deletes rows.
@@ -219,7 +218,7 @@ impl<'w> Writer<'w> {
         let exists = self.branches.detect_site_failure(replica.site, outcome)?;
         if exists {
             self.node.sites.get(replica.site)?.write_metrics.count_update();
-            self.counters.add(Subject::Table(table.id), &Counts::of(Event::Update, 1));
+            self.counters.add(Subject::Table(table.id), &[(Event::Update, 1)]);
         } else {
             snapshots.confirm_absence(&[replica.site]).await?;
         }

@@ -6,7 +6,7 @@
 use super::batches;
 use crate::read::external;
 use atoll_model::{Error, ErrorKind};
-use atoll_ports::counters::{self, Counts, Event, Subject};
+use atoll_ports::counters::{self, Event, Subject};
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::ipc::reader::StreamReader;
@@ -92,7 +92,7 @@ impl SpillFile {
         writer.1 += bytes.len() as u64;
         self.spilled_bytes.add(bytes.len());
         crate::metrics::record_spill(bytes.len());
-        counters::add(self.database, &Counts::of(Event::TempByte, bytes.len() as u64));
+        counters::add(self.database, &[(Event::TempByte, bytes.len() as u64)]);
         Ok(offset)
     }
 
