@@ -8,7 +8,7 @@ use super::conflicts::Conflicts;
 use super::context::RunContext;
 use super::identities::Identities;
 use super::lock_filter::LockFilter;
-use super::lookup::KeyLookup;
+use super::lookup::{KeyLookup, LookupTables};
 use super::nested::{Frame, LockedRows};
 use super::nesting::WaitingStatement;
 use super::plan::{RowPlan, WriteTiming};
@@ -55,6 +55,7 @@ pub(super) struct TransactionBackend<'a> {
     inlined: Option<InlinedCalls>,
     system_tables: SystemTables,
     fragments_read: usize,
+    lookups: LookupTables,
     is_abandoned: bool,
     /// Present for a large query.
     parts: Option<Parts>,
@@ -89,6 +90,7 @@ impl<'a> TransactionBackend<'a> {
             inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
             system_tables: SystemTables::default(),
             fragments_read: 0,
+            lookups: LookupTables::default(),
             is_abandoned: false,
             parts: None,
             shipped: None,
@@ -304,7 +306,7 @@ impl Backend for TransactionBackend<'_> {
             let rows = originals.restore(scan, &cx.txn, table, &request);
             return Ok(self.registered(block_range::checked(rows, plan, cx, table, &request.restrictions), false));
         }
-        if let Some(lookup) = KeyLookup::start(cx, table, &request) {
+        if let Some(lookup) = KeyLookup::start(cx, table, &request, &mut self.lookups) {
             self.fragments_read += 1;
             return Ok(self.registered(Box::new(lookup), false));
         }

@@ -8,12 +8,48 @@ use crate::{datums, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Result, Value};
 use atoll_ports::cluster::FragmentRef;
+use atoll_ports::counters::Subject;
 use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const MAX_COUNTED_TABLES: usize = 16;
+
+/// The tables in which a statement looks up keys. They count its lookups, so a join takes no lock for each row.
+#[derive(Default)]
+pub(super) struct LookupTables(Vec<Arc<CountedTable>>);
+
+impl LookupTables {
+    fn get(&mut self, cx: &dyn ScanContext, stored: &Arc<StoredTable>) -> Arc<CountedTable> {
+        if let Some(table) = self.0.iter().find(|table| Arc::ptr_eq(&table.stored, stored)) {
+            return table.clone();
+        }
+        let (hits, misses) = (AtomicU64::new(0), AtomicU64::new(0));
+        let table = Arc::new(CountedTable { stored: stored.clone(), owner: cx.source(), hits, misses });
+        self.0.truncate(MAX_COUNTED_TABLES - 1);
+        self.0.push(table.clone());
+        table
+    }
+}
+
+/// Adds its counts to those of `owner` when it is dropped.
+struct CountedTable {
+    stored: Arc<StoredTable>,
+    owner: RowSource,
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+impl Drop for CountedTable {
+    fn drop(&mut self) {
+        let (hits, misses) = (*self.hits.get_mut(), *self.misses.get_mut());
+        self.owner.counters().add_scans(Subject::Index(self.stored.table.id, None), hits + misses, hits);
+    }
+}
 
 pub(super) struct KeyLookup {
     source: RowSource,
-    table: Arc<StoredTable>,
+    table: Arc<CountedTable>,
     fragment: FragmentRef,
     /// `None` once the row has been read.
     key: Option<Vec<Value>>,
@@ -22,7 +58,12 @@ pub(super) struct KeyLookup {
 
 impl KeyLookup {
     /// Starts a lookup, if the request determines a key and its fragment.
-    pub(super) fn start(cx: &dyn ScanContext, table: &Arc<StoredTable>, request: &ScanRequest<'_>) -> Option<Self> {
+    pub(super) fn start(
+        cx: &dyn ScanContext,
+        table: &Arc<StoredTable>,
+        request: &ScanRequest<'_>,
+        tables: &mut LookupTables,
+    ) -> Option<Self> {
         // A lock reports a concurrent change only for a row that was scanned.
         if request.identifies_rows || !table.is_placed_by_key() {
             return None;
@@ -40,7 +81,7 @@ impl KeyLookup {
         let fragment = table.fragment(table.fragments_of(&key).next()?);
         cx.announce(&fragment);
         let columns = request.columns.to_vec();
-        Some(KeyLookup { source: cx.source(), table: table.clone(), fragment, key: Some(key), columns })
+        Some(KeyLookup { source: cx.source(), table: tables.get(cx, table), fragment, key: Some(key), columns })
     }
 }
 
@@ -56,7 +97,11 @@ impl TableRows for KeyLookup {
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let Some(key) = self.key.take() else { return Ok(Vec::new()) };
-        let Some(row) = self.source.get(&self.fragment, &key).await? else { return Ok(Vec::new()) };
-        Ok(vec![StoredRow { id: None, values: self.table.project(row, self.columns.iter().copied())? }])
+        let Some(row) = self.source.get(&self.fragment, &key).await? else {
+            self.table.misses.fetch_add(1, Ordering::Relaxed);
+            return Ok(Vec::new());
+        };
+        self.table.hits.fetch_add(1, Ordering::Relaxed);
+        Ok(vec![StoredRow { id: None, values: self.table.stored.project(row, self.columns.iter().copied())? }])
     }
 }

@@ -5,7 +5,7 @@
 use super::Observer;
 use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
-use atoll_ports::counters::{Subject, TransactionCounters};
+use atoll_ports::counters::TransactionCounters;
 use atoll_ports::shipping::{ReadAccess, ShippedRead};
 use atoll_ports::site::{Branch, FragmentStatistics, Replica, RowStream, ScanRequest, Site};
 use futures::{StreamExt, TryStreamExt};
@@ -43,22 +43,20 @@ impl RowSource {
     }
 
     pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
-        let row = match self {
-            RowSource::Transaction(txn) => txn.get(fragment, key).await?,
+        match self {
+            RowSource::Transaction(txn) => txn.get(fragment, key).await,
             RowSource::Observed(txn, observer) => {
                 let row = txn.get(fragment, key).await?;
                 // The size of the whole row would reveal the lengths of values that the role may not read.
                 let found = row.as_ref().map(|_| key.to_vec());
                 observer.record_rows(txn.site_for_read(fragment), fragment, found.as_slice());
-                row
+                Ok(row)
             }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Key(key.to_vec()));
-                reader.branch.get(&reader.replica(fragment), key).await?
+                reader.branch.get(&reader.replica(fragment), key).await
             }
-        };
-        self.counters().add_scans(Subject::Index(fragment.table.id, None), 1, row.is_some().into());
-        Ok(row)
+        }
     }
 
     pub(super) fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {

@@ -469,6 +469,7 @@ impl Reader {
             match std::mem::replace(&mut part.state, PartState::Finished) {
                 PartState::Unopened(KeyRange { lower: Bound::Included(key), .. }) if self.gets_rows => {
                     let row = self.source.get(&fragment, &key).await?;
+                    self.source.counters().add_scans(self.subject(), 1, row.is_some().into());
                     part.rows.extend(row.map(|row| self.positions.iter().map(|at| row[*at].clone()).collect()));
                 }
                 PartState::Unopened(range) => match self.mixed {

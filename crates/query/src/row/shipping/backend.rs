@@ -5,7 +5,7 @@
 use super::plan::{HostedPlan, Target};
 use crate::row::backend::lock_options;
 use crate::row::changes::compare_keys;
-use crate::row::lookup::KeyLookup;
+use crate::row::lookup::{KeyLookup, LookupTables};
 use crate::row::row_source::BranchReader;
 use crate::row::scan::{self, TableScan};
 use crate::row_id;
@@ -26,6 +26,7 @@ pub(super) struct BranchBackend<'a> {
     /// The locked rows that the session's node will cache.
     locks: Vec<ShippedLock>,
     locked_bytes: usize,
+    lookups: LookupTables,
     pub(super) has_stale_snapshot: bool,
     pub(super) has_failed_lock: bool,
 }
@@ -37,12 +38,15 @@ impl<'a> BranchBackend<'a> {
             reader: Arc::new(reader),
             locks: Vec::new(),
             locked_bytes: 0,
+            lookups: LookupTables::default(),
             has_stale_snapshot: false,
             has_failed_lock: false,
         }
     }
 
     pub(super) fn into_result(self, outcome: ShippedOutcome) -> ShippedResult {
+        // This adds the lookups to the counters.
+        drop(self.lookups);
         let reads = std::mem::take(&mut *self.reader.reads.lock());
         ShippedResult { outcome, reads, locks: self.locks, counts: self.reader.counters.take() }
     }
@@ -105,7 +109,7 @@ impl Backend for BranchBackend<'_> {
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
         // A range of `ctid` needs a check by the session, but the function that computes `ctid` has no encoding.
         let table = &self.plan.tables[request.table.oid as usize];
-        if let Some(lookup) = KeyLookup::start(&self.reader, table, &request) {
+        if let Some(lookup) = KeyLookup::start(&self.reader, table, &request, &mut self.lookups) {
             return Ok(Box::new(lookup));
         }
         Ok(Box::new(TableScan::start(&self.reader, table, &request, false)))

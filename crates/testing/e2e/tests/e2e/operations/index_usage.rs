@@ -75,6 +75,12 @@ fn check_rows_read(servers: [&dyn Server; 3]) {
     let indexes = "SELECT idx_scan, idx_tup_read FROM pg_stat_user_indexes WHERE relname = 'scanned' ORDER BY 1";
     assert_eq!(rows(admin, indexes), ["0,0", "3,3"]);
 
+    // Each join finds its first key, but not its second.
+    for server in servers {
+        run(&mut connect(server), "SELECT y.a FROM scanned x LEFT JOIN scanned y ON y.id = x.a + 1 WHERE x.id = 100");
+    }
+    assert_eq!(rows(admin, indexes), ["0,0", "9,6"]);
+
     // A batch scan also counts the rows that its filter rejects.
     run(admin, "SET atoll.small_plans = off");
     run(admin, "SELECT sum(b) FROM scanned WHERE a < 5");
