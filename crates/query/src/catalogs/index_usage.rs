@@ -6,7 +6,7 @@ use super::table::{Context, Declaration, async_table, b, o, optional_text, t, ti
 use crate::rows::number;
 use crate::system::counters::{index_subject, total};
 use crate::system::members::TableEntry;
-use atoll_model::{Index, Row, Table, Value};
+use atoll_model::{Row, Value};
 use atoll_ports::counters::{CounterReport, Event, Subject};
 use atoll_ports::monitor::NodeReports;
 use futures::FutureExt as _;
@@ -27,37 +27,11 @@ pub(super) fn index_statistics() -> Declaration {
     async_table("pg_stat_user_indexes", columns, |cx| statistics_rows(cx).boxed())
 }
 
-/// The sum of the nodes' counts for an index.
-#[derive(Default)]
-struct Total {
-    /// Only a lower bound if there is a problem.
-    scans: u64,
-    /// The latest time at which a node began to count.
-    since: Option<i64>,
-    problem: Option<String>,
-}
-
-impl Total {
-    fn of(reports: &NodeReports<CounterReport>, table: &Table, index: &Index) -> Total {
-        let mut total = Total::default();
-        for (node, report) in reports {
-            match report.as_ref().map(|usage| usage.get(&Subject::Index(table.id, Some(index.id)))) {
-                Ok(Some(entry)) => {
-                    total.scans += entry.counts.get(Event::Scan);
-                    total.since = total.since.max(entry.since);
-                }
-                Ok(None) => total.problem = Some("not counted: external, temporary or unfinished".to_owned()),
-                Err(reason) => {
-                    let node = node.map(|node| format!("node {}: ", node.0)).unwrap_or_default();
-                    total.problem = Some(node + reason.name());
-                }
-            }
-        }
-        total
-    }
-
-    fn exact_scans(&self) -> Value {
-        if self.problem.is_none() { number(self.scans) } else { Value::Null }
+/// Returns the reason why an index has no total.
+fn problem(reports: &NodeReports<CounterReport>) -> String {
+    match reports.iter().find_map(|(node, report)| Some((node, report.as_ref().err()?))) {
+        Some((node, reason)) => node.map(|node| format!("node {}: ", node.0)).unwrap_or_default() + reason.name(),
+        None => "not counted: external, temporary or unfinished".to_owned(),
     }
 }
 
@@ -66,15 +40,18 @@ async fn usage_rows(cx: Context<'_>) -> Vec<Row> {
     let (reports, mut rows) = (monitor.counters().await, Vec::new());
     for table in cx.catalog.tables().values() {
         for index in table.declared_indexes() {
-            let total = Total::of(&reports, table, index);
-            let is_needed = total.scans > 0 || index.constraint || index.declared().unique;
+            let subject = Subject::Index(table.id, Some(index.id));
+            let sum = total(&reports, subject);
+            let mut entries = reports.values().flatten().filter_map(|report| report.get(&subject));
+            let is_scanned = entries.any(|entry| entry.counts.get(Event::Scan) > 0);
+            let is_needed = is_scanned || index.constraint || index.declared().unique;
             rows.push(vec![
                 t(cx.catalog.display_name(&table.name)),
                 t(&index.name),
-                total.exact_scans(),
-                time(total.since.filter(|_| total.problem.is_none())),
-                if is_needed || total.problem.is_none() { b(!is_needed) } else { Value::Null },
-                optional_text(total.problem),
+                sum.map_or(Value::Null, |sum| number(sum.counts.get(Event::Scan))),
+                time(sum.and_then(|sum| sum.since)),
+                if is_needed || sum.is_some() { b(!is_needed) } else { Value::Null },
+                optional_text(sum.is_none().then(|| problem(&reports))),
             ]);
         }
     }
