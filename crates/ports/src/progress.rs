@@ -22,31 +22,31 @@ pub enum Command {
     Index(IndexCommand),
 }
 
-/// A command that builds an index, with its number in `pg_stat_get_progress_info`.
+/// A command that builds an index.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum IndexCommand {
     /// CREATE INDEX.
-    Create = 1,
+    Create,
     /// CREATE INDEX CONCURRENTLY.
-    CreateConcurrently = 2,
+    CreateConcurrently,
     /// REINDEX.
-    Reindex = 3,
+    Reindex,
     /// REINDEX CONCURRENTLY.
-    ReindexConcurrently = 4,
+    ReindexConcurrently,
 }
 
-/// A phase of an index build, with its number in `pg_stat_get_progress_info`.
+/// A phase of an index build.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub enum IndexPhase {
     /// Waits for the writers that do not maintain the index.
-    WaitingToBuild = 1,
+    WaitingToBuild,
     /// Writes the entries.
     #[default]
-    Building = 2,
+    Building,
     /// Waits for writers in order to mark the index as valid.
-    WaitingToValidate = 3,
+    WaitingToValidate,
     /// Looks for rows that have no entries.
-    Validating = 6,
+    Validating,
 }
 
 /// How far a command has come. A value that is unknown or does not apply is zero.

@@ -243,6 +243,29 @@ SELECT datid, pid, usesysid, application_name, state, query, wait_event_type, wa
        (backend_xid::text::int8 & 4294967295)::text::xid, backend_xmin::text::xid, backend_type,
        ssl, version, cipher, bits, client_dn, client_serial, issuer_dn, false, NULL, false, leader_pid, query_id
 FROM pg_stat_activity LEFT JOIN pg_stat_ssl USING (pid) WHERE $1 IS NULL OR pid = $1
+--: pg_stat_get_progress_info
+DECLARE
+    n int8; -- NULL, for the parameters that Atoll does not report.
+BEGIN
+    CASE upper($1)
+    WHEN 'ANALYZE' THEN
+        RETURN QUERY SELECT p.pid, p.datid, p.relid, CASE WHEN phase IS NOT NULL THEN 1::int8 END,
+            n, n, n, n, n, n, n, n, n, n, n, n, n, n, n, n, n, n, n FROM pg_stat_progress_analyze p;
+    WHEN 'COPY' THEN
+        RETURN QUERY SELECT p.pid, p.datid, p.relid, bytes_processed, bytes_total, tuples_processed, tuples_excluded,
+            array_position('{COPY FROM,COPY TO}', command)::int8, array_position('{FILE,PROGRAM,PIPE}', p.type)::int8,
+            n, n, n, n, n, n, n, n, n, n, n, n, n, n FROM pg_stat_progress_copy p;
+    WHEN 'CREATE INDEX' THEN
+        RETURN QUERY SELECT p.pid, p.datid, p.relid,
+            array_position('{CREATE INDEX,CREATE INDEX CONCURRENTLY,REINDEX,REINDEX CONCURRENTLY}', command)::int8,
+            n, n, n, n, n, index_relid::int8, n, n,
+            CASE phase WHEN 'waiting for writers before build' THEN 1::int8 WHEN 'building index' THEN 2
+                WHEN 'waiting for writers before validation' THEN 3 WHEN 'index validation: scanning table' THEN 6 END,
+            n, tuples_total, tuples_done, n, n, n, n, n, n, n FROM pg_stat_progress_create_index p;
+    WHEN 'BASEBACKUP', 'CLUSTER', 'VACUUM' THEN RETURN;
+    ELSE RAISE 'invalid command name: "%"', $1 USING ERRCODE = '22023';
+    END CASE;
+END
 --: pg_stat_get_backend_idset
 SELECT pid FROM pg_stat_activity
 --: pg_stat_get_backend_pid

@@ -13,7 +13,6 @@ mod objects;
 mod partition_constraint;
 mod partitions;
 mod privileges;
-mod progress;
 mod reference;
 pub mod routines;
 mod server;

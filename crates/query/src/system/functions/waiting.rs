@@ -3,7 +3,7 @@
 //! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
 
 use super::context::{Call, CallContext};
-use super::{backends, objects, progress, statistics};
+use super::{backends, objects, statistics};
 use crate::access::AdvisoryCall;
 use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::advisory::AdvisoryKey;
@@ -20,7 +20,6 @@ pub(super) enum Operation {
     LastAllocated,
     Sleep,
     Advisory,
-    Progress,
     Signal(Signal),
     BlockingPids,
     GetCounter(statistics::Getter),
@@ -39,7 +38,6 @@ impl Operation {
             "setval" => Operation::SetValue,
             "pg_sequence_last_value" => Operation::LastAllocated,
             "pg_sleep" | "pg_sleep_for" | "pg_sleep_until" => Operation::Sleep,
-            "pg_stat_get_progress_info" => Operation::Progress,
             "pg_cancel_backend" => Operation::Signal(Signal::Cancel),
             "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
             "pg_blocking_pids" => Operation::BlockingPids,
@@ -70,7 +68,6 @@ impl Operation {
             }
             Operation::Sleep => sleep(call).await,
             Operation::Advisory => advisory(cx, call).await,
-            Operation::Progress => Box::pin(progress::info(cx, call)).await,
             Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
             Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
             Operation::ExportSnapshot => cx.session.export_snapshot().await.map(Datum::from),
