@@ -33,6 +33,10 @@ use std::sync::Arc;
 /// Computes the result of a function from its arguments, without the cost of a call.
 pub type InlineFunction = Box<dyn Fn(&[Datum]) -> Result<Datum> + Send + Sync>;
 
+/// Identifies a state of the session's cursors and large-object descriptors. The session can return to that state until
+/// the mark is dropped or the transaction ends.
+pub type CursorMark = Arc<()>;
+
 /// The default of the setting `search_path`.
 pub const DEFAULT_SEARCH_PATH: &str = "\"$user\", public";
 
@@ -151,6 +155,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn prepared_statements(&self) -> Vec<Row>;
     /// Returns the rows of `pg_cursors`.
     fn cursors(&self) -> Vec<Row>;
+    /// Marks the state of the cursors before a statement that may start again.
+    fn mark_cursors(&self) -> CursorMark;
+    /// Undoes what routines have opened, moved and closed since a mark.
+    ///
+    /// # Errors
+    /// 0A000 if they have advanced the query of a declared cursor.
+    fn rewind_cursors(&self, mark: &CursorMark) -> Result<()>;
     /// Implements WHERE CURRENT OF: returns the `ctid` that the cursor's row of a table has now, or NULL if that row is
     /// deleted.
     ///

@@ -95,6 +95,7 @@ async fn repeat(
     let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
     let mut batch_error = None;
     let (mut restarts, mut matched_rows) = (Restarts::default(), None);
+    let mark = cx.mark_cursors(plan);
     loop {
         let (mut backend, writes) = (TransactionBackend::new(plan, cx, false), cx.nesting.writes());
         backend.matched_rows = matched_rows.take();
@@ -115,6 +116,7 @@ async fn repeat(
             Err(error) if cx.nesting.writes() != writes => Err(error),
             Err(error) if batch::may_be_own_limit(plan, &error) => {
                 (batch_error, matched_rows) = (Some(error), backend.matched_rows.take());
+                cx.rewind_cursors(mark.as_ref())?;
                 continue;
             }
             Err(error) => Err(error),
@@ -131,6 +133,7 @@ async fn repeat(
             cx.nesting.trackers.rollback_to(&*cx.txn, savepoint);
         }
         matched_rows = backend.matched_rows.take();
+        cx.rewind_cursors(mark.as_ref())?;
         restarts.count().await?;
         cx.txn.begin_statement().await?;
     }

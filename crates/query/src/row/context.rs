@@ -4,11 +4,11 @@ use super::nesting::Nesting;
 use super::observer::Observer;
 use super::plan::RowPlan;
 use super::row_source::{RowSource, ScanContext};
-use crate::access::{SessionAccess, TransitionTable};
+use crate::access::{CursorMark, SessionAccess, TransitionTable};
 use crate::broker::ExternalServices;
 use crate::read::{DistributionMode, Engine, Interrupt, PartialAggregateCache};
 use crate::system::functions::CallContext;
-use atoll_model::{IndexId, Row, Table};
+use atoll_model::{IndexId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::types::Settings;
@@ -65,6 +65,16 @@ impl RunContext {
     pub(super) fn call_context<'a>(&'a self, plan: &'a RowPlan, settings: &'a Settings) -> CallContext<'a> {
         let RowPlan { catalog, identity, definitions, .. } = plan;
         CallContext { catalog, identity, settings, session: &*self.session, relations: &**definitions }
+    }
+
+    /// Marks the session's cursors, if a statement can use them.
+    pub(super) fn mark_cursors(&self, plan: &RowPlan) -> Option<CursorMark> {
+        plan.may_call_routines().then(|| self.session.mark_cursors())
+    }
+
+    /// Call this before a statement starts again, or its routines would skip the rows that they have already fetched.
+    pub(super) fn rewind_cursors(&self, mark: Option<&CursorMark>) -> Result<()> {
+        mark.map_or(Ok(()), |mark| self.session.rewind_cursors(mark))
     }
 
     /// Returns the observer, if it watches this plan.

@@ -303,6 +303,11 @@ impl RowPlan {
         self.writes() || self.locks_rows || self.summary.calls_volatile_routines
     }
 
+    /// Returns true if a routine may run within the statement, also as a trigger.
+    pub fn may_call_routines(&self) -> bool {
+        self.summary.needs_frame()
+    }
+
     /// Returns false if an index or the layout of a scanned table is newer than the transaction's snapshot. Only the
     /// scans of the row executor on this node can avoid them.
     pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {

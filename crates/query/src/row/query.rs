@@ -73,6 +73,7 @@ pub(super) async fn run_small(
     let environment = StatementEnvironment::new(plan, cx).with_budget(budget.checks);
     let mut backend = TransactionBackend::new(plan, cx, false);
     backend.remaining_scans = Some(budget.scans);
+    let mark = cx.mark_cursors(plan);
     let result = collect(plan, parameters, &mut backend, &environment, Usage::up_to(SMALL_RESULT_BYTES)).await;
     let is_over_budget = environment.is_over_budget() || backend.remaining_scans.is_none();
     let is_large = result.as_ref().is_err_and(|error| is_over_budget || error.kind() == ErrorKind::OutOfMemory);
@@ -80,6 +81,7 @@ pub(super) async fn run_small(
     if is_large {
         backend.abandon();
         plan.history.record_large();
+        cx.rewind_cursors(mark.as_ref())?;
         return Ok(None);
     }
     result.map(Some)
@@ -138,6 +140,7 @@ async fn with_parts<'a, T>(
     parameters: &[Datum],
     run: impl Fn(Parts) -> BoxFuture<'a, Result<T>>,
 ) -> Result<T> {
+    let mark = cx.mark_cursors(plan);
     let (result, has_parts) = match Parts::prepare(plan, cx, parameters).await {
         Ok(parts) if plan.has_effects => return run(parts).await,
         Ok(parts) if parts.is_empty() => (run(parts).await, false),
@@ -146,6 +149,7 @@ async fn with_parts<'a, T>(
     };
     match result {
         Err(error) if has_parts && batch::may_be_own_limit(plan, &error) => {
+            cx.rewind_cursors(mark.as_ref())?;
             run(Parts::default()).await.map_err(|second| batch::better_error(error, second))
         }
         result => result,

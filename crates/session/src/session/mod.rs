@@ -280,8 +280,9 @@ impl Session for SqlSession {
         let timeout = block.settings().statement_timeout();
         block.activity.set_active(&prepared.sql, block.settings(), block.current.start_time());
         block.replay = None;
-        let is_first = block.current.txn().is_none();
-        let can_replay = block.is_clustered && is_first && portal.bound.dml_plan().is_some();
+        // A rollback does not undo a routine's FETCH from a cursor WITH HOLD.
+        let is_alone = block.current.txn().is_none() && cursors.is_empty();
+        let can_replay = block.is_clustered && is_alone && portal.bound.dml_plan().is_some();
         block.start_timer();
         // Discard the waits of statements that were not counted.
         state.lock_waits.take();
@@ -304,12 +305,13 @@ impl Session for SqlSession {
         })?;
         if let Execution::Done { rows, .. } = execution
             && can_replay
+            && self.cursors.is_empty()
             && self.block.can_repeat_statement()
         {
             self.block.replay = Some(Replay { prepared: prepared.clone(), params, rows });
         }
         if let Execution::CopyIn(copy) = &mut execution {
-            copy.spread_after = copy.spread_after.filter(|_| is_first && self.block.can_repeat_statement());
+            copy.spread_after = copy.spread_after.filter(|_| is_alone && self.block.can_repeat_statement());
             self.restartable_copy = copy.spread_after.map(|(table, _)| (prepared.clone(), table, copy.columns.clone()));
         }
         Ok(execution)

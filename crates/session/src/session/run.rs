@@ -105,6 +105,8 @@ impl Runner<'_> {
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
         let mut may_ship = self.cursors.is_empty();
+        let may_use_cursors = !may_ship || plan.is_none_or(|plan| plan.may_call_routines());
+        let mark = may_use_cursors.then(|| self.cursors.lock().mark());
         let may_wait = plan.is_some_and(|plan| plan.writes_or_locks() || plan.has_effects);
         let state = self.block.state.clone();
         loop {
@@ -136,6 +138,9 @@ impl Runner<'_> {
                 }
                 Err(error) => Box::pin(retries.recover(self.block, &*txn, error)).await?,
                 result => return result,
+            }
+            if let Some(mark) = &mark {
+                self.cursors.lock().rewind(mark)?;
             }
         }
     }

@@ -19,8 +19,8 @@ use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
-    AdvisoryCall, InlineFunction, RandomGenerator, SessionAccess, SettingDescription, StatementTotals, Totals,
-    TriggerCall,
+    AdvisoryCall, CursorMark, InlineFunction, RandomGenerator, SessionAccess, SettingDescription, StatementTotals,
+    Totals, TriggerCall,
 };
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -143,6 +143,14 @@ impl SessionAccess for SessionView {
 
     fn cursors(&self) -> Vec<Row> {
         self.cursors.clone()
+    }
+
+    fn mark_cursors(&self) -> CursorMark {
+        self.session.cursors.lock().mark()
+    }
+
+    fn rewind_cursors(&self, mark: &CursorMark) -> Result<()> {
+        self.session.cursors.lock().rewind(mark)
     }
 
     fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum> {

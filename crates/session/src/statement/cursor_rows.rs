@@ -33,6 +33,14 @@ pub(crate) struct CursorRows {
     has_failed: bool,
 }
 
+/// A position to which a cursor can return.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Position {
+    pub(super) row: usize,
+    /// The number of the query's rows that the cursor has read.
+    pub(super) reached: usize,
+}
+
 /// The rows that a movement has covered.
 #[derive(Default)]
 struct Covered {
@@ -79,6 +87,21 @@ impl CursorRows {
     /// Returns the number of rows that the query has produced after the current one, if the cursor is on a row.
     pub(super) fn rows_ahead(&self) -> Option<usize> {
         self.produced.checked_sub(self.position).filter(|_| self.position > 0)
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { row: self.position, reached: self.produced }
+    }
+
+    /// Returns to a position, unless the query has advanced since. It may then have had effects that are rolled back,
+    /// and the window may have lost rows.
+    pub(super) fn rewind(&mut self, position: Position) -> Result<()> {
+        if position.reached != self.produced {
+            return Err(Error::unsupported("cannot restart a statement that has advanced the query of a cursor")
+                .hint("Fetch from the cursor in a separate statement."));
+        }
+        self.position = position.row;
+        Ok(())
     }
 
     /// Reads all remaining rows into memory.

@@ -1,13 +1,17 @@
 //! The open cursors of a session. The client and its routines can use each of them, whichever has opened it.
 //!
-//! Invariant: the set is not locked while a cursor's query runs, because that may call a routine that uses cursors.
+//! Invariants:
+//! - The set is not locked while a cursor's query runs, because that may call a routine that uses cursors.
+//! - A query is dropped while the set is locked, so no destructor within a statement may lock the set.
 
 use super::current_row::CurrentRow;
-use super::cursor_rows::CursorRows;
+use super::cursor_rows::{CursorRows, Position};
 use super::descriptors::Descriptors;
 use super::routine_rows::RoutineRows;
+use super::undo_log::UndoLog;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::BatchStream;
+use atoll_query::access::CursorMark;
 use atoll_query::row::{LockingCursor, RowPlan};
 use atoll_sql::syntax::tree::FetchDirection;
 use atoll_sql::types::{Datum, RowType};
@@ -91,6 +95,25 @@ impl Cursor {
         }
     }
 
+    fn position(&self) -> Position {
+        match self {
+            Cursor::Declared(declared) => declared.rows.position(),
+            Cursor::Routine(rows) => rows.position(),
+        }
+    }
+
+    fn rewind(&mut self, position: Position) -> Result<()> {
+        match self {
+            Cursor::Declared(declared) if declared.rows.position() == position => {}
+            Cursor::Declared(declared) => {
+                declared.rows.rewind(position)?;
+                declared.track_position();
+            }
+            Cursor::Routine(rows) => rows.rewind(position),
+        }
+        Ok(())
+    }
+
     /// Returns the row for WHERE CURRENT OF, if the cursor is positioned on one.
     pub(crate) fn current_row(&self) -> Result<Option<CurrentRow>> {
         match self {
@@ -106,6 +129,7 @@ impl Cursor {
 }
 
 /// What `pg_cursors` shows of a DECLARE statement.
+#[derive(Clone)]
 pub(crate) struct Declaration {
     pub(crate) sql: Arc<str>,
     /// Microseconds since the Unix epoch.
@@ -116,6 +140,7 @@ pub(crate) struct Declaration {
     pub(crate) hold: bool,
 }
 
+#[derive(Clone)]
 struct Entry {
     cursor: Arc<Mutex<Cursor>>,
     declaration: Option<Declaration>,
@@ -128,6 +153,11 @@ struct Entry {
 }
 
 impl Entry {
+    fn lend(&self, name: &str) -> Result<OwnedMutexGuard<Cursor>> {
+        let running = |_| Error::new(ErrorKind::NotInPrerequisiteState, format!("portal \"{name}\" cannot be run"));
+        self.cursor.clone().try_lock_owned().map_err(running)
+    }
+
     fn has_hold(&self) -> bool {
         self.declaration.as_ref().is_some_and(|declaration| declaration.hold)
     }
@@ -138,6 +168,7 @@ impl Entry {
 pub(crate) struct OpenCursors {
     open: HashMap<String, Entry>,
     unnamed: u64,
+    undo: UndoLog<String, (Entry, Position)>,
     /// The open large objects, which follow savepoints in the same way.
     pub(crate) descriptors: Descriptors,
 }
@@ -162,16 +193,42 @@ impl OpenCursors {
             let message = format!("session cannot hold more than {MAX_CURSORS} cursors or 1 GiB of their rows");
             return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Close the cursors that are not needed."));
         }
+        self.undo.compact(|other| self.open.contains_key(other));
+        self.undo.record(&name, || None);
         let cursor = Arc::new(Mutex::new(cursor));
         self.open.insert(name.clone(), Entry { cursor, declaration, bytes, savepoint_depth, is_committed: false });
         Ok(name)
     }
 
     /// Lends a cursor. Fails if the caller is a routine within that cursor's query.
-    pub(super) fn get(&self, name: &str) -> Result<OwnedMutexGuard<Cursor>> {
+    pub(super) fn get(&mut self, name: &str) -> Result<OwnedMutexGuard<Cursor>> {
         let missing = || Error::new(ErrorKind::InvalidCursorName, format!("cursor \"{name}\" does not exist"));
-        let running = |_| Error::new(ErrorKind::NotInPrerequisiteState, format!("portal \"{name}\" cannot be run"));
-        self.open.get(name).ok_or_else(missing)?.cursor.clone().try_lock_owned().map_err(running)
+        let (key, entry) = self.open.get_key_value(name).ok_or_else(missing)?;
+        let cursor = entry.lend(name)?;
+        self.undo.record(key, || Some((entry.clone(), cursor.position())));
+        Ok(cursor)
+    }
+
+    /// Marks the current state, for a statement that may start again.
+    pub(crate) fn mark(&mut self) -> CursorMark {
+        let mark = CursorMark::default();
+        self.undo.begin(&mark);
+        self.descriptors.undo.begin(&mark);
+        mark
+    }
+
+    /// Undoes what routines have opened, moved and closed since a mark.
+    pub(crate) fn rewind(&mut self, mark: &CursorMark) -> Result<()> {
+        self.descriptors.rewind(mark);
+        for (name, state) in self.undo.take(mark) {
+            if let Some((entry, position)) = state {
+                entry.lend(&name)?.rewind(position)?;
+                self.open.insert(name, entry);
+            } else {
+                self.open.remove(&name);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn declarations(&self) -> impl Iterator<Item = (&String, &Declaration)> {
@@ -195,10 +252,12 @@ impl OpenCursors {
 
     pub(crate) fn close_all(&mut self) {
         self.open.clear();
+        self.undo = UndoLog::default();
     }
 
     /// Closes the declared cursors that cannot survive a commit, so that it does not compute their remaining rows.
     pub(crate) fn close_without_hold(&mut self) {
+        self.undo = UndoLog::default();
         self.open.retain(|_, entry| entry.declaration.is_none() || entry.has_hold());
     }
 
@@ -217,6 +276,7 @@ impl OpenCursors {
     /// Closes cursors at the end of a transaction. Those declared WITH HOLD survive a commit.
     pub(crate) fn end_transaction(&mut self, committed: bool) {
         self.descriptors = Descriptors::default();
+        self.undo = UndoLog::default();
         self.open.retain(|_, entry| {
             entry.is_committed |= committed && entry.has_hold();
             entry.is_committed

@@ -2,7 +2,9 @@
 //!
 //! Invariant: a descriptor ends with its transaction, or with a rollback to a savepoint that precedes it.
 
+use super::undo_log::UndoLog;
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_query::access::CursorMark;
 use std::collections::BTreeMap;
 
 const MAX_DESCRIPTORS: usize = 1 << 20;
@@ -18,7 +20,10 @@ pub(crate) struct Descriptor {
 }
 
 #[derive(Default)]
-pub(crate) struct Descriptors(BTreeMap<i32, Descriptor>);
+pub(crate) struct Descriptors {
+    open: BTreeMap<i32, Descriptor>,
+    pub(super) undo: UndoLog<i32, Descriptor>,
+}
 
 fn invalid_descriptor(number: i32) -> Error {
     Error::new(ErrorKind::UndefinedObject, format!("invalid large-object descriptor: {number}"))
@@ -27,31 +32,46 @@ fn invalid_descriptor(number: i32) -> Error {
 impl Descriptors {
     /// Adds a descriptor under the lowest free number. The scripts of `pg_dump` rely on that number.
     pub(crate) fn open(&mut self, descriptor: Descriptor) -> Result<i32> {
-        if self.0.len() >= MAX_DESCRIPTORS {
+        if self.open.len() >= MAX_DESCRIPTORS {
             let message = format!("cannot have more than {MAX_DESCRIPTORS} open large objects");
             return Err(Error::new(ErrorKind::ProgramLimit, message));
         }
-        let mut number = self.0.len() as i32;
-        if self.0.range(number..).next().is_some() {
-            number = (0..number).find(|lower| !self.0.contains_key(lower)).unwrap_or(number);
+        let mut number = self.open.len() as i32;
+        if self.open.range(number..).next().is_some() {
+            number = (0..number).find(|lower| !self.open.contains_key(lower)).unwrap_or(number);
         }
-        self.0.insert(number, descriptor);
+        self.undo.record(&number, || None);
+        self.open.insert(number, descriptor);
         Ok(number)
     }
 
     pub(crate) fn get(&mut self, number: i32) -> Result<&mut Descriptor> {
-        self.0.get_mut(&number).ok_or_else(|| invalid_descriptor(number))
+        let descriptor = self.open.get_mut(&number).ok_or_else(|| invalid_descriptor(number))?;
+        self.undo.record(&number, || Some(*descriptor));
+        Ok(descriptor)
     }
 
     pub(crate) fn close(&mut self, number: i32) -> Result<()> {
-        self.0.remove(&number).map(drop).ok_or_else(|| invalid_descriptor(number))
+        self.get(number)?;
+        self.open.remove(&number);
+        Ok(())
     }
 
     pub(crate) fn close_if(&mut self, closes: impl Fn(&Descriptor) -> bool) {
-        self.0.retain(|_, descriptor| !closes(descriptor));
+        for (number, descriptor) in self.open.iter().filter(|(_, descriptor)| closes(descriptor)) {
+            self.undo.record(number, || Some(*descriptor));
+        }
+        self.open.retain(|_, descriptor| !closes(descriptor));
+    }
+
+    pub(super) fn rewind(&mut self, mark: &CursorMark) {
+        for (number, state) in self.undo.take(mark) {
+            self.open.remove(&number);
+            self.open.extend(state.map(|descriptor| (number, descriptor)));
+        }
     }
 
     pub(super) fn release_savepoints(&mut self, remaining: usize) {
-        self.0.values_mut().for_each(|own| own.savepoint_depth = own.savepoint_depth.min(remaining));
+        self.open.values_mut().for_each(|own| own.savepoint_depth = own.savepoint_depth.min(remaining));
     }
 }

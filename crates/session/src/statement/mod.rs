@@ -17,6 +17,7 @@ mod pending;
 pub(crate) mod routine_rows;
 pub(crate) mod routines;
 mod state;
+mod undo_log;
 mod view;
 
 pub(crate) use cancel::{cancellable, interrupted};

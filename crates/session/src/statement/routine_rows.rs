@@ -5,6 +5,7 @@
 //! - Rows are numbered from 1. Position 0 is before the first row. A row that is skipped gets no number.
 
 use super::current_row::CurrentRow;
+use super::cursor_rows::Position;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::syntax::tree::FetchDirection;
@@ -41,6 +42,16 @@ impl RoutineRows {
 
     pub(super) fn current_row(&self) -> Option<CurrentRow> {
         Some(CurrentRow { tracker: self.tracker.clone(), index: self.index_of(self.position)? })
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { row: self.position, reached: self.ahead.start }
+    }
+
+    pub(super) fn rewind(&mut self, position: Position) {
+        let count = self.numbered.partition_point(|index| *index < position.reached);
+        self.numbered.truncate(count);
+        (self.position, self.ahead.start) = (position.row, position.reached);
     }
 
     fn index_of(&self, number: usize) -> Option<usize> {

@@ -110,12 +110,14 @@ pub fn run_nested<'a>(
             let message = "the catalog has changed while the statement waited for a table lock";
             return Err(Error::new(ErrorKind::SerializationFailure, message).before_any_effect());
         }
+        let mark = cx.mark_cursors(plan);
         let result = run(plan, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
         if plan.writes() || plan.has_effects {
             nesting.count_write();
         }
         if options.is_volatile && result.as_ref().is_err_and(Error::is_before_any_effect) {
             nesting.frames.lock().iter().for_each(|frame| frame.release_snapshot());
+            cx.rewind_cursors(mark.as_ref())?;
             nesting.begin(plan, cx, true).await?;
         }
         result
@@ -146,11 +148,13 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
     if !is_shipped && plan.may_be_large && cx.allows_batches && !plan.has_effects && scanned.all(is_current) {
         environment = environment.with_budget(ROW_EXECUTOR_CHECKS);
     }
+    let mark = cx.mark_cursors(plan);
     let result = attempts::evaluate(plan, parameters, &mut backend, &environment, max_rows).await;
     backend.abandon();
     if !environment.is_over_budget() {
         return result;
     }
+    cx.rewind_cursors(mark.as_ref())?;
     let mut rows = query::query_rows(plan, cx, parameters).boxed().await?;
     rows.truncate(max_rows.unwrap_or(usize::MAX));
     Ok(Outcome { count: rows.len() as u64, rows })

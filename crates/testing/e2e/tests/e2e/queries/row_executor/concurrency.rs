@@ -33,6 +33,7 @@ impl<'a> Deployment<'a> {
     fn run_scenarios(&self) {
         limit_locks_only_returned_rows(self);
         cursor_locks_only_fetched_rows(self);
+        blocked_update_skips_no_rows_of_a_cursor(self);
         blocked_lock_sees_the_new_version(self);
         upsert_by_unique_key_waits_for_update(self);
         workers_take_each_job_once(self);
@@ -126,6 +127,21 @@ fn limit_locks_only_returned_rows(deployment: &Deployment<'_>) {
         assert_eq!(rows(&mut other, query).len(), count, "{query}");
         run(&mut holder, "COMMIT");
     }
+}
+
+fn blocked_update_skips_no_rows_of_a_cursor(deployment: &Deployment<'_>) {
+    let mut client = deployment.create_table("rewound", 3);
+    run(
+        &mut client,
+        "CREATE OR REPLACE FUNCTION next_id(c refcursor) RETURNS int LANGUAGE plpgsql
+         AS 'DECLARE id int; BEGIN FETCH c INTO id; RETURN id; END'",
+    );
+    deployment.run_blocked(
+        "UPDATE rewound SET n = 1 WHERE id = 1",
+        "DO 'DECLARE c CURSOR FOR SELECT generate_series(1, 3); BEGIN OPEN c;
+         WITH x AS (SELECT next_id(c) AS id) UPDATE rewound SET n = n + 10 FROM x WHERE rewound.id = x.id; END'",
+    );
+    assert_eq!(rows(&mut client, "SELECT n FROM rewound ORDER BY id"), ["11", "0", "0"]);
 }
 
 fn cursor_locks_only_fetched_rows(deployment: &Deployment<'_>) {
