@@ -11,6 +11,7 @@ use super::terms;
 use crate::datums;
 use crate::partition_keys::PartitionKeys;
 use crate::schema::DEFINITION_SETTINGS;
+use atoll_model::datetime::XmlInput;
 use atoll_model::{
     Error, ErrorKind, HiddenValue, Index, KeyEncoding, KeySource, Result, Row, Table, Value, packed, text,
 };
@@ -153,6 +154,8 @@ impl<'a> Computer<'a> {
             let cx = switched.as_ref().unwrap_or(self.cx);
             let mut environment = StatementEnvironment::new(self.plan, cx);
             environment.settings = DEFINITION_SETTINGS.clone();
+            // The expressions compute new values.
+            environment.settings.xml_input = XmlInput::Content;
             let mut backend = TransactionBackend::new(self.plan, cx, false);
             let result = self.evaluate(Evaluator::of_table(self.visible.len(), &mut backend, &environment), task).await;
             backend.abandon();

@@ -4,6 +4,7 @@
 
 use crate::lower::function::SharedEnvironment;
 use crate::read::Interrupt;
+use atoll_model::datetime::XmlInput;
 use atoll_model::{Result, clock};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{DateStyle, IntervalStyle, Settings, TimeZone, TimestampTz};
@@ -23,9 +24,10 @@ pub(crate) struct WireEnvironment {
 }
 
 impl WireEnvironment {
-    pub fn new(environment: &dyn Environment) -> Self {
+    /// Returns `None` if `xmloption` is `document`, which the encoding cannot express.
+    pub fn new(environment: &dyn Environment) -> Option<Self> {
         let settings = environment.settings();
-        WireEnvironment {
+        (settings.xml_input != XmlInput::Document).then(|| WireEnvironment {
             zone: settings.zone.name().to_owned(),
             date_style: settings.date_style.to_string(),
             interval_style: settings.interval_style.to_string(),
@@ -34,7 +36,7 @@ impl WireEnvironment {
             stored_form: settings.stored_form,
             transaction_time: settings.now.micros(),
             statement_time: environment.statement_time().micros(),
-        }
+        })
     }
 
     pub fn settings(&self) -> Result<Settings> {

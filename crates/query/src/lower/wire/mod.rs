@@ -41,7 +41,7 @@ enum WireFunction {
 impl FunctionCodec for LoweredFunctions {
     fn encode(&self, function: &ScalarUDF) -> Option<Vec<u8>> {
         let encoded = match function.inner().downcast_ref::<RowFunction>() {
-            Some(row) => WireFunction::Row(WireRowFunction::new(row)?.into(), WireEnvironment::new(&*row.environment)),
+            Some(row) => WireFunction::Row(WireRowFunction::new(row)?.into(), WireEnvironment::new(&*row.environment)?),
             None => WireFunction::Primitive(function.inner().downcast_ref::<Primitive>()?.clone()),
         };
         postcard::to_extend(&encoded, Vec::<u8>::new()).ok()

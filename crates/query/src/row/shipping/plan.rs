@@ -98,7 +98,7 @@ impl Shipment {
             tables.push(ShippedTable { table, is_locked });
             fragments.push(fragment);
         }
-        let environment = WireEnvironment::new(&StatementEnvironment::detached(plan.settings.clone()));
+        let environment = WireEnvironment::new(&StatementEnvironment::detached(plan.settings.clone()))?;
         let mut encoded = Vec::new();
         write_item(&(plan_format(), Header { environment, fragments, target }), &mut encoded)?;
         encoded.append(&mut body);
