@@ -4,7 +4,7 @@
 
 use super::stored;
 use crate::ddl::Binder;
-use atoll_model::{Column, ColumnId, Error, ErrorKind, NewColumn, Result, Table};
+use atoll_model::{Column, ColumnId, Error, ErrorKind, NewColumn, Result, Table, TypeRef};
 use atoll_query::schema::{self, CatalogSchema};
 use atoll_sql::algebra::{self, ColumnDefault, Conversion, Expr, ExprKind};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
@@ -87,6 +87,8 @@ fn is_mutable(expr: &Expr) -> bool {
         let kinds = [TypeId::TEXT, TypeId::INT4, TypeId::BOOL, TypeId::UUID, TypeId::CIDR, TypeId::BIT];
         kinds.iter().any(|kind| kind.info().category == ty.info().category)
     };
+    // A rename changes the text of a `regclass` value.
+    let has_fixed_output = |ty: TypeId| has_fixed_text(ty) && !TypeRef::new(ty.oid()).holds_object_ids();
     match &expr.kind {
         ExprKind::Call(call)
         | ExprKind::Distinct(call)
@@ -94,11 +96,13 @@ fn is_mutable(expr: &Expr) -> bool {
         | ExprKind::Any(call)
         | ExprKind::All(call) => match call.function.name {
             // These only cast their other operand to text.
-            "textanycat" | "anytextcat" => !call.argument_types.iter().copied().all(has_fixed_text),
+            "textanycat" | "anytextcat" => !call.argument_types.iter().copied().all(has_fixed_output),
             _ => call.function.volatility != Volatility::Immutable,
         },
         ExprKind::CompareRows(calls) => calls.iter().any(|call| call.function.volatility != Volatility::Immutable),
-        ExprKind::Convert(Conversion::ViaText, operand) => ![operand.ty.id, expr.ty.id].into_iter().all(has_fixed_text),
+        ExprKind::Convert(Conversion::ViaText, operand) => {
+            !(has_fixed_output(operand.ty.id) && has_fixed_text(expr.ty.id))
+        }
         _ => false,
     }
 }
