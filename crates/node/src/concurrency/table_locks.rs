@@ -58,6 +58,11 @@ pub(crate) fn log_switch_lock_id() -> RelationId {
     ddl_lock_id(&DdlLock::Name(0, String::new()))
 }
 
+/// Returns the ID of the lock under which a node reserves public transaction IDs.
+pub(crate) fn id_block_lock_id() -> RelationId {
+    ddl_lock_id(&DdlLock::Name(0, "\0transaction IDs".to_owned()))
+}
+
 pub(crate) fn is_ddl_lock(id: RelationId) -> bool {
     id >= DDL_LOCK
 }

@@ -110,15 +110,18 @@ pub(crate) fn count(home: &dyn Branch) -> Result<usize> {
     Ok(persist::keys(home, KEY_PREFIX.as_bytes())?.len())
 }
 
-/// Durably writes or deletes a record.
-pub(crate) async fn store(home: &dyn Site, gid: &str, record: Option<&PreparedRecord>) -> Result<()> {
+/// Durably writes a record.
+pub(crate) async fn store(home: &dyn Site, record: &PreparedRecord) -> Result<()> {
     let branch = home.begin(BranchOptions::default()).await?;
     persist::require_durable(&*branch)?;
-    match record {
-        Some(record) => persist::write(&*branch, &key(gid), FORMAT, record)?,
-        None => persist::remove(&*branch, &key(gid))?,
-    }
+    persist::write(&*branch, &key(&record.info.gid), FORMAT, record)?;
     branch.commit().await.map(drop)
+}
+
+/// Deletes a record, and makes the branch's commit durable.
+pub(crate) fn remove(home: &dyn Branch, gid: &str) -> Result<()> {
+    persist::require_durable(home)?;
+    persist::remove(home, &key(gid))
 }
 
 /// Returns the name of the held branches of a node's transaction. `lock` protects its record.

@@ -44,7 +44,7 @@ use crate::shared::transaction_status::TransactionStatuses;
 use crate::sites::groups;
 use crate::sites::registry::{Environment, Sites};
 use crate::snapshots;
-use crate::transaction::{Txn, outcomes, prepared};
+use crate::transaction::{Txn, prepared};
 use admin::Admin;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId};
@@ -79,6 +79,8 @@ const STANDALONE_NODE_ID: NodeId = NodeId(1);
 
 /// The longest wait for the catalog lock during a shutdown.
 const COMPACTION_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
+/// The longest time that a shutdown spends on storing the outcomes of transactions.
+const OUTCOME_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The runtime of one server: a standalone server or a node of a cluster.
 pub struct Node {
@@ -164,7 +166,7 @@ impl Node {
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state });
         let context = Arc::new(NodeContext {
-            statuses: TransactionStatuses::new(me.number),
+            statuses: TransactionStatuses::new(me),
             home: Home { site: home, term },
             catalog: CatalogManager::new(role.clone(), catalog, purges),
             serving: ServingReplicas::new(role.clone()),
@@ -223,10 +225,6 @@ impl Node {
             let weak_context = Arc::downgrade(&context);
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));
         }
-        let weak_context = Arc::downgrade(&context);
-        context.role.spawn_while_coordinator("transaction outcomes", move |job, epoch| {
-            outcomes::clean_up(weak_context.clone(), job, epoch)
-        });
         let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
         Arc::new(Node {
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),
@@ -253,6 +251,10 @@ impl Node {
     /// # Errors
     /// Any error from writing the metadata.
     pub async fn close(&self) -> Result<()> {
+        let flush = self.context.statuses.flush(&self.context.home);
+        if !matches!(tokio::time::timeout(OUTCOME_FLUSH_TIMEOUT, flush).await, Ok(Ok(()))) {
+            tracing::warn!("could not store the outcomes of the last transactions");
+        }
         self.context.sites.hosts.close().await;
         self.context.sites.ownership.release().await;
         self.context.coordinator.close().await?;

@@ -1,261 +1,269 @@
 //! The transaction IDs that clients see, and their outcomes for `pg_xact_status`.
 //!
-//! A transaction gets a *public ID* only if it asks. The ID consists of its node's incarnation number and a counter.
-//! Its commit stores a record on the home site. An ID without an incarnation number is not tracked.
+//! A transaction gets a *public ID* only if it asks. Each incarnation reserves *blocks* of IDs on the home site, keeps
+//! their outcomes in memory, and stores them in the background. A *marker* on the home site has the outcome of a single
+//! ID. Prepared transactions and the commits of a standalone server write one.
 //!
-//! Invariant: an ID that has committed or can still commit is open on its node, belongs to a prepared transaction, has
-//! a record, or is covered by the [`Horizons`]. It passes through these states in this order and without a gap, and
-//! [`TransactionStatuses::look_up`] checks them in the same order. Any other ID has therefore aborted.
+//! Invariant: an abort is presumed only for an ended incarnation of a standalone server, which writes a marker no later
+//! than each commit. Any other outcome that was not stored is unknown.
 
 use super::home::Home;
 use crate::cluster::term::NodeRequest;
 use crate::cluster::term::record::TermRecord;
 use crate::metadata::{persist, prepared_registry};
-use atoll_model::{Error, ErrorKind, Outcome, Result, clock};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Branch, BranchOptions};
+use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::time::Duration;
-use tokio::time::Instant;
+use std::sync::Once;
 
-const KEY_PREFIX: &str = "outcome/";
-const HORIZONS: &[u8] = b"outcome_horizons";
+const BLOCKS: &str = "transaction_ids/";
 const FORMAT: u32 = 1;
 
-const COUNTER_BITS: u32 = 40;
-/// The number of records that a cleanup keeps.
-const MAX_RECORDS: usize = 100_000;
-const MAX_HORIZONS: usize = 1000;
-const MAX_OPEN: usize = 100_000;
-const DELETE_BATCH_SIZE: usize = 1024;
-/// The time for which a commit whose outcome its own node does not know counts as in progress.
-const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Lower IDs are local to a node and have no status.
+pub(crate) const FIRST_ID: u64 = 100_000_000;
+const BLOCK_SIZE: usize = 4000;
+/// The number of latest blocks that are never deleted.
+const KEPT_BLOCKS: usize = 64;
 
-/// What a node knows about one of its IDs.
+/// The state of an ID. A stored block has one of these letters for each ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum LocalStatus {
-    Unassigned,
-    Open,
-    /// The node will store nothing more for the transaction.
-    Ended,
-    Unknown,
+#[repr(u8)]
+pub(crate) enum Status {
+    Unassigned = b'-',
+    Open = b'o',
+    Committing = b'w',
+    Committed = b'c',
+    Aborted = b'a',
+    Unknown = b'?',
 }
 
-/// The record of a transaction that has committed, or may have.
-#[derive(Serialize, Deserialize)]
-struct Record {
-    id: u64,
-    written_at: i64,
-    is_certain: bool,
-}
-
-/// The IDs whose records may have been deleted.
-#[derive(Default, Serialize, Deserialize)]
-struct Horizons {
-    all_through: u64,
-    /// The greatest such ID of each later incarnation.
-    by_incarnation: BTreeMap<u64, u64>,
-}
-
-impl Horizons {
-    fn read(home: &dyn Branch) -> Result<Horizons> {
-        Ok(persist::read(home, "horizon of transaction outcomes", HORIZONS, FORMAT)?.unwrap_or_default())
-    }
-
-    fn covers(&self, id: u64) -> bool {
-        id <= self.all_through || self.by_incarnation.get(&incarnation_of(id)).is_some_and(|last| id <= *last)
-    }
-
-    fn add(&mut self, id: u64) {
-        let last = self.by_incarnation.entry(incarnation_of(id)).or_default();
-        *last = id.max(*last);
-        if self.by_incarnation.len() > MAX_HORIZONS
-            && let Some((_, oldest)) = self.by_incarnation.pop_first()
-        {
-            self.all_through = self.all_through.max(oldest);
+impl Status {
+    fn text(self) -> Option<&'static str> {
+        match self {
+            Status::Open | Status::Committing => Some("in progress"),
+            Status::Committed => Some("committed"),
+            Status::Aborted => Some("aborted"),
+            Status::Unassigned | Status::Unknown => None,
         }
     }
 }
 
-fn incarnation_of(id: u64) -> u64 {
-    id >> COUNTER_BITS
+#[derive(Serialize, Deserialize)]
+struct StoredBlock {
+    first: u64,
+    owner: Incarnation,
+    is_standalone: bool,
+    statuses: String,
 }
 
-pub(crate) fn is_tracked(id: u64) -> bool {
-    incarnation_of(id) > 0
+impl StoredBlock {
+    fn read(home: &dyn Branch, id: u64) -> Result<Option<StoredBlock>> {
+        persist::read(home, "block of transaction IDs", &block_key(id), FORMAT)
+    }
+
+    /// Returns all blocks in order, and the first ID after them.
+    fn list(home: &dyn Branch) -> Result<(Vec<StoredBlock>, u64)> {
+        let mut blocks: Vec<StoredBlock> = persist::list(home, "block of transaction IDs", BLOCKS.as_bytes(), FORMAT)?;
+        blocks.sort_unstable_by_key(|block| block.first);
+        let next = blocks.last().map_or(FIRST_ID, |last| last.first + BLOCK_SIZE as u64);
+        Ok((blocks, next))
+    }
+
+    /// Writes the block, and deletes the markers that it replaces.
+    fn write(&self, home: &dyn Branch) -> Result<()> {
+        persist::require_durable(home)?;
+        remove_markers(home, self.first, |id| self.outcome(id).is_some())?;
+        persist::write(home, &block_key(self.first), FORMAT, self)
+    }
+
+    fn outcome(&self, id: u64) -> Option<Status> {
+        let letter = *self.statuses.as_bytes().get(offset(id))?;
+        [Status::Committed, Status::Aborted].into_iter().find(|status| *status as u8 == letter)
+    }
 }
 
-fn key(id: u64) -> Vec<u8> {
-    format!("{KEY_PREFIX}{id}").into_bytes()
+fn offset(id: u64) -> usize {
+    (id % BLOCK_SIZE as u64) as usize
 }
 
-/// Writes a record to a branch on the home site.
-pub(crate) fn write(home: &dyn Branch, id: u64, is_certain: bool) -> Result<()> {
-    persist::write(home, &key(id), FORMAT, &Record { id, written_at: clock::now(), is_certain })
+fn block_start(id: u64) -> u64 {
+    id - offset(id) as u64
 }
 
-/// Durably stores a record by itself.
-pub(crate) async fn store(home: &Home, id: u64, is_certain: bool) -> Result<()> {
-    let branch = home.site.begin(BranchOptions::default()).await?;
-    write(&*branch, id, is_certain)?;
-    branch.commit().await.map(drop)
+fn block_key(id: u64) -> Vec<u8> {
+    format!("{BLOCKS}{}", block_start(id)).into_bytes()
+}
+
+fn marker_prefix(id: u64) -> String {
+    format!("outcome/{}/", block_start(id))
+}
+
+fn marker_key(id: u64) -> Vec<u8> {
+    format!("{}{}", marker_prefix(id), offset(id)).into_bytes()
+}
+
+fn remove_markers(home: &dyn Branch, first: u64, is_obsolete: impl Fn(u64) -> bool) -> Result<()> {
+    let markers: Vec<(u64, Status)> = persist::list(home, "outcome", marker_prefix(first).as_bytes(), FORMAT)?;
+    markers.iter().filter(|(id, _)| is_obsolete(*id)).try_for_each(|(id, _)| persist::remove(home, &marker_key(*id)))
+}
+
+/// Writes a marker. The ID must have a stored block, with which the marker is deleted.
+pub(crate) fn write_marker(home: &dyn Branch, id: u64, status: Status) -> Result<()> {
+    persist::write(home, &marker_key(id), FORMAT, &(id, status))
+}
+
+pub(crate) fn has_block(home: &dyn Branch, id: u64) -> Result<bool> {
+    Ok(StoredBlock::read(home, id)?.is_some())
+}
+
+fn is_member(term: &TermRecord, incarnation: Incarnation) -> bool {
+    term.coordinator == Some(incarnation) || term.members.iter().any(|member| member.incarnation == incarnation)
+}
+
+fn future_error(id: u64) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, format!("transaction ID {id} is in the future"))
+}
+
+#[derive(Default)]
+struct Block {
+    /// The statuses of the assigned IDs.
+    statuses: Vec<Status>,
+    changes: u32,
+    stored_changes: u32,
+}
+
+impl Block {
+    fn is_needed(&self) -> bool {
+        self.statuses.len() < BLOCK_SIZE
+            || self.changes > self.stored_changes
+            || self.statuses.iter().any(|status| matches!(status, Status::Open | Status::Committing))
+    }
 }
 
 /// The public IDs of one incarnation.
 pub(crate) struct TransactionStatuses {
-    incarnation: u64,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    last_id: u64,
-    /// The open IDs, with the time at which their commit began.
-    open: BTreeMap<u64, Option<Instant>>,
-    evicted_through: u64,
+    owner: Incarnation,
+    /// The blocks that can still change or are not stored yet, by their first ID.
+    blocks: Mutex<BTreeMap<u64, Block>>,
+    flush_lock: tokio::sync::Mutex<()>,
+    /// Starts the job that calls [`TransactionStatuses::flush`].
+    pub(crate) job: Once,
 }
 
 impl TransactionStatuses {
-    pub(crate) fn new(incarnation: u32) -> Self {
-        TransactionStatuses { incarnation: incarnation.into(), state: Mutex::default() }
+    pub(crate) fn new(owner: Incarnation) -> Self {
+        Self { owner, blocks: Mutex::default(), flush_lock: tokio::sync::Mutex::default(), job: Once::new() }
     }
 
-    /// Opens the next ID, unless the IDs are exhausted.
+    /// Opens the next reserved ID, if there is one.
     pub(crate) fn assign(&self) -> Option<u64> {
-        let mut state = self.state.lock();
-        let id = state.last_id.max(self.incarnation << COUNTER_BITS) + 1;
-        if incarnation_of(id) != self.incarnation || i64::try_from(id).is_err() {
-            return None;
-        }
-        state.last_id = id;
-        state.open.insert(id, None);
-        if state.open.len() > MAX_OPEN {
-            state.evicted_through = state.open.pop_first()?.0;
-        }
-        Some(id)
+        let mut blocks = self.blocks.lock();
+        let (first, block) = blocks.iter_mut().find(|(_, block)| block.statuses.len() < BLOCK_SIZE)?;
+        block.statuses.push(Status::Open);
+        Some(*first + block.statuses.len() as u64 - 1)
     }
 
-    /// Keeps an ID open until [`TransactionStatuses::end_commit`], even if its transaction is released.
-    pub(crate) fn begin_commit(&self, id: u64) {
-        self.state.lock().open.entry(id).and_modify(|began| *began = Some(Instant::now()));
-    }
-
-    /// Closes an ID, unless its write to the home site may still take effect.
-    pub(crate) fn end_commit<T>(&self, id: u64, result: &Result<T>) {
-        if result.as_ref().err().is_none_or(|error| error.outcome() == Outcome::Determinate) {
-            self.state.lock().open.remove(&id);
+    /// Changes the status of an ID if it is `from`.
+    pub(crate) fn change(&self, id: u64, from: Status, to: Status) {
+        let mut blocks = self.blocks.lock();
+        let Some(block) = blocks.get_mut(&block_start(id)) else { return };
+        if let Some(status) = block.statuses.get_mut(offset(id)).filter(|status| **status == from) {
+            *status = to;
+            block.changes += 1;
         }
     }
 
-    /// Closes an ID whose commit has not begun.
-    pub(crate) fn release(&self, id: u64) {
-        let mut state = self.state.lock();
-        if state.open.get(&id).is_some_and(Option::is_none) {
-            state.open.remove(&id);
-        }
+    pub(crate) fn local_status(&self, id: u64) -> Status {
+        let status = |block: &Block| block.statuses.get(offset(id)).copied().unwrap_or(Status::Unassigned);
+        self.blocks.lock().get(&block_start(id)).map_or(Status::Unknown, status)
     }
 
-    pub(crate) fn local_status(&self, id: u64) -> LocalStatus {
-        let state = self.state.lock();
-        match state.open.get(&id) {
-            Some(Some(began)) if began.elapsed() > IN_DOUBT_TIMEOUT => LocalStatus::Unknown,
-            Some(_) => LocalStatus::Open,
-            // This node has restarted, and its earlier incarnation may not be fenced yet.
-            None if incarnation_of(id) != self.incarnation => LocalStatus::Open,
-            None if id > state.last_id => LocalStatus::Unassigned,
-            None if id <= state.evicted_through => LocalStatus::Unknown,
-            None => LocalStatus::Ended,
-        }
+    pub(crate) fn needs_block(&self) -> bool {
+        self.blocks.lock().last_key_value().is_none_or(|(_, last)| last.statuses.len() > BLOCK_SIZE / 2)
     }
 
-    /// Implements `pg_xact_status`.
+    fn stored_block(&self, home: &Home, first: u64, statuses: &[Status]) -> StoredBlock {
+        let statuses = statuses.iter().map(|status| char::from(*status as u8)).collect();
+        StoredBlock { first, owner: self.owner, is_standalone: home.term.is_none(), statuses }
+    }
+
+    /// Reserves the next block, and deletes old ones. The caller must hold the cluster-wide lock for this.
+    pub(crate) async fn reserve(&self, home: &Home) -> Result<()> {
+        let branch = home.branch().await?;
+        let (blocks, first) = StoredBlock::list(&*branch)?;
+        let term = TermRecord::read(&*branch)?;
+        for old in blocks.iter().rev().skip(KEPT_BLOCKS) {
+            // Only a block's owner knows whether it is still in use.
+            let has_other_owner = old.owner != self.owner && is_member(&term, old.owner);
+            if !has_other_owner && !self.blocks.lock().contains_key(&old.first) {
+                remove_markers(&*branch, old.first, |_| true)?;
+                persist::remove(&*branch, &block_key(old.first))?;
+            }
+        }
+        self.stored_block(home, first, &[]).write(&*branch)?;
+        branch.commit().await?;
+        self.blocks.lock().entry(first).or_default();
+        Ok(())
+    }
+
+    /// Stores the blocks that have changed.
+    pub(crate) async fn flush(&self, home: &Home) -> Result<()> {
+        let _lock = self.flush_lock.lock().await;
+        let mut changed = vec![];
+        for (first, block) in self.blocks.lock().iter().filter(|(_, block)| block.changes > block.stored_changes) {
+            changed.push((self.stored_block(home, *first, &block.statuses), block.changes));
+        }
+        for (stored, changes) in changed {
+            let branch = home.site.begin(BranchOptions::default()).await?;
+            stored.write(&*branch)?;
+            branch.commit().await?;
+            let mut blocks = self.blocks.lock();
+            blocks.entry(stored.first).and_modify(|block| block.stored_changes = changes);
+            blocks.retain(|_, block| block.is_needed());
+        }
+        Ok(())
+    }
+
+    /// Implements `pg_xact_status`. It reads the places of an outcome in the order in which the outcome moves.
     pub(crate) async fn look_up(&self, home: &Home, id: u64) -> Result<Option<&'static str>> {
-        if !is_tracked(id) {
+        if id < FIRST_ID {
             return Ok(None);
         }
-        let local = self.ask_owner(home, id).await?;
-        if local == LocalStatus::Unassigned {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("transaction ID {id} is in the future")));
+        let reported = self.ask_owner(home, id).await?;
+        match reported {
+            Status::Unassigned => return Err(future_error(id)),
+            Status::Committed | Status::Aborted => return Ok(reported.text()),
+            Status::Open | Status::Committing | Status::Unknown => {}
         }
         let branch = home.branch().await?;
         if let Some(prepared) = prepared_registry::list(&*branch)?.iter().find(|other| other.info.transaction == id) {
-            return Ok(Some(if prepared.decision.is_some() { "committed" } else { "in progress" }));
+            return Ok(prepared.decision.as_ref().map_or(Status::Open, |_| Status::Committed).text());
         }
-        Ok(match (persist::read::<Record>(&*branch, "transaction outcome", &key(id), FORMAT)?, local) {
-            (Some(Record { is_certain: true, .. }), _) => Some("committed"),
-            (_, LocalStatus::Open) => Some("in progress"),
-            (None, LocalStatus::Ended) if !Horizons::read(&*branch)?.covers(id) => Some("aborted"),
-            _ => None,
-        })
+        let marker: Option<(u64, Status)> = persist::read(&*branch, "outcome", &marker_key(id), FORMAT)?;
+        let Some(block) = StoredBlock::read(&*branch, id)? else { return Ok(None) };
+        let fallback = match marker {
+            Some((_, status)) if status != Status::Unknown => status,
+            None if block.is_standalone && block.owner != self.owner => Status::Aborted,
+            _ => reported,
+        };
+        Ok(block.outcome(id).unwrap_or(fallback).text())
     }
 
-    async fn ask_owner(&self, home: &Home, id: u64) -> Result<LocalStatus> {
-        let number = incarnation_of(id);
-        if number == self.incarnation {
-            return Ok(self.local_status(id));
-        }
+    async fn ask_owner(&self, home: &Home, id: u64) -> Result<Status> {
         let branch = home.branch().await?;
-        if number > persist::read::<u64>(&*branch, "incarnation counter", persist::INCARNATION_COUNTER, 1)?.unwrap_or(0)
-        {
-            return Ok(LocalStatus::Unassigned);
+        let Some(block) = StoredBlock::read(&*branch, id)? else {
+            let (_, next) = StoredBlock::list(&*branch)?;
+            return Ok(if id < next { Status::Unknown } else { Status::Unassigned });
+        };
+        if let Some(outcome) = block.outcome(id) {
+            return Ok(outcome);
         }
-        let Some(term) = &home.term else { return Ok(LocalStatus::Ended) };
-        // A member stays in the record until the home site has fenced it.
-        let members = TermRecord::read(&*branch)?.members;
-        let owner = members.iter().find(|member| u64::from(member.incarnation.number) == number);
-        let Some(owner) = owner else { return Ok(LocalStatus::Ended) };
+        let is_remote = block.owner != self.owner && is_member(&TermRecord::read(&*branch)?, block.owner);
+        let Some(term) = home.term.as_ref().filter(|_| is_remote) else { return Ok(self.local_status(id)) };
         let request = NodeRequest::TransactionStatus(id);
-        Ok(term.call::<LocalStatus>(owner.incarnation.node, &request).await.unwrap_or(LocalStatus::Open))
-    }
-}
-
-/// Deletes the records beyond the limit, as the coordinator of `epoch`.
-pub(crate) async fn delete_oldest(home: &Home, epoch: u64) -> Result<()> {
-    let local = home.site.begin(BranchOptions::default()).await?;
-    if persist::keys(&*local, KEY_PREFIX.as_bytes())?.len() <= MAX_RECORDS {
-        return Ok(());
-    }
-    let mut records: Vec<Record> = persist::list(&*local, "transaction outcome", KEY_PREFIX.as_bytes(), FORMAT)?;
-    records.sort_unstable_by_key(|record| record.written_at);
-    records.truncate(records.len().saturating_sub(MAX_RECORDS));
-    for batch in records.chunks(DELETE_BATCH_SIZE) {
-        let branch = home.coordinator_branch(epoch).await?;
-        let mut horizons = Horizons::read(&*branch)?;
-        for record in batch {
-            horizons.add(record.id);
-            persist::remove(&*branch, &key(record.id))?;
-        }
-        persist::write(&*branch, HORIZONS, FORMAT, &horizons)?;
-        branch.commit().await?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn horizons_cover_every_deleted_id() {
-        let mut horizons = Horizons::default();
-        let ids: Vec<u64> = (1..=2 * MAX_HORIZONS as u64).map(|number| (number << COUNTER_BITS) + 7).collect();
-        ids.iter().flat_map(|id| [*id, id - 1]).for_each(|id| horizons.add(id));
-        assert!(ids.iter().all(|id| horizons.covers(*id)));
-        assert!(!horizons.covers(ids[MAX_HORIZONS] + 1));
-        assert_eq!(horizons.by_incarnation.len(), MAX_HORIZONS);
-    }
-
-    #[test]
-    fn commit_with_unknown_outcome_stays_open() {
-        let statuses = TransactionStatuses::new(1);
-        let error = Error::internal("lost");
-        for (error, expected) in [(error.clone(), LocalStatus::Ended), (error.indeterminate(), LocalStatus::Open)] {
-            let id = statuses.assign().expect("IDs are left");
-            statuses.begin_commit(id);
-            statuses.release(id);
-            statuses.end_commit::<()>(id, &Err(error));
-            assert_eq!(statuses.local_status(id), expected);
-        }
+        Ok(term.call::<Status>(block.owner.node, &request).await.unwrap_or(Status::Open))
     }
 }

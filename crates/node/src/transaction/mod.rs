@@ -32,7 +32,7 @@ mod handlers;
 mod leaderless;
 mod lock_set;
 mod locks;
-pub(crate) mod outcomes;
+mod outcomes;
 mod pending_catalog;
 mod placement;
 mod port;
@@ -86,7 +86,7 @@ pub(crate) struct Txn {
     this: Weak<Txn>,
     node: Arc<NodeContext>,
     id: u64,
-    public_id: OnceLock<u64>,
+    public_id: tokio::sync::OnceCell<u64>,
     options: BranchOptions,
     /// True while writes are rejected, although the branches may have written earlier.
     is_read_only: AtomicBool,
@@ -148,7 +148,7 @@ impl Txn {
                 this: this.clone(),
                 node: node.clone(),
                 id,
-                public_id: OnceLock::new(),
+                public_id: tokio::sync::OnceCell::new(),
                 options,
                 is_read_only: AtomicBool::new(options.read_only),
                 started_at: Instant::now(),
@@ -200,9 +200,6 @@ impl Txn {
         self.lock_set.release(&self.node.table_locks);
         self.parent_cache.lock().clear();
         self.branch_set.release_admission();
-        if let Some(id) = self.public_id.get() {
-            self.node.statuses.release(*id);
-        }
         self.node.active.end(self.id);
     }
 }

@@ -1,96 +1,114 @@
-//! Stores the outcomes of the transactions that have a [public ID](crate::shared::transaction_status).
+//! Assigns [public IDs](crate::shared::transaction_status), and records the outcomes of their transactions.
 //!
-//! Invariant: such a transaction's writes do not commit before its record.
+//! Invariant: an ID adds no participant to a commit. On a standalone server, nothing commits before the ID's marker.
 
 use super::Txn;
 use super::branches::BranchList;
-use super::pending_catalog::CatalogOverlay;
+use crate::concurrency::table_locks::id_block_lock_id;
+use crate::metadata::persist;
 use crate::shared::context::NodeContext;
-use crate::shared::transaction_status as status;
-use atoll_model::{Result, SiteEngine, Timestamp};
+use crate::shared::transaction_status::{FIRST_ID, Status, write_marker};
+use atoll_model::{Outcome, Result};
+use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::site::BranchOptions;
-use atoll_ports::supervisor::JobHandle;
-use atoll_ports::ticks;
-use std::sync::Weak;
-use std::time::Duration;
+use atoll_ports::supervisor::{self, JobHandle};
+use atoll_ports::ticks::{self, TICK};
+use std::sync::{Arc, Weak};
 
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-
-fn tracked_id(txn: &Txn) -> Option<u64> {
-    txn.public_id.get().copied().filter(|id| status::is_tracked(*id))
-}
-
-pub(super) async fn mark_unknown(txn: &Txn) -> Result<()> {
-    let Some(id) = tracked_id(txn) else { return Ok(()) };
-    status::store(&txn.node.home, id, false).await
-}
-
-/// Commits the branches of a transaction that has ended, with its record if it needs one.
-pub(super) async fn commit(txn: &Txn, branches: BranchList, ddl: Option<CatalogOverlay>) -> Result<Timestamp> {
-    let Some(id) = tracked_id(txn) else {
-        return txn.committer().commit_branches(branches, ddl).await;
-    };
-    txn.node.statuses.begin_commit(id);
-    let result = Box::pin(commit_with_record(txn, id, branches, ddl)).await;
-    txn.node.statuses.end_commit(id, &result);
-    result
-}
-
-async fn commit_with_record(
-    txn: &Txn,
-    id: u64,
-    mut branches: BranchList,
-    ddl: Option<CatalogOverlay>,
-) -> Result<Timestamp> {
-    let (node, changes_catalog) = (&*txn.node, ddl.as_ref().is_some_and(CatalogOverlay::has_changes));
-    if !changes_catalog && !branches.iter().any(|(_, branch)| branch.has_writes()) {
-        // The branches may be read-only. Nothing else has an effect, so the record alone is the commit.
-        let timestamp = txn.committer().commit_branches(branches, ddl).await?;
-        return status::store(&node.home, id, true).await.map(|()| timestamp);
+/// Returns a new public ID. It waits only if the node has none in reserve.
+pub(super) async fn assign(txn: &Txn) -> Result<u64> {
+    let node = &txn.node;
+    if node.role.minority.is_some() || !node.role.all_nodes_run(Release::V0_4) {
+        return Ok(txn.id % FIRST_ID);
     }
-    // An external database need not support two-phase commit for the transactions that write only there.
-    let is_separate = !changes_catalog && has_sole_external_voter(node, &branches);
-    let recorded = if is_separate {
-        status::store(&node.home, id, false).await
-    } else {
-        add_record(node, id, &mut branches).await
-    };
-    if let Err(error) = recorded {
-        branches.iter().for_each(|(_, branch)| branch.rollback());
-        txn.release(ddl);
-        return Err(error);
+    node.statuses.job.call_once(|| {
+        let weak = Arc::downgrade(node);
+        supervisor::spawn("transaction outcomes", move |job| maintain(weak.clone(), job));
+    });
+    loop {
+        if let Some(id) = node.statuses.assign() {
+            return Ok(id);
+        }
+        Box::pin(store_and_reserve(node)).await?;
     }
-    let timestamp = txn.committer().commit_branches(branches, ddl).await?;
-    if is_separate && let Err(error) = status::store(&node.home, id, true).await {
-        tracing::warn!(transaction = id, %error, "could not store the status of a committed transaction");
-    }
-    Ok(timestamp)
 }
 
-fn has_sole_external_voter(node: &NodeContext, branches: &BranchList) -> bool {
-    let mut voters = branches.iter().filter(|(_, branch)| branch.has_locks());
-    let (Some((only, _)), None) = (voters.next(), voters.next()) else { return false };
-    node.coordinator.site(*only).is_some_and(|site| !matches!(site.engine(), SiteEngine::Embedded | SiteEngine::Quorum))
-}
-
-/// Writes the record to the home participant's branch, whose commit is then the commit point.
-async fn add_record(node: &NodeContext, id: u64, branches: &mut BranchList) -> Result<()> {
-    let home = node.home.site.participant();
-    if let Some((_, branch)) = branches.iter().find(|(participant, _)| *participant == home) {
-        return status::write(&**branch, id, true);
+async fn store_and_reserve(node: &Arc<NodeContext>) -> Result<()> {
+    node.statuses.flush(&node.home).await?;
+    if !node.statuses.needs_block() {
+        return Ok(());
     }
-    let branch = node.home.site.begin(BranchOptions::default()).await?;
-    status::write(&*branch, id, true)?;
-    branches.push((home, branch));
+    let holder = Txn::begin(node, BranchOptions::default());
+    holder.locker().acquire(id_block_lock_id(), TableLock::Exclusive).await?;
+    if node.statuses.needs_block() {
+        node.statuses.reserve(&node.home).await?;
+    }
     Ok(())
 }
 
-/// Deletes the oldest records as the coordinator of `epoch`, until the node is dropped.
-pub(crate) async fn clean_up(node: Weak<NodeContext>, job: JobHandle, epoch: u64) {
+async fn maintain(node: Weak<NodeContext>, job: JobHandle) {
+    let mut delay = TICK;
     loop {
-        ticks::pause(CLEANUP_INTERVAL).await;
+        ticks::pause(delay).await;
         let Some(node) = node.upgrade() else { return };
-        let result = status::delete_oldest(&node.home, epoch).await;
-        let _ = job.record_round(result, CLEANUP_INTERVAL);
+        delay = job.record_round(store_and_reserve(&node).await, TICK);
+    }
+}
+
+/// Keeps a transaction's ID in progress during its commit. The outcome is unknown if the guard is dropped without one.
+pub(super) struct OutcomeGuard<'a> {
+    txn: &'a Txn,
+    /// True if a crash could lose the commit but keep its stored outcome.
+    may_be_lost: bool,
+}
+
+impl<'a> OutcomeGuard<'a> {
+    pub(super) fn new(txn: &'a Txn) -> Self {
+        change_status(txn, Status::Open, Status::Committing);
+        OutcomeGuard { txn, may_be_lost: false }
+    }
+
+    /// Writes the marker of a standalone server. Call it before the branches commit.
+    pub(super) async fn before_commit(&mut self, branches: &BranchList) -> Result<()> {
+        let Some(&id) = self.txn.public_id.get().filter(|id| **id >= FIRST_ID) else { return Ok(()) };
+        let home = &self.txn.node.home;
+        if home.term.is_none() {
+            let participant = home.site.participant();
+            if let Some((_, branch)) = branches.iter().find(|(p, branch)| *p == participant && branch.has_writes()) {
+                return write_marker(&**branch, id, Status::Committed);
+            }
+            let branch = home.site.begin(BranchOptions::default()).await?;
+            persist::require_durable(&*branch)?;
+            write_marker(&*branch, id, Status::Unknown)?;
+            branch.commit().await?;
+        }
+        self.may_be_lost = !self.txn.options.synchronous_commit && branches.iter().any(|(_, b)| b.has_writes());
+        Ok(())
+    }
+
+    /// Records an abort if `result` is an error that rules out a commit.
+    pub(super) fn check<T>(&self, result: Result<T>) -> Result<T> {
+        if result.as_ref().is_err_and(|error| error.outcome() == Outcome::Determinate) {
+            change_status(self.txn, Status::Committing, Status::Aborted);
+        }
+        result
+    }
+
+    pub(super) fn record_commit(self) {
+        if !self.may_be_lost {
+            change_status(self.txn, Status::Committing, Status::Committed);
+        }
+    }
+}
+
+impl Drop for OutcomeGuard<'_> {
+    fn drop(&mut self) {
+        change_status(self.txn, Status::Committing, Status::Unknown);
+    }
+}
+
+pub(super) fn change_status(txn: &Txn, from: Status, to: Status) {
+    if let Some(id) = txn.public_id.get() {
+        txn.node.statuses.change(*id, from, to);
     }
 }

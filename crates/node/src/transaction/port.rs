@@ -4,6 +4,7 @@
 
 use super::branches::{BranchList, transaction_ended_error};
 use super::lock_set;
+use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::{self, spread};
@@ -13,6 +14,7 @@ use crate::cluster::term::{self, Resource};
 use crate::concurrency::active_transactions::ActiveTransaction;
 use crate::concurrency::reader_gates::Ticket;
 use crate::concurrency::snapshot_registry::ExportedSnapshot;
+use crate::shared::transaction_status::Status;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, CommitTime, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row,
@@ -20,8 +22,8 @@ use atoll_model::{
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
-    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, Release, ReplicaAccess, RowRules, SharedLock,
-    SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
+    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SharedLock, SnapshotAt,
+    SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
 };
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::exchange::SharedViews;
@@ -43,12 +45,8 @@ impl Transaction for Txn {
         self.branch_set.guest().map_or(self.id, |guest| guest.scope.transaction)
     }
 
-    fn public_id(&self) -> u64 {
-        *self.public_id.get_or_init(|| {
-            let role = &self.node.role;
-            let can_track = role.minority.is_none() && role.all_nodes_run(Release::V0_4);
-            can_track.then(|| self.node.statuses.assign()).flatten().unwrap_or(self.id)
-        })
+    async fn public_id(&self) -> Result<u64> {
+        self.public_id.get_or_try_init(|| outcomes::assign(self)).await.copied()
     }
 
     fn has_public_id(&self) -> bool {
@@ -56,7 +54,7 @@ impl Transaction for Txn {
     }
 
     async fn mark_outcome_unknown(&self) -> Result<()> {
-        outcomes::mark_unknown(self).await
+        OutcomeGuard::new(self).before_commit(&Vec::new()).await
     }
 
     fn counters(&self) -> &TransactionCounters {
@@ -501,6 +499,7 @@ impl Transaction for Txn {
 
     fn rollback(&self) {
         let Some((branches, ddl)) = self.finish() else { return };
+        outcomes::change_status(self, Status::Open, Status::Aborted);
         for (_, branch) in branches {
             branch.rollback();
         }
@@ -516,22 +515,31 @@ impl Txn {
             PrivateCommit::split_off(&self.catalog_view(), self.options.isolation, &mut branches, ddl.as_ref());
         let has_writes =
             ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
+        let mut outcome = OutcomeGuard::new(self);
+        if let Err(error) = outcome.before_commit(&branches).await {
+            branches.iter().for_each(|(_, branch)| branch.rollback());
+            self.release(ddl);
+            return outcome.check(Err(error));
+        }
         let commands = self.channel_commands.lock().take();
-        let timestamp = if commands.is_empty() {
-            outcomes::commit(self, branches, ddl).await?
+        let result = if commands.is_empty() {
+            self.committer().commit_branches(branches, ddl).await
         } else {
             // The task delivers the notifications even if the client stops waiting for the commit.
             let txn = self.this.upgrade().ok_or_else(transaction_ended_error)?;
             let task = tokio::spawn(async move {
                 let cluster = txn.node.role.term.as_deref().map(|term| (term, txn.node.coordinator.me()));
-                txn.node.notifications.commit(outcomes::commit(&txn, branches, ddl), commands, cluster).await
+                txn.node.notifications.commit(txn.committer().commit_branches(branches, ddl), commands, cluster).await
             });
-            task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")).indeterminate())??
+            task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")).indeterminate())?
         };
+        let timestamp = outcome.check(result)?;
         if let Some(private) = private {
             Box::pin(private.complete()).await?;
         }
-        self.leaderless().await_write_quorums(has_writes).await.map(|()| timestamp)
+        self.leaderless().await_write_quorums(has_writes).await?;
+        outcome.record_commit();
+        Ok(timestamp)
     }
 }
 

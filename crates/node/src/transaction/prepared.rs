@@ -10,13 +10,14 @@
 
 use super::Txn;
 use super::branches::{BranchList, transaction_ended_error};
+use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
 use crate::concurrency::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
 use crate::metadata::outbox::{CommitRecord, Outbox};
 use crate::metadata::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
 use crate::shared::change_log::CommitTicket;
 use crate::shared::context::NodeContext;
-use crate::shared::transaction_status;
+use crate::shared::transaction_status::{self, FIRST_ID, Status};
 use crate::sites::groups::decisions::commit_time;
 use atoll_model::{
     CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock,
@@ -74,7 +75,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     let logged = txn.capture().write_all().await?;
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
     let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
-    let transaction = txn.public_id.get().copied().unwrap_or(txn.id);
+    let transaction = txn.public_id.get().copied().unwrap_or(txn.id % FIRST_ID);
     let record = PreparedRecord {
         info: PreparedTransaction { gid, transaction, prepared_at: clock::now(), owner, database },
         node: me,
@@ -89,9 +90,8 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     let (branches, _) = txn.finish().ok_or_else(transaction_ended_error)?;
     run_detached(Box::pin(async move {
         let _holder = holder;
-        txn.node.statuses.begin_commit(transaction);
-        let result = prepare_held_branches(&txn.node, &record, branches).await;
-        txn.node.statuses.end_commit(transaction, &result);
+        let outcome = OutcomeGuard::new(&txn);
+        let result = outcome.check(prepare_held_branches(&txn.node, &record, branches).await);
         txn.release(None);
         result
     }))
@@ -174,7 +174,7 @@ async fn store_or_abort(
     votes: Result<()>,
 ) -> Result<()> {
     let error = match votes {
-        Ok(()) => match registry::store(&*node.home.site, &record.info.gid, Some(record)).await {
+        Ok(()) => match registry::store(&*node.home.site, record).await {
             Err(error) if error.outcome() == Outcome::Determinate => error,
             result => return result,
         },
@@ -226,7 +226,7 @@ pub(crate) async fn finish(
         if commit {
             return commit_record(&holder, &mut record).await;
         }
-        registry::store(&*holder.node.home.site, &record.info.gid, None).await?;
+        delete_record(&holder.node, &record, Status::Aborted).await?;
         abort(&holder.node, &record, &record.name).await;
         Ok(())
     };
@@ -245,10 +245,17 @@ async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> 
     let node = &holder.node;
     let _ticket = if record.decision.is_none() { decide(holder, record).await? } else { None };
     record.apply(|participant| node.coordinator.site(participant)).await?;
-    if transaction_status::is_tracked(record.info.transaction) {
-        transaction_status::store(&node.home, record.info.transaction, true).await?;
+    delete_record(node, record, Status::Committed).await
+}
+
+/// Deletes a record, and stores its outcome for `pg_xact_status`.
+async fn delete_record(node: &NodeContext, record: &PreparedRecord, outcome: Status) -> Result<()> {
+    let branch = node.home.site.begin(BranchOptions::default()).await?;
+    if transaction_status::has_block(&*branch, record.info.transaction)? {
+        transaction_status::write_marker(&*branch, record.info.transaction, outcome)?;
     }
-    registry::store(&*node.home.site, &record.info.gid, None).await
+    registry::remove(&*branch, &record.info.gid)?;
+    branch.commit().await.map(drop)
 }
 
 /// Prepares the commit branches, and stores the decision.

@@ -64,8 +64,11 @@ pub trait Transaction: Send + Sync {
     /// Returns the transaction's ID, for views and logs.
     fn id(&self) -> u64;
 
-    /// Returns the ID for `pg_current_xact_id()`. The first call assigns it, and makes the commit store its outcome.
-    fn public_id(&self) -> u64;
+    /// Returns the ID for `pg_current_xact_id()`. The first call assigns it.
+    ///
+    /// # Errors
+    /// Any error from reserving IDs on the home site.
+    async fn public_id(&self) -> Result<u64>;
 
     /// Returns true if [`Transaction::public_id`] has been called.
     fn has_public_id(&self) -> bool;

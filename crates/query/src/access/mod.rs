@@ -116,9 +116,9 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Implements `pg_backend_pid()`.
     fn process_id(&self) -> i32;
     /// Implements `txid_current()`.
-    fn transaction_id(&self) -> u64;
-    /// Implements `txid_current_if_assigned()`: returns the ID if the transaction has written or has reported it.
-    fn assigned_transaction_id(&self) -> Option<u64>;
+    fn transaction_id(&self) -> BoxFuture<'_, Result<u64>>;
+    /// Returns true if the transaction has written or has reported its ID.
+    fn has_transaction_id(&self) -> bool;
     /// Implements `txid_status(…)`.
     fn transaction_status(&self, id: u64) -> BoxFuture<'_, Result<Option<&'static str>>>;
     /// Implements `current_query()`.

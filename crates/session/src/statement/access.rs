@@ -37,12 +37,12 @@ impl SessionAccess for SessionView {
         *self.session.addresses.lock()
     }
 
-    fn transaction_id(&self) -> u64 {
+    fn transaction_id(&self) -> BoxFuture<'_, Result<u64>> {
         self.txn.public_id()
     }
 
-    fn assigned_transaction_id(&self) -> Option<u64> {
-        (self.txn.has_public_id() || self.txn.has_writes()).then(|| self.txn.public_id())
+    fn has_transaction_id(&self) -> bool {
+        self.txn.has_public_id() || self.txn.has_writes()
     }
 
     fn transaction_status(&self, id: u64) -> BoxFuture<'_, Result<Option<&'static str>>> {

@@ -225,7 +225,7 @@ pub(crate) enum NodeRequest {
     AwaitReaderGate(Gate),
     /// Lists the closed gates. Response: `(bool, Vec<Gate>)`, with false if gates of other nodes may be missing.
     ReaderGates,
-    /// Asks about one of the node's public transaction IDs. Response: `LocalStatus`.
+    /// Asks about one of the node's public transaction IDs. Response: `transaction_status::Status`.
     TransactionStatus(u64),
 }
 

@@ -38,10 +38,6 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
             Ok(cx.catalog.security().is_row_security_active(table, &cx.identity.current_user).into())
         },
         "pg_backend_pid" => |cx, _| Ok(cx.session.process_id().into()),
-        "txid_current" | "pg_current_xact_id" => |cx, _| Ok(cx.session.transaction_id().cast_signed().into()),
-        "txid_current_if_assigned" | "pg_current_xact_id_if_assigned" => {
-            |cx, _| Ok(cx.session.assigned_transaction_id().map(u64::cast_signed).into())
-        }
         "current_query" => |cx, _| Ok(cx.session.current_query().as_deref().into()),
         "pg_client_encoding" => |cx, _| Ok(cx.session.setting("client_encoding").into()),
         // A server reads its configuration only when it starts.

@@ -27,6 +27,8 @@ pub(super) enum Operation {
     ResetCounters,
     Locate,
     ExportSnapshot,
+    TransactionId,
+    AssignedTransactionId,
     TransactionStatus,
     ResolveTransaction,
 }
@@ -42,6 +44,8 @@ impl Operation {
             "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
             "pg_blocking_pids" => Operation::BlockingPids,
             "pg_export_snapshot" => Operation::ExportSnapshot,
+            "txid_current" | "pg_current_xact_id" => Operation::TransactionId,
+            "txid_current_if_assigned" | "pg_current_xact_id_if_assigned" => Operation::AssignedTransactionId,
             "pg_xact_status" | "txid_status" => Operation::TransactionStatus,
             "pg_stat_have_stats" => Operation::HaveStats,
             "pg_stat_reset"
@@ -71,6 +75,10 @@ impl Operation {
             Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
             Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
             Operation::ExportSnapshot => cx.session.export_snapshot().await.map(Datum::from),
+            Operation::AssignedTransactionId if !cx.session.has_transaction_id() => Ok(Datum::Null),
+            Operation::TransactionId | Operation::AssignedTransactionId => {
+                cx.session.transaction_id().await.map(|id| Datum::Int8(id.cast_signed()))
+            }
             Operation::TransactionStatus => {
                 let id: i64 = call.argument(0)?;
                 cx.session.transaction_status(id.cast_unsigned()).await.map(Datum::from)

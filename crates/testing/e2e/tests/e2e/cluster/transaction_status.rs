@@ -9,6 +9,7 @@ use std::time::Duration;
 
 /// Begins a transaction that inserts its ID, and returns the ID.
 fn begin(client: &mut Client) -> String {
+    run(client, "SET synchronous_commit = on");
     run(client, "BEGIN");
     rows(client, "INSERT INTO t VALUES (txid_current()) RETURNING id").remove(0)
 }
@@ -20,7 +21,7 @@ fn status(client: &mut Client, id: &str) -> String {
 /// Ends transactions in every way, and returns their IDs. The last one stays prepared.
 fn end_transactions(owner: &dyn Server, observer: &dyn Server) -> Vec<String> {
     let (client, observer, mut ids) = (&mut connect(owner), &mut connect(observer), vec![]);
-    run(client, "CREATE TABLE t (id bigint PRIMARY KEY)");
+    run(client, "CREATE TABLE t (id integer PRIMARY KEY)");
     assert_eq!(status(observer, &rows(client, "SELECT txid_current()")[0]), "committed");
     for (commands, expected) in [
         ("COMMIT", "committed"),
@@ -50,11 +51,15 @@ fn crash_during_commits(mut clients: Vec<Client>, crash: impl FnOnce()) -> Vec<S
     ids
 }
 
-fn check_outcomes(server: &dyn Server, ids: &[String]) {
+/// Compares the statuses with the rows. Only the first `known` IDs must have a status.
+fn check_outcomes(server: &dyn Server, ids: &[String], known: usize) {
     let client = &mut connect(server);
     run(client, "COMMIT PREPARED 'p'");
-    for id in ids {
-        await_query_result(client, &format!("SELECT txid_status({id}) <> 'in progress'"), &["t"]);
+    for (position, id) in ids.iter().enumerate() {
+        await_query_result(client, &format!("SELECT txid_status({id}) IS DISTINCT FROM 'in progress'"), &["t"]);
+        if position >= known && rows(client, &format!("SELECT txid_status({id}) IS NULL")) == ["t"] {
+            continue;
+        }
         let has_row = !rows(client, &format!("SELECT id FROM t WHERE id = {id}")).is_empty();
         assert_eq!(status(client, id), if has_row { "committed" } else { "aborted" });
     }
@@ -68,7 +73,7 @@ fn status_survives_crash_of_standalone_server() -> TestResult {
     ids.extend(crash_during_commits(clients, || server.kill()));
     server.restart()?;
     assert!(!ids.contains(&begin(&mut connect(&server))));
-    check_outcomes(&server, &ids);
+    check_outcomes(&server, &ids, ids.len());
     Ok(())
 }
 
@@ -76,9 +81,14 @@ fn status_survives_crash_of_standalone_server() -> TestResult {
 fn status_survives_loss_of_its_node() -> TestResult {
     let mut cluster = Cluster::start_spread(3);
     let mut ids = end_transactions(cluster.node(2), cluster.node(3));
+    let known = ids.len();
+    // A node stores its outcomes before it reserves the next block of 4,000 IDs.
+    let use_block = "DO $$ BEGIN FOR i IN 1..4000 LOOP PERFORM txid_current(); ROLLBACK; END LOOP; END $$";
+    ids.push(rows(&mut connect(cluster.node(3)), "INSERT INTO t VALUES (txid_current()) RETURNING id").remove(0));
+    run(&mut connect(cluster.node(2)), use_block);
     let clients = (0..12).map(|_| connect(cluster.node(2))).collect();
     ids.extend(crash_during_commits(clients, || cluster.kill(2)));
     cluster.eventually("the groups have leaders", |client| client.query("UPDATE t SET id = id").map(|_| true))?;
-    check_outcomes(cluster.node(3), &ids);
+    check_outcomes(cluster.node(3), &ids, known);
     Ok(())
 }
