@@ -63,7 +63,7 @@ fn slot_of(key: i64) -> u64 {
 }
 
 /// Returns the integer key whose address is the slot without a fraction.
-fn first_key(slot: u64) -> i64 {
+pub(crate) fn first_key(slot: u64) -> i64 {
     if slot > OVERFLOW_SLOT {
         return slot.cast_signed() - ZERO_SLOT.cast_signed();
     }

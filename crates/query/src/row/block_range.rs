@@ -4,16 +4,16 @@
 //! a row's address follows from its key, and can exceed both. The server cannot tell whether a range is the client's
 //! last, because the size that the client has read may be stale.
 //!
-//! Invariant: if a client supplies the end of a range, no row lies beyond it. The exception is the COPY statement of
-//! DuckDB's scanner, which always leaves its last range open.
+//! Invariant: if a client has computed the end of a range, instead of reading it from a row, no row lies beyond it.
+//! The exceptions are the statements of DuckDB and Airbyte, which always leave their last range open.
 
 use super::RowPlan;
 use super::context::RunContext;
 use super::stored_table::StoredTable;
 use crate::row_address::{self, PAGE_BYTES, SLOTS_PER_BLOCK, ZERO_SLOT};
-use crate::{row_id, rows};
+use crate::{datums, row_id, rows};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_sql::algebra::{self, ColumnId, Expr, ExprKind, FunctionCall, ROW_ADDRESS, Relation};
@@ -42,7 +42,7 @@ pub(super) fn checked(
     let Some(end) = RangeEnd::of(restrictions) else { return rows };
     let bytes = |at: usize| cx.cluster.sites().statistics(&stored.table, stored.table.fragments[at].id).bytes;
     let pages = || stored.reduce(&[]).into_iter().map(bytes).sum::<u64>().div_ceil(PAGE_BYTES);
-    let has_next_range = chunk_end(restrictions).is_some_and(|block| is_duckdb_scan(cx) && block < pages());
+    let has_next_range = chunk_end(restrictions).is_some_and(|block| is_known_scanner(cx) && block < pages());
     if has_next_range || compares_only_rows(plan) || is_turned_off(cx) {
         return rows;
     }
@@ -54,10 +54,12 @@ pub(super) fn checked(
     Box::new(CheckedRows { check: Some(check), rows })
 }
 
-/// DuckDB sets no `application_name`, so only the text of its statement identifies it.
-fn is_duckdb_scan(cx: &RunContext) -> bool {
-    let parts = ["WHERE ctid BETWEEN '(", ",0)'::tid AND '(", ") TO STDOUT (FORMAT ", "binary"];
-    cx.session.current_query().is_some_and(|sql| parts.into_iter().all(|part| sql.contains(part)))
+/// Recognizes DuckDB and Airbyte by the text of their statements.
+fn is_known_scanner(cx: &RunContext) -> bool {
+    let duckdb = ["WHERE ctid BETWEEN '(", ",0)'::tid AND '(", ") TO STDOUT (FORMAT ", "binary"];
+    let airbyte = ["SELECT ctid", " WHERE ctid > ", "::tid AND ctid <= "];
+    let Some(sql) = cx.session.current_query() else { return false };
+    duckdb.into_iter().all(|part| sql.contains(part)) || airbyte.into_iter().all(|part| sql.contains(part))
 }
 
 fn is_turned_off(cx: &RunContext) -> bool {
@@ -89,12 +91,15 @@ fn has_hidden_range(plan: &RowPlan) -> bool {
     let has_bound = plan.any_expr(|expr| is_supplied_address(expr) || is_stored(expr));
     let computed = AddressColumns::of(&plan.algebra.root);
     let hides_range = |operator: &Relation| {
-        let conjuncts = match operator {
-            Relation::Filter(_, condition) => condition.conjuncts(),
-            Relation::Join(join) => join.condition.conjuncts(),
+        let conditions: Vec<&Expr> = match operator {
+            Relation::Filter(_, condition) => vec![condition],
+            Relation::Join(join) => vec![&join.condition],
+            Relation::Aggregate(_, group) => group.calls.iter().filter_map(|(_, call)| call.filter.as_ref()).collect(),
+            Relation::Window(_, window) => window.calls.iter().filter_map(|(_, call)| call.filter.as_ref()).collect(),
+            Relation::Modify(_, modify) => modify.actions.iter().filter_map(|(when, _)| when.as_ref()).collect(),
             _ => return false,
         };
-        conjuncts.into_iter().any(|part| {
+        conditions.into_iter().flat_map(Expr::conjuncts).any(|part| {
             computed.content(part) == Content::Part
                 || (has_bound && !restricts_scan(operator, part) && has_upper_bound(part, false, &may_be_row))
         })
@@ -253,7 +258,7 @@ fn is_supplied_address(expr: &Expr) -> bool {
         )
 }
 
-/// Returns the last block of a range as DuckDB writes it. Both bounds have offset 0 and lie at multiples of
+/// Returns the last block of a range as DuckDB and Airbyte write it. Both bounds have offset 0 and lie at multiples of
 /// the range's length, and the upper one is inclusive.
 fn chunk_end(restrictions: &[(usize, Restriction)]) -> Option<u64> {
     let (mut lower, mut upper) = (None, None);
@@ -283,6 +288,8 @@ fn compares_only_rows(plan: &RowPlan) -> bool {
 struct RangeEnd {
     /// The first slot that the client may never read.
     slot: u64,
+    /// The slot of the upper bound, unless the bound has a form that clients compute.
+    bound_row: Option<u64>,
 }
 
 impl RangeEnd {
@@ -311,12 +318,13 @@ impl RangeEnd {
         Some(match first_block {
             // The client's previous range has ended at the same offset, which leaves a gap before this one.
             Some(first @ 1..) => RangeEnd::after(first - 1, last),
-            _ => end,
+            _ if is_inclusive && offset == MAX_HEAP_OFFSET => end,
+            _ => RangeEnd { bound_row: row_address::slot_at(address), ..end },
         })
     }
 
     fn after(block: u64, offset: u64) -> RangeEnd {
-        RangeEnd { slot: block * SLOTS_PER_BLOCK + offset }
+        RangeEnd { slot: block * SLOTS_PER_BLOCK + offset, bound_row: None }
     }
 }
 
@@ -332,7 +340,7 @@ fn lists_pages(addresses: &[Datum]) -> bool {
     offsets.into_iter().eq(1..=MAX_HEAP_OFFSET)
 }
 
-/// The check that no row lies beyond a range.
+/// The check that a range ends at a row, or that no row lies beyond it.
 struct EndCheck {
     txn: Arc<dyn Transaction>,
     stored: Arc<StoredTable>,
@@ -343,7 +351,7 @@ struct EndCheck {
 
 impl EndCheck {
     async fn run(&self) -> Result<()> {
-        if !self.hides_rows && !self.has_rows_beyond().await? {
+        if !self.hides_rows && (self.ends_at_row().await? || !self.has_rows_beyond().await?) {
             return Ok(());
         }
         Err(Error::unsupported(format!("cannot divide table \"{}\" into ranges of ctid", self.stored.table.name))
@@ -354,11 +362,29 @@ impl EndCheck {
             ))
     }
 
+    async fn ends_at_row(&self) -> Result<bool> {
+        let Some(key) = self.bound_key() else { return Ok(false) };
+        for position in self.stored.reduce(&[]) {
+            if self.first_slot(position, KeyRange::prefix(vec![key.clone()]), false).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the key of the row from which the upper bound may come.
+    fn bound_key(&self) -> Option<Value> {
+        let [column] = *self.stored.key.as_slice() else { return None };
+        let ty = &self.stored.table.columns[column].ty;
+        let slot = self.end.bound_row.filter(|_| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8))?;
+        datums::equal_stored(&Datum::Int8(row_address::first_key(slot)), ty)
+    }
+
     async fn has_rows_beyond(&self) -> Result<bool> {
         // Negative keys have the last blocks, so both ends of each fragment count.
         for position in self.stored.reduce(&[]) {
             for reverse in [false, true] {
-                if self.first_slot(position, reverse).await?.is_some_and(|slot| slot >= self.end.slot) {
+                if self.first_slot(position, KeyRange::ALL, reverse).await?.is_some_and(|slot| slot >= self.end.slot) {
                     return Ok(true);
                 }
             }
@@ -366,11 +392,10 @@ impl EndCheck {
         Ok(false)
     }
 
-    /// Returns the slot of a fragment's first or last row. Keys of several columns share slot 0.
-    async fn first_slot(&self, position: usize, reverse: bool) -> Result<Option<u64>> {
+    /// Returns the slot of a fragment's first row in a range of keys. Keys of several columns share slot 0.
+    async fn first_slot(&self, position: usize, range: KeyRange, reverse: bool) -> Result<Option<u64>> {
         let columns = self.stored.key.clone();
-        let request =
-            ScanRequest { columns, index: None, range: KeyRange::ALL, reverse, limit: Some(1), batch_size: 1 };
+        let request = ScanRequest { columns, index: None, range, reverse, limit: Some(1), batch_size: 1 };
         let (_, batches) = self.txn.scan(&self.stored.fragment(position), request)?;
         let batches: Vec<_> = batches.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
