@@ -63,36 +63,34 @@ use atoll_sql::algebra;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// The tables of `pg_catalog` that have the same OID as in PostgreSQL.
-const WELL_KNOWN_OIDS: [(&str, u32); 22] = [
-    ("pg_largeobject", large_objects::CLASS),
-    ("pg_policy", 3256),
-    ("pg_class", 1259),
+/// The relations of `pg_catalog` with a fixed OID that is also that of their row type.
+#[rustfmt::skip]
+const SHARED_OIDS: [(&str, u32); 20] = [
+    ("pg_am", 2601), ("pg_attrdef", 2604), ("pg_attribute", 1249), ("pg_cast", 2605), ("pg_class", 1259),
+    ("pg_collation", 3456), ("pg_constraint", 2606), ("pg_database", 1262), ("pg_description", 2609),
+    ("pg_extension", 3079), ("pg_index", 2610), ("pg_language", 2612), ("pg_namespace", 2615), ("pg_policy", 3256),
+    ("pg_proc", 1255), ("pg_rewrite", 2618), ("pg_roles", 12_050), ("pg_tablespace", 1213), ("pg_trigger", 2620),
     ("pg_type", 1247),
-    ("pg_attribute", 1249),
-    ("pg_proc", 1255),
-    ("pg_namespace", 2615),
-    ("pg_constraint", 2606),
-    ("pg_index", 2610),
-    ("pg_database", 1262),
-    ("pg_attrdef", 2604),
-    ("pg_description", 2609),
-    ("pg_am", 2601),
-    ("pg_authid", 1260),
-    ("pg_roles", 12_050),
-    ("pg_tablespace", 1213),
-    ("pg_collation", 3456),
-    ("pg_trigger", 2620),
-    ("pg_rewrite", 2618),
-    ("pg_extension", 3079),
-    ("pg_language", 2612),
-    ("pg_cast", 2605),
 ];
 
-/// The OID of `pg_largeobject` in the routines that release 0.3 has stored.
-const FORMER_LARGE_OBJECT_OID: u32 = 13_168;
+/// PostgreSQL's OIDs of its other catalogs, which `pg_depend` and clients use. Their row types have assigned OIDs.
+#[rustfmt::skip]
+const RELATION_OIDS: [(&str, u32); 45] = [
+    ("pg_aggregate", 2600), ("pg_amop", 2602), ("pg_amproc", 2603), ("pg_auth_members", 1261), ("pg_authid", 1260),
+    ("pg_conversion", 2607), ("pg_db_role_setting", 2964), ("pg_default_acl", 826), ("pg_depend", 2608),
+    ("pg_enum", 3501), ("pg_event_trigger", 3466), ("pg_foreign_data_wrapper", 2328), ("pg_foreign_server", 1417),
+    ("pg_foreign_table", 3118), ("pg_inherits", 2611), ("pg_init_privs", 3394), ("pg_largeobject", 2613),
+    ("pg_largeobject_metadata", 2995), ("pg_opclass", 2616), ("pg_operator", 2617), ("pg_opfamily", 2753),
+    ("pg_parameter_acl", 6243), ("pg_partitioned_table", 3350), ("pg_publication", 6104),
+    ("pg_publication_namespace", 6237), ("pg_publication_rel", 6106), ("pg_range", 3541),
+    ("pg_replication_origin", 6000), ("pg_seclabel", 3596), ("pg_sequence", 2224), ("pg_shdepend", 1214),
+    ("pg_shdescription", 2396), ("pg_shseclabel", 3592), ("pg_statistic", 2619), ("pg_statistic_ext", 3381),
+    ("pg_statistic_ext_data", 3429), ("pg_subscription", 6100), ("pg_subscription_rel", 6102), ("pg_transform", 3576),
+    ("pg_ts_config", 3602), ("pg_ts_config_map", 3603), ("pg_ts_dict", 3600), ("pg_ts_parser", 3601),
+    ("pg_ts_template", 3764), ("pg_user_mapping", 1418),
+];
 
-/// The other system tables are numbered from here. The IDs of user objects start at 16,384.
+/// The other system tables and row types are numbered from here. The IDs of user objects start at 16,384.
 const FIRST_ASSIGNED_OID: u32 = 13_100;
 
 /// All system tables by OID. Add a table only at the end, because a routine stores the OIDs of its row types.
@@ -158,20 +156,19 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {
-        let oid = well_known_oid(schema, declaration.name).unwrap_or(assigned);
-        (oid, SystemTable::new(oid, schema, declaration))
+        let fixed = |oids: &[(&str, u32)]| oids.iter().find(|own| own.0 == declaration.name).map(|own| own.1);
+        let row_type = fixed(&SHARED_OIDS).unwrap_or(assigned);
+        let oid = fixed(&RELATION_OIDS).unwrap_or(row_type);
+        (oid, SystemTable::new(oid, Some(row_type), schema, declaration))
     });
     tables.collect()
 });
 
-fn well_known_oid(schema: &str, name: &str) -> Option<u32> {
-    WELL_KNOWN_OIDS.iter().find(|(known, _)| schema == PG_CATALOG && *known == name).map(|(_, oid)| *oid)
-}
-
-/// Looks up a system table by OID.
+/// Looks up a system table by its OID or that of its row type.
 pub(crate) fn by_oid(oid: u32) -> Option<&'static SystemTable> {
-    let oid = if oid == FORMER_LARGE_OBJECT_OID { large_objects::CLASS } else { oid };
-    TABLES.get(&oid)
+    static BY_ROW_TYPE: LazyLock<BTreeMap<u32, &SystemTable>> =
+        LazyLock::new(|| TABLES.values().filter_map(|table| Some((table.definition().row_type_oid?, table))).collect());
+    TABLES.get(&oid).or_else(|| BY_ROW_TYPE.get(&oid).copied())
 }
 
 /// Looks up a system table by name.
@@ -219,14 +216,18 @@ mod tests {
     }
 
     #[test]
-    fn tables_keep_their_oids() {
-        for (name, oid) in WELL_KNOWN_OIDS {
-            assert_eq!(oid_of(PG_CATALOG, name), Some(oid), "{name}");
+    fn row_types_have_the_oids_of_release_0_3() {
+        for (oid, name) in [
+            (1259, "pg_class"),
+            (13_126, "pg_operator"),
+            (13_155, "pg_stat_activity"),
+            (13_168, "pg_largeobject"),
+            (13_191, "pg_parameter_acl"),
+            (13_219, "triggers"),
+            (13_262, "cluster_history"),
+        ] {
+            let table = by_oid(oid).map(SystemTable::definition);
+            assert_eq!(table.map(|table| (table.row_type().oid(), table.name.as_str())), Some((oid, name)));
         }
-        // The OIDs in release 0.3.
-        assert_eq!(name_of(13_168), Some((PG_CATALOG, "pg_largeobject")));
-        assert_eq!(name_of(13_178), Some((PG_CATALOG, "pg_stat_ssl")));
-        assert_eq!(name_of(13_219), Some((INFORMATION_SCHEMA, "triggers")));
-        assert_eq!(name_of(13_262), Some((ATOLL, "cluster_history")));
     }
 }

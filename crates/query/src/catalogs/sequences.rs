@@ -16,7 +16,12 @@ const LAST_VALUE: usize = 10;
 /// The columns and the row of every sequence.
 pub(crate) static SEQUENCE: LazyLock<SystemTable> = LazyLock::new(|| {
     let rows = RowGenerator::Fallible(|cx| Box::pin(position(cx)));
-    SystemTable::new(0, "", Declaration { name: "", columns: "last_value:int8 log_cnt:int8 is_called:bool", rows })
+    SystemTable::new(
+        0,
+        None,
+        "",
+        Declaration { name: "", columns: "last_value:int8 log_cnt:int8 is_called:bool", rows },
+    )
 });
 
 pub(super) fn tables() -> Vec<Declaration> {

@@ -137,13 +137,28 @@ pub struct SystemTable {
 }
 
 impl SystemTable {
-    pub(super) fn new(oid: u32, schema: &str, Declaration { name, columns, rows }: Declaration) -> Self {
+    pub(super) fn new(
+        oid: u32,
+        row_type_oid: Option<u32>,
+        schema: &str,
+        Declaration { name, columns, rows }: Declaration,
+    ) -> Self {
         let columns = columns.split_whitespace().map(parse_column).collect::<Option<Vec<_>>>();
         let columns = columns.expect("every declared column has a built-in type");
         let (unique_keys, indexes, computed, checks) = Default::default();
         let (schema, name) = (schema.into(), name.into());
-        let definition =
-            algebra::Table { oid, schema, name, columns, unique_keys, indexes, computed, checks, view: None };
+        let definition = algebra::Table {
+            oid,
+            row_type_oid,
+            schema,
+            name,
+            columns,
+            unique_keys,
+            indexes,
+            computed,
+            checks,
+            view: None,
+        };
         SystemTable { definition: Arc::new(definition), rows }
     }
 

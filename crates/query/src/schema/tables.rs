@@ -30,6 +30,7 @@ pub(super) fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table 
     let (columns, unique_keys, indexes, computed, checks) = Default::default();
     algebra::Table {
         oid,
+        row_type_oid: None,
         schema: schema.into(),
         name: name.into(),
         columns,

@@ -10,6 +10,8 @@ use std::sync::Arc;
 pub struct Table {
     /// The object ID.
     pub oid: u32,
+    /// The object ID of the row type. The default is `oid`.
+    pub row_type_oid: Option<u32>,
     /// The schema.
     pub schema: Name,
     /// The name within the schema.
@@ -52,7 +54,7 @@ impl Table {
             .map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
         let row = Arc::new(RowType::new(fields.collect()));
         let (schema, name) = (self.schema.clone(), self.name.clone());
-        match self.oid {
+        match self.row_type_oid.unwrap_or(self.oid) {
             // The table is not in the catalog.
             0 => Type::record(row),
             oid => Type::defined(UserType { oid, schema, name, kind: UserKind::Composite(row) }),

@@ -180,7 +180,7 @@ converted! {
 }
 
 structs! {
-    Table { columns, unique_keys, indexes, computed; oid, schema, name, checks, view }
+    Table { columns, unique_keys, indexes, computed; oid, row_type_oid, schema, name, checks, view }
     Column { ty, not_null; name, default, collation }
     UniqueKey { columns, primary; name }
     Computed { indexes; generated, partition_keys, error }

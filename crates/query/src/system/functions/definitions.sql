@@ -32,8 +32,7 @@ BEGIN
 END
 --: pg_identify_object_as_address
 DECLARE
-    -- `pg_depend` has PostgreSQL's OID for `pg_operator`, but `pg_class` has another.
-    class text := CASE $1 WHEN 2617 THEN 'pg_operator' ELSE $1::regclass::text END;
+    class text := $1::regclass::text;
     kind text; names text[]; args text[] := '{}';
     prefix text; own text; namespace oid; relation oid; method oid; types oid[];
 BEGIN
@@ -234,7 +233,7 @@ BEGIN
         FROM pg_catalog.pg_identify_object_as_address(class, id, 0)) THEN
         RAISE '"%" is not of object type "%"', own, $1 USING ERRCODE = '42809';
     END IF;
-    RETURN ROW(CASE WHEN $1 OPERATOR(pg_catalog.=) 'operator' THEN 2617::pg_catalog.oid ELSE class END, id, number);
+    RETURN ROW(class, id, number);
 END
 
 --: pg_stat_get_activity

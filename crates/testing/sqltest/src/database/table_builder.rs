@@ -46,6 +46,7 @@ impl TableBuilder {
     pub fn create(oid: u32, schema: Name, name: Name) -> Self {
         let table = Table {
             oid,
+            row_type_oid: None,
             schema,
             name,
             columns: vec![],
