@@ -355,6 +355,9 @@ fn definitions_with_newer_sql_wait_for_the_upgrade() -> Result<()> {
         "CREATE VIEW v AS SELECT JSON_ARRAY(1)",
         "CREATE TABLE t (a text CHECK (a IS JSON))",
         "CREATE TABLE t (a uuid DEFAULT uuidv4())",
+        "CREATE TABLE t (a text CHECK (to_ascii(a, 8) = a))",
+        "CREATE VIEW v AS SELECT point(1, 2) * point(3, 4)",
+        "CREATE VIEW v AS SELECT '0/1'::pg_lsn::text",
     ] {
         let statement = parse(sql)?.remove(0).statement;
         for has_older_nodes in [false, true] {
