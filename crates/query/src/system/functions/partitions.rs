@@ -51,11 +51,7 @@ fn satisfies_hash(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 fn hashed_columns(entry: TableEntry<'_>) -> Option<Vec<&Column>> {
     let table = entry.table;
-    let scheme = match (entry.partition, &table.fragmentation) {
-        (Some(partition), _) => partition.bounds.partition_key()?,
-        (None, Fragmentation::Nested { root, .. }) => root.as_ref(),
-        (None, scheme) => scheme,
-    };
+    let scheme = table.partition_key(entry.position());
     let columns = table.key_positions_of(scheme).into_iter().map(|position| &table.columns[position]);
     (entry.is_partitioned() && matches!(scheme, Fragmentation::Hash(_))).then(|| columns.collect())
 }

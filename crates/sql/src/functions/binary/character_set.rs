@@ -28,7 +28,7 @@ const ALIASES: [(&str, &str); 24] = [
     ("WIN", "WIN1251"), ("WIN932", "SJIS"), ("WIN936", "GBK"), ("WIN949", "UHC"), ("WIN950", "BIG5"),
 ];
 
-/// What `to_ascii` makes of the bytes from 0x80, and of those from 0xC0.
+/// The results of `to_ascii` for the bytes from 0x80 and from 0xC0, observed in an SQL_ASCII database of PostgreSQL.
 #[rustfmt::skip]
 const ASCII_FORMS: [(&str, [&[u8; 64]; 2]); 4] = [
     ("LATIN1", [b"                                  cL Y  \"Ca  -R     'u .,      ?",
