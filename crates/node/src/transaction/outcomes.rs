@@ -8,7 +8,7 @@ use crate::concurrency::table_locks::id_block_lock_id;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use crate::shared::transaction_status::{FIRST_ID, Status, write_marker};
-use atoll_model::{Outcome, Result};
+use atoll_model::{Error, Outcome, Result};
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::{self, JobHandle};
@@ -29,7 +29,10 @@ pub(super) async fn assign(txn: &Txn) -> Result<u64> {
         if let Some(id) = node.statuses.assign() {
             return Ok(id);
         }
-        Box::pin(store_and_reserve(node)).await?;
+        // Constant folding drops a call that waits. The task keeps its locks until its commits have ended.
+        let context = Arc::clone(node);
+        let task = tokio::spawn(async move { store_and_reserve(&context).await });
+        task.await.map_err(|error| Error::internal(format!("could not reserve transaction IDs: {error}")))??;
     }
 }
 
