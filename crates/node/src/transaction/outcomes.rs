@@ -18,7 +18,9 @@ use std::sync::{Arc, Weak};
 /// Returns a new public ID. It waits only if the node has none in reserve.
 pub(super) async fn assign(txn: &Txn) -> Result<u64> {
     let node = &txn.node;
-    if node.role.minority.is_some() || !node.role.all_nodes_run(Release::V0_4) {
+    // A full disk would reject the block or the marker. The check has a margin, so it fails before commits do.
+    let lacks_space = node.home.term.is_none() && node.home.site.check_free_space(0).is_err();
+    if lacks_space || node.role.minority.is_some() || !node.role.all_nodes_run(Release::V0_4) {
         return Ok(txn.id % FIRST_ID);
     }
     node.statuses.job.call_once(|| {

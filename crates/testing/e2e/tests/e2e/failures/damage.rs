@@ -144,6 +144,8 @@ fn full_disk_returns_error() {
     let possible_counts = [acknowledged, acknowledged + 500];
     let mut other = atoll.connect().expect("server should accept new connections");
     assert!(possible_counts.contains(&count(&mut other)), "{} rows after {acknowledged}", count(&mut other));
+    let reply = other.query("SELECT txid_status(txid_current()) IS NULL").expect("an ID should need no space");
+    assert_eq!(reply.scalar(), Some("t"));
     atoll.kill();
     atoll.resize_disk(1024).expect("should enlarge the disk");
     atoll.restart().expect("server should restart");
