@@ -87,6 +87,8 @@ pub(crate) struct Txn {
     node: Arc<NodeContext>,
     id: u64,
     public_id: tokio::sync::OnceCell<u64>,
+    /// True once the public ID was requested, even if the caller did not wait for it.
+    wants_public_id: AtomicBool,
     options: BranchOptions,
     /// True while writes are rejected, although the branches may have written earlier.
     is_read_only: AtomicBool,
@@ -149,6 +151,7 @@ impl Txn {
                 node: node.clone(),
                 id,
                 public_id: tokio::sync::OnceCell::new(),
+                wants_public_id: AtomicBool::new(false),
                 options,
                 is_read_only: AtomicBool::new(options.read_only),
                 started_at: Instant::now(),

@@ -46,11 +46,12 @@ impl Transaction for Txn {
     }
 
     async fn public_id(&self) -> Result<u64> {
+        self.wants_public_id.store(true, Ordering::Relaxed);
         self.public_id.get_or_try_init(|| outcomes::assign(self)).await.copied()
     }
 
     fn has_public_id(&self) -> bool {
-        self.public_id.get().is_some()
+        self.wants_public_id.load(Ordering::Relaxed)
     }
 
     async fn mark_outcome_unknown(&self) -> Result<()> {

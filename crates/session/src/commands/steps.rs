@@ -20,7 +20,15 @@ pub(super) async fn bind_with(
     bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync,
 ) -> Result<BoundDdl> {
     loop {
-        let bound = bind_once(cx, text, &bind)?;
+        // Binding cannot wait. If a constant asks for the transaction's ID, wait for it here and bind again.
+        let had_id = cx.txn.has_public_id();
+        if had_id {
+            cx.txn.public_id().await?;
+        }
+        let bound = match bind_once(cx, text, &bind) {
+            _ if !had_id && cx.txn.has_public_id() => continue,
+            result => result?,
+        };
         if bound.steps.is_empty() || cx.txn.options().read_only {
             return Ok(bound);
         }

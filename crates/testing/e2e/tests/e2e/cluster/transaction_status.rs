@@ -22,6 +22,13 @@ fn status(client: &mut Client, id: &str) -> String {
 fn end_transactions(owner: &dyn Server, observer: &dyn Server) -> Vec<String> {
     let (client, observer, mut ids) = (&mut connect(owner), &mut connect(observer), vec![]);
     run(client, "CREATE TABLE t (id integer PRIMARY KEY)");
+    // The node's first ID has to wait for a block. The default is still a constant, so the table is not rewritten.
+    run(client, "CREATE TABLE altered AS SELECT 1 AS id");
+    let storage = "SELECT relfilenode FROM pg_class WHERE relname = 'altered'";
+    let before = rows(client, storage);
+    run(client, "ALTER TABLE altered ADD COLUMN added_by bigint DEFAULT txid_current()");
+    assert_eq!(rows(client, storage), before);
+    assert_eq!(rows(client, "SELECT added_by >= 100000000 FROM altered"), ["t"]);
     assert_eq!(status(observer, &rows(client, "SELECT txid_current()")[0]), "committed");
     for (commands, expected) in [
         ("COMMIT", "committed"),
