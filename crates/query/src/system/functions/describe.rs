@@ -151,10 +151,25 @@ fn tree_member(catalog: &Catalog, oid: u32) -> Option<TableEntry<'_>> {
     TableEntry::find(catalog, oid).filter(|entry| entry.partition.is_some() || entry.is_partitioned())
 }
 
-/// Returns a partition or a partitioned table, followed by those above it, as `regclass` values.
+/// Like [`tree_member`], but also accepts an index, for which it returns the owner and the stored name.
+fn tree_member_or_index(catalog: &Catalog, oid: u32) -> Option<(TableEntry<'_>, Option<&str>)> {
+    let Some(index) = IndexEntry::find(catalog, oid) else { return Some((tree_member(catalog, oid)?, None)) };
+    (index.parent.is_some() || index.owner.is_partitioned()).then_some((index.owner, Some(index.stored_name)))
+}
+
+/// Returns the `regclass` of an entry, or of its copy of `index`.
+fn tree_regclass(cx: &CallContext<'_>, entry: TableEntry<'_>, index: Option<&str>) -> Option<Datum> {
+    let oid = match index {
+        Some(name) => entry.indexes().into_iter().find(|own| own.stored_name == name)?.oid,
+        None => entry.oid(),
+    };
+    Some(objects::named(cx, TypeId::REGCLASS, oid))
+}
+
+/// Returns a partition or a partitioned relation, followed by those above it, as `regclass` values.
 fn ancestors(cx: &CallContext<'_>, oid: u32) -> Vec<Datum> {
-    let entries = tree_member(cx.catalog, oid).into_iter().flat_map(TableEntry::ancestors);
-    entries.map(|entry| objects::named(cx, TypeId::REGCLASS, entry.oid())).collect()
+    let Some((start, index)) = tree_member_or_index(cx.catalog, oid) else { return vec![] };
+    start.ancestors().into_iter().filter_map(|entry| tree_regclass(cx, entry, index)).collect()
 }
 
 fn partition_ancestors(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
@@ -162,14 +177,19 @@ fn partition_ancestors(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let regclass = |entry: TableEntry<'_>| objects::named(cx, TypeId::REGCLASS, entry.oid());
     let mut rows: Vec<Vec<Datum>> = Vec::new();
-    if let Some(top) = tree_member(cx.catalog, call.argument(0)?) {
+    if let Some((top, index)) = tree_member_or_index(cx.catalog, call.argument(0)?) {
+        let regclass = |entry: TableEntry<'_>| tree_regclass(cx, entry, index);
         let mut entries = top.with_partitions();
         entries.sort_by_cached_key(|entry| entry.ancestors().len());
         for entry in entries {
             let (is_leaf, level) = (!entry.is_partitioned(), (entry.ancestors().len() - top.ancestors().len()) as i32);
-            rows.push(vec![regclass(entry), entry.parent().map(regclass).into(), is_leaf.into(), level.into()]);
+            rows.push(vec![
+                regclass(entry).into(),
+                entry.parent().and_then(regclass).into(),
+                is_leaf.into(),
+                level.into(),
+            ]);
         }
     }
     Ok(call.records(rows))
