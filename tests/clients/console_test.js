@@ -534,6 +534,8 @@ async function lostNode(sql, sites) {
   // The size of this table's first replica is never reported.
   await sql.query(`CREATE TABLE mirrored (id int) WITH (replication = 'all', sites = '${sites[2]}, ${sites[0]}')`);
   await sql.query('INSERT INTO mirrored SELECT generate_series(1, 7)');
+  await sql.query('CREATE INDEX scanned ON numbers (n)');
+  await sql.query('SELECT * FROM numbers WHERE n = -1');
   process.kill(Number(pid), 'SIGKILL');
   await waitForText('Offline: restart it', card);
   await waitForText('The remaining nodes would not form a majority');
@@ -557,6 +559,8 @@ async function lostNode(sql, sites) {
   await waitForText('2 of 3 copies', orders);
   await open('Sessions');
   await waitForText(`lacks the sessions of node ${victim}`);
+  await open('Indexes');
+  await waitForText(`unknown (node ${victim}`, page.getByRole('row', { name: 'scanned' }));
   await open('Replication');
   await waitForText('One more failure stops its writes');
   await waitForText('1 replica cannot be reached');

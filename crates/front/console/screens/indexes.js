@@ -6,7 +6,7 @@ import { Action, Panel, Rows } from '../parts.js';
 import { useQuery } from '../server.js';
 
 const INDEXES = `SELECT table_name AS "table", u.name AS index, array_to_string(columns, ', ') AS columns,
-  CASE WHEN is_unused THEN 'unused' WHEN scans > 0 THEN 'used' WHEN NOT is_unused THEN 'enforces a constraint'
+  CASE WHEN is_unused THEN 'unused' WHEN scans > 0 THEN 'used' WHEN scans = 0 THEN 'enforces a constraint'
     ELSE concat('unknown (', problem, ')') END AS state,
   scans, since AS counted_since, is_unused, database, schema_name
 FROM atoll.index_usage u JOIN atoll.indexes USING (table_name, name) JOIN atoll.table_names t ON t.name = table_name
