@@ -69,7 +69,7 @@ function parseOutline(outline) {
 /** @param {{ row: object }} props */
 function Statement({ row }) {
   const { query, calls, rows, fragments, lock_waits, lock_wait_ms, total_ms, max_ms, slowest_at, node, plan } = row;
-  const share = Math.round((100 * lock_wait_ms) / total_ms);
+  const share = Math.floor((100 * lock_wait_ms) / total_ms);
   return html`
     <details>
       <summary>${query}</summary>
