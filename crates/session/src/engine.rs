@@ -130,6 +130,7 @@ impl Database for SqlEngine {
         if notices.is_empty() {
             self.initial_settings.insert(key, settings.clone());
         }
+        notices.retain(|notice| settings.sends(notice.severity));
         open(settings, notices)
     }
 

@@ -4,11 +4,13 @@
 //! cannot be analyzed causes a warning, not an error.
 
 use crate::ddl;
+use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::statement::SessionState;
 use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable};
 use atoll_ports::counters;
 use atoll_ports::progress::Command;
+use atoll_ports::session::Notice;
 use atoll_query::access::Identity;
 use atoll_query::system::Relations;
 use atoll_sql::syntax::tree::{Maintenance, OptionValue};
@@ -18,11 +20,16 @@ use std::sync::Arc;
 pub(crate) struct Analyzer<'a> {
     pub(crate) shared: &'a EngineShared,
     pub(crate) session: &'a SessionState,
+    pub(crate) settings: &'a Settings,
     pub(crate) identity: &'a Identity,
     pub(crate) catalog: Arc<Catalog>,
 }
 
 impl Analyzer<'_> {
+    fn notice(&self, severity: &'static str, sqlstate: &'static str, message: String) {
+        self.session.notice(self.settings, Notice::new(severity, sqlstate, message));
+    }
+
     pub(crate) async fn vacuum(self, arguments: &Maintenance) -> Result<()> {
         if is_on(arguments, "analyze") { self.analyze(arguments).await } else { self.tables(arguments).map(drop) }
     }
@@ -34,19 +41,15 @@ impl Analyzer<'_> {
             let Some(table) = committed.tables().get(&id) else { continue };
             let name = &table.name;
             if !self.may_analyze(id) {
-                self.session.notice(
-                    "WARNING",
-                    "01000",
-                    format!("permission denied to analyze \"{name}\", skipping it"),
-                );
+                self.notice("WARNING", "01000", format!("permission denied to analyze \"{name}\", skipping it"));
                 continue;
             }
             let _progress = self.session.commands.start(Command::Analyze, id.0);
             if is_on(arguments, "verbose") {
-                self.session.notice("INFO", "00000", format!("analyzing \"{name}\""));
+                self.notice("INFO", "00000", format!("analyzing \"{name}\""));
             }
             if let Err(error) = sites.analyze(table).await {
-                self.session.notice("WARNING", "01000", format!("could not analyze \"{name}\": {}", error.message()));
+                self.notice("WARNING", "01000", format!("could not analyze \"{name}\": {}", error.message()));
             } else {
                 counters::record_analyze(id, counters::Event::Analyze);
             }

@@ -105,6 +105,10 @@ async fn copy_from(
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     check_width(options.format, &columns)?;
     let mut input = input_options(&statement.options, options.format, &columns)?;
+    if !cx.settings().sends("NOTICE") {
+        // The front end raises these notices.
+        (input.reports_count, input.reports_rows) = (false, false);
+    }
     if let Some(marker) = &input.default_marker {
         check_default_marker(marker, &options)?;
         let has_default = |index: &usize| row::TriggeredCopy::has_default(&plan, &columns[*index].name);

@@ -11,6 +11,7 @@ use atoll_model::{
     AccessEntry, CatalogCommand, Error, ErrorKind, LargeObjectAccess, Privileges, Result, large_object_tables,
 };
 use atoll_ports::cluster::TableLock;
+use atoll_ports::session::Notice;
 use atoll_ports::site::Isolation;
 use atoll_sql::syntax::tree::{Grant, GrantTarget, ObjectAction, ObjectKind, ObjectName, RoleName, Statement};
 use atoll_sql::types::Datum;
@@ -97,7 +98,7 @@ fn change_privileges(cx: &StatementContext, object: &mut LargeObject, grant: &Gr
         object.check_privileges(cx, Privileges::NONE)?;
     }
     if let Some((sqlstate, message)) = ddl::incomplete_grant(grant, requested, privileges) {
-        cx.view.session.notice("WARNING", sqlstate, format!("{message} for \"large object {}\"", object.id));
+        cx.notice(Notice::new("WARNING", sqlstate, format!("{message} for \"large object {}\"", object.id)));
     }
     let grantable = if change.with_option { privileges } else { Privileges::NONE };
     for grantee in change.grantees.iter().map(|role| ddl::grantee(role, identity)) {

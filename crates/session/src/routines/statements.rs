@@ -231,7 +231,8 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
         S::CloseCursor(Some(name)) => cx.view.session.cursors.lock().close(name)?,
         S::Analyze(arguments) => {
             let (shared, session, identity) = (&cx.shared, &cx.view.session, cx.identity());
-            let analyzer = crate::commands::analyze::Analyzer { shared, session, identity, catalog: cx.txn.catalog() };
+            let (settings, catalog) = (cx.settings(), cx.txn.catalog());
+            let analyzer = crate::commands::analyze::Analyzer { shared, session, settings, identity, catalog };
             Box::pin(analyzer.analyze(arguments)).await?;
         }
         // Every commit is already durable.

@@ -14,7 +14,7 @@ use atoll_model::{Catalog, Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::interrupt::uninterruptible;
-use atoll_ports::session::Prepared;
+use atoll_ports::session::{Notice, Prepared};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::access::Identity;
 use atoll_query::broker::OutgoingEvents;
@@ -149,10 +149,15 @@ impl TransactionBlock {
         self.is_implicit || self.current.is_explicit()
     }
 
+    /// Sends a WARNING to the client.
+    pub(super) fn warn(&self, sqlstate: &'static str, message: &str) {
+        self.state.notice(&self.settings, Notice::new("WARNING", sqlstate, message));
+    }
+
     /// Returns true if a block is open. Otherwise warns the client that `command` has no effect.
     pub(super) fn is_open_or_warn(&self, command: &str) -> bool {
         if !self.is_open() {
-            self.state.notice("WARNING", "25P01", transaction::outside_block(command).message());
+            self.warn("25P01", transaction::outside_block(command).message());
         }
         self.is_open()
     }
@@ -187,7 +192,7 @@ impl TransactionBlock {
         }
         if self.current.is_used() || self.current.savepoints() > 0 {
             let message = "synchronous_commit affects a transaction only if it is set before any query or savepoint";
-            self.state.notice("WARNING", "25001", message);
+            self.warn("25001", message);
         } else {
             self.current.rollback();
             self.begin(after);
@@ -355,7 +360,7 @@ impl TransactionBlock {
             return Ok(false);
         }
         if reports_write && let Some(achieved) = self.state.clock.ack_count() {
-            self.state.notice("NOTICE", "00000", format!("written to replicas: {achieved}"));
+            self.state.requested_notice("00000", format!("written to replicas: {achieved}"));
         }
         if has_events {
             self.shared().jobs.wake();

@@ -114,7 +114,7 @@ async fn control_transaction(
             // The transaction may already have begun.
             block.set_options(options)?;
             if block.current.is_explicit() {
-                block.state.notice("WARNING", "25001", "there is already a transaction in progress");
+                block.warn("25001", "there is already a transaction in progress");
             } else {
                 block.begin(options);
             }
@@ -130,7 +130,7 @@ async fn control_transaction(
                 if *chain {
                     return Err(outside_block(if commit { "COMMIT AND CHAIN" } else { "ROLLBACK AND CHAIN" }));
                 }
-                block.state.notice("WARNING", "25P01", "there is no transaction in progress");
+                block.warn("25P01", "there is no transaction in progress");
             }
             let is_deferrable = *chain && block.settings().get(set::DEFERRABLE)? == "on";
             let committed = end_transaction(block, cursors, commit).await?;
@@ -170,7 +170,7 @@ async fn control_transaction(
 
 async fn prepare_transaction(block: &mut TransactionBlock, cursors: &mut Cursors, gid: &str) -> Result<&'static str> {
     if !block.current.is_explicit() {
-        block.state.notice("WARNING", "25P01", "there is no transaction in progress");
+        block.warn("25P01", "there is no transaction in progress");
     }
     if !block.is_open() {
         return Ok("ROLLBACK");
@@ -242,7 +242,9 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
     }
     let mut notices = vec![];
     let result = cluster::run(&cx, operation, &mut notices).await;
-    block.state.notices.lock().append(&mut notices);
+    for notice in notices {
+        block.state.notice(block.settings(), notice);
+    }
     Ok(make_cancellable(result?, block))
 }
 
@@ -253,5 +255,11 @@ fn make_cancellable(execution: Execution, block: &TransactionBlock) -> Execution
 }
 
 fn analyzer(block: &TransactionBlock) -> Analyzer<'_> {
-    Analyzer { shared: block.shared(), session: &block.state, identity: block.identity(), catalog: block.catalog() }
+    Analyzer {
+        shared: block.shared(),
+        session: &block.state,
+        settings: block.settings(),
+        identity: block.identity(),
+        catalog: block.catalog(),
+    }
 }

@@ -83,7 +83,7 @@ impl ForwardingCheck {
             return Err(Error::new(ErrorKind::NotOwner, message)
                 .hint("Connect to a node that stores the fragment, or set atoll.forwarding to on."));
         }
-        self.session.notice("NOTICE", ErrorKind::NotOwner.sqlstate(), message);
+        self.session.requested_notice(ErrorKind::NotOwner.sqlstate(), message);
         Ok(())
     }
 

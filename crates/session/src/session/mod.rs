@@ -224,7 +224,7 @@ impl SqlSession {
 #[dyn_async]
 impl Session for SqlSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
-        let statements = parse::parse(sql, &self.state).inspect_err(|_| self.reject())?;
+        let statements = parse::parse(sql, &self.state, self.block.settings()).inspect_err(|_| self.reject())?;
         self.block.is_implicit |= statements.len() > 1;
         Ok(statements)
     }

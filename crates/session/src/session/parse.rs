@@ -4,14 +4,15 @@
 
 use super::bound::Syntax;
 use super::template::Templated;
+use crate::settings::Settings;
 use crate::statement::SessionState;
 use atoll_model::Result;
-use atoll_ports::session::Parsed;
+use atoll_ports::session::{Notice, Parsed};
 use atoll_sql::syntax::{self, tree::Statement};
 use std::sync::Arc;
 
 /// Parses a query string. Each tree is a [`Syntax`] or a [`Templated`].
-pub(super) fn parse(sql: &str, session: &SessionState) -> Result<Vec<Parsed>> {
+pub(super) fn parse(sql: &str, session: &SessionState, settings: &Settings) -> Result<Vec<Parsed>> {
     let cache = &session.shared.plans;
     if let Some(statement) = cache.parsed(sql).or_else(|| Templated::parse(sql, cache)) {
         return Ok(vec![statement]);
@@ -21,7 +22,7 @@ pub(super) fn parse(sql: &str, session: &SessionState) -> Result<Vec<Parsed>> {
     let (text, mut statements) = (Arc::<str>::from(sql), Vec::with_capacity(parsed.len()));
     for syntax::Parsed { statement, span, notices } in parsed {
         for notice in notices {
-            session.notice(notice.severity, notice.sqlstate, notice.message);
+            session.notice(settings, Notice::new(notice.severity, notice.sqlstate, notice.message));
         }
         let sql: Arc<str> = match &statement {
             // This text appears in views and logs, which must not show a connection string.

@@ -1,8 +1,7 @@
 //! Session settings: the values that SET accepts and SHOW returns.
 //!
 //! Invariant: a setting that affects results is either honored or rejected. Settings that tools send routinely and that
-//! have no effect here (`client_min_messages`, …) are stored and shown. As in PostgreSQL, names
-//! with a dot are user-defined settings.
+//! have no effect here are stored and shown. As in PostgreSQL, names with a dot are user-defined settings.
 
 mod builtin;
 mod clock;
@@ -108,6 +107,15 @@ impl Settings {
                 self.custom.get(&custom).map(|value| &**value).ok_or_else(|| unrecognized(name))
             }
         }
+    }
+
+    /// Returns true if `client_min_messages` asks for notices of this severity. INFO is always sent.
+    pub(crate) fn sends(&self, severity: &str) -> bool {
+        let rank = |level: &str| {
+            ["log", "notice", "warning", "error", "info"].iter().position(|known| known.eq_ignore_ascii_case(level))
+        };
+        let minimum = self.get("client_min_messages").ok().filter(|level| !level.eq_ignore_ascii_case("info"));
+        rank(severity) >= rank(minimum.unwrap_or("notice"))
     }
 
     /// Returns the name of a setting as SHOW displays it.

@@ -84,7 +84,7 @@ impl StatementContext {
 
     /// Sends a notice to the client.
     pub(crate) fn notice(&self, notice: Notice) {
-        self.view.session.notices.lock().push(notice);
+        self.view.session.notice(self.settings(), notice);
     }
 
     /// Returns a context with other settings, which may include another role.

@@ -8,6 +8,7 @@ use super::cursors::{Cursor, OpenCursors};
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
 use super::routines::RoutineCache;
+use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
 use crate::stats::LockWaits;
@@ -90,13 +91,20 @@ impl SessionState {
         }
     }
 
-    /// Sends a notice without a hint to the client.
-    pub(crate) fn notice(&self, severity: &'static str, sqlstate: &'static str, message: impl Into<String>) {
-        self.notices.lock().push(Notice::new(severity, sqlstate, message));
+    /// Sends a notice to the client, if the settings under which it was raised ask for its severity.
+    pub(crate) fn notice(&self, settings: &Settings, notice: Notice) {
+        if settings.sends(notice.severity) {
+            self.notices.lock().push(notice);
+        }
+    }
+
+    /// Sends a NOTICE that the client has requested with another setting, regardless of `client_min_messages`.
+    pub(crate) fn requested_notice(&self, sqlstate: &'static str, message: String) {
+        self.notices.lock().push(Notice::new("NOTICE", sqlstate, message));
     }
 
     /// Adds the session's temporary schema to settings that predate it.
-    pub(crate) fn add_temporary_schema(&self, settings: &mut Arc<crate::settings::Settings>) {
+    pub(crate) fn add_temporary_schema(&self, settings: &mut Arc<Settings>) {
         if let Some(schema) = self.temporary.get().filter(|_| settings.identity().temporary_schema.is_none()) {
             Arc::make_mut(settings).set_temporary_schema(schema.name.clone());
         }

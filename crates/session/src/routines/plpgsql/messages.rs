@@ -62,16 +62,12 @@ pub(super) async fn raise(i: &mut Interpreter<'_>, raise: &Raise) -> Result<()> 
 
 /// Sends a message to the client if `client_min_messages` asks for its severity.
 fn send(cx: &StatementContext, notice: Notice) {
-    let rank = |level: &str| {
-        ["log", "notice", "warning", "error", "info"].iter().position(|known| known.eq_ignore_ascii_case(level))
-    };
     if notice.severity == "LOG" {
         tracing::info!(text = ?notice.message, "a routine has logged a message");
     }
-    let minimum = cx.settings().get("client_min_messages").ok().filter(|level| !level.eq_ignore_ascii_case("info"));
     let session = &cx.view.session;
     // An internal session has no client.
-    if rank(notice.severity) < rank(minimum.unwrap_or("notice")) || session.process_id < 0 {
+    if !cx.settings().sends(notice.severity) || session.process_id < 0 {
         return;
     }
     let texts = notice.detail.iter().chain(&notice.hint).chain([&notice.message]);
@@ -80,7 +76,11 @@ fn send(cx: &StatementContext, notice: Notice) {
     if before + bytes <= MAX_NOTICE_BYTES {
         cx.notice(notice);
     } else if before <= MAX_NOTICE_BYTES {
-        session.notice("WARNING", "01000", "the statement has raised too many messages, so the rest are omitted");
+        cx.notice(Notice::new(
+            "WARNING",
+            "01000",
+            "the statement has raised too many messages, so the rest are omitted",
+        ));
     }
 }
 

@@ -167,3 +167,35 @@ fn server_sends_the_fields_of_postgres() -> io::Result<()> {
 fn cluster_sends_the_fields_of_postgres() -> io::Result<()> {
     compare_with_postgres(Cluster::start(3).node(2))
 }
+
+#[test]
+fn client_min_messages_filters_notices_when_they_are_raised() -> Result<(), atoll_e2e::wire::Error> {
+    let server = Atoll::start();
+    let mut client = connect(&server);
+    run(&mut client, "CREATE TABLE t (id int)");
+    for level in ["notice", "error"] {
+        let body = "BEGIN DROP TABLE IF EXISTS missing; END";
+        run(
+            &mut client,
+            &format!("CREATE PROCEDURE at_{level}() LANGUAGE plpgsql SET client_min_messages = {level} AS '{body}'"),
+        );
+    }
+    let long_name = format!("SELECT 1 AS {}", "a".repeat(64));
+    for (level, notices, warnings) in [("notice", 1, 1), ("warning", 0, 1), ("error", 0, 0)] {
+        run(&mut client, &format!("SET client_min_messages = {level}"));
+        for (sql, expected) in [
+            ("DROP TABLE IF EXISTS missing", notices),
+            (long_name.as_str(), notices),
+            ("COMMIT", warnings),
+            ("DO $$ BEGIN RAISE INFO 'always'; END $$", 1),
+            ("CALL at_notice()", 1),
+            ("CALL at_error()", 0),
+        ] {
+            run(&mut client, sql);
+            assert_eq!(client.notices().len(), expected, "{level}: {sql}");
+        }
+        client.copy_in("COPY t FROM STDIN (ON_ERROR ignore)", b"bad\n1\n")?;
+        assert_eq!(client.notices().len(), notices, "{level}: COPY");
+    }
+    Ok(())
+}
