@@ -78,6 +78,10 @@ async fn ssl_rows(cx: Context<'_>) -> Vec<Row> {
 }
 
 async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &SessionInfo) -> Vec<Row>) -> Vec<Row> {
+    if cx.session.has_transaction_id() {
+        // A writer may search these rows for its ID before it has asked for one. If this fails, so does that request.
+        _ = cx.session.transaction_id().await;
+    }
     let monitor = cx.cluster.monitor();
     let sessions = if needs_blockers { monitor.sessions_with_blockers().await } else { monitor.sessions().await };
     let sessions = sessions.iter().filter(|session| cx.catalog.databases().contains_key(&session.database));
@@ -94,6 +98,14 @@ fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
     let is_secret = |query: &str| may_contain_password(query) || query.contains("://");
     let shown = details.filter(|session| !is_secret(&session.query) || cx.session.can_monitor(&session.user));
     t(shown.map_or(HIDDEN_TEXT, |session| session.query.as_str()))
+}
+
+/// Returns the public ID of a session's transaction, or else its number on its node.
+fn transaction_id(session: &SessionInfo) -> Value {
+    match session.locks.first() {
+        Some(&LockInfo { target: LockTarget::Transaction(id), is_granted: true, .. }) => number(id),
+        _ => session.transaction_id.map_or(Value::Null, number),
+    }
 }
 
 fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
@@ -121,7 +133,7 @@ fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         wait.map_or(Value::Null, |(kind, _)| t(kind)),
         wait.map_or(Value::Null, |(_, event)| t(event)),
         details.map_or(Value::Null, |session| t(&session.state)),
-        session.transaction_id.map_or(Value::Null, number),
+        transaction_id(session),
         Value::Null,
         Value::Null,
         query_text(cx, details),

@@ -8,7 +8,7 @@ use atoll_model::{DatabaseId, Error, ErrorKind, clock};
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
-use atoll_ports::monitor::{LockInfo, SessionDetails, SessionInfo, Signal};
+use atoll_ports::monitor::{LockInfo, LockTarget, SessionDetails, SessionInfo, Signal};
 use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::{Canceller, TransactionStatus};
 use parking_lot::{Mutex, MutexGuard};
@@ -56,6 +56,8 @@ struct Activity {
     query_started_at: Option<i64>,
     state_changed_at: i64,
     transaction_started_at: Option<i64>,
+    /// The last transaction that got a public ID, and that ID.
+    public_id: Option<(u64, u64)>,
     /// The times that `pg_stat_database` does not include yet.
     unreported: Counts,
 }
@@ -86,6 +88,7 @@ impl Sessions {
             query_started_at: None,
             state_changed_at: now,
             transaction_started_at: None,
+            public_id: None,
             unreported: Counts::default(),
         };
         let entry = Arc::new(SessionEntry {
@@ -113,6 +116,12 @@ impl Sessions {
     pub(crate) fn query_of(&self, process_id: i32) -> Option<Arc<str>> {
         let entry = self.0.lock().get(&process_id).cloned()?;
         Some(entry.activity.lock().query.clone())
+    }
+
+    /// Records the public ID of a session's transaction. The session reports it as its first lock.
+    pub(crate) fn set_public_id(&self, process_id: i32, transaction: u64, public_id: u64) {
+        let Some(entry) = self.0.lock().get(&process_id).cloned() else { return };
+        entry.activity.lock().public_id = Some((transaction, public_id));
     }
 
     /// Signals a session. Returns false if it has ended.
@@ -155,6 +164,11 @@ impl SessionEntry {
     fn info(&self) -> SessionInfo {
         let activity = self.activity.lock().clone();
         let shorten = |text: &str| text.chars().take(MAX_REPORTED_CHARS).collect::<String>();
+        let transaction_id = activity.transaction_started_at.map(|_| self.transaction_id.load(Ordering::Relaxed));
+        let id_lock = activity
+            .public_id
+            .filter(|&(transaction, id)| Some(transaction) == transaction_id && id != transaction)
+            .map(|(_, id)| LockInfo { target: LockTarget::Transaction(id), is_exclusive: true, is_granted: true });
         SessionInfo {
             node: None,
             process_id: self.process_id,
@@ -164,12 +178,12 @@ impl SessionEntry {
             client: activity.client.as_ref().map(|client| client.addresses.client),
             state: activity.state.into(),
             query: shorten(&activity.query),
-            transaction_id: activity.transaction_started_at.map(|_| self.transaction_id.load(Ordering::Relaxed)),
+            transaction_id,
             started_at: self.started_at,
             transaction_started_at: activity.transaction_started_at,
             query_started_at: activity.query_started_at,
             state_changed_at: activity.state_changed_at,
-            locks: (self.locks)().into_iter().collect(),
+            locks: id_lock.into_iter().chain((self.locks)()).collect(),
             blocked_by: vec![],
         }
     }

@@ -38,7 +38,11 @@ impl SessionAccess for SessionView {
     }
 
     fn transaction_id(&self) -> BoxFuture<'_, Result<u64>> {
-        self.txn.public_id()
+        Box::pin(async move {
+            let id = self.txn.public_id().await?;
+            self.shared().sessions.set_public_id(self.session.process_id, self.txn.id(), id);
+            Ok(id)
+        })
     }
 
     fn has_transaction_id(&self) -> bool {

@@ -38,10 +38,17 @@ fn end_transactions(owner: &dyn Server, observer: &dyn Server) -> Vec<String> {
     ] {
         let id = begin(client);
         assert_eq!(status(observer, &id), "in progress");
+        let holders = format!("SELECT count(*) FROM pg_stat_activity WHERE backend_xid = {id}");
+        assert_eq!(rows(observer, &holders), ["1"]);
         commands.split(';').for_each(|command| run(client, command));
         assert_eq!(status(observer, &id), expected, "{commands}");
+        assert_eq!(rows(observer, &holders), ["0"]);
         ids.push(id);
     }
+    run(client, "BEGIN; DELETE FROM altered");
+    let own_locks = "SELECT pid = pg_backend_pid() FROM pg_locks WHERE transactionid = pg_current_xact_id()::xid";
+    assert_eq!(rows(client, own_locks), ["t"]);
+    run(client, "ROLLBACK");
     ids
 }
 
