@@ -148,6 +148,14 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// Returns the approximate size of a fragment's replica on this site, for the optimizer and system views.
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics;
 
+    /// Brings the [size](Site::statistics) of a fragment's replica up to date, if this site caches it.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`, or `LockTimeout` during DDL in an external database.
+    async fn refresh_size(&self, _fragment: FragmentId) -> Result<()> {
+        Ok(())
+    }
+
     /// Summarizes the committed rows of a replica, and brings its [size](Site::statistics) up to date.
     ///
     /// # Errors

@@ -34,6 +34,10 @@ macro_rules! common_site_methods {
             })
         }
 
+        fn refresh_size(&self, fragment: FragmentId) -> BoxFuture<'_, Result<()>> {
+            Box::pin(self.shared.fetch_statistics(fragment))
+        }
+
         fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
             let cached = self.shared.statistics.get_or_refresh(fragment, |runtime| {
                 let shared = self.shared.clone();

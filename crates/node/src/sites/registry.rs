@@ -29,6 +29,9 @@ use std::time::Duration;
 /// Timeout for an external database to terminate a failed node's transactions. All other nodes wait for this.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Timeout for a site to report the size of a replica.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The node's dependencies on its host process. Only the implementation of this trait refers to concrete engines.
 pub trait Environment: Send + Sync {
     /// Opens a site. An embedded site is created on first use. Replica groups are opened here only in minority mode.
@@ -529,6 +532,19 @@ impl SiteInfo for Sites {
         let mut others = sites.filter(|open| !open.site.is_down()).map(|open| open.site.statistics(fragment));
         let size = others.find(|other| other.rows > 0).unwrap_or(statistics);
         FragmentStatistics { change_version: statistics.change_version, ..size }
+    }
+
+    async fn current_size(&self, table: &Table, fragment: FragmentId) -> Option<FragmentStatistics> {
+        for site in &table.fragments[table.fragment_position(fragment)?].replicas {
+            if let Ok(open) = self.get(*site)
+                && !open.site.is_down()
+                && matches!(tokio::time::timeout(SIZE_TIMEOUT, open.site.refresh_size(fragment)).await, Ok(Ok(())))
+            {
+                return Some(open.site.statistics(fragment));
+            }
+        }
+        // The caches do not distinguish an empty replica from one that has never reported.
+        Some(self.statistics(table, fragment)).filter(|last| last.rows > 0)
     }
 
     fn table_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>> {

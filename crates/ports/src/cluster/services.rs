@@ -94,6 +94,9 @@ pub trait SiteInfo: Send + Sync {
     /// Returns the approximate size of a fragment, based on the replica that would be read.
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics;
 
+    /// Like [`SiteInfo::statistics`], but asks a replica first. If none responds promptly, returns the last known size.
+    async fn current_size(&self, table: &Table, fragment: FragmentId) -> Option<FragmentStatistics>;
+
     /// Returns this node's cached statistics about the values of a table.
     fn table_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>>;
 

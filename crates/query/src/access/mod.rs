@@ -218,8 +218,9 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn clear_cache(&self) -> Result<()>;
     /// Returns the rows of a view about backups. Only superusers see any.
     fn backup_view(&self, view: BackupView) -> BoxFuture<'_, Result<Vec<Row>>>;
-    /// Returns the size of one replica of a fragment.
-    fn fragment_size(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics;
+    /// Returns the size of one replica of a fragment, if it is known.
+    fn fragment_size<'a>(&'a self, table: &'a Table, fragment: FragmentId)
+    -> BoxFuture<'a, Option<FragmentStatistics>>;
     /// Returns true if a consumer processes many events with each execution of its statements.
     fn consumer_batching(&self, consumer: &Consumer) -> bool;
     /// Runs a user-defined function, and returns one value for each row of its result.

@@ -1,8 +1,8 @@
 //! GRANT, REVOKE, ALTER and COMMENT for large objects, and the effects of commands for roles on them.
 //!
 //! Invariant: an object mentions only existing roles. A command for a role locks the table of objects exclusively, and
-//! a writer checks its roles after it has locked that table. While the table is being created, the DDL lock excludes the
-//! commands that drop or rename a role.
+//! a writer checks its roles after it has locked that table. While the table is being created, the DDL lock excludes
+//! the commands that drop or rename a role.
 
 use crate::ddl::{self, BoundDdl, DdlStep};
 use crate::statement::StatementContext;

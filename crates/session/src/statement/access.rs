@@ -271,8 +271,12 @@ impl SessionAccess for SessionView {
             .boxed()
     }
 
-    fn fragment_size(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
-        self.shared().cluster.sites().statistics(table, fragment)
+    fn fragment_size<'a>(
+        &'a self,
+        table: &'a Table,
+        fragment: FragmentId,
+    ) -> BoxFuture<'a, Option<FragmentStatistics>> {
+        Box::pin(async move { self.shared().cluster.sites().current_size(table, fragment).await })
     }
 
     fn consumer_batching(&self, consumer: &Consumer) -> bool {

@@ -129,6 +129,11 @@ impl Site for RemoteSite {
         FragmentStatistics { change_version: self.node.peer.clock.now().0, ..cached }
     }
 
+    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
+        self.node.peer.check_ready().await?;
+        self.node.fetch_statistics(self.id, fragment).await
+    }
+
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
         let peer = &self.node.peer;
         peer.check_ready().await?;

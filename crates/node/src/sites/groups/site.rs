@@ -366,6 +366,11 @@ impl Site for GroupSite {
         FragmentStatistics { change_version: clock::now().cast_unsigned(), ..leader_statistics.unwrap_or_default() }
     }
 
+    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
+        let member = self.leader().await?.handle.member.clone();
+        member.site.refresh_size(fragment).await
+    }
+
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
         let member = self.leader().await?.handle.member.clone();
         member.site.sample(&member.replica(replica), effort).await

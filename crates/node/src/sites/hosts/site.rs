@@ -111,6 +111,10 @@ impl Site for RoutedSite {
         FragmentStatistics { change_version: clock::now().cast_unsigned(), ..statistics.unwrap_or_default() }
     }
 
+    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
+        self.router.call(|host| async move { host.site.refresh_size(fragment).await }).await
+    }
+
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
         self.router.call(|host| async move { host.site.sample(replica, effort).await }).await
     }

@@ -72,6 +72,10 @@ impl Site for GuardedSite {
         self.site.statistics(fragment)
     }
 
+    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
+        self.site.refresh_size(fragment).await
+    }
+
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
         self.guard.admit(&*self.site).await?;
         self.site.sample(replica, effort).await

@@ -11,15 +11,11 @@ use crate::system::members::{IndexEntry, TableEntry};
 use atoll_model::{Column, DatabaseId, Error, ErrorKind, Fragment, Privileges, Result, Securable, Table};
 use atoll_sql::types::Datum;
 
+/// Selects the fragments that count toward a size.
+type Filter<'a> = &'a (dyn Fn(&Table, &Fragment) -> bool + Sync);
+
 pub(super) fn lookup(name: &str) -> Option<Code> {
-    let code: Code = match name {
-        "pg_indexes_size" | "pg_relation_size" | "pg_table_size" | "pg_total_relation_size" => relation_size,
-        "pg_column_size" => value_size,
-        "pg_database_size" => database_size,
-        "pg_tablespace_size" => site_size,
-        _ => return None,
-    };
-    Some(code)
+    (name == "pg_column_size").then_some(value_size as Code)
 }
 
 /// Returns the size of the binary format, because the stored size depends on the site. As in PostgreSQL, a string has a
@@ -32,14 +28,14 @@ fn value_size(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 /// Returns NULL for an unknown OID.
-fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+pub(super) async fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let oid: u32 = call.argument(0)?;
-    let contents = |entry| Contents::of(cx, entry, |_| true);
     let (own, indexes) = if let Some(entry) = TableEntry::find(cx.catalog, oid) {
-        let contents = contents(entry);
+        let Some(contents) = Contents::of(cx, entry, &|_, _| true).await else { return Ok(Datum::Null) };
         (contents.table_size(), contents.indexes_size())
     } else if let Some(index) = IndexEntry::find(cx.catalog, oid) {
-        (contents(index.owner).index_size(&index), 0)
+        let Some(contents) = Contents::of(cx, index.owner, &|_, _| true).await else { return Ok(Datum::Null) };
+        (contents.index_size(&index), 0)
     } else if reader(cx).relation_by_oid(oid).is_some() {
         (0, 0)
     } else {
@@ -57,7 +53,7 @@ fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     }))
 }
 
-fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+pub(super) async fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let argument: &Datum = call.argument(0)?;
     let missing = |name: &str| Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"));
     let database = match argument {
@@ -74,10 +70,10 @@ fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         Securable::Database(database.id),
         Privileges::CONNECT,
     )?;
-    Ok(total_size(cx, |table, _| cx.catalog.schemas().database_of(table.name.schema()) == database.id))
+    Ok(total_size(cx, &|table, _| cx.catalog.schemas().database_of(table.name.schema()) == database.id).await)
 }
 
-fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+pub(super) async fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let argument: &Datum = call.argument(0)?;
     let site = cx.catalog.sites().values().find(|site| match argument {
         Datum::Text(name) => site.name == name.as_str(),
@@ -86,14 +82,15 @@ fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let Some(site) = site else { return Ok(Datum::Int8(0)) };
     // Data allocated to a replica group is stored on its members.
     let is_on_site = |replica| replica == site.id || cx.catalog.sites().storage_sites(replica).contains(&site.id);
-    Ok(total_size(cx, |_, fragment| fragment.replicas.iter().copied().any(is_on_site)))
+    Ok(total_size(cx, &|_, fragment| fragment.replicas.iter().copied().any(is_on_site)).await)
 }
 
 /// Returns the size of the fragments for which `includes` is true, with their indexes.
-fn total_size(cx: &CallContext<'_>, includes: impl Fn(&Table, &Fragment) -> bool) -> Datum {
+async fn total_size(cx: &CallContext<'_>, includes: Filter<'_>) -> Datum {
     let mut bytes = 0;
-    for table in cx.catalog.tables().values() {
-        let contents = Contents::of(cx, TableEntry::of(cx.catalog, table), |fragment| includes(table, fragment));
+    let tables: Vec<_> = cx.catalog.tables().values().map(|table| TableEntry::of(cx.catalog, table)).collect();
+    for entry in tables {
+        let Some(contents) = Contents::of(cx, entry, includes).await else { return Datum::Null };
         bytes += contents.table_size() + contents.indexes_size();
     }
     bigint(bytes)
@@ -111,16 +108,17 @@ struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
-    fn of(cx: &CallContext<'_>, entry: TableEntry<'a>, includes: impl Fn(&Fragment) -> bool) -> Self {
+    /// Returns `None` if the size of a fragment is unknown.
+    async fn of(cx: &CallContext<'_>, entry: TableEntry<'a>, includes: Filter<'_>) -> Option<Self> {
         let (mut rows, mut bytes) = (0, 0);
         for fragment in &entry.table.fragments {
-            if entry.partition.is_none_or(|own| own.id == fragment.id) && includes(fragment) {
-                let size = cx.session.fragment_size(entry.table, fragment.id);
+            if entry.partition.is_none_or(|own| own.id == fragment.id) && includes(entry.table, fragment) {
+                let size = cx.session.fragment_size(entry.table, fragment.id).await?;
                 rows += size.rows;
                 bytes += size.bytes;
             }
         }
-        Contents { entry, rows, bytes }
+        Some(Contents { entry, rows, bytes })
     }
 
     fn table_size(&self) -> u64 {

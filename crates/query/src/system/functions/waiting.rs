@@ -3,7 +3,7 @@
 //! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
 
 use super::context::{Call, CallContext};
-use super::{backends, objects, statistics};
+use super::{backends, objects, sizes, statistics};
 use crate::access::AdvisoryCall;
 use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::advisory::AdvisoryKey;
@@ -25,6 +25,9 @@ pub(super) enum Operation {
     GetCounter(statistics::Getter),
     HaveStats,
     ResetCounters,
+    RelationSize,
+    DatabaseSize,
+    SiteSize,
     Locate,
     ExportSnapshot,
     TransactionId,
@@ -52,6 +55,11 @@ impl Operation {
             | "pg_stat_reset_single_table_counters"
             | "pg_stat_reset_single_function_counters"
             | "pg_stat_reset_subscription_stats" => Operation::ResetCounters,
+            "pg_indexes_size" | "pg_relation_size" | "pg_table_size" | "pg_total_relation_size" => {
+                Operation::RelationSize
+            }
+            "pg_database_size" => Operation::DatabaseSize,
+            "pg_tablespace_size" => Operation::SiteSize,
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
@@ -86,6 +94,9 @@ impl Operation {
             Operation::GetCounter(getter) => Box::pin(getter.run(cx, call)).await,
             Operation::HaveStats => Box::pin(statistics::have_stats(cx, call)).await,
             Operation::ResetCounters => Box::pin(statistics::reset(cx, call)).await,
+            Operation::RelationSize => Box::pin(sizes::relation_size(cx, call)).await,
+            Operation::DatabaseSize => Box::pin(sizes::database_size(cx, call)).await,
+            Operation::SiteSize => Box::pin(sizes::site_size(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
         }

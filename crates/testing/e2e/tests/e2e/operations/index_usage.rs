@@ -1,4 +1,4 @@
-//! Tests `atoll.index_usage`, and the counters of the statistics views.
+//! Tests `atoll.index_usage`, the counters of the statistics views, and the size functions.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
@@ -231,4 +231,20 @@ fn counts_need_all_nodes_and_start_again_with_one() -> io::Result<()> {
     })?;
     cluster.restart(3)?;
     has_usage(&cluster, &format!("scans = 0 AND is_unused AND since > '{killed_at}'"))
+}
+
+#[test]
+fn sizes_are_current_on_every_node() {
+    let cluster = Cluster::start(3);
+    let mut clients = [1, 2, 3].map(|node| connect(cluster.node(node)));
+    run(&mut clients[0], "CREATE TABLE sized (body text)");
+    for batches in 1..=2 {
+        run(&mut clients[0], "INSERT INTO sized SELECT md5(i::text) FROM generate_series(1, 2000) i");
+        let bytes = batches * 2000 * 32;
+        let sizes =
+            format!("SELECT pg_table_size('sized') >= {bytes}, pg_database_size(current_database()) >= {bytes}");
+        for client in &mut clients {
+            assert_eq!(rows(client, &sizes), ["t,t"]);
+        }
+    }
 }
