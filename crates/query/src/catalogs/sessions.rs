@@ -10,6 +10,7 @@ use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::{LockInfo, LockTarget, NoReport, SessionInfo};
 use atoll_sql::syntax::may_contain_password;
 use futures::FutureExt as _;
+use std::collections::HashMap;
 
 const ACTIVITY: &str = "datid:oid datname:name pid:int4 leader_pid:int4 usesysid:oid usename:name \
     application_name:text client_addr:inet client_hostname:text client_port:int4 backend_start:timestamptz \
@@ -83,7 +84,8 @@ async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &
         _ = cx.session.transaction_id().await;
     }
     let monitor = cx.cluster.monitor();
-    let sessions = if needs_blockers { monitor.sessions_with_blockers().await } else { monitor.sessions().await };
+    let mut sessions = if needs_blockers { monitor.sessions_with_blockers().await } else { monitor.sessions().await };
+    name_awaited_transactions(&mut sessions);
     let sessions = sessions.iter().filter(|session| cx.catalog.databases().contains_key(&session.database));
     sessions.flat_map(|session| rows_of(&cx, session)).collect()
 }
@@ -101,10 +103,27 @@ fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
 }
 
 /// Returns the public ID of a session's transaction, or else its number on its node.
-fn transaction_id(session: &SessionInfo) -> Value {
+fn transaction_id(session: &SessionInfo) -> Option<u64> {
     match session.locks.first() {
-        Some(&LockInfo { target: LockTarget::Transaction(id), is_granted: true, .. }) => number(id),
-        _ => session.transaction_id.map_or(Value::Null, number),
+        Some(&LockInfo { target: LockTarget::Transaction(id), is_granted: true, .. }) => Some(id),
+        _ => session.transaction_id,
+    }
+}
+
+/// Makes each wait for a transaction name the ID that the blocker's `backend_xid` shows.
+fn name_awaited_transactions(sessions: &mut [SessionInfo]) {
+    let ids: HashMap<(i32, u64), u64> = sessions
+        .iter()
+        .filter_map(|session| Some(((session.process_id, session.transaction_id?), transaction_id(session)?)))
+        .collect();
+    for session in sessions {
+        for lock in session.locks.iter_mut().filter(|lock| !lock.is_granted) {
+            if let LockTarget::Transaction(local) = lock.target
+                && let Some(id) = session.blocked_by.iter().find_map(|blocker| ids.get(&(*blocker, local)))
+            {
+                lock.target = LockTarget::Transaction(*id);
+            }
+        }
     }
 }
 
@@ -133,7 +152,7 @@ fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         wait.map_or(Value::Null, |(kind, _)| t(kind)),
         wait.map_or(Value::Null, |(_, event)| t(event)),
         details.map_or(Value::Null, |session| t(&session.state)),
-        transaction_id(session),
+        transaction_id(session).map_or(Value::Null, number),
         Value::Null,
         Value::Null,
         query_text(cx, details),

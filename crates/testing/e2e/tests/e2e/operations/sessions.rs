@@ -23,7 +23,7 @@ fn check_lock_waits(servers: [&dyn Server; 3]) {
     run(admin, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)");
     let waiter_id = process_id(waiter);
     for (holds, waits, lock_type) in [
-        ("UPDATE t SET n = n + 10", "UPDATE t SET n = n + 1", "transactionid"),
+        ("UPDATE t SET n = n + 10; SELECT txid_current()", "UPDATE t SET n = n + 1", "transactionid"),
         ("UPDATE t SET n = n + 10", "ALTER TABLE t ADD CHECK (n < 10)", "relation"),
         ("SELECT pg_advisory_lock(7)", "SELECT pg_advisory_xact_lock_shared(7)", "advisory"),
     ] {
@@ -36,6 +36,11 @@ fn check_lock_waits(servers: [&dyn Server; 3]) {
                 FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE NOT granted";
             let expected = format!("{waiter_id},{lock_type},{lock_type},{{{holder_id}}},127.0.0.1");
             await_query_result(admin, blocked, &[&expected]);
+            if lock_type == "transactionid" {
+                let holders = "SELECT a.pid FROM pg_stat_activity a, pg_locks \
+                    WHERE backend_xid::text = transactionid::text AND NOT granted";
+                await_query_result(admin, holders, &[&holder_id]);
+            }
             assert_eq!(rows(admin, &format!("SELECT pg_terminate_backend({holder_id}, 60000)")), ["t"]);
         });
         assert_ends_with(holder, "57P01");
