@@ -174,6 +174,14 @@ fn large_objects_move_with_their_later_changes() {
 }
 
 #[test]
+fn large_objects_need_a_superuser() {
+    let (source, atoll) = (start_source(), Atoll::start());
+    // PostgreSQL 15 lets its only superuser give up the attribute.
+    run(&mut connect(&source), "SELECT lo_create(1); ALTER ROLE CURRENT_USER NOSUPERUSER");
+    assert_outcome(migrate(&source, &atoll, &[]), 1, &["large objects, which only a superuser can copy"]);
+}
+
+#[test]
 fn source_without_large_objects_keeps_its_privileges() {
     let (source, atoll) = (start_source(), Atoll::start());
     let mut old = connect(&source);
