@@ -25,6 +25,8 @@ use std::time::Duration;
 pub enum Release {
     /// Release 0.4.0.
     V0_4,
+    /// Release 0.5.0.
+    V0_5,
 }
 
 /// The identity of a data directory, which distinguishes the directory from its copies.

@@ -30,6 +30,7 @@ impl Consensus {
     pub fn all_nodes_run(&self, release: Release) -> bool {
         let version = match release {
             Release::V0_4 => 4,
+            Release::V0_5 => 5,
         };
         self.peer.replica.read(State::required_version) >= version
     }
