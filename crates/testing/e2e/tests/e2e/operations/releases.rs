@@ -50,6 +50,7 @@ fn psql_output(atoll: &dyn Server, script: &Path) -> String {
         .args(["-c", "exec psql -XqAt -h \"$0\" -p \"$1\" -U atoll atoll 2>&1"])
         .args([address.ip().to_string(), address.port().to_string()])
         .env("PGTZ", "UTC")
+        .current_dir(script.parent().expect("a script is in a folder"))
         .stdin(File::open(script).expect("should open the script"))
         .stderr(Stdio::inherit())
         .output()
@@ -64,7 +65,12 @@ fn normalize_output(output: &str) -> Vec<String> {
         (Some((table, _)), Some((_, findings))) => format!("{table}: {findings}"),
         _ => line.to_owned(),
     };
-    output.lines().map(line).collect()
+    output.lines().map(without_position).map(line).collect()
+}
+
+/// Removes the prefix `psql:FILE:LINE: ` from an error in an included script.
+fn without_position(line: &str) -> &str {
+    line.strip_prefix("psql:").and_then(|rest| rest.split_once(": ")).map_or(line, |(_, message)| message)
 }
 
 #[test]
@@ -87,7 +93,7 @@ fn opens_data_directory_of_every_release() {
             opened.push(release.file_name());
         }
     }
-    for release in ["0175601", "bc3b3e3", "e23eae3"] {
+    for release in ["0175601", "bc3b3e3", "e23eae3", "3787b99"] {
         assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory for {release}");
     }
 }

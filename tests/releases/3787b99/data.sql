@@ -1,0 +1,2 @@
+\ir ../e23eae3/data.sql
+\ir new.sql
