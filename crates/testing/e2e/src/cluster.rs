@@ -280,13 +280,22 @@ impl Cluster {
     /// # Errors
     /// Fails if a node does not accept connections.
     pub fn start_archived(directory: &std::path::Path) -> io::Result<Self> {
+        let mut cluster = Self::launch_archived(directory)?;
+        (1..=3).try_for_each(|id| cluster.wait_for_connections(id))?;
+        Ok(cluster)
+    }
+
+    /// Like [`Cluster::start_archived`], without waiting for the nodes.
+    ///
+    /// # Errors
+    /// Any operating system error.
+    pub fn launch_archived(directory: &std::path::Path) -> io::Result<Self> {
         let mut cluster = Self::unstarted(3)?;
         for (node, port) in cluster.nodes.iter_mut().zip(crate::ports::archived_ports()?) {
             node.peers.set_port(port);
             copy_directory(&directory.join(format!("n{}", node.id)), &node.data())?;
         }
         (1..=3).try_for_each(|id| cluster.launch(id))?;
-        (1..=3).try_for_each(|id| cluster.wait_for_connections(id))?;
         Ok(cluster)
     }
 

@@ -14,7 +14,6 @@ mod failover;
 mod healing;
 mod hosts;
 mod large_transactions;
-mod log_switch;
 mod prepared;
 mod read_locks;
 mod readiness;

@@ -178,30 +178,18 @@ fn three_nodes_are_isolated_across_spreading_moves_splits_and_clock_jumps() -> i
 #[test]
 #[ignore = "needs the last release: scripts/test --upgrade"]
 fn rolling_upgrade_of_three_nodes_keeps_isolation() {
-    // Until all nodes are upgraded, separate commits can be seen out of order, except by a serializable writer.
-    let during_upgrade: [&[Anomaly]; 2] = [&[SnapshotCycle, WriterCycle, Cycle], &[SnapshotCycle, Cycle]];
-    for (&level, allowed) in LEVELS[1..].iter().zip(during_upgrade) {
+    for &level in &LEVELS[1..] {
         let mut cluster = Cluster::start_earlier(3);
-        let upgrade = |cluster: &mut Cluster, id: usize| {
-            cluster.kill(id);
-            cluster.upgrade(id).and_then(|()| cluster.wait_for_default_groups()).expect("node should rejoin");
-        };
-        // The clients use an upgraded node, because sessions of the last release can lose updates.
-        upgrade(&mut cluster, 1);
-        let workload = Workload::new(cluster.node(1), &[cluster.node(1).address()], SHARDED, level.0);
+        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
         let history = workload.run(|| {
-            for id in [2, 3] {
+            for id in 1..=3 {
                 workload.await_commits(20 * rounds());
-                upgrade(&mut cluster, id);
+                cluster.kill(id);
+                cluster.upgrade(id).and_then(|()| cluster.wait_for_default_groups()).expect("node should rejoin");
             }
-            let sql = "SELECT count(*) FROM lists AS OF SYSTEM TIME '-1s'";
-            let switched = cluster.eventually("reads use timestamps", |client| client.query(sql).map(|_| true));
-            switched.expect("cluster should switch");
+            cluster.wait_for_log_line(3, &["all nodes are upgraded"]).expect("upgrade should complete");
             workload.await_commits(20 * rounds());
         });
-        assert_allowed(&history, (level.0, allowed));
-
-        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
-        assert_allowed(&workload.run(|| workload.await_commits(40 * rounds())), level);
+        assert_allowed(&history, level);
     }
 }

@@ -123,18 +123,3 @@ fn nodes_without_the_key_write_nothing() -> io::Result<()> {
     assert_eq!(rows(right, "TABLE u"), ["1"]);
     Ok(())
 }
-
-#[test]
-#[ignore = "needs the last release: scripts/test --upgrade"]
-fn release_before_the_rolling_upgrade_rejects_an_encrypted_repository() -> io::Result<()> {
-    let (keys, vault) = (tempfile::tempdir()?, Vault::new());
-    let atoll = start_with_keys(&write_keys(keys.path(), "server", &[OLD_KEY])?)?;
-    run(&mut connect(&atoll), &format!("BACKUP TO {} OPTIONS (encrypted 'on')", vault.url));
-    let (before, earlier) = (contents(vault.directory.path())?, Cluster::start_earlier(1));
-    let client = &mut connect(&earlier);
-    for (statement, expected) in [("RESTORE FROM", "0A000"), ("VERIFY BACKUP IN", "0A000"), ("BACKUP TO", "58030")] {
-        assert_eq!(expect_sql_error(client, &format!("{statement} {}", vault.url)).0, expected, "{statement}");
-    }
-    assert_eq!(contents(vault.directory.path())?, before);
-    Ok(())
-}
