@@ -16,16 +16,10 @@ impl IndexedCatalog {
         Arc::new(IndexedCatalog { index: catalog.tags().lookups(), catalog })
     }
 
-    /// Indexes a newer catalog received from another node. Unchanged tables keep their `Arc` from `previous`, because
+    /// Indexes a newer catalog received from another node. Unchanged objects keep their `Arc` from `previous`, because
     /// callers detect changes by pointer comparison.
     pub(crate) fn updated_from(previous: &IndexedCatalog, catalog: Catalog) -> Arc<Self> {
-        let mut tables = catalog.tables().clone();
-        for (id, old, new) in catalog.tables().changes_since(previous.tables()) {
-            if let Some(existing) = old.filter(|_| old == new) {
-                tables.insert(*id, existing.clone());
-            }
-        }
-        IndexedCatalog::new(Arc::new(catalog.with_tables(tables)))
+        IndexedCatalog::new(Arc::new(catalog.sharing_definitions_with(previous)))
     }
 
     /// Returns true if the foreign key at the given position references only rows in the corresponding fragment of the

@@ -50,13 +50,13 @@ fn keeps_fragments(old: &Table, new: &Table) -> bool {
 }
 
 /// Returns true if all replicas of `new` were already serving in `old`.
-fn keeps_replicas(old: &Table, new: &Table) -> bool {
+pub(crate) fn keeps_replicas(old: &Table, new: &Table) -> bool {
     let is_kept = |(old, new): (&Fragment, &Fragment)| new.replicas.iter().all(|site| old.replicas.contains(site));
     keeps_fragments(old, new) && old.fragments.iter().zip(&new.fragments).all(is_kept)
 }
 
 /// Returns true if the rows that were written under `old` can be read with `new`, and satisfy its NOT NULL constraints.
-fn keeps_columns(old: &Table, new: &Table) -> bool {
+pub(crate) fn keeps_columns(old: &Table, new: &Table) -> bool {
     let keeps_column = |column: &Column| match old.columns.iter().find(|earlier| earlier.id == column.id) {
         Some(earlier) => earlier.ty == column.ty && (earlier.not_null || !column.not_null),
         None => column.hidden || !column.missing.is_null() || !(column.not_null || column.expression.is_some()),

@@ -167,6 +167,16 @@ impl CatalogView<'_> {
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 
+    /// Checks that no other transaction has altered a table between the snapshot and the transaction's catalog.
+    pub(super) fn check_unchanged_since_snapshot(&self, table: RelationId) -> Result<()> {
+        let Some(earlier) = self.snapshot_state.catalog.get() else { return Ok(()) };
+        earlier.check_unchanged(&self.committed(), table)
+    }
+
+    fn committed(&self) -> Arc<IndexedCatalog> {
+        self.catalog_state.lock().committed().clone()
+    }
+
     /// Like [`CatalogView::check_current`], for a table that was only searched. It may have gained an index since,
     /// and a repartition may have been started or aborted.
     pub(super) fn check_searched(&self, table: &Arc<Table>) -> Result<()> {
@@ -198,6 +208,10 @@ impl CatalogView<'_> {
     /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
     /// concurrent change could have hidden children from the search.
     pub(super) fn check_children(&self, table: &Table, definitions: &IndexedCatalog) -> Result<()> {
+        if self.snapshot_state.catalog.get().is_some() {
+            let mut children = definitions.children(table).into_iter().flat_map(Dependents::tables);
+            children.try_for_each(|child| self.check_unchanged_since_snapshot(child))?;
+        }
         if self.sees_newest_catalog() || definitions.schemas().is_temporary(table.name.schema()) {
             return Ok(());
         }
@@ -226,6 +240,9 @@ impl CatalogView<'_> {
         indexes: UsedIndexes,
     ) -> Result<()> {
         self.check_replica_complete(table, fragment_index, site)?;
+        if let Some(earlier) = self.snapshot_state.catalog.get() {
+            earlier.check_readable(&self.committed(), table.id)?;
+        }
         let snapshot = self.snapshot_state.current();
         if let Some(snapshot) = &snapshot {
             self.check_history(snapshot, table, site)?;
@@ -294,6 +311,10 @@ impl CatalogView<'_> {
 
     /// Returns false if an index is newer than the snapshot.
     pub(super) fn can_use_index(&self, table: RelationId, index: IndexId) -> bool {
+        let earlier = self.snapshot_state.catalog.get();
+        if earlier.is_some_and(|earlier| !earlier.has_entries_of(&self.committed(), table, index)) {
+            return false;
+        }
         let past = self.snapshot_state.current().filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)));
         past.is_none_or(|snapshot| {
             let committed = snapshot.later_catalog.tables().get(&table).and_then(|table| table.index(index));
@@ -321,10 +342,14 @@ impl CatalogView<'_> {
 
     /// Checks that no fragment's serving replicas have changed since the transaction began.
     pub(super) fn check_replicas_unchanged(&self) -> Result<()> {
-        if self.sees_newest_catalog() {
-            return Ok(());
+        if let Some(earlier) = self.snapshot_state.catalog.get() {
+            self.check_replicas_of(&earlier.0)?;
         }
-        let (definitions, latest) = (self.definitions(), self.node.catalog.latest());
+        if self.sees_newest_catalog() { Ok(()) } else { self.check_replicas_of(&self.definitions()) }
+    }
+
+    fn check_replicas_of(&self, definitions: &Catalog) -> Result<()> {
+        let latest = self.node.catalog.latest();
         for (_, table) in definitions.tables().updated_since(latest.tables()) {
             for fragment_index in 0..table.fragments.len() {
                 let reads = route::of_fragment(table, fragment_index)?.reads;

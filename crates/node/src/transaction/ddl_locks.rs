@@ -10,6 +10,7 @@
 
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
+use super::snapshot_catalog::SnapshotCatalog;
 use crate::cluster::term::Resource;
 use crate::concurrency::admission::BYPASS_TIMEOUT;
 use crate::concurrency::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id, log_switch_lock_id};
@@ -37,9 +38,7 @@ impl Locker<'_> {
         if !self.branches.catalog.holds_catalog_lock() {
             Box::pin(self.acquire_ddl_lock(TableLock::Exclusive)).await?;
             let lock = self.acquire_catalog_lock(self.lock_set.timeout.get()).await?;
-            if !self.adopt_latest()? {
-                return Err(concurrent_change_error());
-            }
+            self.adopt_latest()?;
             self.catalog_state.lock().overlay().hold(lock);
         }
         Ok(self.catalog_state.lock().overlay().clone())
@@ -62,8 +61,9 @@ impl Locker<'_> {
             self.acquire_ddl_lock(TableLock::Write).await?;
             self.record_members().await?;
             let is_unprotected = !had_ddl_lock || !acquired.locks.is_empty();
-            if is_unprotected && !self.adopt_latest()? {
-                self.check_unaffected(if had_ddl_lock { &acquired } else { footprint })?;
+            let unprotected = if had_ddl_lock { &acquired } else { footprint };
+            if (is_unprotected && self.can_adopt_freely()) || self.has_missed_change_to(unprotected) {
+                self.adopt_latest()?;
             }
             self.record_held(acquired);
         }
@@ -75,7 +75,8 @@ impl Locker<'_> {
     pub(super) async fn lock_command(&self, footprint: &Footprint) -> Result<()> {
         let acquired = self.acquire_objects(footprint).await?;
         if !acquired.locks.is_empty() {
-            self.check_unaffected(&acquired)?;
+            let base = self.catalog_state.lock().overlay().base.clone();
+            self.check_unaffected_since(&base, &acquired)?;
             self.record_held(acquired);
         }
         Ok(())
@@ -204,26 +205,43 @@ impl Locker<'_> {
         self.lock_set.ddl.lock().held.locks.extend(acquired.locks);
     }
 
-    /// Switches to the latest catalog. Returns false if the transaction's snapshot does not allow that.
-    fn adopt_latest(&self) -> Result<bool> {
-        let (mut state, latest) = (self.catalog_state.lock(), self.node.catalog.current.load_full());
-        if self.options.isolation != Isolation::ReadCommitted && !state.can_adopt(&latest) {
-            return Ok(false);
+    /// Returns true if the latest catalog describes all rows that the transaction can read.
+    fn can_adopt_freely(&self) -> bool {
+        self.is_free_of_snapshot() || self.catalog_state.lock().can_adopt(&self.node.catalog.current.load())
+    }
+
+    fn is_free_of_snapshot(&self) -> bool {
+        self.options.isolation == Isolation::ReadCommitted
+            || (self.branches.snapshot_state.current().is_none() && self.branches.branch_set.is_empty())
+    }
+
+    /// Returns true if the commits that an older snapshot lacks may concern a footprint, or its privileges.
+    fn has_missed_change_to(&self, footprint: &Footprint) -> bool {
+        if self.options.isolation == Isolation::ReadCommitted {
+            return false;
         }
-        state.refresh(latest).map(|()| true)
+        let base = self.catalog_state.lock().committed().clone();
+        let missed = Footprint::between(&base, &self.node.catalog.latest());
+        missed.conflicts_with(footprint) || missed.changes_privileges() || missed.scope == DdlScope::Catalog
     }
 
-    /// Checks that the commits which the transaction's catalog lacks are unrelated to a footprint.
-    fn check_unaffected(&self, footprint: &Footprint) -> Result<()> {
-        let base = self.catalog_state.lock().overlay().base.clone();
-        self.check_unaffected_since(&base, footprint)
+    /// Switches to the latest catalog. If that is [newer than the snapshot](super::snapshot_catalog), the tables
+    /// that have changed become unavailable.
+    fn adopt_latest(&self) -> Result<()> {
+        let is_free = self.is_free_of_snapshot();
+        let mut state = self.catalog_state.lock();
+        let latest = self.node.catalog.current.load_full();
+        if !is_free && !state.can_adopt(&latest) {
+            self.branches.snapshot_state.catalog.get_or_init(|| SnapshotCatalog(state.committed().clone()));
+        }
+        state.refresh(latest)
     }
 
+    /// Checks that the commits since a catalog are unrelated to a footprint.
     fn check_unaffected_since(&self, since: &Catalog, footprint: &Footprint) -> Result<()> {
-        let committed = Footprint::between(since, &self.node.catalog.latest());
-        if footprint.locks.iter().any(|(lock, is_exclusive)| committed.conflicts_with(lock, *is_exclusive)) {
-            return Err(concurrent_change_error());
-        }
-        Ok(())
+        let latest = self.node.catalog.latest();
+        let mut committed = Footprint::between(since, &latest);
+        committed.discard_unrelated_texts(&latest, footprint);
+        if committed.conflicts_with(footprint) { Err(concurrent_change_error()) } else { Ok(()) }
     }
 }

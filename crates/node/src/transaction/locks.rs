@@ -55,6 +55,7 @@ impl Locker<'_> {
         if let Some(guest) = self.branches.branch_set.guest() {
             return guest.use_lock(table, lock);
         }
+        self.branches.catalog.check_unchanged_since_snapshot(table)?;
         if lock == TableLock::Write && !lock_set::try_lock(self.node, self.lock_set, Access::Write(table)) {
             Box::pin(self.pass_gates(Access::Write(table))).await?;
         }

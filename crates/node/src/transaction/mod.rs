@@ -8,7 +8,7 @@
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
-//! | schema changes | `schema`, `ddl_locks`, `private` |
+//! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit and change log | `commit`, `outcomes`, `prepared`, `capture` |
 //!
 //! Invariants:
@@ -16,7 +16,7 @@
 //! - The commit point is a single durable write, which also covers any catalog change. It is either the one-phase
 //!   commit of the only participant with changes, or the decision record of two-phase commit.
 //! - The transaction's catalog is never newer than its snapshot, so every index that it sees has all the entries that
-//!   the snapshot needs. Only AS OF SYSTEM TIME has a newer catalog, and checks each table and index.
+//!   the snapshot needs. Only AS OF SYSTEM TIME and DDL can have a newer catalog, and then check each table and index.
 
 mod branches;
 mod calls;
@@ -43,6 +43,7 @@ mod reader;
 mod row_locks;
 mod schema;
 mod shipping;
+mod snapshot_catalog;
 mod snapshot_state;
 mod snapshots;
 mod statement;

@@ -580,7 +580,8 @@ impl ActiveTransaction for Txn {
 
     fn catalog_version(&self) -> CatalogVersion {
         let exported = self.snapshot_state.timestamp.lock().exports.first().map(|first| first.catalog.version());
-        let own = exported.unwrap_or_else(|| self.catalog_state.lock().committed_version());
+        let of_snapshot = self.snapshot_state.catalog.get().map(|earlier| earlier.0.version());
+        let own = exported.or(of_snapshot).unwrap_or_else(|| self.catalog_state.lock().committed_version());
         self.snapshot_state.timestamp.lock().layout_version.map_or(own, |earlier| earlier.min(own))
     }
 

@@ -1,11 +1,12 @@
 //! A transaction's snapshots and its read timestamp. The handlers in `snapshots` and `timestamp` choose them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use atoll_model::{CatalogVersion, CommitTime};
 use atoll_ports::site::ParticipantId;
 use parking_lot::Mutex;
 
+use super::snapshot_catalog::SnapshotCatalog;
 use crate::concurrency::snapshot_registry::{ExportedSnapshot, Snapshot};
 use crate::coordinator::LedgerTime;
 
@@ -69,6 +70,8 @@ impl SnapshotSet {
 pub(super) struct SnapshotState {
     pub(super) snapshot_set: Mutex<SnapshotSet>,
     pub(super) timestamp: Mutex<ReadTimestamp>,
+    /// Set once DDL has made the transaction's catalog newer than its snapshot.
+    pub(super) catalog: OnceLock<SnapshotCatalog>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     pub(super) opening: tokio::sync::Mutex<()>,
 }

@@ -158,7 +158,8 @@ fn switch_catalog(state: &mut CatalogState, catalog: Arc<IndexedCatalog>) -> Res
 pub(super) async fn export(txn: &Txn) -> Result<SnapshotId> {
     let (node, branches) = (&*txn.node, txn.branches());
     snapshots::check_available(node)?;
-    let catalog = txn.catalog_state.lock().committed().clone();
+    let earlier = txn.snapshot_state.catalog.get().map(|earlier| earlier.0.clone());
+    let catalog = earlier.unwrap_or_else(|| txn.catalog_state.lock().committed().clone());
     let snapshot = if txn.options.isolation == Isolation::ReadCommitted {
         Arc::new(snapshots::take(node).await?)
     } else {

@@ -5,7 +5,7 @@
 
 use crate::ddl::DdlStep;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, DdlLock, DdlScope, Footprint, ObjectId, RelationId, Result, Table};
+use atoll_model::{Catalog, DdlScope, Footprint, ObjectId, RelationId, Result, Table};
 use atoll_ports::site::Isolation;
 use atoll_query::references;
 use atoll_query::schema::Definitions;
@@ -22,8 +22,7 @@ pub(super) async fn lock_steps(cx: &StatementContext, steps: &[DdlStep]) -> Resu
         None => Footprint { scope: DdlScope::Catalog, has_temporary: true, ..Footprint::default() },
     };
     // In an old catalog, REVOKE would do nothing about a later GRANT, and its footprint would not show that.
-    let may_be_incomplete = footprint.changed.is_empty()
-        || footprint.locks.keys().any(|lock| matches!(lock, DdlLock::Access(_) | DdlLock::Roles));
+    let may_be_incomplete = footprint.changed.is_empty() || footprint.changes_privileges();
     if may_be_incomplete && cx.txn.options().isolation != Isolation::ReadCommitted {
         footprint.scope = footprint.scope.max(DdlScope::Placement);
     }

@@ -72,6 +72,18 @@ impl Catalog {
         self
     }
 
+    /// Returns this catalog with the definitions of `previous` wherever they are equal. A definition that has been
+    /// deserialized would otherwise count as [changed](crate::Revision).
+    #[must_use]
+    pub fn sharing_definitions_with(mut self, previous: &Catalog) -> Self {
+        macro_rules! share {
+            ($($part:ident),*) => { $(share_equal(&mut self.$part, &previous.$part);)* };
+        }
+        share!(schemas, tables, views, sequences, types, routines, extensions, collations);
+        share!(endpoints, consumers, materialized);
+        self
+    }
+
     /// Returns this catalog with another version.
     pub fn with_version(self, version: CatalogVersion) -> Self {
         Catalog { version, ..self }
@@ -101,4 +113,10 @@ fn retain<T: Clone>(
 ) {
     removed.extend(objects.iter().filter(|(_, object)| !keeps(object)).map(|(id, _)| *id));
     objects.retain(|id, _| !removed.contains(id));
+}
+
+fn share_equal<K: Ord + Copy, T: PartialEq>(map: &mut PersistentMap<K, Arc<T>>, previous: &PersistentMap<K, Arc<T>>) {
+    let equal = map.changes_since(previous).filter(|(_, old, new)| old == new);
+    let shared: Vec<(K, Arc<T>)> = equal.filter_map(|(key, old, _)| Some((*key, old?.clone()))).collect();
+    map.extend(shared);
 }

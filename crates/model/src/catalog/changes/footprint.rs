@@ -147,11 +147,29 @@ impl Footprint {
         self.locks.get(lock).is_some_and(|own| *own || !is_exclusive)
     }
 
-    /// Returns true if this change may have invalidated one that needs a lock, and that was prepared without it.
-    pub fn conflicts_with(&self, lock: &DdlLock, is_exclusive: bool) -> bool {
-        self.scope == DdlScope::Catalog
-            || self.has_lock(lock, !is_exclusive)
-            || (is_exclusive && matches!(lock, DdlLock::Object(_)) && !self.texts.is_empty())
+    /// Returns true if this change may have invalidated another one, which was prepared without its locks.
+    pub fn conflicts_with(&self, other: &Footprint) -> bool {
+        let conflicts = |(lock, is_exclusive): (&DdlLock, &bool)| {
+            self.scope == DdlScope::Catalog
+                || self.has_lock(lock, !is_exclusive)
+                || (*is_exclusive && matches!(lock, DdlLock::Object(_)) && !self.texts.is_empty())
+        };
+        other.locks.iter().any(conflicts)
+    }
+
+    /// Returns true if this change can give a role other privileges on existing objects.
+    pub fn changes_privileges(&self) -> bool {
+        self.locks.keys().any(|lock| matches!(lock, DdlLock::Access(_) | DdlLock::Roles))
+    }
+
+    /// Discards the texts that name none of the objects that `other` alters. `catalog` is the result of this change.
+    pub fn discard_unrelated_texts(&mut self, catalog: &Catalog, other: &Footprint) {
+        let altered = other.locks.iter().filter_map(|(lock, is_exclusive)| match lock {
+            DdlLock::Object(id) if *is_exclusive => Some(*id),
+            _ => None,
+        });
+        let altered: Vec<RelationId> = altered.collect();
+        self.texts.retain(|(owner, texts)| altered.iter().any(|id| may_name(catalog, owner, texts, *id)));
     }
 
     fn lock_object(&mut self, before: &Catalog, id: RelationId, is_exclusive: bool) {
@@ -256,6 +274,20 @@ fn scope_of(before: &Catalog, after: &Catalog) -> DdlScope {
     } else {
         DdlScope::Objects
     }
+}
+
+/// Returns false if the stored texts of `owner` certainly do not name an object.
+fn may_name(catalog: &Catalog, owner: &ObjectId, texts: &[String], id: RelationId) -> bool {
+    let database = |id| catalog.objects().securable(id).map(|object| catalog.objects().location_of(object).0);
+    if owner.root().and_then(database).zip(database(id)).is_some_and(|(own, other)| own != other) {
+        return false;
+    }
+    let is_in_word = |character: char| character.is_alphanumeric() || character == '_';
+    let Some(name) = catalog.relation_name(id).filter(|name| name.as_str().chars().all(is_in_word)) else {
+        return true;
+    };
+    let mut words = texts.iter().flat_map(|text| text.split(|character| !is_in_word(character)));
+    words.any(|word| word.eq_ignore_ascii_case(name.as_str()))
 }
 
 fn name_lock(name: &RelationName) -> DdlLock {

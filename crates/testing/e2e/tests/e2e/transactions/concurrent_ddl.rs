@@ -158,6 +158,58 @@ fn losing_a_private_table_ends_the_session(Sessions { first, second, .. }: &mut 
     assert_eq!(rows(second, "TABLE g"), ["1"]);
 }
 
+/// Changes that do not concern the table `mine`. Each is made once in another database, and once in the same.
+const UNRELATED: &str = "
+    CREATE TABLE o (i int DEFAULT 1 CHECK (i > 0)); CREATE VIEW ov AS TABLE o; CREATE SCHEMA os; ALTER SCHEMA os RENAME TO ot;
+    ALTER DEFAULT PRIVILEGES IN SCHEMA ot GRANT SELECT ON TABLES TO bob";
+
+fn old_snapshot_survives_unrelated_ddl(Sessions { first, second, .. }: &mut Sessions, server: &dyn Server) {
+    run(second, "CREATE DATABASE elsewhere");
+    let elsewhere = &mut Client::connect(server.address(), server.user(), "elsewhere").expect("should connect");
+    run(first, "CREATE TABLE mine AS SELECT 1 AS n; CREATE TABLE theirs AS SELECT 1 AS n");
+    let migration = "ALTER TABLE mine ADD j int; GRANT SELECT ON mine TO bob; ALTER TABLE mine DROP j; COMMIT";
+    for (isolation, other) in [("SERIALIZABLE", elsewhere), ("REPEATABLE READ", &mut *second)] {
+        run(first, &format!("BEGIN ISOLATION LEVEL {isolation}; TABLE mine"));
+        run(other, UNRELATED);
+        run(first, migration);
+    }
+
+    // The transaction keeps its snapshot, also where the latest catalog has a new column and index.
+    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE mine";
+    run(first, begin);
+    run(second, "UPDATE theirs SET n = 2; ALTER TABLE theirs ADD d int DEFAULT 5; CREATE INDEX ON theirs (n)");
+    run(first, "ALTER TABLE mine ADD j int");
+    assert_eq!(rows(first, "SELECT n FROM theirs WHERE n = 1"), ["1"]);
+    run(first, "ROLLBACK");
+
+    for (change, conflicting, sqlstate) in [
+        ("TRUNCATE theirs; ALTER ROLE bob LOGIN", "TABLE theirs", "40001"),
+        ("ALTER TABLE theirs ADD e int DEFAULT 1", "ALTER TABLE theirs ADD f int", "40001"),
+        ("CREATE TABLE user_of_two (n int DEFAULT two())", "DROP FUNCTION two", "2BP01"),
+    ] {
+        run(second, "CREATE OR REPLACE FUNCTION two() RETURNS int RETURN 2");
+        run(first, begin);
+        run(second, change);
+        run(first, "ALTER TABLE mine ADD j int");
+        assert_eq!(expect_sql_error(first, conflicting).0, sqlstate, "{change}");
+        run(first, "ROLLBACK");
+    }
+}
+
+/// A node receives each extension anew with every change of the catalog.
+fn rewrite_survives_an_unrelated_refresh(Sessions { first, second, observer }: &mut Sessions) {
+    run(first, "CREATE EXTENSION citext; CREATE MATERIALIZED VIEW refreshed AS SELECT 1 AS n");
+    run(first, "CREATE TABLE retyped (n int, v varchar(5))");
+    run(second, "BEGIN; INSERT INTO retyped VALUES (1)");
+    thread::scope(|scope| {
+        // The first change waits for the writer, and the rewrite then locks the name of its staging table.
+        scope.spawn(|| run(first, "ALTER TABLE retyped ALTER v TYPE varchar(9), ALTER n TYPE bigint"));
+        await_query_result(observer, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted", &["t"]);
+        run(observer, "REFRESH MATERIALIZED VIEW u.refreshed");
+        run(second, "COMMIT");
+    });
+}
+
 fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
     let mut sessions = Sessions::open(first, second);
     unrelated_ddl_does_not_wait(&mut sessions);
@@ -171,6 +223,8 @@ fn check_atoll(first: &dyn Server, second: &dyn Server) {
     names_types_and_routines_are_locked(&mut sessions);
     private_tables_need_no_catalog_lock(&mut sessions);
     revoke_sees_a_grant_after_its_snapshot(&mut sessions);
+    old_snapshot_survives_unrelated_ddl(&mut sessions, second);
+    rewrite_survives_an_unrelated_refresh(&mut sessions);
     layout_changes_find_private_tables(&mut sessions);
     losing_a_private_table_ends_the_session(&mut sessions);
 }
