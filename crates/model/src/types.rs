@@ -93,6 +93,19 @@ impl SqlType {
         matches!(self, SqlType::Jsonb | SqlType::Exact(ExactType::Jsonb))
     }
 
+    /// Returns true if every value of this type is a value of `wider`, with the same stored form.
+    pub fn widens_to(&self, wider: &SqlType) -> bool {
+        match (self, wider) {
+            (SqlType::Text | SqlType::Varchar(_), SqlType::Text | SqlType::Varchar(None)) => true,
+            (SqlType::Varchar(Some(old)), SqlType::Varchar(Some(new))) => old <= new,
+            (SqlType::Numeric(Some(old)), SqlType::Numeric(Some(new))) => old.0 <= new.0 && old.1 == new.1,
+            (SqlType::Time(old), SqlType::Time(new))
+            | (SqlType::Timestamp(old), SqlType::Timestamp(new))
+            | (SqlType::TimestampTz(old), SqlType::TimestampTz(new)) => old.unwrap_or(6) <= new.unwrap_or(6),
+            _ => self == wider,
+        }
+    }
+
     /// Returns true for [`SqlType::Exact`].
     pub fn is_exact(&self) -> bool {
         matches!(self, SqlType::Exact(_))

@@ -25,7 +25,7 @@ pub(crate) struct Snapshot {
     /// minority mode, without timestamps.
     pub(crate) last_incarnation: u32,
     pub(crate) origin: Origin,
-    /// The tables of `later_catalog` that have been moved or split since, with the layouts that they had.
+    /// The tables of `later_catalog` that have new replicas since, with the layouts that they had.
     pub(crate) earlier_tables: BTreeMap<RelationId, Arc<Table>>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct ExportedSnapshot {
 pub(crate) enum TablePart {
     Rows,
     Indexes,
-    /// The fragments and their replicas, if they were filled with the same rows.
+    /// The fragments and their replicas, if the earlier ones can still be read with the same columns.
     Layout,
 }
 

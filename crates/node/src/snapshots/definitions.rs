@@ -5,7 +5,7 @@
 //!
 //! Invariant: the stored time of a changed table is not before the timestamp of the change.
 
-use super::layouts;
+use super::layouts::{self, Cause};
 use crate::concurrency::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
@@ -58,10 +58,20 @@ pub(crate) fn keeps_replicas(old: &Table, new: &Table) -> bool {
 /// Returns true if the rows that were written under `old` can be read with `new`, and satisfy its NOT NULL constraints.
 pub(crate) fn keeps_columns(old: &Table, new: &Table) -> bool {
     let keeps_column = |column: &Column| match old.columns.iter().find(|earlier| earlier.id == column.id) {
-        Some(earlier) => earlier.ty == column.ty && (earlier.not_null || !column.not_null),
+        Some(earlier) => earlier.ty.widens_to(&column.ty) && (earlier.not_null || !column.not_null),
         None => column.hidden || !column.missing.is_null() || !(column.not_null || column.expression.is_some()),
     };
     old.name == new.name && old.key == new.key && new.columns.iter().all(keeps_column)
+}
+
+/// Returns true if the fragments of `new` hold other rows, as after TRUNCATE. A move or a repartition keeps the rows.
+fn replaces_rows(old: &Table, new: &Table) -> bool {
+    !keeps_fragments(old, new) && new.repartitioning.generation <= old.repartitioning.generation
+}
+
+/// A rewrite can renumber the hidden columns, and resets the values of added ones. A lost fragment has no history.
+fn can_read_replaced_rows(old: &Table, new: &Table) -> bool {
+    old.columns == new.columns && !old.fragments.iter().chain(&new.fragments).any(|fragment| fragment.lost)
 }
 
 /// Returns the parts that a catalog change replaces or fills from existing rows.
@@ -69,19 +79,27 @@ fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)
     let mut parts = vec![];
     for (id, new) in next.tables().updated_since(base.tables()) {
         let Some(old) = base.tables().get(id).or_else(|| base.table(&new.name)) else { continue };
-        let is_repartitioned = old.id == new.id && new.repartitioning.generation > old.repartitioning.generation;
-        if !keeps_columns(old, new) || !(is_repartitioned || keeps_fragments(old, new)) {
+        let has_other_rows = replaces_rows(old, new);
+        if old.id != new.id || !keeps_columns(old, new) || (has_other_rows && !can_read_replaced_rows(old, new)) {
             parts.push((*id, TablePart::Rows));
             continue;
         }
         if !keeps_replicas(old, new) {
             parts.push((*id, TablePart::Layout));
         }
-        if new.valid_indexes().any(|index| old.index(index.id).is_none_or(|earlier| earlier.invalid)) {
+        let has_new_index = new.valid_indexes().any(|index| old.index(index.id).is_none_or(|earlier| earlier.invalid));
+        if has_new_index || (has_other_rows && old.indexes != new.indexes) {
             parts.push((*id, TablePart::Indexes));
         }
     }
     parts
+}
+
+fn cause(base: &Catalog, next: &Catalog, table: RelationId) -> Cause {
+    match base.tables().get(&table).zip(next.tables().get(&table)) {
+        Some((old, new)) if replaces_rows(old, new) => Cause::NewRows,
+        _ => Cause::NewPlacement,
+    }
 }
 
 /// Writes the times of a catalog change to its committing branch.
@@ -105,7 +123,7 @@ pub(crate) async fn record_change(node: &NodeContext, home: &dyn Branch, base: &
                 persist::read(&*node.home.branch().await?, DESCRIPTION, &key(table, part), FORMAT)?;
             let since = previous.map(|previous| previous.since).unwrap_or_default();
             // The repair of a replica must not depend on the timestamp service.
-            if let Err(error) = layouts::record(node, home, base, table, since).await {
+            if let Err(error) = layouts::record(node, home, base, table, since, cause(base, next, table)).await {
                 tracing::warn!(%error, "could not keep the earlier layout of a table for AS OF SYSTEM TIME");
             }
         }
@@ -176,9 +194,9 @@ pub(crate) fn check_readable(snapshot: &Snapshot, table: &Arc<Table>) -> Result<
         .is_some_and(|own| Arc::ptr_eq(own, table) || (keeps_columns(own, table) && keeps_replicas(own, table)));
     let is_earlier = snapshot.is_earlier(table);
     let detail = if snapshot.predates(table.id, TablePart::Rows) || !(is_current || is_earlier) {
-        "The table was created, altered or truncated after that time."
+        "The table was created or altered after that time."
     } else if !is_earlier && snapshot.predates(table.id, TablePart::Layout) {
-        "The table was moved or split after that time, and the requested fragments are not available as they were."
+        "The table was moved, split, truncated or refreshed after that time, and its earlier fragments are not available."
     } else {
         return Ok(());
     };

@@ -1,5 +1,5 @@
-//! The layouts that moves and repartitions have replaced. AS OF SYSTEM TIME reads their replicas at earlier times,
-//! because a backfill copies no history.
+//! The layouts that have been replaced, such as by a move or by TRUNCATE. AS OF SYSTEM TIME reads their replicas at
+//! earlier times, because new replicas have no history.
 //!
 //! Invariants:
 //! - The replicas of a stored layout have exactly the table's commits at each time of its period, and are not purged.
@@ -11,7 +11,7 @@ use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};
 use crate::metadata::persist::{self, Purge};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogVersion, CommitTime, Fragment, RelationId, Result, SiteId, Table};
-use atoll_ports::cluster::SiteInfo as _;
+use atoll_ports::cluster::{Release, SiteInfo as _};
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -26,9 +26,22 @@ const DESCRIPTION: &str = "earlier layout of a table";
 /// Maximum number of fragments in all stored layouts.
 const MAX_FRAGMENTS: usize = 8192;
 
+/// Maximum number of stored layouts with [`Cause::NewRows`], which a client can create at a high rate.
+const MAX_REPLACED_CONTENTS: usize = 256;
+
 /// How long after the start of a switch a reader waits for its end, and the interval at which it checks.
 const SWITCH_WAIT_MICROS: u64 = 2_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Why a table has new replicas. Above a limit, the layouts with the later cause expire first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Cause {
+    /// A move or a repartition has copied the rows.
+    #[default]
+    NewPlacement,
+    /// The table was truncated, refreshed or rewritten, or has gained or lost a partition.
+    NewRows,
+}
 
 #[derive(Serialize, Deserialize)]
 struct Layout {
@@ -38,8 +51,10 @@ struct Layout {
     since: CommitTime,
     /// The end of its period, exclusive.
     until: CommitTime,
-    /// True while `until` is a time before the commit of the switch.
+    /// True while `until` is a time before the commit of the switch, and will be extended.
     is_provisional: bool,
+    #[serde(default)]
+    cause: Cause,
 }
 
 impl Layout {
@@ -85,10 +100,20 @@ pub(super) async fn record(
     base: &Catalog,
     id: RelationId,
     since: CommitTime,
+    cause: Cause,
 ) -> Result<()> {
     let Some(table) = base.tables().get(&id).filter(|table| has_history(node, base, table)) else { return Ok(()) };
+    // Release 0.4.0 would take a table's only remaining partition for all of its earlier ones.
+    if cause == Cause::NewRows
+        && (base.schemas().is_temporary(table.name.schema()) || !node.role.all_nodes_run(Release::V0_5))
+    {
+        return Ok(());
+    }
     let until = super::now(node).await?;
-    let mut layout = Layout { table: Table::clone(table), version: base.version(), since, until, is_provisional: true };
+    // New rows are visible from the commit on, so that period must end before it.
+    let is_provisional = cause == Cause::NewPlacement;
+    let mut layout =
+        Layout { table: Table::clone(table), version: base.version(), since, until, is_provisional, cause };
     layout.table.repartitioning.in_progress = None;
     persist::write(home, &key(id, base.version()), FORMAT, &layout)
 }
@@ -96,7 +121,8 @@ pub(super) async fn record(
 /// Extends the period of a replaced layout to a time before the first write to its successor.
 pub(super) fn extend(home: &dyn Branch, base: &Catalog, table: RelationId, until: CommitTime) -> Result<()> {
     let key = key(table, base.version());
-    let Some(layout) = persist::read::<Layout>(home, DESCRIPTION, &key, FORMAT)? else { return Ok(()) };
+    let layout = persist::read::<Layout>(home, DESCRIPTION, &key, FORMAT)?;
+    let Some(layout) = layout.filter(|layout| layout.is_provisional) else { return Ok(()) };
     persist::write(home, &key, FORMAT, &Layout { until, is_provisional: false, ..layout })
 }
 
@@ -117,7 +143,8 @@ pub(crate) async fn attach(node: &NodeContext, snapshot: &mut Snapshot) -> Resul
         tokio::time::sleep(POLL_INTERVAL).await;
         layouts = list(node).await?;
     }
-    layouts.retain(|own| (own.since..own.until).contains(&at));
+    let latest = node.catalog.latest();
+    layouts.retain(|own| (own.since..own.until).contains(&at) && latest.tables().contains_key(&own.table.id));
     for layout in &layouts {
         let table = snapshot.later_catalog.tables().get(&layout.table.id).and_then(|current| layout.apply_to(current));
         snapshot.earlier_tables.extend(table.map(|table| (table.id, Arc::new(table))));
@@ -128,12 +155,14 @@ pub(crate) async fn attach(node: &NodeContext, snapshot: &mut Snapshot) -> Resul
 /// Deletes the layouts that have expired or exceed a limit, and returns the replicas of the others.
 pub(crate) async fn expire(node: &NodeContext) -> Result<BTreeSet<Purge>> {
     let (mut layouts, catalog) = (list(node).await?, node.catalog.latest());
-    layouts.sort_by_key(|own| Reverse(own.until));
+    layouts.sort_by_key(|own| (own.cause, Reverse(own.until)));
     let dropped: BTreeSet<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
     let (mut kept, mut expired) = (BTreeSet::<Purge>::new(), Vec::new());
     let (mut total_bytes, mut total_fragments) = (0_u64, 0_usize);
+    let mut replaced_contents = 0;
     for layout in &layouts {
         let table = &layout.table;
+        replaced_contents += usize::from(layout.cause == Cause::NewRows);
         let is_surplus = |own: &&Fragment| {
             own.replicas.iter().any(|site| dropped.contains(&(*site, own.id)) && !kept.contains(&(*site, own.id)))
         };
@@ -144,6 +173,7 @@ pub(crate) async fn expire(node: &NodeContext) -> Result<BTreeSet<Purge>> {
             && has_history(node, &catalog, table)
             && total_bytes + bytes <= catalog.cluster_settings().snapshots.disk_limit
             && total_fragments + table.fragments.len() <= MAX_FRAGMENTS
+            && replaced_contents <= MAX_REPLACED_CONTENTS
         {
             total_bytes += bytes;
             total_fragments += table.fragments.len();

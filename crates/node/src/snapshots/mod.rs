@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `definitions` | the times from which tables and indexes can be read |
 //! | `export` | passes a snapshot to a transaction on any node |
-//! | `layouts` | keeps the replicas that moves and splits have replaced |
+//! | `layouts` | keeps the replicas that moves, splits and TRUNCATE have replaced |
 //! | `retention` | tells the store which row versions to keep |
 //! | `switch` | turns timestamps on after a rolling upgrade |
 //!

@@ -60,6 +60,9 @@ async fn truncated_rows_are_invisible_and_purged() -> Result<()> {
     let test_node = TestNode::new().await?;
     test_node.create(table("t", "id int key")).await?;
     test_node.insert("t", (0..50).map(|i| vec![int(i)]).collect()).await?;
+    let mut settings = test_node.node.catalog().cluster_settings().clone();
+    settings.snapshots.retention = std::time::Duration::from_secs(1);
+    test_node.ddl(CatalogCommand::SetClusterSettings(settings)).await?;
     let old_table = test_node.table("t");
     let reader = test_node.node.begin(repeatable_read_options());
     assert_eq!(rows(&*reader, "t").await?.len(), 50);

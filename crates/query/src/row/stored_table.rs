@@ -28,6 +28,8 @@ pub(super) struct StoredTable {
     partition_keys: Option<PartitionKeys>,
     /// The fragments that the statement can see.
     fragments: Range<usize>,
+    /// True if the statement names a fragment.
+    is_fragment: bool,
     /// Set if a column holds object IDs.
     pub(super) names: Option<ObjectNames>,
     /// The access path of the first scan that had only equalities.
@@ -57,7 +59,7 @@ impl StoredTable {
         let (table, earlier) = (&self.table, txn.earlier_layout(&self.table)?);
         let has_same_bounds = earlier.fragmentation == table.fragmentation
             && earlier.fragments.iter().map(|own| &own.bounds).eq(table.fragments.iter().map(|own| &own.bounds));
-        let fragment = if self.fragments.len() == table.fragments.len() {
+        let fragment = if !self.is_fragment {
             None
         } else if has_same_bounds {
             Some(self.fragments.start)
@@ -89,6 +91,7 @@ impl StoredTable {
             placement,
             partition_keys: None,
             fragments,
+            is_fragment: fragment.is_some(),
             names: None,
             equality_path: OnceLock::new(),
         }

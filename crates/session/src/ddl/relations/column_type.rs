@@ -110,7 +110,7 @@ impl TypeChange {
     fn check_keeps_parents(&self, catalog: &Catalog, table: &Table) -> Result<()> {
         let (old, new) = (&self.old.ty, &self.new.ty);
         let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
-        let keeps_values = self.is_cast && (are_integers || old == new || is_widening(old, new));
+        let keeps_values = self.is_cast && (are_integers || old.widens_to(new));
         let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
         let child = catalog.tags().tables(Tag::DerivedFrom(table.id)).find(|child| match child.fragmentation {
             Fragmentation::Derived { parent, parent_column, direct: false, .. } => {
@@ -137,7 +137,7 @@ impl TypeChange {
         self.is_cast
             && old.declared.map(|declared| declared.ty) == new.declared.map(|declared| declared.ty)
             && old.collation == new.collation
-            && (old.ty == new.ty || (is_embedded && is_widening(&old.ty, &new.ty)))
+            && (old.ty == new.ty || (is_embedded && old.ty.widens_to(&new.ty)))
     }
 }
 
@@ -148,19 +148,6 @@ fn is_assignable(binder: &Binder<'_>, source: &Type, target: &Type) -> bool {
     let mut casts = schema.user_operators().into_iter().flat_map(|defined| &defined.casts);
     casts.any(|cast| cast.types == types && cast.context <= CastContext::Assignment)
         || atoll_sql::bind::is_assignable(source, target)
-}
-
-/// Returns true if every value of `old` is a value of `new` with the same representation.
-fn is_widening(old: &SqlType, new: &SqlType) -> bool {
-    match (old, new) {
-        (SqlType::Text | SqlType::Varchar(_), SqlType::Text | SqlType::Varchar(None)) => true,
-        (SqlType::Varchar(Some(old)), SqlType::Varchar(Some(new))) => old <= new,
-        (SqlType::Numeric(Some(old)), SqlType::Numeric(Some(new))) => old.0 <= new.0 && old.1 == new.1,
-        (SqlType::Time(old), SqlType::Time(new))
-        | (SqlType::Timestamp(old), SqlType::Timestamp(new))
-        | (SqlType::TimestampTz(old), SqlType::TimestampTz(new)) => old.unwrap_or(6) <= new.unwrap_or(6),
-        _ => false,
-    }
 }
 
 /// Appends the steps for all type changes of a statement.

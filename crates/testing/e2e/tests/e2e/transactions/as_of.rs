@@ -84,6 +84,48 @@ fn check_past_reads(writer: &mut Client, reader: &mut Client) -> TestResult {
     Ok(())
 }
 
+/// Makes one change after another, and then reads the state before each.
+fn check_reads_across_ddl(writer: &mut Client, reader: &mut Client) {
+    run(
+        writer,
+        "CREATE TABLE w (id int PRIMARY KEY, v varchar(3) UNIQUE, d numeric(4, 1), at timestamp(0));
+         INSERT INTO w VALUES (1, 'a', 1.5, '2030-01-01'); CREATE MATERIALIZED VIEW m AS SELECT count(*) FROM w;
+         CREATE TABLE p (n int) PARTITION BY LIST (n); CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1);
+         CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); INSERT INTO p VALUES (1), (2)",
+    );
+    let queries = [
+        "SELECT * FROM w # ORDER BY 1",
+        "SELECT id FROM w # WHERE v = 'a'",
+        "SELECT * FROM m #",
+        "SELECT * FROM p # ORDER BY 1",
+        "SELECT * FROM p1 #",
+    ];
+    let mut states = Vec::new();
+    for change in [
+        "ALTER TABLE w ALTER v TYPE varchar(9), ALTER d TYPE numeric(9, 1), ALTER at TYPE timestamp(3)",
+        "ALTER TABLE w ALTER v TYPE text; INSERT INTO w VALUES (2, 'longer', 12345.5)",
+        "REFRESH MATERIALIZED VIEW m",
+        "TRUNCATE w; INSERT INTO w VALUES (3, 'a')",
+        "REFRESH MATERIALIZED VIEW m",
+        "ALTER TABLE w ALTER id TYPE int USING id + 10",
+        "CREATE TABLE p3 PARTITION OF p FOR VALUES IN (3); INSERT INTO p VALUES (3)",
+        "DROP TABLE p2, p3",
+        // The pause gives the purge two rounds.
+        "SELECT pg_sleep(1)",
+    ] {
+        states.push((now(writer), queries.map(|query| rows(writer, &query.replace('#', "")))));
+        run(writer, change);
+    }
+    for (time, results) in &states {
+        for (query, expected) in queries.iter().zip(results) {
+            let sql = query.replace('#', &format!("AS OF SYSTEM TIME '{time}'"));
+            assert_eq!(&rows(reader, &sql), expected, "{sql}");
+        }
+    }
+    run(writer, "ALTER TABLE w ALTER id TYPE bigint");
+    assert_fails(reader, &format!("SELECT * FROM w AS OF SYSTEM TIME '{}'", states[0].0), "72000");
+}
+
 /// Checks that a node reads its own replicas. Background work also sends requests, so the best round counts.
 fn check_reads_stay_on_node(node: &Node) -> TestResult {
     let requests = || -> std::io::Result<u64> {
@@ -156,6 +198,7 @@ fn standalone_server_reads_earlier_snapshots() -> TestResult {
     let server = Atoll::start();
     create(&mut connect(&server), "");
     check_past_reads(&mut connect(&server), &mut connect(&server))?;
+    check_reads_across_ddl(&mut connect(&server), &mut connect(&server));
     check_exported_snapshots(&server, &server)
 }
 
@@ -170,6 +213,7 @@ fn three_nodes_read_and_back_up_earlier_snapshots() -> TestResult {
     run(client, "BACKUP TO r");
     assert_eq!(rows(client, "SELECT rows, pause_ms FROM atoll.backups"), ["60,0"]);
     check_reads_stay_on_node(cluster.node(3))?;
+    check_reads_across_ddl(client, &mut connect(cluster.node(2)));
     check_exported_snapshots(cluster.node(2), cluster.node(3))
 }
 
