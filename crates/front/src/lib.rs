@@ -14,6 +14,7 @@ pub mod copy;
 mod encode;
 mod http;
 mod listener;
+mod md5_password;
 mod metrics;
 mod origin;
 mod params;

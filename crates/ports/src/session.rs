@@ -131,12 +131,14 @@ pub struct Startup {
 }
 
 /// The credentials that authenticate a user.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
     /// No password is set, so only connections from loopback addresses are allowed.
     NoPassword,
     /// A SCRAM-SHA-256 verifier in PostgreSQL's form `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
     Scram(String),
+    /// A hash in PostgreSQL's form: `md5`, and the hexadecimal digest of the password and the user's name.
+    Md5(String),
 }
 
 /// The state that ReadyForQuery reports.

@@ -145,7 +145,11 @@ impl Database for SqlEngine {
         if role.password.is_some() && role.valid_until.is_some_and(|until| until <= clock::now()) {
             return None;
         }
-        Some(role.password.clone().map_or(Credentials::NoPassword, Credentials::Scram))
+        Some(match role.password.clone() {
+            None => Credentials::NoPassword,
+            Some(hash) if role.has_md5_password() => Credentials::Md5(hash),
+            Some(verifier) => Credentials::Scram(verifier),
+        })
     }
 
     fn record_endpoint_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {

@@ -1,10 +1,11 @@
-//! HTTP authentication: basic authentication against SCRAM verifiers, bearer tokens, or no credentials on loopback.
+//! HTTP authentication: basic authentication against stored passwords, bearer tokens, or no credentials on loopback.
 //!
 //! Invariant: requests from other machines and from web pages need credentials. A request that is trusted for its
 //! source address alone must name the host by IP address or as `localhost`, which prevents DNS rebinding attacks.
 
 use super::signed_token::Token;
 use crate::client::Client;
+use crate::md5_password;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::scram::{Verifier, sign};
 use atoll_ports::session::{Credentials, Database};
@@ -120,7 +121,11 @@ impl Authenticator {
         let stored_verifier = match database.credentials(user) {
             Some(Credentials::NoPassword) => return Ok(is_local(client, headers, uri).then_some(AuthMethod::Address)),
             Some(Credentials::Scram(stored_verifier)) => Some(stored_verifier),
-            None => None,
+            Some(Credentials::Md5(hash)) if md5_password::accepts_password(&hash, user, &password) => {
+                return Ok(Some(AuthMethod::Password { verifier: hash }));
+            }
+            // A wrong guess then takes as long as for any other user.
+            Some(Credentials::Md5(_)) | None => None,
         };
         let digest = sign(&self.secret, password.as_bytes());
         if let Some(stored_verifier) = &stored_verifier
@@ -161,7 +166,7 @@ fn authenticate_bearer(database: &dyn Database, token: &str) -> Result<Login> {
     };
     let token = Token::parse(token).ok_or_else(invalid_token)?;
     let verifier = match database.credentials(token.user()) {
-        Some(Credentials::Scram(verifier)) => Some(verifier),
+        Some(Credentials::Scram(verifier) | Credentials::Md5(verifier)) => Some(verifier),
         Some(Credentials::NoPassword) | None => None,
     };
     // Verify the token even for an unknown user, so that timing does not reveal which users exist.

@@ -1,7 +1,7 @@
 //! Connection startup: TLS negotiation, the startup packet and authentication.
 //!
 //! Invariant: an unauthenticated client uses bounded memory and time, and the server reveals to it only whether its
-//! SCRAM proof was correct.
+//! password was correct. As in PostgreSQL, the method of authentication also reveals a role that has an MD5 hash.
 
 use super::backend;
 use super::channel::Channel;
@@ -12,6 +12,7 @@ use super::server::{Server, too_many_clients_error};
 use super::stop::Stop;
 use super::stream::ClientStream;
 use crate::client::Client;
+use crate::md5_password;
 use crate::params::utf8;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::connection::ClientConnection;
@@ -185,7 +186,12 @@ async fn negotiate(
     if startup.database.is_empty() {
         startup.database.clone_from(&startup.user);
     }
-    authenticate(channel, client, database, server, &startup.user, binding).await?;
+    let credentials = database.credentials(&startup.user);
+    authenticate(channel, client, credentials.as_ref(), server, &startup.user, binding).await?;
+    // The client can prolong the exchange until another role has the name.
+    if database.credentials(&startup.user) != credentials {
+        return Err(authentication_failed(&startup.user));
+    }
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
     let permit =
         server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many_clients_error()))?;
@@ -271,15 +277,16 @@ fn parse_options(text: &str) -> Result<Vec<(String, String)>, Error> {
 async fn authenticate(
     channel: &mut Channel,
     client: Client,
-    database: &dyn Database,
+    credentials: Option<&Credentials>,
     server: &Server,
     user: &str,
     binding: Option<&[u8]>,
 ) -> Result<(), Stop> {
     let mock = || (mock_verifier(&server.mock_secret, user), true);
-    let (verifier, is_mock) = match database.credentials(user) {
+    let (verifier, is_mock) = match credentials {
         Some(Credentials::NoPassword) if client.is_local() => return Ok(()),
-        Some(Credentials::Scram(text)) => match Verifier::parse(&text) {
+        Some(Credentials::Md5(hash)) => return authenticate_with_md5(channel, user, hash).await,
+        Some(Credentials::Scram(text)) => match Verifier::parse(text) {
             Some(verifier) => (verifier, false),
             None => {
                 tracing::error!(user, "could not parse stored password verifier");
@@ -288,18 +295,13 @@ async fn authenticate(
         },
         Some(Credentials::NoPassword) | None => mock(),
     };
-    let auth_failed = || {
-        metrics::counter!("atoll_connections_refused_total", "reason" => "password").increment(1);
-        let message = format!("password authentication failed for user \"{user}\"");
-        Stop::Fatal(Error::new(ErrorKind::InvalidPassword, message))
-    };
     let fatal = |error: ScramError| match error {
         ScramError::Malformed(reason) => Stop::Fatal(protocol_violation(reason)),
-        ScramError::AuthenticationFailed => auth_failed(),
+        ScramError::AuthenticationFailed => authentication_failed(user),
     };
     let bound = binding.map(|_| format!("{BOUND_MECHANISM}\0")).unwrap_or_default();
     backend::authentication(&mut channel.out, 10, format!("{bound}{MECHANISM}\0\0").as_bytes());
-    let message = sasl_message(channel).await?;
+    let message = read_response(channel).await?;
     let mut fields = Fields::new(&message);
     let mechanism = fields.text().map_err(Stop::Fatal)?;
     let binding = match (mechanism, binding) {
@@ -319,14 +321,28 @@ async fn authenticate(
         .map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?
         .map_err(fatal)?;
     backend::authentication(&mut channel.out, 11, exchange.server_first().as_bytes());
-    let message = sasl_message(channel).await?;
+    let message = read_response(channel).await?;
     let last = exchange.finish(utf8(&message).map_err(Stop::Fatal)?).map_err(fatal)?;
     backend::authentication(&mut channel.out, 12, last.as_bytes());
     Ok(())
 }
 
-/// Sends the buffered output and reads the client's SASL response.
-async fn sasl_message(channel: &mut Channel) -> Result<Bytes, Stop> {
+async fn authenticate_with_md5(channel: &mut Channel, user: &str, hash: &str) -> Result<(), Stop> {
+    let salt: [u8; 4] = random().map_err(|error| Stop::Fatal(Error::internal(error.to_string())))?;
+    backend::authentication(&mut channel.out, 5, &salt);
+    let message = read_response(channel).await?;
+    let response = Fields::new(&message).text().map_err(Stop::Fatal)?;
+    if md5_password::accepts_response(hash, &salt, response) { Ok(()) } else { Err(authentication_failed(user)) }
+}
+
+fn authentication_failed(user: &str) -> Stop {
+    metrics::counter!("atoll_connections_refused_total", "reason" => "password").increment(1);
+    let message = format!("password authentication failed for user \"{user}\"");
+    Stop::Fatal(Error::new(ErrorKind::InvalidPassword, message))
+}
+
+/// Sends the buffered output and reads the client's SASL response or password.
+async fn read_response(channel: &mut Channel) -> Result<Bytes, Stop> {
     channel.mark_all_due();
     let frame = channel.next_frame().await?;
     match frame.tag {

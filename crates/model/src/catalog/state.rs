@@ -30,9 +30,10 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// - 10 adds cluster settings and default groups.
 /// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
 ///   IDs, and more role attributes, membership options and privileges.
+/// - 12 adds passwords that are stored as MD5 hashes.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 11;
+pub const CATALOG_FORMAT: u32 = 12;
 
 /// The oldest [format](CATALOG_FORMAT) that has cluster settings.
 pub const CLUSTER_SETTINGS_FORMAT: u32 = 10;

@@ -1,6 +1,7 @@
-//! Keeps the formats of release 0.4.0 out of the catalog and the rows during a rolling upgrade.
+//! Keeps new formats out of the catalog and the rows during a rolling upgrade.
 //!
-//! Invariant: until all nodes run that release, a transaction stores nothing that 0.3.0 would misread or discard.
+//! Invariant: until all nodes run a release, a transaction stores nothing that the previous one would misread or
+//! discard.
 
 use crate::cluster::role::ClusterRole;
 use atoll_model::{CLUSTER_SETTINGS_FORMAT, Catalog, Column, Error, Result, Table, TypeRef, Value};
@@ -9,6 +10,9 @@ use std::sync::Arc;
 
 /// The newest catalog format that release 0.3.0 reads.
 const PREVIOUS_CATALOG_FORMAT: u32 = CLUSTER_SETTINGS_FORMAT;
+
+/// The newest catalog format that release 0.4.0 reads.
+const CATALOG_FORMAT_OF_0_4: u32 = 11;
 
 const TID_OID: u32 = 27;
 /// `lseg`, `path`, `box`, `polygon`, `line` and `circle`.
@@ -20,6 +24,13 @@ const SHAPE_OIDS: [u32; 6] = [601, 602, 603, 604, 628, 718];
 /// # Errors
 /// `NotSupported` if there is no such form.
 pub(super) fn restrict_catalog(role: &ClusterRole, base: &Catalog, mut next: Catalog) -> Result<Catalog> {
+    if role.all_nodes_run(Release::V0_5) {
+        return Ok(next);
+    }
+    if next.format() > base.format().max(CATALOG_FORMAT_OF_0_4) {
+        let detail = format!("The statement needs catalog format {}, which release 0.4.0 cannot read.", next.format());
+        return Err(incomplete_upgrade().detail(detail));
+    }
     if role.all_nodes_run(Release::V0_4) {
         return Ok(next);
     }

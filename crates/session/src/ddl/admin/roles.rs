@@ -1,11 +1,11 @@
 //! Binds CREATE ROLE, ALTER ROLE, DROP ROLE, and GRANT and REVOKE of membership in roles.
 //!
-//! Invariant: a catalog command contains a password only as a SCRAM verifier.
+//! Invariant: a catalog command contains a password only as a SCRAM verifier or an MD5 hash.
 
 use crate::ddl::{Binder, BoundDdl, plain_name};
 use atoll_model::{
     Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Grant, GrantObject, MembershipOptions, Privileges, Result,
-    RoleChange, Securable, SqlType, Value, text,
+    RoleChange, Securable, SqlType, Value, is_md5_hash, text,
 };
 use atoll_ports::scram;
 use atoll_query::access::Identity;
@@ -33,8 +33,7 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         }
         Statement::AlterObject(alter) if alter.object.kind == ObjectKind::Role => {
             let ObjectAction::Rename(to) = &alter.action else { return Ok(None) };
-            let (name, to) = (plain_name(&alter.object.name)?.name.to_string(), to.to_string());
-            BoundDdl::single("ALTER ROLE", CatalogCommand::RenameRole { name, to })
+            rename_role(&plain_name(&alter.object.name)?.name, to, binder.catalog)?
         }
         _ => return Ok(None),
     }))
@@ -81,6 +80,19 @@ fn create_role(name: &str, if_not_exists: bool, options: &[RoleOption], binder: 
     }
     let bound = BoundDdl::single("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes });
     with_memberships(bound, name, options, binder)
+}
+
+fn rename_role(name: &str, to: &str, catalog: &Catalog) -> Result<BoundDdl> {
+    let mut bound = BoundDdl::single("ALTER ROLE", CatalogCommand::RenameRole { name: name.into(), to: to.into() });
+    if catalog.roles().get(name).is_some_and(|role| role.has_md5_password()) {
+        // The hash depends on the name. The role gets a password that no one knows, because any local client could log
+        // in to a role without one.
+        let unknown = new_verifier(&uuid::Uuid::new_v4().to_string())?;
+        let attributes = RoleChange { password: Some(Some(unknown)), ..RoleChange::default() };
+        bound.cascade(CatalogCommand::AlterRole { name: to.into(), attributes });
+        bound.notice("00000", "MD5 password cleared because of role rename".to_owned());
+    }
+    Ok(bound)
 }
 
 /// Adds the commands for the options IN ROLE, ROLE and ADMIN.
@@ -194,10 +206,15 @@ fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
     }
     if let Some(Some(password)) = &mut change.password
         && scram::Verifier::parse(password).is_none()
+        && !is_md5_hash(password)
     {
-        *password = scram::verifier(password).map_err(|_| Error::internal("could not generate random salt"))?;
+        *password = new_verifier(password)?;
     }
     Ok(change)
+}
+
+fn new_verifier(password: &str) -> Result<String> {
+    scram::verifier(password).map_err(|_| Error::internal("could not generate random salt"))
 }
 
 /// Converts the value of CONNECTION LIMIT, for which -1 means no limit.

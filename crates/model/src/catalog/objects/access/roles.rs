@@ -92,6 +92,12 @@ pub fn check_role_is_alterable(name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns true for PostgreSQL's MD5 form of a password: `md5`, and the digest of the password and the role's name.
+pub fn is_md5_hash(password: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    password.strip_prefix("md5").is_some_and(|digest| digest.len() == 32 && digest.bytes().all(is_digit))
+}
+
 /// A role.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Role {
@@ -101,7 +107,7 @@ pub struct Role {
     pub login: bool,
     /// True if the role bypasses all privilege checks.
     pub superuser: bool,
-    /// SCRAM-SHA-256 verifier, if a password is set.
+    /// A SCRAM-SHA-256 verifier or an [MD5 hash](is_md5_hash), if a password is set.
     pub password: Option<String>,
     /// True if the role automatically has the privileges of the roles that it belongs to, without running `SET ROLE`.
     #[serde(default = "default_true")]
@@ -143,6 +149,11 @@ impl Role {
             connection_limit: None,
         }
     }
+
+    /// Returns true if the password is stored as an [MD5 hash](is_md5_hash).
+    pub fn has_md5_password(&self) -> bool {
+        self.password.as_deref().is_some_and(is_md5_hash)
+    }
 }
 
 /// The attributes specified in `CREATE ROLE` or `ALTER ROLE`. `None` leaves an attribute unchanged.
@@ -163,7 +174,7 @@ pub struct RoleChange {
     pub bypass_rls: Option<bool>,
     /// REPLICATION
     pub replication: Option<bool>,
-    /// PASSWORD: a SCRAM verifier; `Some(None)` removes it.
+    /// PASSWORD: a SCRAM verifier or an MD5 hash; `Some(None)` removes it.
     pub password: Option<Option<String>>,
     /// VALID UNTIL. `Some(None)` means that the password never expires.
     pub valid_until: Option<Option<i64>>,

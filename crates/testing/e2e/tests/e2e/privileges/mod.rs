@@ -5,6 +5,7 @@ mod databases;
 mod interfaces;
 mod large_objects;
 mod maintenance;
+mod md5_passwords;
 mod predefined_roles;
 mod search_path;
 mod snapshots;
