@@ -31,7 +31,9 @@ impl ObjectNames {
 
     pub(crate) fn new(definitions: &Arc<Definitions>, identity: &Identity) -> Self {
         ObjectNames {
-            definitions: definitions.visible_part(identity).unwrap_or_else(|| definitions.clone()),
+            definitions: definitions
+                .visible_part(identity, || definitions.catalog().clone())
+                .unwrap_or_else(|| definitions.clone()),
             path: SearchPath::new(definitions.catalog(), identity),
         }
     }

@@ -3,7 +3,7 @@
 //! Invariant: a stored text resolves to the same objects for as long as it exists. Dependencies are not stored, but
 //! found by binding the texts that mention an object's name.
 
-use crate::access::Identity;
+use crate::access::{Identity, SessionAccess};
 use crate::catalogs;
 use crate::names::SearchPath;
 use crate::routines;
@@ -26,8 +26,12 @@ impl Relations for Definitions {
         self.catalog()
     }
 
-    fn visible_to(&self, identity: &Identity) -> Option<(Arc<Catalog>, Arc<dyn Relations>)> {
-        let part = self.visible_part(identity)?;
+    fn visible_to(
+        &self,
+        identity: &Identity,
+        session: &dyn SessionAccess,
+    ) -> Option<(Arc<Catalog>, Arc<dyn Relations>)> {
+        let part = self.visible_part(identity, || session.latest_catalog())?;
         Some((part.catalog().clone(), part as Arc<dyn Relations>))
     }
 

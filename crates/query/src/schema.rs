@@ -43,8 +43,8 @@ use tables::{INPUT_OID, empty_table, plain_column, stored_table};
 /// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;
 
-/// The results of [`Definitions::visible_part`], by role and current database.
-type VisibilityCache = Mutex<HashMap<(Arc<str>, DatabaseId), Option<Arc<Definitions>>>>;
+/// The results of [`Definitions::visible_part`], by role, current database and latest catalog.
+type VisibilityCache = Mutex<HashMap<(Arc<str>, DatabaseId, atoll_model::CatalogVersion), Option<Arc<Definitions>>>>;
 
 /// The caller of a statement.
 #[derive(Clone, Copy)]

@@ -98,6 +98,10 @@ impl Transaction for Txn {
         self.options.isolation != atoll_ports::site::Isolation::ReadCommitted && timestamp::has_snapshot(self)
     }
 
+    fn has_earlier_snapshot(&self) -> bool {
+        self.snapshot_state.current().is_some_and(|snapshot| snapshot.is_adopted())
+    }
+
     async fn set_snapshot(&self, at: SnapshotAt) -> Result<()> {
         timestamp::adopt(self, at).await
     }

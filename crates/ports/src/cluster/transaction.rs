@@ -109,6 +109,9 @@ pub trait Transaction: Send + Sync {
     /// Returns true if later statements keep the current snapshot and catalog.
     fn has_fixed_snapshot(&self) -> bool;
 
+    /// Returns true if the transaction has been given an [earlier snapshot](Transaction::set_snapshot).
+    fn has_earlier_snapshot(&self) -> bool;
+
     /// Like [`Transaction::fix_snapshot`], for an earlier snapshot. An exported one comes with its catalog. A time uses
     /// the latest catalog, and reads of fragments that are newer than that time fail.
     ///

@@ -17,7 +17,7 @@ pub use signals::send_signal;
 pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
-use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
+use atoll_model::{Catalog, Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
@@ -149,6 +149,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn is_restricted(&self) -> bool;
     /// Implements `pg_trigger_depth()`.
     fn trigger_depth(&self) -> usize;
+    /// Returns the catalog that has the roles and privileges in force. The statement's own catalog can be older.
+    fn latest_catalog(&self) -> Arc<Catalog>;
     /// Returns true if the session's role may read all rows of a table.
     fn may_select(&self, table: RelationId) -> bool;
     /// Returns the rows of `pg_prepared_statements`.

@@ -9,8 +9,8 @@ pub(super) fn tables() -> Vec<Declaration> {
     vec![async_table(
         "change_log",
         "repository:text started_at:timestamptz archived_until:timestamptz last_gap_at:timestamptz error:text",
-        |Context { catalog, cluster, user, .. }| {
-            async move { row(&**cluster).await.filter(|_| catalog.roles().is_superuser(user)).into_iter().collect() }
+        |Context { rights, cluster, user, .. }| {
+            async move { row(&**cluster).await.filter(|_| rights.roles().is_superuser(user)).into_iter().collect() }
                 .boxed()
         },
     )]

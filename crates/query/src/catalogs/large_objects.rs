@@ -26,7 +26,7 @@ pub(super) fn metadata() -> Declaration {
 }
 
 async fn page_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
-    if !cx.catalog.roles().is_superuser(cx.user) {
+    if !cx.rights.roles().is_superuser(cx.user) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied for table pg_largeobject"));
     }
     if cx.read.contains(&DATA_COLUMN) {

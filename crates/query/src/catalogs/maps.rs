@@ -12,7 +12,7 @@ use atoll_model::{FragmentBounds, Fragmentation, RangeBound, RepartitionState, R
 pub(super) fn table() -> Declaration {
     define("maps", "table_name:text map:text", |s| {
         let may_use =
-            |table: &Table| !s.catalog.security().privileges_of(s.user, Securable::Relation(table.id)).is_empty();
+            |table: &Table| !s.rights.security().privileges_of(s.user, Securable::Relation(table.id)).is_empty();
         s.catalog.tables().values().filter(|table| may_use(table)).filter_map(|table| row(s, table)).collect()
     })
 }

@@ -59,7 +59,7 @@ pub(super) fn layout_changes() -> Declaration {
 /// Returns the moves of the tables that the role may see. Superusers also see those of renamed and dropped tables.
 async fn visible_moves(cx: Context<'_>) -> Vec<MoveInfo> {
     let mut moves = cx.cluster.views().moves().await;
-    if !cx.catalog.roles().is_superuser(cx.user) {
+    if !cx.rights.roles().is_superuser(cx.user) {
         let names: HashSet<_> =
             cx.catalog.tables().values().map(|table| cx.catalog.display_name(&table.name)).collect();
         moves.retain(|info| names.contains(&info.table));

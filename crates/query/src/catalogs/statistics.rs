@@ -123,7 +123,7 @@ struct ColumnEstimate<'a> {
 
 /// Returns this node's estimates for the columns of which the role may read all values.
 fn column_estimates<'a>(cx: &Context<'a>) -> Vec<ColumnEstimate<'a>> {
-    let (security, mut estimates) = (cx.catalog.security(), Vec::new());
+    let (security, mut estimates) = (cx.rights.security(), Vec::new());
     let is_shown =
         |table: &Table| cx.reader.contains(&table.name) && !security.is_row_security_active(table.id, cx.user);
     for table in cx.catalog.tables().values().filter(|table| is_shown(table)) {

@@ -86,7 +86,7 @@ fn definition_rows(cx: &Context<'_>, Entry { id, name, subscription, .. }: &Entr
         b(false),
         t("d"),
         b(false),
-        optional_text(cx.catalog.roles().is_superuser(cx.user).then(|| subscription.address.clone())),
+        optional_text(cx.rights.roles().is_superuser(cx.user).then(|| subscription.address.clone())),
         optional_text(subscription.slot.clone()),
         t("on"),
         texts(subscription.publications.clone()),

@@ -30,6 +30,8 @@ pub(crate) const PG_CATALOG: &str = "pg_catalog";
 pub struct Context<'a> {
     /// The part of the statement's catalog that the role may see.
     pub catalog: &'a Arc<Catalog>,
+    /// The latest catalog, which decides what the role may read.
+    pub rights: &'a Catalog,
     /// The cluster, for its statistics and state.
     pub cluster: &'a Arc<dyn Cluster>,
     /// The current session.
@@ -173,7 +175,7 @@ impl SystemTable {
     /// 42501 if the role may not read the table, and those of converting a value to its column's type.
     pub async fn rows(&self, cx: &Context<'_>) -> Result<Vec<Vec<Datum>>> {
         let name = self.definition.name.as_str();
-        if !acl::may_read_system_table(cx.catalog, cx.user, name) {
+        if !acl::may_read_system_table(cx.rights, cx.user, name) {
             return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for table {name}")));
         }
         let rows = match self.rows {

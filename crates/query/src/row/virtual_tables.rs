@@ -39,13 +39,16 @@ impl SystemTables {
 }
 
 fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowPlan, cx: &RunContext) -> GeneratedRows {
-    let definitions = plan.definitions.visible_part(&plan.identity).unwrap_or_else(|| plan.definitions.clone());
+    let rights = cx.session.latest_catalog();
+    let visible = plan.definitions.visible_part(&plan.identity, || rights.clone());
+    let definitions = visible.unwrap_or_else(|| plan.definitions.clone());
     let user = plan.identity.current_user.clone();
     let (cluster, session) = (cx.cluster.clone(), cx.session.clone());
     let path = crate::names::SearchPath::new(definitions.catalog(), &plan.identity);
     let rows = async move {
         let context = catalogs::Context {
             catalog: definitions.catalog(),
+            rights: &rights,
             cluster: &cluster,
             session: &*session,
             reader: &crate::system::Reader::new(&*definitions, path),

@@ -13,18 +13,24 @@ use std::sync::Arc;
 const MAX_CACHED_ROLES: usize = 1024;
 
 impl Definitions {
-    /// Returns the definitions that a session may see, or `None` if it may see all.
-    pub(crate) fn visible_part(&self, identity: &Identity) -> Option<Arc<Definitions>> {
+    /// Returns the definitions that a session may see, or `None` if it may see all. It must also have CONNECT in the
+    /// `latest` catalog.
+    pub(crate) fn visible_part(
+        &self,
+        identity: &Identity,
+        latest: impl FnOnce() -> Arc<Catalog>,
+    ) -> Option<Arc<Definitions>> {
         let catalog = self.catalog();
         if catalog.databases().len() == 1 {
             return None;
         }
-        let key = (identity.current_user.clone(), identity.database);
+        let latest = latest();
+        let key = (identity.current_user.clone(), identity.database, latest.version());
         if let Some(cached) = self.visible_parts.lock().get(&key) {
             return cached.clone();
         }
-        let hidden: BTreeSet<_> =
-            catalog.databases().keys().copied().filter(|id| !sees_database(catalog, identity, *id)).collect();
+        let is_visible = |id: DatabaseId| sees_database(catalog, identity, id) && sees_database(&latest, identity, id);
+        let hidden: BTreeSet<_> = catalog.databases().keys().copied().filter(|id| !is_visible(*id)).collect();
         let part =
             (!hidden.is_empty()).then(|| Arc::new(Definitions::new(Arc::new(catalog.without_contents(&hidden)))));
         let mut cache = self.visible_parts.lock();

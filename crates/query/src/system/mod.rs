@@ -26,7 +26,7 @@ pub use members::index_oids;
 pub use operator_classes::check_operator_class;
 pub use reader::Reader;
 
-use crate::access::Identity;
+use crate::access::{Identity, SessionAccess};
 use crate::names::SearchPath;
 use atoll_model::{Catalog, Error, ObjectId, RelationName, Result, Routine, TypeRef};
 use atoll_sql::algebra::Table;
@@ -45,7 +45,11 @@ pub trait Relations: Send + Sync {
     /// Returns the catalog.
     fn stored(&self) -> &Catalog;
     /// Returns the part of the catalog that a session may see, with its definitions, or `None` if it may see all.
-    fn visible_to(&self, identity: &Identity) -> Option<(Arc<Catalog>, Arc<dyn Relations>)>;
+    fn visible_to(
+        &self,
+        identity: &Identity,
+        session: &dyn SessionAccess,
+    ) -> Option<(Arc<Catalog>, Arc<dyn Relations>)>;
     /// Returns the OID of a system table.
     fn system_oid(&self, schema: &str, name: &str) -> Option<u32>;
     /// Returns the schema and the name of the system table with this OID.

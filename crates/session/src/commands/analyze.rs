@@ -58,7 +58,9 @@ impl Analyzer<'_> {
     }
 
     fn may_analyze(&self, table: RelationId) -> bool {
-        let (catalog, role) = (&self.catalog, &*self.identity.current_user);
+        let committed = self.session.committed_catalog();
+        let catalog = if committed.tables().contains_key(&table) { &committed } else { &self.catalog };
+        let role = &*self.identity.current_user;
         let database_owner = catalog.security().owner(Securable::Database(self.identity.database));
         catalog.security().is_administrator(role)
             || catalog.security().may_maintain(role, table)

@@ -110,7 +110,9 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
         });
     };
     let command = CatalogCommand::Refresh { name: name.clone(), as_of: with_data.then(clock::now) };
-    privileges::check_steps(&[DdlStep::Apply(command.clone())], &catalog, cx.identity())?;
+    for version in [&catalog, cx.authorization().current()] {
+        privileges::check_steps(&[DdlStep::Apply(command.clone())], version, cx.identity())?;
+    }
     let truncate = async {
         super::locks::lock_relations(cx, &[table.id]).await?;
         cx.txn.apply(command).await
@@ -135,7 +137,7 @@ pub(crate) fn bind_view(
     view: &MaterializedView,
 ) -> Result<(StatementContext, Arc<RowPlan>)> {
     let mut settings = Settings::clone(cx.settings());
-    settings.restrict_to(owner, cx.catalog().roles().is_superuser(owner));
+    settings.restrict_to(owner, cx.authorization().current().roles().is_superuser(owner));
     settings.use_stored_path();
     // A view with automatic refresh uses its stored settings, so that manual and automatic refreshes produce the same
     // rows. Other views use the session's settings, as in PostgreSQL.

@@ -55,7 +55,8 @@ pub(crate) async fn add_in_routine(cx: &StatementContext, table: &Table, is_vola
 
 /// Returns true if the statement's transaction may block the table's writers until it ends.
 fn may_keep_lock(cx: &StatementContext, table: &Table) -> bool {
-    let held = cx.catalog().security().privileges_of(&cx.identity().current_user, Securable::Relation(table.id));
+    let held =
+        cx.txn.latest_catalog().security().privileges_of(&cx.identity().current_user, Securable::Relation(table.id));
     let writes = [Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE];
     !cx.txn.options().read_only && writes.into_iter().any(|privilege| held.contains(privilege))
 }

@@ -21,7 +21,7 @@ mod stale;
 pub(crate) use definitions::{check_before_binding, check_like_clauses, check_steps};
 pub(crate) use relations::{check_accesses, check_lock, check_relation, check_sequence_access};
 pub(crate) use roles::check_set_role;
-pub(crate) use stale::check_definer_current;
+pub(crate) use stale::{check_definer_current, check_still_reachable};
 
 use atoll_model::{
     Catalog, DatabaseId, Error, ErrorKind, NamedObject, Privileges, RelationId, RelationName, Result, Securable,
@@ -61,8 +61,8 @@ impl AuthorizationContext {
         &self.current
     }
 
-    /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, they
-    /// can no longer change, so the transaction's catalog is used.
+    /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, that
+    /// is the transaction's catalog, and the caller must also apply the checks of [`stale`].
     pub(crate) fn catalog_for(&self, relation: RelationId) -> &Catalog {
         if self.current.objects().has_relation(relation) { &self.current } else { &self.snapshot }
     }

@@ -3,7 +3,7 @@
 //! Invariant: a fragment has the privileges of its table, and the events that a consumer receives have those of their
 //! topic. Only the computed system tables need no privilege, because they hide what the role may not see.
 
-use super::stale::RelationUse;
+use super::stale::{RelationUse, check_not_dropped, check_still_reachable};
 use super::{AuthorizationContext, permission_denied};
 use atoll_model::{Catalog, Privileges, RelationId, RelationName, Result, Securable, Sequence};
 use atoll_query::schema::{Definitions, Source};
@@ -36,6 +36,7 @@ pub(crate) fn check_accesses(
             return Err(permission_denied(&context.snapshot, &name));
         }
         if !Arc::ptr_eq(&context.snapshot, &context.current) {
+            check_not_dropped(context, role, relation)?;
             let bound_role = view.map_or(role, |view| context.snapshot.security().owner_of(view));
             needs_new_grant |= !is_allowed(&context.snapshot, bound_role);
             uses.push(RelationUse { relation, bound_role, current_role });
@@ -108,7 +109,8 @@ pub(crate) fn check_relation(
         Some(relation) if context.privileges_of(role, relation).intersection(any_of).is_empty() => {
             Err(permission_denied(&context.snapshot, name))
         }
-        _ => Ok(()),
+        Some(relation) => check_still_reachable(context, role, relation),
+        None => Ok(()),
     }
 }
 
@@ -144,5 +146,5 @@ pub(crate) fn check_sequence_access(
     if context.privileges_of(role, sequence.id).intersection(any_of).is_empty() {
         return Err(permission_denied(context.catalog_for(sequence.id), &sequence.name));
     }
-    Ok(())
+    check_still_reachable(context, role, sequence.id)
 }

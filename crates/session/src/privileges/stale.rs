@@ -50,6 +50,42 @@ impl RelationUse<'_> {
     }
 }
 
+/// Checks that a role may use an object that only its transaction's catalog has. No grant outlives the object, and one
+/// may have been revoked before the drop, so only a superuser may.
+///
+/// # Errors
+/// `SerializationFailure` if another relation has the name now, and else `UndefinedTable` or `UndefinedFunction`.
+pub(super) fn check_not_dropped(context: &AuthorizationContext, role: &str, id: RelationId) -> Result<()> {
+    let AuthorizationContext { snapshot, current, keeps_snapshot } = context;
+    let is_dropped = *keeps_snapshot && !current.objects().has_relation(id) && snapshot.objects().has_relation(id);
+    if !is_dropped || current.roles().is_superuser(role) {
+        return Ok(());
+    }
+    let (noun, name) = snapshot.objects().kind_and_name(Securable::Relation(id));
+    let (kind, noun) = match snapshot.relation_name(id) {
+        Some(name) if current.names().contains_key(name) => return Err(rules_changed(snapshot, id)),
+        Some(_) => (ErrorKind::UndefinedTable, "relation"),
+        None => (ErrorKind::UndefinedFunction, noun),
+    };
+    Err(Error::new(kind, format!("{noun} \"{name}\" does not exist"))
+        .detail("It has been dropped since the transaction's snapshot."))
+}
+
+/// Checks that a role could still find an object that it has found in its transaction's catalog.
+///
+/// # Errors
+/// Those of `check_not_dropped`, and `SerializationFailure` if the role can no longer use the schema.
+pub(crate) fn check_still_reachable(context: &AuthorizationContext, role: &str, id: RelationId) -> Result<()> {
+    if !context.keeps_snapshot || Arc::ptr_eq(&context.snapshot, &context.current) {
+        return Ok(());
+    }
+    check_not_dropped(context, role, id)?;
+    if has_lost_schema(&context.snapshot, context.catalog_for(id), role, id) {
+        return Err(rules_changed(&context.snapshot, id));
+    }
+    Ok(())
+}
+
 /// Checks that a SECURITY DEFINER routine does not run replaced code.
 ///
 /// # Errors

@@ -91,13 +91,17 @@ async fn create(store: LargeObjectStore<'_>, requested: u32) -> Result<LargeObje
 
 async fn get(store: LargeObjectStore<'_>, id: u32, start: i64, length: i64) -> Result<Datum> {
     // Otherwise any role could have the pages read, and learn the size from an error.
-    store.find(id).await?.check_privileges(store.cx, Privileges::SELECT)?;
+    let found = store.find(id).await?;
+    store.authorize(&found, Privileges::SELECT).await?;
     if length < 0 {
         return Err(invalid("requested length cannot be negative".to_owned()));
     }
     let (object, bytes) = store.read(id, checked_target("seek", start)?, length).await?;
     // The object may have been replaced in the meantime.
-    object.check_privileges(store.cx, Privileges::SELECT).map(|()| bytes.into())
+    if object.access != found.access {
+        store.authorize(&object, Privileges::SELECT).await?;
+    }
+    Ok(bytes.into())
 }
 
 async fn open(store: LargeObjectStore<'_>, id: u32, mode: i32) -> Result<i32> {
@@ -106,7 +110,7 @@ async fn open(store: LargeObjectStore<'_>, id: u32, mode: i32) -> Result<i32> {
     }
     let (object, writes) = (store.find(id).await?, mode & INV_WRITE != 0);
     let required = if writes { Privileges::SELECT.union(Privileges::UPDATE) } else { Privileges::SELECT };
-    object.check_privileges(store.cx, required)?;
+    store.authorize(&object, required).await?;
     let (version, savepoint_depth) = ((!writes).then_some(object.version), store.cx.view.savepoints);
     with_descriptors(store.cx, |all| all.open(Descriptor { object: id, position: 0, version, savepoint_depth }))
 }

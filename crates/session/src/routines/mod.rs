@@ -187,7 +187,7 @@ fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Resul
         .privileges_of(&cx.identity().current_user, object)
         .contains(Privileges::EXECUTE)
     {
-        return Ok(());
+        return crate::privileges::check_still_reachable(&auth, &cx.identity().current_user, routine.id);
     }
     let message = format!("permission denied for {} {}", routine.kind.noun(), routine.name);
     Err(Error::new(ErrorKind::InsufficientPrivilege, message))

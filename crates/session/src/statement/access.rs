@@ -9,7 +9,7 @@ use super::{StatementContext, current_row};
 use crate::privileges::AuthorizationContext;
 use crate::{batch_plan, privileges, settings};
 use atoll_model::{
-    Consumer, Error, ErrorKind, FragmentId, Privileges, READ_ALL_STATS_ROLE, RelationId, Result, Row,
+    Catalog, Consumer, Error, ErrorKind, FragmentId, Privileges, READ_ALL_STATS_ROLE, RelationId, Result, Row,
     SIGNAL_BACKEND_ROLE, Securable, Sequence, SiteId, Table,
 };
 use atoll_ports::cluster::Transaction;
@@ -103,6 +103,10 @@ impl SessionAccess for SessionView {
             .all()
             .map(|(name, value)| self.settings.describe(name, &self.effective_setting(name, value)))
             .collect()
+    }
+
+    fn latest_catalog(&self) -> Arc<Catalog> {
+        self.authorization_context().current().clone()
     }
 
     fn may_select(&self, table: RelationId) -> bool {

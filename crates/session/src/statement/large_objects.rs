@@ -5,14 +5,14 @@
 //! - A writer locks the object's row first, and gives the changed contents a new version.
 //! - No page has bytes beyond the object's size. Missing bytes within the size are zero.
 
-use super::StatementContext;
+use super::{SessionView, StatementContext};
 use atoll_model::{
     DatabaseId, Error, ErrorKind, LargeObjectAccess, MAX_VALUE_BYTES, Privileges, Result, SqlType, Table,
     check_value_size, large_object_table,
 };
 use atoll_ports::session::ParameterType;
-use atoll_ports::site::Isolation;
-use atoll_query::row::{self, BindOptions, NestedOptions, RowPlan};
+use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_query::row::{self, BindOptions, NestedOptions, RowPlan, RunContext};
 use atoll_sql::syntax::{self, tree::Statement};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -57,10 +57,13 @@ impl LargeObject {
 
     /// Reads a row that starts with the size, the version and the access.
     fn from_row(id: u32, row: Option<&Vec<Datum>>) -> Result<Self> {
-        let missing = || Error::new(ErrorKind::UndefinedObject, format!("large object {id} does not exist"));
-        let row = row.ok_or_else(missing)?;
+        let row = row.ok_or_else(|| missing_object(id))?;
         Ok(LargeObject { id, size: row[0].get()?, version: row[1].get()?, access: decode_access(&row[2])? })
     }
+}
+
+fn missing_object(id: u32) -> Error {
+    Error::new(ErrorKind::UndefinedObject, format!("large object {id} does not exist"))
 }
 
 fn key(id: u32) -> Datum {
@@ -146,6 +149,43 @@ impl<'a> LargeObjectStore<'a> {
     pub(crate) async fn lock(self, id: u32) -> Result<LargeObject> {
         let rows = self.run("SELECT size, version, access FROM @objects WHERE id = $1 FOR UPDATE", &[key(id)]).await?;
         LargeObject::from_row(id, rows.first())
+    }
+
+    /// Checks the privileges on an object that is not locked. They are the latest ones, however old its row is.
+    pub(crate) async fn authorize(self, object: &LargeObject, required: Privileges) -> Result<()> {
+        let cx = self.cx;
+        if cx.txn.options().isolation == Isolation::ReadCommitted
+            || cx.authorization().current().roles().is_superuser(&cx.identity().current_user)
+        {
+            return object.check_privileges(cx, required);
+        }
+        match Box::pin(self.committed_access(object.id)).await? {
+            Some(access) if access == object.access => object.check_privileges(cx, required),
+            // The difference may be the transaction's own change. Otherwise the lock fails.
+            Some(_) if cx.txn.has_writes() => self.lock(object.id).await?.check_privileges(cx, required),
+            Some(access) => LargeObject { access, ..*object }.check_privileges(cx, required),
+            None if cx.txn.has_earlier_snapshot() && !cx.txn.has_writes() => Err(missing_object(object.id)),
+            None if cx.txn.has_earlier_snapshot() => self.lock(object.id).await?.check_privileges(cx, required),
+            // As in PostgreSQL, a transaction's own snapshot keeps the objects that others delete.
+            None => object.check_privileges(cx, required),
+        }
+    }
+
+    /// Reads an object's owner and privileges in a transaction of its own.
+    async fn committed_access(self, id: u32) -> Result<Option<LargeObjectAccess>> {
+        let options =
+            BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..BranchOptions::default() };
+        let txn = self.cx.shared.cluster.begin(options);
+        txn.begin_statement().await?;
+        txn.set_reads_announced(false);
+        let cx = StatementContext::new(SessionView { txn, ..SessionView::clone(&self.cx.view) });
+        let parameters = [key(id)];
+        let store = LargeObjectStore { cx: &cx, database: self.database };
+        let Some(plan) = store.plan("SELECT access FROM @objects WHERE id = $1", &parameters)? else { return Ok(None) };
+        // The running statements belong to the other transaction.
+        let run = RunContext { nesting: Arc::default(), ..cx.run_context() };
+        let rows = row::query_rows(&plan, &run, &parameters).await?;
+        rows.first().map(|row| decode_access(&row[0])).transpose()
     }
 
     /// Creates an empty object for the current role, unless the ID is in use.

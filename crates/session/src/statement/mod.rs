@@ -79,7 +79,7 @@ impl StatementContext {
 
     /// Returns the catalogs against which privileges are checked.
     pub(crate) fn authorization(&self) -> AuthorizationContext {
-        self.view.authorization_context().with_isolation(self.txn.options().isolation)
+        self.view.authorization_context()
     }
 
     /// Sends a notice to the client.

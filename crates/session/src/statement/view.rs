@@ -65,5 +65,6 @@ impl SessionView {
 
     pub(super) fn authorization_context(&self) -> AuthorizationContext {
         AuthorizationContext::new(self.txn.catalog(), self.txn.latest_catalog())
+            .with_isolation(self.txn.options().isolation)
     }
 }

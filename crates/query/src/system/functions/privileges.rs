@@ -9,6 +9,7 @@ use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Privileges, RelationId,
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Datum;
+use std::sync::Arc;
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
@@ -24,19 +25,17 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "has_database_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_database(cx.catalog),
         "has_language_privilege" => |cx, call| {
             let all = definitions::LANGUAGES.map(|(oid, name)| (name, oid));
-            Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "language", &all, Privileges::USAGE)
+            Inquiry::read(cx, call, 2)?.on_public("language", &all, Privileges::USAGE)
         },
         "has_tablespace_privilege" => |cx, call| {
             let all = definitions::tablespaces(cx.catalog);
-            Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "tablespace", &all, Privileges::CREATE)
+            Inquiry::read(cx, call, 2)?.on_public("tablespace", &all, Privileges::CREATE)
         },
-        "has_server_privilege" => {
-            |cx, call| Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "server", &[], Privileges::USAGE)
-        }
+        "has_server_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_public("server", &[], Privileges::USAGE),
         "has_foreign_data_wrapper_privilege" => {
-            |cx, call| Inquiry::read(cx, call, 2)?.on_public(cx.catalog, "foreign-data wrapper", &[], Privileges::USAGE)
+            |cx, call| Inquiry::read(cx, call, 2)?.on_public("foreign-data wrapper", &[], Privileges::USAGE)
         }
-        "has_parameter_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_parameter(cx.catalog),
+        "has_parameter_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_parameter(),
         "pg_has_role" => |cx, call| Inquiry::read(cx, call, 2)?.on_role(cx.catalog, cx.identity.database),
         _ => return None,
     };
@@ -51,6 +50,8 @@ struct Inquiry<'a> {
     object: &'a Datum,
     /// The privileges, separated by commas.
     privileges: &'a str,
+    /// The latest catalog, which has the answer. The statement's catalog only resolves the arguments.
+    rights: Arc<Catalog>,
 }
 
 impl<'a> Inquiry<'a> {
@@ -63,23 +64,35 @@ impl<'a> Inquiry<'a> {
             Some(role) => Some(role_name(cx.catalog, role)?),
         };
         let first = usize::from(has_role);
-        Ok(Inquiry { role, object: call.argument(first)?, privileges: call.argument(first + required - 1)? })
+        let object = call.argument(first)?;
+        let privileges = call.argument(first + required - 1)?;
+        Ok(Inquiry { role, object, privileges, rights: cx.session.latest_catalog() })
+    }
+
+    /// Returns `None` for an object that has been dropped.
+    fn has_any(&self, object: Securable, valid: Privileges) -> Result<Option<bool>> {
+        let has_any = acl::has_any(&self.rights, self.role, object, valid, self.privileges)?;
+        Ok(self.rights.objects().securable(object.key()).map(|_| has_any))
+    }
+
+    fn is_superuser(&self) -> bool {
+        self.role.is_some_and(|role| self.rights.roles().is_superuser(role))
     }
 
     /// Returns NULL for an unknown OID.
     fn on_relation(&self, cx: &CallContext<'_>, valid: Privileges) -> Result<Datum> {
         let oid = objects::relation(cx, self.object)?;
         if let Some((_, name)) = cx.relations.system_name(oid) {
-            let may_read = acl::may_read_system_table(cx.catalog, self.role.unwrap_or_default(), name);
+            let may_read = acl::may_read_system_table(&self.rights, self.role.unwrap_or_default(), name);
             let granted = if may_read { Privileges::SELECT } else { Privileges::NONE };
-            return self.on_system_object(cx.catalog, valid, granted);
+            return self.on_system_object(valid, granted);
         }
         // A fragment has the privileges of its table.
         let id = Some(RelationId(oid))
             .filter(|id| cx.catalog.objects().has_relation(*id))
             .or_else(|| cx.catalog.placement().fragment_by_oid(oid).map(|(table, _)| table.id));
         let Some(id) = id else { return Ok(Datum::Null) };
-        acl::has_any(cx.catalog, self.role, Securable::Relation(id), valid, self.privileges).map(Datum::Bool)
+        self.has_any(Securable::Relation(id), valid).map(Datum::from)
     }
 
     /// Checks one column, which is given by name or number, or else any column. Returns NULL for an unknown number.
@@ -100,13 +113,7 @@ impl<'a> Inquiry<'a> {
         }
         let mut any = false;
         for (column, _) in columns {
-            any |= acl::has_any(
-                cx.catalog,
-                self.role,
-                Securable::Column(id, column),
-                Privileges::COLUMN,
-                self.privileges,
-            )?;
+            any |= self.has_any(Securable::Column(id, column), Privileges::COLUMN)? == Some(true);
         }
         Ok(Datum::Bool(any))
     }
@@ -129,8 +136,8 @@ impl<'a> Inquiry<'a> {
             .securable(RelationId(oid))
             .filter(|object| cx.catalog.security().applicable_privileges(*object) == valid)
         {
-            Some(object) => acl::has_any(cx.catalog, self.role, object, valid, self.privileges).map(Datum::Bool),
-            None => self.on_system_object(cx.catalog, valid, valid.without(Privileges::CREATE)),
+            Some(object) => self.has_any(object, valid).map(Datum::from),
+            None => self.on_system_object(valid, valid.without(Privileges::CREATE)),
         }
     }
 
@@ -141,19 +148,17 @@ impl<'a> Inquiry<'a> {
             oid => catalog.databases().get(&DatabaseId(oid.get()?)),
         };
         let Some(object) = database.map(|database| Securable::Database(database.id)) else { return Ok(Datum::Null) };
-        acl::has_any(catalog, self.role, object, Privileges::DATABASE, self.privileges).map(Datum::Bool)
+        self.has_any(object, Privileges::DATABASE).map(Datum::from)
     }
 
     /// On a built-in object, every role has the privilege `public`, and only superusers have more.
-    fn on_system_object(&self, catalog: &Catalog, valid: Privileges, public: Privileges) -> Result<Datum> {
+    fn on_system_object(&self, valid: Privileges, public: Privileges) -> Result<Datum> {
         let requested = acl::parse_privileges(valid, self.privileges)?;
-        Ok(Datum::Bool(
-            requested.contains(&(public, false)) || self.role.is_some_and(|role| catalog.roles().is_superuser(role)),
-        ))
+        Ok(Datum::Bool(requested.contains(&(public, false)) || self.is_superuser()))
     }
 
     /// Checks an object of a kind whose only privilege every role has. `all` has the names and OIDs of such objects.
-    fn on_public(&self, catalog: &Catalog, kind: &str, all: &[(&str, u32)], privilege: Privileges) -> Result<Datum> {
+    fn on_public(&self, kind: &str, all: &[(&str, u32)], privilege: Privileges) -> Result<Datum> {
         let exists = match self.object {
             Datum::Text(name) if all.iter().any(|own| own.0 == name.as_str()) => true,
             Datum::Text(name) => {
@@ -162,36 +167,36 @@ impl<'a> Inquiry<'a> {
             }
             oid => oid.get::<u32>().map(|oid| all.iter().any(|own| own.1 == oid))?,
         };
-        let result = self.on_system_object(catalog, privilege, privilege)?;
+        let result = self.on_system_object(privilege, privilege)?;
         Ok(if exists { result } else { Datum::Null })
     }
 
     /// Privileges on settings cannot be granted, so only superusers have them. As in PostgreSQL, the result is the same
     /// for a setting that needs no privilege or does not exist.
-    fn on_parameter(&self, catalog: &Catalog) -> Result<Datum> {
+    fn on_parameter(&self) -> Result<Datum> {
         for word in self.privileges.split(',').map(str::trim) {
             let name = word.to_ascii_uppercase();
             if !matches!(name.strip_suffix(" WITH GRANT OPTION").unwrap_or(&name), "SET" | "ALTER SYSTEM") {
                 return Err(acl::unrecognized_privilege(word));
             }
         }
-        Ok(Datum::Bool(self.role.is_some_and(|role| catalog.roles().is_superuser(role))))
+        Ok(Datum::Bool(self.is_superuser()))
     }
 
     fn on_role(&self, catalog: &Catalog, database: DatabaseId) -> Result<Datum> {
         let (member, role) = (self.role.unwrap_or_default(), role_name(catalog, self.object)?);
-        let resolved =
-            if member == role { role } else { catalog.security().resolve_role(role, Securable::Database(database)) };
+        let security = self.rights.security();
+        let resolved = if member == role { role } else { security.resolve_role(role, Securable::Database(database)) };
         let mut any = false;
         for word in self.privileges.split(',').map(str::trim) {
             any |= match word.to_ascii_uppercase().as_str() {
-                "MEMBER" => catalog.security().is_member(member, resolved),
-                "SET" => catalog.security().can_set_role(member, role),
-                "USAGE" => catalog.security().has_privileges_of_role(member, resolved),
+                "MEMBER" => security.is_member(member, resolved),
+                "SET" => security.can_set_role(member, role),
+                "USAGE" => security.has_privileges_of_role(member, resolved),
                 "MEMBER WITH GRANT OPTION"
                 | "MEMBER WITH ADMIN OPTION"
                 | "USAGE WITH GRANT OPTION"
-                | "USAGE WITH ADMIN OPTION" => catalog.security().can_grant_membership(member, role),
+                | "USAGE WITH ADMIN OPTION" => security.can_grant_membership(member, role),
                 _ => return Err(acl::unrecognized_privilege(word)),
             };
         }

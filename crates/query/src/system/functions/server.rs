@@ -32,7 +32,7 @@ fn control_system(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 /// No signal is needed: certificates and cluster settings apply when they change, and the rest needs a restart.
 fn reload(cx: &CallContext<'_>, _: &Call<'_>) -> Result<Datum> {
-    if !cx.catalog.security().is_administrator(&cx.identity.current_user) {
+    if !cx.session.latest_catalog().security().is_administrator(&cx.identity.current_user) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied for function pg_reload_conf"));
     }
     Ok(true.into())

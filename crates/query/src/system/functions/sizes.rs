@@ -65,11 +65,10 @@ pub(super) async fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Resu
         oid => cx.catalog.databases().get(&DatabaseId(oid.get()?)),
     };
     let Some(database) = database else { return Ok(Datum::Null) };
-    cx.catalog.security().check_privileges(
-        &cx.identity.current_user,
-        Securable::Database(database.id),
-        Privileges::CONNECT,
-    )?;
+    for catalog in [cx.catalog, &cx.session.latest_catalog()] {
+        let object = Securable::Database(database.id);
+        catalog.security().check_privileges(&cx.identity.current_user, object, Privileges::CONNECT)?;
+    }
     Ok(total_size(cx, &|table, _| cx.catalog.schemas().database_of(table.name.schema()) == database.id).await)
 }
 

@@ -89,7 +89,7 @@ fn is_of_partition(catalog: &Catalog, oid: u32) -> bool {
 
 /// Implements `pg_stat_have_stats(kind, database, object)`.
 pub(super) async fn have_stats(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    if !cx.catalog.security().is_administrator(&cx.identity.current_user) {
+    if !cx.session.latest_catalog().security().is_administrator(&cx.identity.current_user) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied for function pg_stat_have_stats"));
     }
     let (kind, database, oid): (&str, u32, u32) = (call.argument(0)?, call.argument(1)?, call.argument(2)?);

@@ -29,7 +29,7 @@ pub enum Securable {
 
 impl Securable {
     /// Returns the key of the object, or of a column's relation, in [`AccessControl`]. All objects share one ID space.
-    pub(crate) fn key(self) -> RelationId {
+    pub fn key(self) -> RelationId {
         match self {
             Securable::Relation(id) | Securable::Column(id, _) => id,
             Securable::Schema(SchemaId(id)) | Securable::Database(DatabaseId(id)) => RelationId(id),
