@@ -48,7 +48,7 @@ pub struct PreparedTransaction {
     pub transaction: u64,
     /// The time at which it was prepared, in microseconds since the Unix epoch.
     pub prepared_at: i64,
-    /// The role that prepared it.
+    /// The [key](atoll_model::Role::key) of the role that prepared it.
     pub owner: String,
     /// The database in which it ran.
     pub database: atoll_model::DatabaseId,

@@ -288,7 +288,7 @@ pub struct StatementKey {
     pub id: i64,
     /// The database.
     pub database: DatabaseId,
-    /// The role.
+    /// The [key](atoll_model::Role::key) of the role.
     pub user: String,
     /// The start of the normalized text.
     pub text: String,

@@ -67,7 +67,7 @@ impl SqlEngine {
             Error::new(ErrorKind::TooManyConnections, format!("too many connections for {kind} \"{name}\""))
         };
         let limit = role.connection_limit;
-        if limit.is_some_and(|limit| sessions.count_clients(|user, _| user == role.name) > limit as usize) {
+        if limit.is_some_and(|limit| sessions.count_clients(|user, _| user == role.key()) > limit as usize) {
             return Err(too_many("role", &role.name));
         }
         let limit = catalog.databases().get(&database).and_then(|database| database.connection_limit);

@@ -31,6 +31,9 @@ pub(super) fn restrict_catalog(role: &ClusterRole, base: &Catalog, mut next: Cat
         let detail = format!("The statement needs catalog format {}, which release 0.4.0 cannot read.", next.format());
         return Err(incomplete_upgrade().detail(detail));
     }
+    if !base.roles().have_keys() {
+        next = next.without_role_keys();
+    }
     if role.all_nodes_run(Release::V0_4) {
         return Ok(next);
     }

@@ -65,6 +65,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     if let Some(reason) = obstacle(txn) {
         return Err(Error::unsupported(format!("cannot PREPARE a transaction that {reason}")));
     }
+    let owner = txn.latest_catalog().roles().key_of(owner).to_owned();
     let (node, lock) = (&txn.node, prepared_lock_id(gid));
     node.prepared.announce(&node.home).await?;
     let holder = lock_record(node, lock).await?;
@@ -74,7 +75,8 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
     let logged = txn.capture().write_all().await?;
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
-    let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
+    let gid = gid.to_owned();
+    let me = node.coordinator.me();
     let transaction = txn.public_id.get().copied().unwrap_or(txn.id % FIRST_ID);
     let record = PreparedRecord {
         info: PreparedTransaction { gid, transaction, prepared_at: clock::now(), owner, database },
@@ -205,13 +207,15 @@ pub(crate) async fn finish(
     database: DatabaseId,
     commit: bool,
 ) -> Result<()> {
+    // Another role may take the name during the wait.
+    let role = node.catalog.latest().roles().key_of(role).to_owned();
     let holder = lock_record(node, prepared_lock_id(gid)).await.map_err(unfinished_error)?;
     let record = registry::read(&*node.home.branch().await.map_err(unfinished_error)?, gid)?;
     let subject = format!("prepared transaction with identifier \"{gid}\"");
     let mut record =
         record.ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("{subject} does not exist")))?;
     let catalog = node.catalog.latest();
-    if record.info.owner != role && !catalog.roles().is_superuser(role) {
+    if !catalog.roles().with_key(&role).is_some_and(|role| role.superuser || role.key() == record.info.owner) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to finish prepared transaction")
             .hint("Must be superuser or the user that prepared the transaction."));
     }

@@ -5,7 +5,7 @@
 use super::table::{Context, Declaration, async_table, b, o, optional_node, t, time};
 use crate::access::{HIDDEN_TEXT, toggle_database};
 use crate::rows::number;
-use atoll_model::{Row, Value};
+use atoll_model::{DROPPED_ROLE, Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::{LockInfo, LockTarget, NoReport, SessionInfo};
 use atoll_sql::syntax::may_contain_password;
@@ -95,6 +95,10 @@ fn details<'a>(cx: &Context<'_>, session: &'a SessionInfo) -> Option<&'a Session
     cx.session.sees_activity_of(&session.user).then_some(session)
 }
 
+fn user(session: &SessionInfo) -> Option<&str> {
+    (session.user != DROPPED_ROLE).then_some(session.user.as_str())
+}
+
 /// Returns a session's statement. `pg_read_all_stats` does not suffice for one that may have a password or a URL.
 fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
     let is_secret = |query: &str| may_contain_password(query) || query.contains("://");
@@ -139,8 +143,8 @@ fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         t(cx.catalog.databases().name_of(session.database)),
         Value::Int4(session.process_id),
         Value::Null,
-        o(cx.role(&session.user)),
-        t(&session.user),
+        user(session).map_or(Value::Null, |user| o(cx.role(user))),
+        user(session).map_or(Value::Null, t),
         t(&session.application),
         client.map_or(Value::Null, |client| t(client.ip().to_canonical().to_string())),
         Value::Null,
@@ -165,7 +169,7 @@ fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
     vec![
         optional_node(session.node),
         Value::Int4(session.process_id),
-        t(&session.user),
+        user(session).map_or(Value::Null, t),
         t(cx.catalog.databases().name_of(session.database)),
         t(&session.application),
         details.and_then(|session| session.client).map_or(Value::Null, |client| t(client.to_string())),

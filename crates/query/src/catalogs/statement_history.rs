@@ -59,11 +59,12 @@ fn gap_row(mut row: Row, problem: &str) -> Row {
 
 /// Like [`gap_row`], for the calls of a statement or for the rest of an interval.
 fn calls_row(cx: &Context<'_>, mut row: Row, statement: Option<&StatementKey>, totals: &CallTotals) -> Row {
-    let visible = statement.filter(|statement| cx.session.sees_activity_of(&statement.user));
+    let user = statement.map(|statement| cx.rights.roles().name_of(&statement.user));
+    let visible = statement.filter(|_| user.is_some_and(|user| cx.session.sees_activity_of(user)));
     let millis = |micros: u64| Value::Float8(micros as f64 / 1e3);
     row.extend([
         statement.map_or(Value::Null, |statement| database_name(cx.catalog, statement.database)),
-        statement.map_or(Value::Null, |statement| t(&statement.user)),
+        user.map_or(Value::Null, t),
         visible.map_or(Value::Null, |statement| Value::Int8(statement.id)),
         statement.map_or(Value::Null, |_| t(visible.map_or(HIDDEN_TEXT, |statement| statement.text.as_str()))),
         number(totals.calls),

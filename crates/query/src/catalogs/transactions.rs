@@ -91,7 +91,7 @@ async fn prepared_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
             o(x.transaction as u32),
             t(x.gid),
             time(Some(x.prepared_at)),
-            t(x.owner),
+            optional_text(cx.rights.roles().with_key(&x.owner).map(|role| role.name.clone())),
             optional_text(database),
         ])
     });

@@ -116,6 +116,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
 
 /// Rechecks privileges if the catalog has changed since `checked`.
 fn recheck_privileges(cx: &StatementContext, steps: &[DdlStep], checked: &Catalog) -> Result<()> {
+    cx.check_roles()?;
     let latest = cx.txn.latest_catalog();
     if latest.version() <= checked.version() { Ok(()) } else { privileges::check_steps(steps, &latest, cx.identity()) }
 }

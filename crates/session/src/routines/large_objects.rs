@@ -19,6 +19,7 @@ const GENERATED_IDS: std::ops::Range<u32> = (1 << 24)..(1 << 31);
 /// Runs one of the functions. No argument is NULL.
 pub(super) async fn call(cx: &StatementContext, name: &str, arguments: &[Datum]) -> Result<Datum> {
     cx.txn.require_own_node()?;
+    cx.check_roles()?;
     let store = LargeObjectStore::new(cx);
     let only_reads = ["lo_open", "lo_close", "lo_get", "loread", "lo_lseek", "lo_tell"];
     if cx.txn.options().read_only && !only_reads.contains(&name.trim_end_matches("64")) {

@@ -181,6 +181,7 @@ fn invoke<'a>(
 
 fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Result<()> {
     let (auth, object) = (cx.authorization(), Securable::Relation(routine.id));
+    cx.view.session.roles.check(auth.current().roles(), cx.settings())?;
     if auth
         .catalog_for(routine.id)
         .security()

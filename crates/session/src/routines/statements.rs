@@ -206,6 +206,7 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
     if !matches!(statement, S::Call(_) | S::Do { .. }) {
         cx.txn.require_own_node()?;
     }
+    cx.check_roles()?;
     let command = || statement.to_string().split(' ').next().unwrap_or_default().to_owned();
     match statement {
         _ if !frame.is_volatile => return Err(non_volatile(&command())),

@@ -136,7 +136,9 @@ pub(crate) async fn find(session: &mut impl Transactions, key: &RequestKey) -> R
     }
     let (txn, table) = open_response_table(session).await?;
     txn.lock_table(&table, TableLock::Write).await?;
-    let Some((_, row)) = txn.find_unique(&table, None, &key_values(key)).await? else { return Ok(None) };
+    let Some((_, row)) = txn.find_unique(&table, None, &key_values(key, &txn.catalog())).await? else {
+        return Ok(None);
+    };
     let mut texts = row.into_iter().skip(KEY_COLUMNS).filter_map(|value| match value {
         Value::Text(text) => Some(text),
         _ => None,
@@ -162,9 +164,10 @@ pub(crate) async fn store(
     response: StoredResponse,
 ) -> Result<()> {
     let (txn, table) = open_response_table(session).await?;
+    let key = key_values(key, &txn.catalog());
     let row = |response_text: String| {
         [
-            key_values(key),
+            key.clone(),
             vec![Value::Text(response.request.clone()), Value::Text(response_text), Value::TimestampTz(clock::now())],
         ]
         .concat()
@@ -182,17 +185,17 @@ pub(crate) async fn store(
         Err(error) if error.outcome() == Outcome::Determinate => RowChange::Delete(old),
         Err(_) => return send_result,
     };
-    if let Err(error) = update_stored_response(session, key, change).await {
+    if let Err(error) = update_stored_response(session, &key, change).await {
         tracing::warn!(%error, "could not store response, retries of the request will be rejected");
         session.rollback_current();
     }
     send_result
 }
 
-async fn update_stored_response(session: &mut impl Transactions, key: &RequestKey, change: RowChange) -> Result<()> {
+async fn update_stored_response(session: &mut impl Transactions, key: &[Value], change: RowChange) -> Result<()> {
     let (txn, table) = open_response_table(session).await?;
     txn.lock_table(&table, TableLock::Write).await?;
-    if txn.find_unique(&table, None, &key_values(key)).await?.is_some() {
+    if txn.find_unique(&table, None, key).await?.is_some() {
         txn.write(&table, vec![change]).await?;
     }
     session.commit_current().await
@@ -216,6 +219,7 @@ async fn open_response_table(session: &mut impl Transactions) -> Result<(Arc<dyn
 /// Number of primary key columns.
 const KEY_COLUMNS: usize = 3;
 
-fn key_values(key: &RequestKey) -> Vec<Value> {
-    [&key.endpoint, &key.user, &key.key].map(|text| Value::Text(text.clone())).into()
+fn key_values(key: &RequestKey, catalog: &Catalog) -> Vec<Value> {
+    let user = catalog.roles().key_of(&key.user);
+    [key.endpoint.as_str(), user, key.key.as_str()].map(|text| Value::Text(text.to_owned())).into()
 }

@@ -10,7 +10,7 @@ use crate::services::idempotency::Transactions;
 use crate::settings::Settings;
 use crate::shared::{ActivityHandle, EngineShared};
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{Catalog, Error, ErrorKind, Result, Row, Value};
+use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::interrupt::uninterruptible;
@@ -46,13 +46,19 @@ pub(super) struct TransactionBlock {
     settings: Arc<Settings>,
     /// The settings at the start of the transaction, which are restored on rollback.
     settings_at_begin: Option<Arc<Settings>>,
+    /// The committed catalog and the current role with which [`TransactionBlock::follow_roles`] has last run.
+    followed: (CatalogVersion, Arc<str>),
 }
 
 impl TransactionBlock {
     pub(super) fn new(state: SessionState, settings: Arc<Settings>) -> Self {
+        let catalog = state.shared.cluster.catalog();
+        state.roles.record(catalog.roles(), settings.role_names());
         TransactionBlock {
+            followed: (catalog.version(), settings.identity().current_user.clone()),
             activity: state.shared.sessions.register(
                 state.process_id,
+                catalog.roles().key_of(settings.authenticated_user()),
                 &settings,
                 &state.canceller,
                 &state.mailbox,
@@ -97,6 +103,37 @@ impl TransactionBlock {
             let mut pending = self.state.pending_settings.lock();
             pending.apply_since(0, Arc::make_mut(&mut self.settings));
             pending.clear();
+        }
+    }
+
+    /// Updates the settings if the session's roles have been renamed, dropped or altered.
+    pub(super) fn follow_roles(&mut self) {
+        let version = self.shared().cluster.catalog().version();
+        // Each change of the session user or the role, also by a rollback, replaces this pointer.
+        if self.followed.0 == version && Arc::ptr_eq(&self.followed.1, &self.identity().current_user) {
+            return;
+        }
+        let catalog = self.latest_catalog();
+        let settings = self.settings.clone();
+        let names = settings.role_names().map(|name| self.state.roles.current_name(catalog.roles(), name));
+        let [_, _, current] = names;
+        let superuser = catalog.roles().is_superuser(current);
+        if names != settings.role_names() || superuser != settings.is_superuser() {
+            self.settings_mut().rename_roles(names, superuser);
+        }
+        if self.current.txn().is_none() && self.settings_at_begin.is_none() {
+            self.state.roles.clear();
+        }
+        self.state.roles.record(catalog.roles(), names);
+        self.followed = (version, self.identity().current_user.clone());
+    }
+
+    /// Checks that the names of the session's roles still stand for them in a catalog.
+    pub(super) fn check_roles(&self, catalog: &Catalog) -> Result<()> {
+        if self.followed.0 == catalog.version() {
+            Ok(())
+        } else {
+            self.state.roles.check(catalog.roles(), self.settings())
         }
     }
 

@@ -39,6 +39,7 @@ pub(super) fn lookup(
         sql: portal.prepared.sql.clone(),
         params: format!("{:?} {:?}", plan.parameter_types, portal.values),
         identity: block.identity().clone(),
+        role: catalog.roles().key_of(&block.identity().current_user).to_owned(),
         catalog: catalog.version(),
     };
     let Some(site) = catalog.services().of_engine(SiteEngine::Redis) else {

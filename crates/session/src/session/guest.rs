@@ -89,6 +89,7 @@ impl CallHost {
         let restore = || Settings::of_call(&call.settings).ok().map(Arc::new);
         let settings = self.settings.optionally_get_with_by_ref(&call.settings, restore)?;
         state.routine_cache = self.routines.get_with_by_ref(settings.identity(), Arc::default);
+        state.roles.record(txn.catalog().roles(), settings.role_names());
         state.addresses = Mutex::new(call.addresses);
         state.sequences = Mutex::new(call.sequences.clone());
         Some(StatementContext::new(SessionView {

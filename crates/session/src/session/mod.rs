@@ -261,6 +261,7 @@ impl Session for SqlSession {
 
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
         self.block.apply_pending_settings();
+        self.block.follow_roles();
         let mut result = Preparer::new(&self.block, &self.cursors).prepare(statement.clone(), param_types);
         // The lock's holder may change the result columns, which are fixed once the statement is prepared.
         if let Some(plan) = result.as_ref().ok().and_then(|prepared| self.blocked_plan(prepared)) {

@@ -51,6 +51,7 @@ impl Runner<'_> {
     pub(super) async fn run(&mut self, portal: Portal<'_>) -> Result<Execution> {
         let statement = &portal.bound.syntax.statement;
         self.block.apply_pending_settings();
+        self.block.follow_roles();
         self.block.check_allows(statement)?;
         self.block.state.draws.lock().clear();
         if portal.bound.plan.is_none()
@@ -275,6 +276,7 @@ impl Runner<'_> {
     fn authorize(&mut self, bound: &Bound, catalog: Arc<Catalog>) -> Result<()> {
         let Some(plan) = &bound.plan else { return Ok(()) };
         let auth = self.block.authorization(catalog).with_isolation(self.block.options().isolation);
+        self.block.check_roles(auth.current())?;
         let role = &self.block.identity().current_user;
         if self.superuser_cache.skips_checks(&auth, role) {
             return Ok(());

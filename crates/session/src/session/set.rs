@@ -95,6 +95,7 @@ fn set_role(block: &mut TransactionBlock, role: Option<&str>, local: bool) -> Re
     crate::privileges::check_set_role(catalog, user, role)?;
     if !local || block.is_open_or_warn("SET LOCAL") {
         let superuser = catalog.roles().is_superuser(role.unwrap_or(user));
+        block.state.roles.record(catalog.roles(), role);
         block.settings_mut().set_role(role, superuser, local);
     }
     Ok(())
@@ -113,6 +114,7 @@ fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: boo
         }
     }
     if !local || block.is_open_or_warn("SET LOCAL") {
+        block.state.roles.record(catalog.roles(), [user]);
         block.settings_mut().set_session_authorization(user, catalog.roles().is_superuser(user), local);
     }
     Ok(())

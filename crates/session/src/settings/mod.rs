@@ -139,7 +139,7 @@ impl Settings {
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
-            SettingName::Builtin(name) if SUPERUSER_SETTINGS.contains(&name) && self.values["is_superuser"] != "on" => {
+            SettingName::Builtin(name) if SUPERUSER_SETTINGS.contains(&name) && !self.is_superuser() => {
                 let message = format!("permission denied to set parameter \"{name}\"");
                 return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
             }
@@ -326,6 +326,26 @@ impl Settings {
     /// Returns the user that connected.
     pub(crate) fn authenticated_user(&self) -> &str {
         &self.defaults["session_authorization"]
+    }
+
+    /// Returns the user that connected, the session user and the current role.
+    pub(crate) fn role_names(&self) -> [&str; 3] {
+        [self.authenticated_user(), &self.identity.session_user, &self.identity.current_user]
+    }
+
+    /// Replaces the [names of the roles](Settings::role_names), and states whether the current one is a superuser.
+    pub(crate) fn rename_roles(&mut self, [authenticated, session, current]: [&str; 3], superuser: bool) {
+        self.defaults.insert("session_authorization", authenticated.to_owned());
+        self.put("session_authorization", session.to_owned());
+        if self.values["role"] != "none" {
+            self.put("role", current.to_owned());
+        }
+        self.put("is_superuser", if superuser { "on" } else { "off" }.to_owned());
+    }
+
+    /// Returns true if the current role may change the settings that only superusers can.
+    pub(crate) fn is_superuser(&self) -> bool {
+        self.values["is_superuser"] == "on"
     }
 
     /// Sets the session user and resets the role. The caller must have checked the authenticated user's privileges.

@@ -4,7 +4,7 @@
 
 use crate::settings::Settings;
 use crate::stats::normalized_text;
-use atoll_model::{DatabaseId, Error, ErrorKind, clock};
+use atoll_model::{DatabaseId, Error, ErrorKind, Roles, clock};
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
@@ -33,7 +33,8 @@ type LockLister = Box<dyn Fn() -> HashSet<LockInfo> + Send + Sync>;
 /// The registry entry of one session.
 struct SessionEntry {
     process_id: i32,
-    user: Arc<str>,
+    /// The key of the role that connected.
+    user: String,
     database: DatabaseId,
     started_at: i64,
     canceller: Arc<Canceller>,
@@ -69,10 +70,12 @@ pub(crate) struct ActivityHandle {
 }
 
 impl Sessions {
-    /// Registers a session.
+    /// Registers a session of the role with the key `user`.
+    #[expect(clippy::too_many_arguments, reason = "each is a part of the entry")]
     pub(crate) fn register(
         &self,
         process_id: i32,
+        user: &str,
         settings: &Arc<Settings>,
         canceller: &Arc<Canceller>,
         mailbox: &Arc<Mailbox>,
@@ -93,7 +96,7 @@ impl Sessions {
         };
         let entry = Arc::new(SessionEntry {
             process_id,
-            user: settings.identity().session_user.clone(),
+            user: user.to_owned(),
             database: settings.identity().database,
             started_at: now,
             mailbox: mailbox.clone(),
@@ -107,7 +110,7 @@ impl Sessions {
         ActivityHandle { sessions: self.clone(), entry }
     }
 
-    /// Counts the sessions of clients for whose user and database `matches` is true.
+    /// Counts the sessions of clients for whose user's key and database `matches` is true.
     pub(crate) fn count_clients(&self, matches: impl Fn(&str, DatabaseId) -> bool) -> usize {
         self.0.lock().values().filter(|entry| entry.process_id >= 0 && matches(&entry.user, entry.database)).count()
     }
@@ -137,11 +140,11 @@ impl Sessions {
     }
 
     /// Returns the connections and the progress of all sessions.
-    pub(super) fn details(&self) -> Vec<SessionDetails> {
+    pub(super) fn details(&self, roles: &Roles) -> Vec<SessionDetails> {
         let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
         let details = entries.iter().map(|entry| SessionDetails {
             process_id: entry.process_id,
-            user: entry.user.to_string(),
+            user: roles.name_of(&entry.user).to_owned(),
             database: entry.database,
             progress: entry.commands.report(),
             client: entry.activity.lock().client.clone(),
@@ -150,18 +153,18 @@ impl Sessions {
     }
 
     /// Describes one session or all, in the order of their process IDs.
-    pub(super) fn list(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
+    pub(super) fn list(&self, roles: &Roles, process_id: Option<i32>) -> Vec<SessionInfo> {
         let mut entries: Vec<Arc<SessionEntry>> = match process_id {
             Some(process_id) => self.0.lock().get(&process_id).cloned().into_iter().collect(),
             None => self.0.lock().values().cloned().collect(),
         };
         entries.sort_by_key(|entry| entry.process_id);
-        entries.iter().map(|entry| entry.info()).collect()
+        entries.iter().map(|entry| entry.info(roles)).collect()
     }
 }
 
 impl SessionEntry {
-    fn info(&self) -> SessionInfo {
+    fn info(&self, roles: &Roles) -> SessionInfo {
         let activity = self.activity.lock().clone();
         let shorten = |text: &str| text.chars().take(MAX_REPORTED_CHARS).collect::<String>();
         let transaction_id = activity.transaction_started_at.map(|_| self.transaction_id.load(Ordering::Relaxed));
@@ -172,7 +175,7 @@ impl SessionEntry {
         SessionInfo {
             node: None,
             process_id: self.process_id,
-            user: self.user.to_string(),
+            user: roles.name_of(&self.user).to_owned(),
             database: self.database,
             application: shorten(activity.settings.get("application_name").unwrap_or_default()),
             client: activity.client.as_ref().map(|client| client.addresses.client),
@@ -228,7 +231,7 @@ impl SessionEntry {
         tracing::warn!(
             duration_ms = elapsed.as_micros() as f64 / 1000.0,
             pid = self.process_id,
-            user = &*self.user,
+            user = activity.settings.authenticated_user(),
             application = activity.settings.get("application_name").unwrap_or_default(),
             statement = normalized_text(&activity.query),
             "slow statement"

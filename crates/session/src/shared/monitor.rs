@@ -12,11 +12,11 @@ use atoll_query::subscriptions;
 
 impl LocalMonitor for EngineShared {
     fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
-        self.sessions.list(process_id)
+        self.sessions.list(self.cluster.catalog().roles(), process_id)
     }
 
     fn session_details(&self) -> Vec<SessionDetails> {
-        self.sessions.details()
+        self.sessions.details(self.cluster.catalog().roles())
     }
 
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {

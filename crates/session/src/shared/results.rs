@@ -6,7 +6,7 @@
 
 use super::result_encoding::{CachedResult, CachedRows, decode, encode, hash};
 use arrow_array::RecordBatch;
-use atoll_model::{CatalogVersion, Result, Row, Value, clock};
+use atoll_model::{CatalogVersion, Result, Roles, Row, Value, clock};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, ResultColumn};
@@ -40,6 +40,8 @@ pub(crate) struct ResultKey {
     /// The parameter types and values in `Debug` format. Different parameters always produce different strings.
     pub(crate) params: String,
     pub(crate) identity: Identity,
+    /// The key of the current role.
+    pub(crate) role: String,
     pub(crate) catalog: CatalogVersion,
 }
 
@@ -95,12 +97,13 @@ impl ResultCache {
 
     /// Lists the results cached in this process for the users that `is_visible` accepts: user, query, bytes and
     /// creation time.
-    pub(crate) fn entries(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Row> {
+    pub(crate) fn entries(&self, roles: &Roles, is_visible: impl Fn(&str) -> bool) -> Vec<Row> {
         let row = |(key, result): (Arc<ResultKey>, Arc<CachedResult>)| {
-            let [user, sql] = [&key.identity.current_user, &key.sql].map(|text| Value::Text(text.to_string()));
+            let user = Value::Text(roles.name_of(&key.role).to_owned());
+            let sql = Value::Text(key.sql.to_string());
             vec![user, sql, number(result.bytes), Value::TimestampTz(result.created_at)]
         };
-        self.entries.iter().filter(|(key, _)| is_visible(&key.identity.current_user)).map(row).collect()
+        self.entries.iter().filter(|(key, _)| is_visible(roles.name_of(&key.role))).map(row).collect()
     }
 
     /// Returns the cached result for a lookup, unless it has expired or a fragment that it read has changed.

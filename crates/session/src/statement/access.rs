@@ -202,7 +202,7 @@ impl SessionAccess for SessionView {
     }
 
     fn statements(&self) -> Vec<StatementTotals> {
-        self.shared().statement_stats.statements(|user| self.sees_activity_of(user))
+        self.shared().statement_stats.statements(self.latest_catalog().roles(), |user| self.sees_activity_of(user))
     }
 
     fn history(&self) -> Vec<HistoryPeriod> {
@@ -218,7 +218,7 @@ impl SessionAccess for SessionView {
     }
 
     fn cached_results(&self) -> Vec<Row> {
-        self.shared().result_cache.entries(|user| self.can_monitor(user))
+        self.shared().result_cache.entries(self.latest_catalog().roles(), |user| self.can_monitor(user))
     }
 
     fn locate<'a>(&'a self, name: &'a str, key: &'a [&'a str]) -> BoxFuture<'a, Result<Option<String>>> {
@@ -412,6 +412,7 @@ impl SessionView {
         }
         let (auth, user) = (self.authorization_context(), &*self.settings.identity().session_user);
         privileges::check_set_role(auth.current(), user, role)?;
+        self.session.roles.record(auth.current().roles(), role);
         let is_superuser = if auth.current().roles().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
         let (role, mut pending) = (role.unwrap_or("none"), self.session.pending_settings.lock());
         pending.push("role", Some(role.into()), local, &self.settings);

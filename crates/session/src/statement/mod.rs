@@ -4,6 +4,7 @@
 
 mod access;
 mod advisory;
+mod assumed_roles;
 mod cancel;
 pub(crate) mod channels;
 pub(crate) mod current_row;
@@ -130,11 +131,17 @@ impl StatementContext {
         RowPlan::bind(statement, &self.definitions(), self.identity(), options).map(Arc::new)
     }
 
+    /// Checks that the names of the session's roles have not passed to other roles since the statement began.
+    pub(crate) fn check_roles(&self) -> Result<()> {
+        self.view.session.roles.check(self.authorization().current().roles(), self.settings())
+    }
+
     /// Checks that the current role may run a plan.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
     pub(crate) fn authorize(&self, plan: &RowPlan) -> Result<()> {
+        self.check_roles()?;
         privileges::check_accesses(
             plan.accesses(),
             &plan.definitions,

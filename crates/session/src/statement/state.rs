@@ -4,6 +4,7 @@
 //! cursors when it ends.
 
 use super::advisory::AdvisoryLocks;
+use super::assumed_roles::AssumedRoles;
 use super::cursors::{Cursor, OpenCursors};
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
@@ -42,6 +43,7 @@ pub(crate) struct SessionState {
     pub(crate) commands: Arc<RunningCommands>,
     pub(crate) clock: Arc<SessionClock>,
     pub(crate) advisory: AdvisoryLocks,
+    pub(crate) roles: AssumedRoles,
     pub(crate) lock_waits: LockWaits,
     pub(crate) nesting: Arc<atoll_query::row::Nesting>,
     pub(crate) temporary: std::sync::OnceLock<TemporarySchema>,
@@ -76,6 +78,7 @@ impl SessionState {
             nesting: Arc::default(),
             temporary: std::sync::OnceLock::new(),
             advisory: AdvisoryLocks::new(shared.cluster.clone()),
+            roles: AssumedRoles::default(),
             lock_waits: LockWaits::default(),
             statements: Mutex::default(),
             pending_settings: Mutex::default(),

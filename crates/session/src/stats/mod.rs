@@ -11,7 +11,9 @@ mod statement_history;
 pub(crate) use lock_waits::LockWaits;
 
 use arrow_array::RecordBatch;
-use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result, SiteId, SqlType, Value, clock, hash_values};
+use atoll_model::{
+    Catalog, DatabaseId, FragmentId, RelationId, Result, Roles, SiteId, SqlType, Value, clock, hash_values,
+};
 use atoll_ports::cluster::{ReplicaAccess, Transaction};
 use atoll_ports::monitor::StatementKey;
 use atoll_ports::session::{BatchStream, Execution};
@@ -34,7 +36,7 @@ const MAX_STATEMENTS: usize = 5000;
 /// Maximum length in bytes of a statement whose constants are normalized, and of any stored text.
 const MAX_TEXT_BYTES: usize = 16 << 10;
 
-/// A database, a user and a normalized text.
+/// A database, the key of a role and a normalized text.
 type EntryKey = (DatabaseId, String, String);
 
 /// The collector of statement, endpoint and replica statistics.
@@ -94,13 +96,7 @@ impl StatementStats {
         Arc::new(StatementStats { is_disabled: !enabled, ..StatementStats::default() })
     }
 
-    fn entry_for(
-        &self,
-        identity: &Identity,
-        text: String,
-        filter_columns: impl FnOnce() -> Vec<FilterColumns>,
-    ) -> Arc<StatementEntry> {
-        let key = (identity.database, identity.current_user.to_string(), text);
+    fn entry_for(&self, key: EntryKey, filter_columns: impl FnOnce() -> Vec<FilterColumns>) -> Arc<StatementEntry> {
         let mut entries = self.statements.lock();
         if entries.len() >= MAX_STATEMENTS && !entries.contains_key(&key) {
             // Evict the least recently run tenth of the entries.
@@ -135,15 +131,16 @@ impl StatementStats {
     }
 
     /// Returns the statistics of all statements. The text is hidden for users that `is_visible` rejects.
-    pub(crate) fn statements(&self, is_visible: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
-        let totals = |((database, user, normalized_text), entry): (&EntryKey, &Arc<StatementEntry>)| {
+    pub(crate) fn statements(&self, roles: &Roles, is_visible: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
+        let totals = |((database, role, normalized_text), entry): (&EntryKey, &Arc<StatementEntry>)| {
+            let user = roles.name_of(role);
             let (id, normalized_text, filter_columns) = if is_visible(user) {
                 (Some(entry.key.id), normalized_text.clone(), entry.filter_columns.clone())
             } else {
                 (None, HIDDEN_TEXT.to_owned(), vec![])
             };
             let totals = entry.stats.totals();
-            StatementTotals { id, database: *database, user: user.clone(), normalized_text, totals, filter_columns }
+            StatementTotals { id, database: *database, user: user.to_owned(), normalized_text, totals, filter_columns }
         };
         self.statements.lock().iter().map(totals).filter(|statement| statement.totals.calls > 0).collect()
     }
@@ -176,7 +173,8 @@ impl StatementStats {
         let entry = slot.0.lock().upgrade();
         let entry = entry.unwrap_or_else(|| {
             let filter_columns = || if plan.writes() { Vec::new() } else { plan.filter_columns() };
-            let entry = self.entry_for(identity, normalized_text(sql), filter_columns);
+            let role = plan.definitions.catalog().roles().key_of(&identity.current_user).to_owned();
+            let entry = self.entry_for((identity.database, role, normalized_text(sql)), filter_columns);
             *slot.0.lock() = Arc::downgrade(&entry);
             entry
         });
@@ -325,14 +323,21 @@ mod tests {
 
     #[test]
     fn retains_most_recent_statements() {
-        let (stats, ann) = (StatementStats::default(), Identity::of("ann"));
+        let stats = StatementStats::default();
+        let catalog = Catalog::initial();
         for n in 0..MAX_STATEMENTS + 1 {
-            stats.entry_for(&ann, format!("SELECT {n}"), Vec::new).stats.add(Call::default(), n as i64);
+            let key = (DatabaseId::DEFAULT, "atoll".to_owned(), format!("SELECT {n}"));
+            stats.entry_for(key, Vec::new).stats.add(Call::default(), n as i64);
         }
-        let rows = stats.statements(|user| user == "ann");
+        let rows = stats.statements(catalog.roles(), |user| user == "atoll");
         assert!(rows.len() <= MAX_STATEMENTS && rows.len() > MAX_STATEMENTS * 8 / 10, "{}", rows.len());
         let has = |text: String| rows.iter().any(|row| row.normalized_text == text);
         assert!(has(format!("SELECT {MAX_STATEMENTS}")) && !has("SELECT 0".to_owned()));
-        assert!(stats.statements(|_| false).iter().all(|row| row.normalized_text == "<insufficient privilege>"));
+        assert!(
+            stats
+                .statements(catalog.roles(), |_| false)
+                .iter()
+                .all(|row| row.normalized_text == "<insufficient privilege>")
+        );
     }
 }

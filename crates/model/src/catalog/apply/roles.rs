@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 pub(super) fn rename_role(catalog: &mut Catalog, name: &str, to: &str) -> Result<()> {
     check_role_is_alterable(name)?;
-    let role = Role { name: to.into(), ..Role::clone(catalog.roles.require(name)?) };
+    let old = catalog.roles.require(name)?;
+    let role = Role { name: to.into(), key: Some(old.key().to_owned()), ..Role::clone(old) };
     if name == BOOTSTRAP_ROLE {
         return Err(Error::unsupported(format!("role \"{name}\" cannot be renamed")));
     }

@@ -5,7 +5,7 @@
 use crate::ddl::{Binder, BoundDdl, plain_name};
 use atoll_model::{
     Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Grant, GrantObject, MembershipOptions, Privileges, Result,
-    RoleChange, Securable, SqlType, Value, is_md5_hash, text,
+    RoleChange, Securable, SqlType, Value, is_md5_hash, new_role_key, text,
 };
 use atoll_ports::scram;
 use atoll_query::access::Identity;
@@ -74,7 +74,8 @@ fn membership(members: &[RoleName], with_option: bool) -> GrantChange {
 }
 
 fn create_role(name: &str, if_not_exists: bool, options: &[RoleOption], binder: &Binder<'_>) -> Result<BoundDdl> {
-    let attributes = role_change(options)?;
+    let attributes =
+        RoleChange { key: Some(new_role_key(name, uuid::Uuid::new_v4().simple())), ..role_change(options)? };
     if if_not_exists && binder.catalog.roles().contains_key(name) {
         return Ok(BoundDdl::skipped("CREATE ROLE", "42710", format!("role \"{name}\" already exists, skipping")));
     }

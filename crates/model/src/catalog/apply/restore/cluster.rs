@@ -7,7 +7,7 @@ use super::sites;
 use crate::catalog::apply::services::changefeeds;
 use crate::{
     Catalog, DatabaseId, Error, ErrorKind, PersistentMap, Result, SchemaId, Securable, SessionDefault, SiteEngine,
-    SiteMapping, Table,
+    SiteMapping, Table, new_role_key,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +29,15 @@ pub(super) fn prepare(
         let site = target.services.named(name).filter(|site| site.engine == SiteEngine::Kafka);
         topic.site = site.ok_or_else(|| sites::missing_site(&topic.site, SiteEngine::Kafka))?.name.clone();
     }
-    for (name, role) in source.roles.iter() {
-        if target.roles.get(name).is_some_and(|existing| existing != role) {
+    for (name, role) in source.roles.iter_mut() {
+        let role = Arc::make_mut(role);
+        if let Some(existing) = target.roles.get(name) {
+            role.key.clone_from(&existing.key);
+        } else if target.roles.with_key(role.key()).is_some() {
+            // The target has renamed the role since the backup, so both names will exist.
+            role.key = Some(new_role_key(role.key(), target.version.0));
+        }
+        if target.roles.get(name).is_some_and(|existing| **existing != *role) {
             warnings.insert(format!("role \"{name}\" already exists, and keeps its attributes and password"));
         }
     }

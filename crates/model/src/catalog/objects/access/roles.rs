@@ -5,6 +5,7 @@
 //! - A predefined role has the default attributes, and owns no object.
 //! - Membership alone gives no privilege on a table of the schema `atoll` or on a temporary object.
 //! - At least one superuser can log in.
+//! - Whatever refers to a role from outside the catalog, and cannot follow its commands, stores its [key](Role::key).
 
 use crate::catalog::objects::{limits, names};
 use crate::{Error, ErrorKind, Privileges, Result};
@@ -71,6 +72,17 @@ pub const BOOTSTRAP_ROLE: &str = "atoll";
 /// transactions.
 pub const ADMIN_ROLE: &str = "atoll_admin";
 
+/// The name that stands for a role that has been dropped. No role can have it.
+pub const DROPPED_ROLE: &str = "pg_dropped_role";
+
+/// Separates the first name of a role from the random part of its key.
+const KEY_SEPARATOR: char = '#';
+
+/// Returns the [key](Role::key) of a new role, given a text that no other role has.
+pub fn new_role_key(name: &str, unique: impl fmt::Display) -> String {
+    format!("{name}{KEY_SEPARATOR}{unique}")
+}
+
 /// Returns the OID of a role if it is predefined.
 pub fn predefined_role_oid(name: &str) -> Option<u32> {
     OIDS.iter().find(|(own, _)| *own == name).map(|(_, oid)| *oid)
@@ -130,6 +142,9 @@ pub struct Role {
     /// The maximum number of the role's sessions on each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_limit: Option<u32>,
+    /// The [key](Role::key), unless it is the name. A release before 0.5.0 discards it, and identifies roles by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key: Option<String>,
 }
 
 impl Role {
@@ -147,7 +162,14 @@ impl Role {
             replication: false,
             valid_until: None,
             connection_limit: None,
+            key: None,
         }
+    }
+
+    /// Returns the text that identifies the role. It survives a rename, and a later role of the same name has another.
+    /// For a role that an earlier release has created, it is the name under which that release knew the role.
+    pub fn key(&self) -> &str {
+        self.key.as_deref().unwrap_or(&self.name)
     }
 
     /// Returns true if the password is stored as an [MD5 hash](is_md5_hash).
@@ -180,6 +202,8 @@ pub struct RoleChange {
     pub valid_until: Option<Option<i64>>,
     /// CONNECTION LIMIT. `Some(None)` removes the limit.
     pub connection_limit: Option<Option<u32>>,
+    /// The [key](new_role_key) of a new role. That of an existing role never changes.
+    pub key: Option<String>,
 }
 
 impl fmt::Debug for RoleChange {
@@ -195,6 +219,7 @@ impl fmt::Debug for RoleChange {
             .field("password", &self.password.as_ref().map(Option::is_some))
             .field("valid_until", &self.valid_until)
             .field("connection_limit", &self.connection_limit)
+            .field("key", &self.key)
             .finish()
     }
 }
@@ -220,6 +245,27 @@ impl Roles {
         self.get(name).or_else(|| ROLES.iter().find(|role| role.name == name))
     }
 
+    /// Returns the [key](Role::key) of the role with this name. Without such a role, returns a key that none has.
+    pub fn key_of(&self, name: &str) -> &str {
+        self.named(name).map_or(DROPPED_ROLE, |role| role.key())
+    }
+
+    /// Looks up a role by its [key](Role::key).
+    pub fn with_key(&self, key: &str) -> Option<&Arc<Role>> {
+        let first_name = key.rsplit_once(KEY_SEPARATOR).map_or(key, |(name, _)| name);
+        self.named(first_name).into_iter().chain(self.values()).find(|role| role.key() == key)
+    }
+
+    /// Returns the current name of the role with this [key](Role::key), or [`DROPPED_ROLE`].
+    pub fn name_of(&self, key: &str) -> &str {
+        self.with_key(key).map_or(DROPPED_ROLE, |role| &role.name)
+    }
+
+    /// Returns true if the key of any role differs from its name.
+    pub fn have_keys(&self) -> bool {
+        self.values().any(|role| role.key.is_some())
+    }
+
     /// Returns the stored roles, followed by the predefined ones.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Role>> {
         self.values().chain(ROLES.iter())
@@ -242,7 +288,7 @@ impl Roles {
             return Err(Error::new(ErrorKind::DuplicateObject, format!("role \"{name}\" already exists")));
         }
         limits::check("roles", self.len(), limits::MAX_ROLES)?;
-        let mut role = Role::new(name);
+        let mut role = Role { key: attributes.key.clone(), ..Role::new(name) };
         apply_attributes(&mut role, attributes);
         self.insert(name.into(), Arc::new(role));
         Ok(())

@@ -7,6 +7,7 @@ mod large_objects;
 mod maintenance;
 mod md5_passwords;
 mod predefined_roles;
+mod reused_names;
 mod search_path;
 mod snapshots;
 mod tls_clients;
