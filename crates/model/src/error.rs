@@ -194,6 +194,16 @@ impl Error {
         self
     }
 
+    /// Rewrites the message, the detail, the hint and the context.
+    pub fn map_texts(mut self, rewrite: impl Fn(&str) -> String) -> Self {
+        let inner = &mut *self.0;
+        inner.message = rewrite(&inner.message).into();
+        for text in [&mut inner.detail, &mut inner.hint, &mut inner.local.context].into_iter().flatten() {
+            *text = rewrite(text);
+        }
+        self
+    }
+
     /// Removes the detail.
     pub fn without_detail(mut self) -> Self {
         self.0.detail = None;

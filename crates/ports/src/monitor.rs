@@ -139,7 +139,7 @@ pub struct SessionInfo {
     pub client: Option<SocketAddr>,
     /// The state, as in `pg_stat_activity`.
     pub state: String,
-    /// The start of the text of the current or most recent statement.
+    /// The start of the text of the current or most recent statement, without credentials.
     pub query: String,
     /// The ID of the open transaction on the session's node.
     pub transaction_id: Option<u64>,

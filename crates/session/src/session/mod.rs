@@ -49,6 +49,7 @@ use atoll_ports::session::{
 };
 use atoll_ports::site::ReadConsistency;
 use atoll_query::row::RowPlan;
+use atoll_sql::syntax::redact_error;
 use block::{Replay, TransactionBlock};
 use bound::{Bound, Portal, Syntax};
 use cursor::Cursors;
@@ -224,7 +225,8 @@ impl SqlSession {
 #[dyn_async]
 impl Session for SqlSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
-        let statements = parse::parse(sql, &self.state, self.block.settings()).inspect_err(|_| self.reject())?;
+        let statements = parse::parse(sql, &self.state, self.block.settings()).inspect_err(|_| self.reject());
+        let statements = statements.map_err(|error| redact_error(error, sql))?;
         self.block.is_implicit |= statements.len() > 1;
         Ok(statements)
     }
@@ -299,6 +301,7 @@ impl Session for SqlSession {
             // COMMIT ends the block even if it is interrupted.
             Box::pin(control::end_transaction(&mut self.block, &mut self.cursors, false)).await?;
         }
+        let result = result.map_err(|error| redact_error(error, &prepared.sql));
         let mut execution = self.finish(portal, started_at, result).inspect_err(|error| {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.count_deadlock(error);

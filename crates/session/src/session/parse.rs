@@ -24,12 +24,7 @@ pub(super) fn parse(sql: &str, session: &SessionState, settings: &Settings) -> R
         for notice in notices {
             session.notice(settings, Notice::new(notice.severity, notice.sqlstate, notice.message));
         }
-        let sql: Arc<str> = match &statement {
-            // This text appears in views and logs, which must not show a connection string.
-            Statement::Subscription(name, action) => format!("{} {name} ...", action.tag()).into(),
-            _ if span.len() == sql.len() => text.clone(),
-            _ => sql[span].into(),
-        };
+        let sql: Arc<str> = if span.len() == sql.len() { text.clone() } else { sql[span].into() };
         let statement = super::select_into::desugar(statement);
         statements.push(Parsed { sql, tree: Arc::new(Syntax { statement, text: text.clone() }) });
     }

@@ -18,6 +18,7 @@ use atoll_query::read::ExplainOptions;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::algebra::RowIds;
 use atoll_sql::bind::procedural;
+use atoll_sql::syntax::redact_error;
 use atoll_sql::syntax::tree::{Execute, Prepare, Statement};
 use std::sync::Arc;
 
@@ -64,7 +65,7 @@ impl<'a> Preparer<'a> {
             Err(tree) => tree.downcast().map_err(|_| foreign_statement())?,
         };
         self.block.check_allows(&syntax.statement)?;
-        self.bind(statement.sql, syntax, declared)
+        self.bind(statement.sql.clone(), syntax, declared).map_err(|error| redact_error(error, &statement.sql))
     }
 
     /// Executes PREPARE.

@@ -11,6 +11,7 @@ use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, LockTarget, SessionDetails, SessionInfo, Signal};
 use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::{Canceller, TransactionStatus};
+use atoll_sql::syntax::RedactedText;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -51,7 +52,7 @@ struct Activity {
     client: Option<ClientConnection>,
     state: &'static str,
     /// The current or most recent statement.
-    query: Arc<str>,
+    query: RedactedText,
     settings: Arc<Settings>,
     /// The start time of the statement. This and the following times are in microseconds since the Unix epoch.
     query_started_at: Option<i64>,
@@ -86,7 +87,7 @@ impl Sessions {
         let activity = Activity {
             client: None,
             state: "idle",
-            query: "".into(),
+            query: RedactedText::default(),
             settings: settings.clone(),
             query_started_at: None,
             state_changed_at: now,
@@ -115,10 +116,10 @@ impl Sessions {
         self.0.lock().values().filter(|entry| entry.process_id >= 0 && matches(&entry.user, entry.database)).count()
     }
 
-    /// Returns the whole text of a session's current or most recent statement.
+    /// Returns a session's current or most recent statement as it was written, for that session itself.
     pub(crate) fn query_of(&self, process_id: i32) -> Option<Arc<str>> {
         let entry = self.0.lock().get(&process_id).cloned()?;
-        Some(entry.activity.lock().query.clone())
+        Some(entry.activity.lock().query.for_its_author())
     }
 
     /// Records the public ID of a session's transaction. The session reports it as its first lock.
@@ -180,7 +181,7 @@ impl SessionEntry {
             application: shorten(activity.settings.get("application_name").unwrap_or_default()),
             client: activity.client.as_ref().map(|client| client.addresses.client),
             state: activity.state.into(),
-            query: shorten(&activity.query),
+            query: shorten(&activity.query.shown()),
             transaction_id,
             started_at: self.started_at,
             transaction_started_at: activity.transaction_started_at,
@@ -233,7 +234,7 @@ impl SessionEntry {
             pid = self.process_id,
             user = activity.settings.authenticated_user(),
             application = activity.settings.get("application_name").unwrap_or_default(),
-            statement = normalized_text(&activity.query),
+            statement = normalized_text(&activity.query.shown()),
             "slow statement"
         );
     }
@@ -253,7 +254,7 @@ impl ActivityHandle {
     /// Records that a statement has started.
     pub(crate) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_started_at: i64) {
         let mut activity = self.change_state(SessionInfo::ACTIVE, settings);
-        activity.query = query.clone();
+        activity.query = RedactedText::new(query.clone());
         activity.query_started_at = Some(activity.state_changed_at);
         activity.transaction_started_at = Some(transaction_started_at);
     }

@@ -12,6 +12,7 @@ use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::access::Identity;
 use atoll_query::rows::number;
+use atoll_sql::syntax::redact;
 use futures::{StreamExt, TryStreamExt, stream};
 use metrics::counter;
 use std::sync::Arc;
@@ -100,7 +101,7 @@ impl ResultCache {
     pub(crate) fn entries(&self, roles: &Roles, is_visible: impl Fn(&str) -> bool) -> Vec<Row> {
         let row = |(key, result): (Arc<ResultKey>, Arc<CachedResult>)| {
             let user = Value::Text(roles.name_of(&key.role).to_owned());
-            let sql = Value::Text(key.sql.to_string());
+            let sql = Value::Text(redact(&key.sql).into_owned());
             vec![user, sql, number(result.bytes), Value::TimestampTz(result.created_at)]
         };
         self.entries.iter().filter(|(key, _)| is_visible(roles.name_of(&key.role))).map(row).collect()

@@ -15,6 +15,8 @@ mod normalize;
 mod notice;
 mod parser;
 pub mod plpgsql;
+mod redact;
+mod secrets;
 mod template;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a panic fails the test")]
@@ -25,10 +27,12 @@ pub mod visit;
 pub use body::split_body;
 pub use deparse::{format_domain_check, format_expression, format_query, quote_identifier, quote_literal};
 pub use keyword::{Keyword, KeywordCategory};
-pub use lexer::{MAX_SQL_BYTES, may_contain_password};
+pub use lexer::MAX_SQL_BYTES;
 pub use limits::{MAX_DEPTH, MAX_NAME_BYTES, truncate_identifier};
 pub use normalize::normalize;
 pub use notice::Notice;
+pub use redact::{RedactedText, redact, redact_error};
+pub use secrets::may_contain_password;
 pub use template::{Constant, Template};
 
 use atoll_model::{ErrorKind, Result};

@@ -16,7 +16,6 @@ use scanner::Scanner;
 use smol_str::SmolStr;
 use std::collections::VecDeque;
 use token::ValueIndex;
-pub use token::may_contain_password;
 pub(super) use token::{Token, TokenKind, error_near, prefixed_integer};
 
 /// The greatest length of a text in bytes.

@@ -1,6 +1,7 @@
 //! Tokens, and the errors that point at them.
 
 use crate::syntax::Keyword;
+use crate::syntax::secrets::is_unquotable;
 use crate::syntax::tree::Position;
 use atoll_model::{Error, ErrorKind};
 use std::ops::Range;
@@ -82,25 +83,12 @@ impl Token {
 /// Returns a syntax error that quotes `range` of `text`. An empty range stands for the end of the text.
 pub(in crate::syntax) fn error_near(message: &str, text: &str, range: Range<usize>) -> Error {
     let position = Position(range.start as u32).in_characters(text);
-    let message = match &text[range] {
+    let message = match &text[range.clone()] {
         "" => format!("{message} at end of input"),
-        token if token.contains(['\'', '"', '$']) && may_contain_password(text) => {
-            format!("{message} at or near \"'…'\"")
-        }
+        _ if is_unquotable(text, range) => format!("{message} at or near \"'…'\""),
         token => format!("{message} at or near \"{token}\""),
     };
     Error::new(ErrorKind::Syntax, message).position(position)
-}
-
-/// Returns true if a statement must not be quoted in errors and logs. The password of a role follows PASSWORD, that of
-/// a subscription follows CONNECTION, and the credentials of sites and repositories are in their OPTIONS.
-pub fn may_contain_password(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    let has_options = |subject: &&str| text.contains(*subject) && text.contains("options");
-    text.contains("password")
-        || text.contains("secret_key")
-        || (text.contains("subscription") && text.contains("connection"))
-        || ["site", "repository", "backup", "restore"].iter().any(has_options)
 }
 
 /// Returns the value of a hexadecimal, octal or binary literal of up to 128 bits.

@@ -1,9 +1,7 @@
 //! Statements other than queries and DML. This file selects a statement's rule by its first words.
 //!
-//! Invariants:
-//! - The rule for a whole statement starts at its first token. A rule named `create_…` or `alter_…` starts after
-//!   the words that selected it.
-//! - A syntax error never quotes a string from a text that may contain a password.
+//! Invariant: the rule for a whole statement starts at its first token. A rule named `create_…` or `alter_…` starts
+//! after the words that selected it.
 
 mod alter;
 mod alter_table;
@@ -39,9 +37,8 @@ pub(in crate::syntax) use option::storage_options;
 
 use super::{Parser, dml};
 use crate::syntax::Keyword;
-use crate::syntax::lexer::{TokenKind, may_contain_password};
 use crate::syntax::tree::Statement;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::Result;
 
 type Rule = fn(&mut Parser) -> Result<Statement>;
 
@@ -52,11 +49,7 @@ pub(in crate::syntax) fn statement(p: &mut Parser) -> Result<Statement> {
         None if dml::starts_dml(p) => dml::dml(p).map(Statement::Dml),
         None => Err(p.unexpected()),
     };
-    match statement {
-        Ok(statement) if p.at_statement_end() => Ok(statement),
-        Ok(_) => Err(redact(p, p.unexpected())),
-        Err(error) => Err(redact(p, error)),
-    }
+    statement.and_then(|statement| if p.at_statement_end() { Ok(statement) } else { Err(p.unexpected()) })
 }
 
 /// Returns the rule for the statement at the cursor, unless it is a query or DML.
@@ -107,18 +100,4 @@ fn select_rule(p: &Parser) -> Option<Rule> {
         _ => return None,
     };
     Some(rule)
-}
-
-/// Removes the quoted token from a syntax error if it may be a password, because errors reach clients and logs.
-fn redact(p: &Parser, error: Error) -> Error {
-    let at_text = matches!(p.peek(), TokenKind::String(_) | TokenKind::QuotedIdentifier(_) | TokenKind::Invalid);
-    if !at_text || !may_contain_password(p.text()) {
-        return error;
-    }
-    match (error.message().split_once(" at or near "), error.position_in_statement()) {
-        (Some((message, _)), Some(position)) => {
-            Error::new(ErrorKind::Syntax, format!("{message} at or near \"'…'\"")).position(position)
-        }
-        _ => error.clone(),
-    }
 }

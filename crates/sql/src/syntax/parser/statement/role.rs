@@ -6,6 +6,7 @@ use super::words::{self, clause, eat};
 use super::{alter, setting};
 use crate::syntax::Keyword;
 use crate::syntax::parser::{Parser, names};
+use crate::syntax::secrets::is_unquotable;
 use crate::syntax::tree::{
     Name, ObjectAction, ObjectKind, ObjectName, Phrase, RoleAttribute, RoleName, RoleOption, Secret, Statement,
 };
@@ -91,13 +92,15 @@ fn alterable_option(p: &mut Parser) -> Result<Option<RoleOption>> {
 }
 
 fn attribute(p: &mut Parser) -> Result<RoleOption> {
+    let written = p.offset()..p.offset() + p.token_text().len();
     let word = p.identifier()?;
     let negated = word.name.strip_prefix("no");
     let name = negated.unwrap_or(word.name.as_str());
     match RoleAttribute::ALL.iter().find(|attribute| attribute.keywords().to_ascii_lowercase() == name) {
         Some(&attribute) => Ok(RoleOption::Attribute(attribute, negated.is_none())),
         None => {
-            Err(p.error_at(ErrorKind::Syntax, format!("unrecognized role option \"{}\"", word.name), word.position))
+            let shown = if is_unquotable(p.text(), written) { "…" } else { word.name.as_str() };
+            Err(p.error_at(ErrorKind::Syntax, format!("unrecognized role option \"{shown}\""), word.position))
         }
     }
 }

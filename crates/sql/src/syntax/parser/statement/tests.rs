@@ -184,6 +184,13 @@ fn passwords_are_not_repeated() {
         "CREATE ROLE a PASSWORD 'x' 's3cret'",
         "ALTER ROLE a PASSWORD $a$s3cret",
         "CREATE SUBSCRIPTION s CONNECTION 'a' 's3cret'",
+        "CREATE SITE s ENGINE postgres URL 'postgres://a:s3cret@h'",
+        "CREATE SUBSCRIPTION s CONECTION 'postgres://a:s3cret@h'",
+        "'postgres://a:s3cret@h'",
+        "CREATE ROLE a PASSWORD s3cret word",
+        "CREATE ROLE a PASSWORD 1s3cret",
+        "CREATE ROLE a PASSWORD 'my's3cret'",
+        "SELECT 1 /* host=h password=s3cret",
     ] {
         assert!(!format!("{:?}", error(text)).contains("s3cret"), "{text}");
     }

@@ -9,6 +9,7 @@ mod md5_passwords;
 mod predefined_roles;
 mod reused_names;
 mod search_path;
+mod secrets;
 mod snapshots;
 mod tls_clients;
 mod violations;
