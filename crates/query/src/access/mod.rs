@@ -147,6 +147,10 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn export_snapshot(&self) -> BoxFuture<'_, Result<String>>;
     /// Returns true within a security-restricted operation, such as the refresh of a materialized view.
     fn is_restricted(&self) -> bool;
+    /// Returns the current role, if the session is that of a job which runs the code of each table as its owner.
+    fn isolated_role(&self) -> Option<Arc<str>>;
+    /// Returns the session within a security-restricted operation of a role.
+    fn restricted_to(&self, role: &str) -> Arc<dyn SessionAccess>;
     /// Implements `pg_trigger_depth()`.
     fn trigger_depth(&self) -> usize;
     /// Returns the catalog that has the roles and privileges in force. The statement's own catalog can be older.

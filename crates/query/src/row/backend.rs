@@ -139,7 +139,7 @@ impl<'a> TransactionBackend<'a> {
     pub(super) async fn finish(&mut self) -> Result<Option<Arc<Frame>>> {
         if let Some(frame) = &self.frame {
             for (relation, event, columns) in frame.summary.triggered.iter().rev() {
-                frame.events.add_statement(&frame.summary.rules.table(*relation)?, *event, columns);
+                frame.events.add_statement(&frame.cx, &frame.summary.rules.table(*relation)?, *event, columns);
             }
         }
         self.write().await.map(|()| self.frame.take())

@@ -19,6 +19,7 @@ pub(super) async fn fire_for_truncate(
         cx.txn.lock_definitions(&tables).await?;
     }
     for table in tables {
+        let cx = cx.for_table(table.id);
         row::fire_truncate_triggers(&cx.run_context(), &cx.definitions(), cx.identity(), table.id, timing).await?;
     }
     Ok(())

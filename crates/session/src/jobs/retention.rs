@@ -102,7 +102,11 @@ impl ExpiredRows {
     /// Deletes one batch. Returns true if more rows may remain.
     async fn delete(&self, engine: &Arc<EngineShared>) -> Result<bool> {
         // Run as the bootstrap role, because the topic and its consumers may have different owners.
-        let mut session = SqlSession::internal(engine, BOOTSTRAP_ROLE, self.id, "retention")?;
+        let mut session = SqlSession::internal_with(engine, BOOTSTRAP_ROLE, self.id, "retention", |settings| {
+            // A deletion may cascade to a table with triggers.
+            settings.isolate_owners();
+            Ok(())
+        })?;
         let result = self.delete_batch(&mut session).await;
         finish_transaction(session, result).await
     }

@@ -53,6 +53,8 @@ pub(crate) struct Settings {
     has_fixed_role: bool,
     /// The owner whose security-restricted operation is running.
     restricted_to: Option<Arc<str>>,
+    /// True in a job that changes the tables of other roles, and must not lend its privileges to their code.
+    isolates_owners: bool,
 }
 
 /// A resolved setting name.
@@ -78,6 +80,7 @@ impl Settings {
             changed: vec![],
             has_fixed_role: false,
             restricted_to: None,
+            isolates_owners: false,
             clock: ClockChange::default(),
             saved_by_local: BTreeMap::new(),
         }
@@ -302,6 +305,16 @@ impl Settings {
     pub(crate) fn restrict_to(&mut self, owner: &str, superuser: bool) {
         self.act_as(owner, superuser);
         self.restricted_to = Some(owner.into());
+    }
+
+    /// Makes the code of each table run as its owner. See [`Settings::isolates_owners`].
+    pub(crate) fn isolate_owners(&mut self) {
+        self.isolates_owners = true;
+    }
+
+    /// Returns true if a trigger runs as the role that has caused its event, also when it is deferred.
+    pub(crate) fn isolates_owners(&self) -> bool {
+        self.isolates_owners
     }
 
     pub(crate) fn has_fixed_role(&self) -> bool {

@@ -120,6 +120,9 @@ impl SessionAccess for SessionView {
     fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess> {
         let (auth, mut view) = (self.authorization_context(), self.clone());
         let owner = auth.catalog_for(table).security().owner_of(table);
+        if self.settings.isolates_owners() {
+            return self.restricted_to(owner);
+        }
         Arc::make_mut(&mut view.settings).act_as(owner, auth.current().roles().is_superuser(owner));
         Arc::new(view)
     }
@@ -139,6 +142,14 @@ impl SessionAccess for SessionView {
 
     fn is_restricted(&self) -> bool {
         self.settings.restricted_to().is_some()
+    }
+
+    fn isolated_role(&self) -> Option<Arc<str>> {
+        self.settings.isolates_owners().then(|| self.settings.identity().current_user.clone())
+    }
+
+    fn restricted_to(&self, role: &str) -> Arc<dyn SessionAccess> {
+        StatementContext::new(self.clone()).restricted_to(role).view
     }
 
     fn trigger_depth(&self) -> usize {

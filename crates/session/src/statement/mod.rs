@@ -100,6 +100,15 @@ impl StatementContext {
         self.with_settings(Arc::new(settings))
     }
 
+    /// Returns the context in which a table's triggers and expressions run. It differs only for the own statements of a
+    /// job that [isolates owners](Settings::isolates_owners).
+    pub(crate) fn for_table(&self, table: RelationId) -> StatementContext {
+        let catalog = self.catalog();
+        let owner = catalog.security().owner_of(table);
+        let is_job = self.settings().isolates_owners() && !self.settings().has_fixed_role();
+        if is_job && owner != &*self.identity().current_user { self.restricted_to(owner) } else { self.clone() }
+    }
+
     /// Returns the context for the executors. The statement's timeout starts now.
     pub(crate) fn run_context(&self) -> RunContext {
         let settings = self.settings();

@@ -1,6 +1,8 @@
 //! The events of AFTER triggers, which wait for the end of their statement or transaction.
 //!
-//! Invariant: a statement trigger fires once for each table and operation, after the last row trigger for them.
+//! Invariants:
+//! - A statement trigger fires once for each table and operation, after the last row trigger for them.
+//! - In a job that isolates owners, a trigger runs as the role that has caused its event.
 
 use super::table::{Transitions, event_of};
 use crate::row::context::RunContext;
@@ -12,6 +14,7 @@ use atoll_sql::eval::RowEvent;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -28,7 +31,29 @@ struct QueueState {
 
 enum Entry {
     Row(Arc<QueuedRow>),
-    Statement(Arc<TableRules>, TriggerEvent),
+    Statement(Arc<TableRules>, TriggerEvent, EventRole),
+}
+
+/// The [isolated role](crate::access::SessionAccess::isolated_role) that has caused an event, if any.
+struct EventRole(Option<Arc<str>>);
+
+impl EventRole {
+    fn of(cx: &RunContext) -> EventRole {
+        EventRole(cx.session.isolated_role())
+    }
+
+    /// Returns the role unless it is the current one.
+    fn other_than(&self, cx: &RunContext) -> Option<&str> {
+        self.0.as_deref().filter(|_| self.0 != cx.session.isolated_role())
+    }
+
+    /// Returns the context in which the event's trigger runs.
+    fn context<'a>(&self, cx: &'a RunContext) -> Cow<'a, RunContext> {
+        match self.other_than(cx) {
+            Some(role) => Cow::Owned(RunContext { session: cx.session.restricted_to(role), ..cx.clone() }),
+            None => Cow::Borrowed(cx),
+        }
+    }
 }
 
 /// The changes of one kind to one table.
@@ -46,6 +71,7 @@ struct QueuedRow {
     trigger: usize,
     old: Option<Vec<Datum>>,
     new: Option<Vec<Datum>>,
+    role: EventRole,
 }
 
 impl EventQueue {
@@ -71,9 +97,10 @@ impl EventQueue {
             keeps_new |= definition.new_table.is_some();
             if rules.covers(definition, scope, position) && trigger.applies(cx, event, row).await? {
                 let (old, new) = (row.old.map(<[Datum]>::to_vec), row.new.map(<[Datum]>::to_vec));
+                let queued = QueuedRow { rules: rules.clone(), trigger: index, old, new, role: EventRole::of(cx) };
                 let mut state = self.0.lock();
                 state.usage.add_bytes(size(row))?;
-                state.entries.push(Entry::Row(Arc::new(QueuedRow { rules: rules.clone(), trigger: index, old, new })));
+                state.entries.push(Entry::Row(Arc::new(queued)));
             }
         }
         if (keeps_old || keeps_new) && scope != Scope::Partitions {
@@ -87,13 +114,13 @@ impl EventQueue {
     }
 
     /// Queues the statement triggers for an operation, or moves them to the end of the queue.
-    pub fn add_statement(&self, rules: &Arc<TableRules>, event: TriggerEvent, assigned: &[usize]) {
+    pub fn add_statement(&self, cx: &RunContext, rules: &Arc<TableRules>, event: TriggerEvent, assigned: &[usize]) {
         let QueueState { entries, operations, .. } = &mut *self.0.lock();
         let operation = operations.entry((rules.id(), event)).or_default();
         operation.assigned.retain(|column| !assigned.contains(column));
         operation.assigned.extend(assigned);
         operation.last_entry = Some(entries.len());
-        entries.push(Entry::Statement(rules.clone(), event));
+        entries.push(Entry::Statement(rules.clone(), event, EventRole::of(cx)));
     }
 
     pub(super) fn has_statement(&self, table: RelationId, event: TriggerEvent) -> bool {
@@ -111,10 +138,11 @@ impl EventQueue {
                         let operation = operations.get(&(row.rules.id(), event_of(row.event())));
                         row.fire(cx, operation.map(|operation| &operation.transitions)).await?;
                     }
-                    Entry::Statement(rules, event) => {
+                    Entry::Statement(rules, event, role) => {
                         let last = operations.get(&(rules.id(), event)).filter(|own| own.last_entry == Some(index));
                         let Some(Operation { transitions, assigned, .. }) = last else { continue };
-                        rules.fire_for_statement(cx, TriggerTiming::After, event, assigned, Some(transitions)).await?;
+                        let cx = role.context(cx);
+                        rules.fire_for_statement(&cx, TriggerTiming::After, event, assigned, Some(transitions)).await?;
                     }
                 }
             }
@@ -139,18 +167,22 @@ impl QueuedRow {
         let (table, name, bytes) = (self.rules.id(), trigger.declared_name().clone(), size(self.event()));
         let is_deferred =
             cx.txn.defer_trigger(DeferredTrigger { table, name, deferral, event: self.clone(), bytes })?;
-        if is_deferred && cx.session.is_restricted() {
+        if is_deferred && self.role.0.is_none() && cx.session.is_restricted() {
             // The trigger would run later with the privileges of the role that commits.
-            let message = "cannot fire deferred trigger within security-restricted operation";
-            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+            return Err(restricted_operation());
         }
         Ok(is_deferred)
     }
 
     async fn fire(&self, cx: &RunContext, transitions: Option<&Transitions>) -> Result<()> {
         let row = self.event();
-        self.rules.call(cx, &self.rules.triggers[self.trigger], event_of(row), row, transitions).await.map(drop)
+        let cx = self.role.context(cx);
+        self.rules.call(&cx, &self.rules.triggers[self.trigger], event_of(row), row, transitions).await.map(drop)
     }
+}
+
+fn restricted_operation() -> Error {
+    Error::new(ErrorKind::InsufficientPrivilege, "cannot fire deferred trigger within security-restricted operation")
 }
 
 /// Fires the deferred triggers that SET CONSTRAINTS has made immediate, or all of them before a commit.
@@ -166,6 +198,10 @@ pub async fn fire_deferred_triggers(cx: &RunContext, is_commit: bool) -> Result<
         }
         for DeferredTrigger { table, event, .. } in due {
             let row = event.downcast::<QueuedRow>().map_err(|_| Error::internal("a trigger event has another type"))?;
+            if !is_commit && row.role.other_than(cx).is_some() {
+                // The trigger would run with the settings of another role's code.
+                return Err(restricted_operation());
+            }
             let id = row.rules.triggers[row.trigger].definition.id;
             if cx.txn.catalog().triggers().of(table).iter().any(|trigger| trigger.id == id) {
                 row.fire(cx, None).await.map_err(Error::after_effects)?;
