@@ -364,6 +364,10 @@ impl Transaction for Txn {
         self.deferred_state.lock().postpone_self_references(table.id);
     }
 
+    fn tolerate_transient_conflicts(&self) {
+        self.deferred_state.lock().tolerate_transient_conflicts();
+    }
+
     async fn check_self_references(&self, table: &Table) -> Result<()> {
         self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().check_self_references(table)).await
     }

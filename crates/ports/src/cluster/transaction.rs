@@ -464,6 +464,10 @@ pub trait Transaction: Send + Sync {
     /// `UndefinedObject`, `WrongObjectType` if a constraint is not deferrable, or `ForeignKeyViolation`.
     async fn set_constraints(&self, names: Option<&[atoll_model::RelationName]>, deferred: bool) -> Result<()>;
 
+    /// Lets rows conflict under deferrable unique and exclusion constraints until the commit. Unlike after SET
+    /// CONSTRAINTS, each write is still checked, and only those with a conflict are checked again.
+    fn tolerate_transient_conflicts(&self);
+
     /// Records a LISTEN, UNLISTEN or NOTIFY, which takes effect at commit. A rollback to a savepoint discards it.
     ///
     /// # Errors

@@ -36,6 +36,8 @@ pub(crate) struct DeferredState {
     postponed: BTreeSet<(RelationId, String)>,
     /// The rows that wait for the check of an index's constraint, each with the definition that it was written under.
     unchecked: Vec<(Arc<Table>, IndexId, NewRow)>,
+    /// True if a conflict under a deferrable unique or exclusion constraint is an error only if it remains at commit.
+    tolerates_conflicts: bool,
 }
 
 /// The modes set by SET CONSTRAINTS. True means deferred.
@@ -66,6 +68,10 @@ impl DeferredState {
 
     pub(crate) fn postpone_self_references(&mut self, table: RelationId) {
         self.modes.copied_table = Some(table);
+    }
+
+    pub(crate) fn tolerate_transient_conflicts(&mut self) {
+        self.tolerates_conflicts = true;
     }
 
     /// Returns true if SET CONSTRAINTS has run.
@@ -154,8 +160,13 @@ impl DeferredChecks<'_> {
         may_defer: bool,
     ) -> Result<()> {
         let index = exclusion.index;
-        if !(may_defer && self.delays(table, index)) {
-            return ConflictSearch { row_locks: self.row_locks.row_locker(), table, exclusion }.check(rows).await;
+        let search = || ConflictSearch { row_locks: self.row_locks.row_locker(), table, exclusion };
+        if may_defer && self.tolerates_conflicts(index) {
+            if !search().has_conflict(rows.clone()).await? {
+                return Ok(());
+            }
+        } else if !(may_defer && self.delays(table, index)) {
+            return search().check(rows).await;
         }
         let unchecked = &mut self.deferred_state.lock().unchecked;
         if unchecked.len() + rows.len() > MAX_DEFERRED_CHECKS {
@@ -164,6 +175,10 @@ impl DeferredChecks<'_> {
         }
         unchecked.extend(rows.into_iter().map(|row| (table.clone(), index.id, row)));
         Ok(())
+    }
+
+    fn tolerates_conflicts(&self, index: &Index) -> bool {
+        self.deferred_state.lock().tolerates_conflicts && !index.declared().deferral.is_never()
     }
 
     /// Returns true if an index's constraint is checked at commit, or after further writes of the statement.

@@ -96,6 +96,11 @@ impl ConflictSearch<'_> {
         self.first_conflict(rows).await?.map_or(Ok(()), |conflict| Err(self.violation(&conflict)))
     }
 
+    /// Returns true if [`ConflictSearch::check`] would reject the rows.
+    pub(super) async fn has_conflict(&self, rows: Vec<NewRow>) -> Result<bool> {
+        Ok(self.first_conflict(rows).await?.is_some())
+    }
+
     /// Returns a stored row that `row` would conflict with, and the position of its fragment.
     pub(in crate::transaction) async fn find(&self, row: &[Value]) -> Result<Option<(usize, Row)>> {
         let conflict = self.first_conflict(vec![NewRow { fragment: None, values: row.to_vec() }]).await?;
