@@ -1,12 +1,13 @@
 //! A PostgreSQL server from which a subscription copies tables and receives their changes.
 //!
-//! Invariant: reading changes does not consume them. The server keeps them until the subscriber advances its slot.
+//! Invariant: reading changes does not consume them. The server keeps them until the subscriber confirms them.
 
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use tokio::sync::watch;
 
 /// A position in the publisher's write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,9 +41,6 @@ pub trait Publisher: Send + Sync {
     /// Makes the prepared slot permanent, without waiting.
     async fn keep_slot(&self, slot: &str) -> Result<()>;
 
-    /// Lets the server discard the transactions that committed before `to`.
-    async fn advance_slot(&self, slot: &str, to: Lsn) -> Result<()>;
-
     /// Drops a permanent or prepared slot if it exists, and ends the connections that use it.
     async fn drop_slot(&self, slot: &str) -> Result<()>;
 
@@ -55,13 +53,18 @@ pub trait Publisher: Send + Sync {
     /// Ends a copy whose rows have all been read, and makes the transactions in its snapshot durable.
     async fn finish_copy(&self) -> Result<()>;
 
-    /// Returns the slot's whole transactions in commit order. There are fewer than `limit` messages only if they
-    /// include every commit that starts before `until`.
-    async fn changes(&self, slot: &str, publications: &[String], until: Lsn, limit: u32) -> Result<Messages>;
+    /// Streams the slot's whole transactions in commit order, beginning with those that commit at or after `from`. Ends
+    /// any other connection that uses the slot. The stream has a connection of its own.
+    async fn changes(&self, slot: &str, publications: &[String], from: Lsn) -> Result<Changes>;
 }
 
-/// The messages of some transactions.
-pub type Messages = BoxStream<'static, Result<Message>>;
+/// The changes of a slot. Dropping both fields releases it.
+pub struct Changes {
+    /// The messages, which end only with an error.
+    pub messages: BoxStream<'static, Result<Message>>,
+    /// Lets the server discard the transactions that committed before a position.
+    pub confirmed: watch::Sender<Lsn>,
+}
 
 /// The state of a replication slot.
 #[derive(Clone, Copy, Debug)]
@@ -167,7 +170,7 @@ pub enum SourceChange {
     Delete(OldRow),
 }
 
-/// A part of a transaction.
+/// A part of a transaction, or a report between the parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// The start of a transaction.
@@ -190,6 +193,13 @@ pub enum Message {
     Change(u32, SourceChange),
     /// TRUNCATE of the tables with these OIDs.
     Truncate(Vec<u32>),
+    /// All transactions whose commit records start before a position have been sent.
+    Position {
+        /// The position.
+        end: Lsn,
+        /// The time of the report, in microseconds since the Unix epoch.
+        time: i64,
+    },
     /// Information that the subscriber does not need.
     Other,
 }

@@ -51,6 +51,8 @@ type VisibilityCache = Mutex<HashMap<(Arc<str>, DatabaseId, atoll_model::Catalog
 pub(crate) struct Caller<'a> {
     pub identity: &'a Identity,
     pub transition_tables: &'a [TransitionTable],
+    /// True for a change that a subscription applies.
+    pub(crate) is_replicated: bool,
 }
 
 /// The literals of stored definitions are read in UTC and with the default date order.

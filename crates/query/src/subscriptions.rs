@@ -47,6 +47,9 @@ pub struct Subscription {
     pub tables: BTreeMap<u32, SubscribedTable>,
     /// The publisher's position when the tables were listed.
     pub listed_at: Lsn,
+    /// True if the code of the tables runs as the subscription's owner, and not as theirs.
+    #[serde(default)]
+    pub run_as_owner: bool,
 }
 
 /// A table of a subscription.
@@ -79,6 +82,17 @@ pub struct PublisherStatus {
     pub retained_bytes: Option<u64>,
 }
 
+/// The latest error of the job. The record is missing until there is one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The [version](Subscription::version) that has failed.
+    pub version: u64,
+    /// The message, as the job's status has it.
+    pub message: String,
+    /// The SQLSTATE.
+    pub sqlstate: String,
+}
+
 impl Record for Subscription {
     const KEY: i32 = 1;
     const MESSAGES: Messages = MESSAGES;
@@ -91,6 +105,11 @@ impl Record for Progress {
 
 impl Record for PublisherStatus {
     const KEY: i32 = 3;
+    const MESSAGES: Messages = MESSAGES;
+}
+
+impl Record for Failure {
+    const KEY: i32 = 4;
     const MESSAGES: Messages = MESSAGES;
 }
 

@@ -6,7 +6,7 @@ use super::table::{
     Context, Declaration, RowGenerator, async_table, b, database_name, o, optional_float, optional_text, t, texts, time,
 };
 use crate::rows;
-use crate::subscriptions::{self, JOB, Progress, PublisherStatus, Subscription};
+use crate::subscriptions::{self, Failure, JOB, Progress, PublisherStatus, Subscription};
 use atoll_model::{Error, NamedObject, RelationId, RelationName, Result, Row, Value, clock};
 use atoll_ports::publisher::Lsn;
 use atoll_ports::supervisor::JobId;
@@ -40,7 +40,8 @@ pub(super) fn states() -> Vec<Declaration> {
 
 pub(super) fn atoll_views() -> Vec<Declaration> {
     let columns = "name:text database:text state:text tables:int8 copied_tables:int8 applied_lsn:pg_lsn lag_bytes:int8 \
-                   lag_seconds:float8 retained_wal_bytes:int8 last_error:text";
+                   lag_seconds:float8 retained_wal_bytes:int8 last_error:text last_sqlstate:text \
+                   run_as_owner:bool";
     vec![async_table("subscriptions", columns, |cx| overview(cx).boxed())]
 }
 
@@ -121,9 +122,14 @@ async fn overview(cx: Context<'_>) -> Vec<Row> {
         let jobs = cx.cluster.monitor().coordinator_jobs().await;
         for (id, name) in listed {
             all.push(match read(cx, id, name.clone()).await {
-                Ok(entry) => overview_row(&cx, &entry, JobId::of(JOB, id).error_in(&jobs)),
+                Ok(entry) => {
+                    let error = JobId::of(JOB, id).error_in(&jobs);
+                    let sqlstate = sqlstate_of(cx, &entry, error).await;
+                    overview_row(&cx, &entry, error, sqlstate)
+                }
                 Err(error) => {
-                    [vec![t(name), Value::Null, t("failing")], vec![Value::Null; 6], vec![t(error.message())]].concat()
+                    let error = vec![t(error.message()), t(error.sqlstate()), Value::Null];
+                    [vec![t(name), Value::Null, t("failing")], vec![Value::Null; 6], error].concat()
                 }
             });
         }
@@ -131,7 +137,14 @@ async fn overview(cx: Context<'_>) -> Vec<Row> {
     all
 }
 
-fn overview_row(cx: &Context<'_>, entry: &Entry, error: Option<&str>) -> Row {
+/// Returns the SQLSTATE of the job's error, unless the subscription has been altered since.
+async fn sqlstate_of(cx: Context<'_>, entry: &Entry, error: Option<&str>) -> Option<String> {
+    let error = error?;
+    let failure = subscriptions::read::<Failure>(&**cx.cluster, entry.id).await.ok()?;
+    (failure.version == entry.subscription.version && failure.message == error).then_some(failure.sqlstate)
+}
+
+fn overview_row(cx: &Context<'_>, entry: &Entry, error: Option<&str>, sqlstate: Option<String>) -> Row {
     let Entry { name, subscription, progress, status, .. } = entry;
     let copied = subscription.tables.values().filter(|table| table.copied.is_some()).count();
     let state = match () {
@@ -152,5 +165,7 @@ fn overview_row(cx: &Context<'_>, entry: &Entry, error: Option<&str>) -> Row {
         optional_float(if lag_bytes == Some(0) { Some(0.0) } else { progress.as_of.map(clock::seconds_since) }),
         status.retained_bytes.map_or(Value::Null, rows::number),
         error.map_or(Value::Null, t),
+        optional_text(sqlstate),
+        b(subscription.run_as_owner),
     ]
 }

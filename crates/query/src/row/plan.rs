@@ -40,6 +40,8 @@ pub struct BindOptions<'a> {
     pub variables: Option<&'a dyn Variables>,
     /// True for a statement of the server, which may write to a materialized view, and ignores triggers and policies.
     pub is_internal: bool,
+    /// True for a subscription's change. It can name any schema, ignores policies, and can set identity columns.
+    pub is_replicated: bool,
     /// True if the server has written all expressions, so that no user's overload may replace a function or operator.
     pub built_ins_only: bool,
     /// True if ON CONFLICT handles each row as if it had a statement of its own, so that it can update a row twice.
@@ -65,6 +67,8 @@ pub(super) enum WriteTiming {
 pub struct RowPlan {
     /// See [`BindOptions::is_internal`].
     pub(super) is_internal: bool,
+    /// See [`BindOptions::is_replicated`].
+    pub(super) is_replicated: bool,
     /// The operators.
     pub algebra: algebra::Plan,
     /// The definitions that the statement was bound with.
@@ -141,9 +145,14 @@ impl RowPlan {
         options: BindOptions<'_>,
         bind: &Bind<'_>,
     ) -> Result<RowPlan> {
-        let schema =
-            options.input.into_iter().fold(CatalogSchema::new(definitions, identity), CatalogSchema::with_input);
-        let caller = Caller { identity, transition_tables: options.transition_tables };
+        let is_replicated = options.is_replicated;
+        let schema = if is_replicated {
+            CatalogSchema::stored(definitions, identity.database)
+        } else {
+            CatalogSchema::new(definitions, identity)
+        };
+        let schema = options.input.into_iter().fold(schema, CatalogSchema::with_input);
+        let caller = Caller { identity, transition_tables: options.transition_tables, is_replicated };
         let schema =
             schema.for_role((!options.is_internal).then_some(caller)).with_built_ins_only(options.built_ins_only);
         let schema = options.variables.into_iter().fold(schema, |schema, variables| schema.with_variables(variables));
@@ -200,6 +209,7 @@ impl RowPlan {
             definitions: definitions.clone(),
             identity: identity.clone(),
             is_internal: options.is_internal,
+            is_replicated,
             has_effects: false,
             may_be_large: false,
             writes_in_with: changes > usize::from(algebra.command != Command::Select),

@@ -53,13 +53,17 @@ impl Rules for CatalogSchema<'_> {
         self.caller.is_some() && self.view_options(view).is_some_and(|options| options.security_invoker)
     }
 
+    fn can_update_identities(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.is_replicated)
+    }
+
     fn has_instead_trigger(&self, view: &Table, event: TriggerEvent) -> bool {
         let mut triggers = self.catalog().triggers().of(RelationId(view.oid)).iter();
         triggers.any(|trigger| trigger.timing == TriggerTiming::InsteadOf && trigger.events.contains(&event))
     }
 
     fn policies(&self, table: &Table, view: Option<&Table>) -> Result<Option<Vec<Arc<Policy>>>> {
-        let Some(Caller { identity, .. }) = self.caller else { return Ok(None) };
+        let Some(Caller { identity, is_replicated: false, .. }) = self.caller else { return Ok(None) };
         let (catalog, id) = (self.catalog(), RelationId(table.oid));
         let role = view.map_or(&*identity.current_user, |view| catalog.security().owner_of(RelationId(view.oid)));
         let policies = applicable_policies(catalog, id, role);

@@ -8,7 +8,7 @@
 use super::outcome::done;
 use super::steps;
 use crate::ddl::BoundDdl;
-use crate::ddl::services::subscription as options;
+use crate::ddl::services::subscription::{self as options, Options};
 use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, connect_to, slot_of, store_connection, target};
 use crate::statement::StatementContext;
@@ -47,7 +47,7 @@ pub(crate) async fn run(
             return Err(Error::new(ErrorKind::DuplicateObject, format!("subscription \"{name}\" already exists")));
         }
         (SubscriptionAction::Create { connection, publications, options: list }, Err(_)) => {
-            create(cx, name, &connection.0, publications, options::is_enabled(list)?).await?;
+            create(cx, name, &connection.0, publications, options::of_create(list)?).await?;
         }
         (SubscriptionAction::Drop { if_exists: true }, Err(error)) => {
             cx.notice(Notice::new("NOTICE", "00000", format!("{error}, skipping")));
@@ -89,20 +89,22 @@ async fn create(
     name: &str,
     connection: &str,
     publications: &[Name],
-    is_enabled: bool,
+    given: Options,
 ) -> Result<()> {
     check_can_create(cx, name)?;
+    check_nodes_support(cx, &given)?;
     let (publisher, slot) =
         (connect_to(&cx.shared, connection).await?, format!("atoll_{}", uuid::Uuid::new_v4().simple()));
     let mut subscription = Subscription {
         version: 0,
         database: cx.identity().database,
-        is_enabled,
+        is_enabled: given.is_enabled.unwrap_or(true),
         address: publisher.address(),
         publications: publications.iter().map(ToString::to_string).collect(),
         slot: Some(slot.clone()),
         tables: BTreeMap::new(),
         listed_at: Lsn(0),
+        run_as_owner: given.run_as_owner.unwrap_or(false),
     };
     list_tables(cx, &*publisher, &mut subscription).await?;
     let command = CatalogCommand::CreateTable(Box::new(subscriptions::new_table(name)));
@@ -126,6 +128,14 @@ fn check_can_create(cx: &StatementContext, name: &str) -> Result<()> {
         return Ok(());
     };
     Err(Error::new(ErrorKind::ProgramLimit, message))
+}
+
+/// A node of release 0.4 runs every subscription as its owner.
+fn check_nodes_support(cx: &StatementContext, given: &Options) -> Result<()> {
+    if given.run_as_owner == Some(false) && !cx.shared.cluster.maintenance().all_nodes_run(Release::V0_5) {
+        return Err(Error::unsupported("run_as_owner = false is not supported until all nodes have been upgraded"));
+    }
+    Ok(())
 }
 
 /// Replaces the subscription's tables with those that are published now. Only the new ones need a copy.
@@ -160,7 +170,10 @@ async fn alter(cx: &StatementContext, id: RelationId, action: &SubscriptionActio
             list_tables(cx, &*publisher, &mut subscription).await?;
         }
         SubscriptionAction::Set(list) => {
-            if options::detaches_slot(list)? {
+            let given = options::of_set(list)?;
+            check_nodes_support(cx, &given)?;
+            subscription.run_as_owner = given.run_as_owner.unwrap_or(subscription.run_as_owner);
+            if given.detaches_slot {
                 detach_slot(cx, &mut subscription).await?;
             }
         }

@@ -134,6 +134,17 @@ impl SqlSession {
         Ok(self.block.context(txn, self.cursors.rows()))
     }
 
+    /// Like [`SqlSession::begin_statement`], for one of many statements. `pg_stat_activity` shows `sql`.
+    pub(crate) async fn begin_next_statement(&mut self, sql: &Arc<str>) -> Result<StatementContext> {
+        self.state.draws.lock().clear();
+        if !self.cursors.is_empty() {
+            Box::pin(self.cursors.materialize()).await?;
+        }
+        let cx = self.begin_statement().await?;
+        self.block.activity.set_active(sql, cx.settings(), cx.view.transaction_start);
+        Ok(cx)
+    }
+
     /// Returns the plan of a statement that returns rows, if `LOCK` blocks the readers of one of its tables.
     fn blocked_plan(&self, prepared: &Prepared) -> Option<Arc<RowPlan>> {
         let plan = Portal::new(prepared, &[]).ok()?.bound.plan.as_ref()?;

@@ -29,6 +29,9 @@ pub trait Rules {
     /// Returns true if the tables in a view's query are accessed as the current role.
     fn runs_as_invoker(&self, view: &Table) -> bool;
 
+    /// Returns true if UPDATE may assign values to columns that are GENERATED ALWAYS AS IDENTITY.
+    fn can_update_identities(&self) -> bool;
+
     /// Returns true if a view has an INSTEAD OF trigger for an event.
     fn has_instead_trigger(&self, view: &Table, event: TriggerEvent) -> bool;
 

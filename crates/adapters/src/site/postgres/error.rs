@@ -8,6 +8,14 @@ use crate::site::name::SiteName;
 use atoll_model::{Error, ErrorKind, Table};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
+/// The fields of an error that a server has sent.
+pub(super) struct ServerError<'a> {
+    pub(super) sqlstate: &'a str,
+    pub(super) message: &'a str,
+    pub(super) detail: Option<&'a str>,
+    pub(super) hint: Option<&'a str>,
+}
+
 impl SiteName {
     /// Converts a driver error.
     pub(super) fn convert_postgres_error(&self, error: &tokio_postgres::Error) -> Error {
@@ -33,24 +41,35 @@ impl SiteName {
     }
 
     fn convert_postgres_server_error(&self, server: &DbError) -> Error {
-        let sqlstate = server.code().code();
         if is_fatal(server) {
             return self.unavailable(server.message());
         }
+        let error = self.convert_server_error(&ServerError {
+            sqlstate: server.code().code(),
+            message: server.message(),
+            detail: server.detail(),
+            hint: server.hint(),
+        });
+        match server.constraint() {
+            Some(constraint) => error.constraint(constraint),
+            None => error,
+        }
+    }
+
+    /// Converts an error by its SQLSTATE.
+    pub(super) fn convert_server_error(&self, server: &ServerError<'_>) -> Error {
+        let ServerError { sqlstate, message, detail, hint } = *server;
         let kind = ErrorKind::ALL.iter().copied().find(|kind| kind.sqlstate() == sqlstate);
         let mut error = match kind.or_else(|| kind_by_class(sqlstate)) {
-            Some(kind) => Error::new(kind, server.message().to_owned()),
-            None => Error::internal(format!("site \"{}\" returned SQLSTATE {sqlstate}: {}", self.0, server.message())),
+            Some(kind) => Error::new(kind, message.to_owned()),
+            None => Error::internal(format!("site \"{}\" returned SQLSTATE {sqlstate}: {message}", self.0)),
         };
-        error = match server.detail() {
+        error = match detail {
             Some(detail) => error.detail(detail),
             None => error.detail(format!("At site \"{}\".", self.0)),
         };
-        if let Some(hint) = server.hint() {
+        if let Some(hint) = hint {
             error = error.hint(hint);
-        }
-        if let Some(constraint) = server.constraint() {
-            error = error.constraint(constraint);
         }
         error
     }
@@ -58,7 +77,7 @@ impl SiteName {
 
 /// Maps a SQLSTATE that has no error kind of its own to a kind of the same class.
 fn kind_by_class(sqlstate: &str) -> Option<ErrorKind> {
-    Some(match &sqlstate[..2] {
+    Some(match sqlstate.get(..2)? {
         "08" => ErrorKind::SiteUnavailable,
         "22" => ErrorKind::InvalidParameterValue,
         "23" => ErrorKind::CheckViolation,

@@ -13,7 +13,8 @@
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking and writing |
 //! | `last_write` | a cache of the row that a transaction changed last |
 //! | `values`, `numeric`, `columns` | conversion between the wire format and values or Arrow columns |
-//! | `publisher`, `pgoutput` | a server as the source of a subscription, which is not a site |
+//! | `publisher` | a server as the source of a subscription, which is not a site |
+//! | `walsender`, `change_stream`, `pgoutput` | the replication protocol, through which it sends changes |
 //! | `error` | translation of server errors |
 //!
 //! Differences from an embedded site: the server provides isolation, so `Serializable` holds only within one site.
@@ -22,6 +23,7 @@
 
 mod adopt;
 mod branch;
+mod change_stream;
 mod columns;
 mod connection;
 mod define;
@@ -50,6 +52,7 @@ mod snapshot;
 mod tls;
 mod types;
 mod values;
+mod walsender;
 mod write;
 
 pub use options::PostgresOptions;

@@ -3,14 +3,31 @@
 //! Invariant: a truncated or malformed message is an error, and no length in it causes a larger allocation than the
 //! message justifies.
 
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::publisher::{Field, Lsn, Message, OldRow, SourceChange, SourceRelation, Tuple};
 
 /// PostgreSQL's epoch, in microseconds since the Unix epoch.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
 
-/// Decodes one message.
-pub(super) fn decode(bytes: &[u8]) -> Result<Message> {
+/// Returns the current time in the protocol's format.
+pub(super) fn current_time() -> i64 {
+    clock::now() - EPOCH_MICROS
+}
+
+/// Decodes the contents of a CopyData message: a keepalive, or a header and a message of the plugin.
+pub(super) fn decode_streamed(bytes: &[u8]) -> Result<Message> {
+    let mut reader = Reader(bytes);
+    match reader.byte()? {
+        b'k' => Ok(Message::Position { end: reader.lsn()?, time: reader.time()? }),
+        b'w' => {
+            let _positions_and_time = reader.array::<24>()?;
+            decode(reader.0)
+        }
+        _ => Err(malformed()),
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<Message> {
     let mut reader = Reader(bytes);
     let message = match reader.byte()? {
         b'B' => {
@@ -19,7 +36,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Message> {
         }
         b'C' => {
             let (_flags, _start, end) = (reader.byte()?, reader.lsn()?, reader.lsn()?);
-            Message::Commit { end, time: i64::from_be_bytes(reader.array()?).saturating_add(EPOCH_MICROS) }
+            Message::Commit { end, time: reader.time()? }
         }
         b'R' => Message::Relation(reader.relation()?),
         b'I' => Message::Change(reader.u32()?, SourceChange::Insert(reader.new_row()?)),
@@ -68,6 +85,10 @@ impl Reader<'_> {
 
     fn lsn(&mut self) -> Result<Lsn> {
         self.array().map(u64::from_be_bytes).map(Lsn)
+    }
+
+    fn time(&mut self) -> Result<i64> {
+        Ok(i64::from_be_bytes(self.array()?).saturating_add(EPOCH_MICROS))
     }
 
     fn text(&mut self, length: usize) -> Result<String> {
@@ -165,8 +186,11 @@ mod tests {
     #[test]
     fn messages_are_decoded() -> Result<()> {
         for (bytes, message) in samples() {
-            assert_eq!(decode(&bytes)?, message);
+            assert_eq!(decode_streamed(&[b"w".as_slice(), &[0; 24], &bytes].concat())?, message);
         }
+        let keepalive = [b"k".as_slice(), &7_u64.to_be_bytes(), &9_i64.to_be_bytes(), &[1]].concat();
+        assert_eq!(decode_streamed(&keepalive)?, Message::Position { end: Lsn(7), time: EPOCH_MICROS + 9 });
+        assert!(decode_streamed(&keepalive[..12]).is_err());
         Ok(())
     }
 

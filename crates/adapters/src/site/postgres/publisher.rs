@@ -1,20 +1,21 @@
-//! A PostgreSQL server as the publisher of a subscription. The driver lacks the replication protocol, so slots are
-//! created and read through SQL functions.
+//! A PostgreSQL server as the publisher of a subscription. Tables are copied and slots are managed through SQL. Changes
+//! arrive on a replication connection.
 //!
 //! Invariants:
 //! - No error quotes the connection string.
-//! - Rows and changes are streamed. The server keeps the decoded changes of a call, in a file if they are large.
+//! - Rows and changes are streamed.
 //! - Every wait for the server ends.
 
+use super::change_stream;
 use super::layout::quote;
 use super::options::PostgresOptions;
-use super::pgoutput;
 use super::tls::Tls;
+use super::walsender::{self, WalSender};
 use crate::site::name::SiteName;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::publisher::{
-    CopySnapshot, Field, Lsn, Message, Messages, PublishedTable, Publisher, SlotState, TableCopy, Tuple,
+    Changes, CopySnapshot, Field, Lsn, PublishedTable, Publisher, SlotState, TableCopy, Tuple,
 };
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _, future};
@@ -29,21 +30,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of a request that waits for no transaction. TCP keepalives do not detect a server that hangs.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum wait for any other response or row. Decoding a large transaction sends nothing for a long time, and starts
-/// again after a timeout.
+/// Maximum wait for any other response or row. A filter may reject rows or changes for a long time.
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The interval at which a long wait checks that the server answers a new connection.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Maximum number of times that a slot is found in use before dropping it fails.
-const MAX_DROP_ATTEMPTS: u32 = 200;
+/// Maximum number of times that a slot is found in use before taking or dropping it fails.
+const MAX_SLOT_ATTEMPTS: u32 = 200;
 
 /// Makes the text of values exact and unambiguous. Without row security, a copy fails instead of omitting rows.
 const SETTINGS: &str = "SET search_path = ''; SET datestyle = ISO; SET intervalstyle = postgres; SET timezone = UTC; \
     SET extra_float_digits = 3; SET bytea_output = hex; SET row_security = off; SET synchronous_commit = local; \
-    SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; \
-    SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off";
+    SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
+    SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', 'lock_timeout', \
+        'transaction_timeout', 'idle_session_timeout', 'idle_in_transaction_session_timeout')";
 
 /// Column lists and row filters are read through JSON, because servers before version 15 lack them. The changes of a
 /// partition are published as those of its topmost published ancestor.
@@ -63,9 +64,6 @@ const TABLES: &str = "WITH listed AS ( \
 
 const SNAPSHOT: &str = "SELECT txid_snapshot_xmax(s), ARRAY(SELECT txid_snapshot_xip(s)), pg_current_wal_insert_lsn() \
     FROM txid_current_snapshot() s";
-
-const CHANGES: &str = "SELECT data FROM pg_logical_slot_peek_binary_changes($1, $2::text::pg_lsn, $3::text::int, \
-    'proto_version', '1', 'publication_names', $4)";
 
 /// Connects to a publisher.
 ///
@@ -107,20 +105,24 @@ struct Watchdog {
 
 impl Watchdog {
     async fn watch<T>(&self, request: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
+        self.unless_hung(async { request.await.map_err(|error| self.site.convert_postgres_error(&error)) }).await
+    }
+
+    async fn unless_hung<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
         let hang = async { tokio::time::timeout(LONG_REQUEST_TIMEOUT, self.wait_for_hang()).await };
         tokio::select! {
             biased;
-            result = request => result.map_err(|error| self.site.convert_postgres_error(&error)),
+            result = request => result,
             _ = hang => Err(self.site.unavailable("timed out")),
         }
     }
 
     fn watch_rows<T: Send + 'static>(
         self: Arc<Self>,
-        rows: BoxStream<'static, Result<T, tokio_postgres::Error>>,
+        rows: BoxStream<'static, Result<T>>,
     ) -> BoxStream<'static, Result<T>> {
         let watched = stream::try_unfold((self, rows), |(watchdog, mut rows)| async move {
-            let row = watchdog.watch(rows.try_next()).await?;
+            let row = watchdog.unless_hung(rows.try_next()).await?;
             Ok::<_, Error>(row.map(|row| (row, (watchdog, rows))))
         });
         watched.boxed()
@@ -160,6 +162,25 @@ impl PostgresPublisher {
 
     async fn row(&self, sql: &str, parameters: &[&(dyn ToSql + Sync)]) -> Result<Row> {
         self.watchdog.watch(self.client.query_one(sql, parameters)).await
+    }
+
+    /// Ends the connection that uses a slot. That of a failed node would otherwise remain until its timeout.
+    async fn release_slot(&self, slot: &str) -> Result<()> {
+        let sql = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1 AND active";
+        for _ in 0..MAX_SLOT_ATTEMPTS {
+            if self.with_timeout(self.query(sql, &[&slot])).await?.is_empty() {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(slot_is_active(slot))
+    }
+
+    async fn stream_from(&self, host: usize, slot: &str, publications: &str, from: Lsn) -> Result<Changes> {
+        let connected = WalSender::connect(&self.watchdog.config, host, &self.watchdog.tls, &self.site).await;
+        let mut connection = connected.map_err(|error| error.context("could not open a replication connection"))?;
+        connection.execute(SETTINGS).await?;
+        change_stream::start(connection, slot, publications, from).await
     }
 }
 
@@ -217,17 +238,12 @@ impl Publisher for PostgresPublisher {
         self.with_timeout(self.row("SELECT 1 FROM pg_drop_replication_slot($1)", &[&prepared])).await.map(drop)
     }
 
-    async fn advance_slot(&self, slot: &str, to: Lsn) -> Result<()> {
-        let to = PgLsn::from(to.0);
-        self.row("SELECT 1 FROM pg_replication_slot_advance($1, $2)", &[&slot, &to]).await.map(drop)
-    }
-
     async fn drop_slot(&self, slot: &str) -> Result<()> {
         let sql = "SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text \
                    ELSE pg_drop_replication_slot(slot_name)::text END \
                    FROM pg_replication_slots WHERE slot_name = $1 OR slot_name = $2";
         let prepared = prepared_name(slot);
-        for _ in 0..MAX_DROP_ATTEMPTS {
+        for _ in 0..MAX_SLOT_ATTEMPTS {
             match self.with_timeout(self.query(sql, &[&slot, &prepared])).await {
                 Ok(rows) if rows.is_empty() => return Ok(()),
                 Err(error) if !matches!(error.kind(), ErrorKind::ObjectInUse | ErrorKind::UndefinedObject) => {
@@ -237,7 +253,7 @@ impl Publisher for PostgresPublisher {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(Error::new(ErrorKind::ObjectInUse, format!("replication slot \"{slot}\" is active")))
+        Err(slot_is_active(slot))
     }
 
     async fn wait_for_writers(&self) -> Result<()> {
@@ -263,6 +279,8 @@ impl Publisher for PostgresPublisher {
         let snapshot = CopySnapshot { xmax: get::<i64>(&row, 0)? as u32, open, end: lsn(get(&row, 2)?) };
         let select = format!("SELECT {} FROM {name} WHERE {}", quoted_list(&table.columns), table.filter);
         let stream = self.watchdog.watch(self.client.simple_query_raw(&select)).await?;
+        let site = self.site.clone();
+        let stream = stream.map_err(move |error| site.convert_postgres_error(&error));
         let stream = self.watchdog.clone().watch_rows(stream.boxed());
         let rows = stream.try_filter_map(|message| future::ready(copied_row(message))).boxed();
         Ok(TableCopy { snapshot, rows })
@@ -274,10 +292,18 @@ impl Publisher for PostgresPublisher {
         self.execute("SELECT pg_logical_emit_message(true, 'atoll', '')").await
     }
 
-    async fn changes(&self, slot: &str, publications: &[String], until: Lsn, limit: u32) -> Result<Messages> {
-        let parameters = [slot.to_owned(), until.to_string(), limit.to_string(), quoted_list(publications)];
-        let rows = self.watchdog.watch(self.client.query_raw(CHANGES, parameters)).await?;
-        Ok(self.watchdog.clone().watch_rows(rows.boxed()).map(decoded).boxed())
+    async fn changes(&self, slot: &str, publications: &[String], from: Lsn) -> Result<Changes> {
+        self.release_slot(slot).await?;
+        let publications = quoted_list(publications);
+        let mut result = Err(self.site.unavailable("the connection string has no host"));
+        for host in 0..walsender::host_count(&self.watchdog.config) {
+            result = self.with_timeout(Box::pin(self.stream_from(host, slot, &publications, from))).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        let Changes { messages, confirmed } = result?;
+        Ok(Changes { messages: self.watchdog.clone().watch_rows(messages), confirmed })
     }
 }
 
@@ -304,11 +330,6 @@ fn published_table(row: &Row) -> Result<PublishedTable> {
     })
 }
 
-fn decoded(row: Result<Row>) -> Result<Message> {
-    let row = row?;
-    pgoutput::decode(get::<&[u8]>(&row, 0)?)
-}
-
 fn copied_row(message: SimpleQueryMessage) -> Result<Option<Tuple>> {
     let SimpleQueryMessage::Row(row) = message else { return Ok(None) };
     let mut tuple = Vec::with_capacity(row.len());
@@ -317,6 +338,10 @@ fn copied_row(message: SimpleQueryMessage) -> Result<Option<Tuple>> {
         tuple.push(text.map_or(Field::Null, |text| Field::Text(text.to_owned())));
     }
     Ok(Some(tuple))
+}
+
+fn slot_is_active(slot: &str) -> Error {
+    Error::new(ErrorKind::ObjectInUse, format!("replication slot \"{slot}\" is active"))
 }
 
 fn prepared_name(slot: &str) -> String {

@@ -66,11 +66,16 @@ where
 /// An encrypted connection.
 pub struct Encrypted<S>(client::TlsStream<S>);
 
+impl<S> Encrypted<S> {
+    /// Returns the data that ties a SCRAM exchange to the server's certificate.
+    pub(super) fn binding_data(&self) -> Option<Vec<u8>> {
+        atoll_tls::channel_binding(self.0.get_ref().1.peer_certificates()?.first()?)
+    }
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Encrypted<S> {
     fn channel_binding(&self) -> ChannelBinding {
-        let certificate = self.0.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let binding = certificate.and_then(|certificate| atoll_tls::channel_binding(certificate));
-        binding.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+        self.binding_data().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 

@@ -88,7 +88,7 @@ impl TriggeredCopy {
         let statement = build::insert(build::qualified_name(&target.schema, &target.name), names(), source);
         let statement = tree::Insert { overriding: Some(tree::Overriding::SystemValue), ..statement };
         let transition_tables = &[TransitionTable { table: input.clone(), rows: Arc::default() }];
-        let options = BindOptions { transition_tables, ..BindOptions::default() };
+        let options = BindOptions { transition_tables, is_replicated: insert.is_replicated, ..BindOptions::default() };
         let (definitions, identity) = (&insert.definitions, &insert.identity);
         let plan = RowPlan::new(definitions, identity, options, &|context, _| {
             context.copy_from(&statement, filter, defaulted)

@@ -7,11 +7,10 @@ use atoll_model::{Error, Result};
 use atoll_sql::syntax::tree::StorageOption;
 
 /// The options whose value is fixed.
-const FIXED: [(&str, bool); 9] = [
+const FIXED: [(&str, bool); 8] = [
     ("connect", true),
     ("copy_data", true),
     ("create_slot", true),
-    ("run_as_owner", true),
     ("binary", false),
     ("disable_on_error", false),
     ("failover", false),
@@ -21,17 +20,26 @@ const FIXED: [(&str, bool); 9] = [
 
 const UNSUPPORTED: [&str; 4] = ["origin", "password_required", "slot_name", "synchronous_commit"];
 
-/// Checks the options of CREATE SUBSCRIPTION, and returns the value of `enabled`.
-pub(crate) fn is_enabled(list: &[StorageOption]) -> Result<bool> {
-    let mut is_enabled = true;
+/// The options that a statement has set.
+#[derive(Default)]
+pub(crate) struct Options {
+    pub(crate) is_enabled: Option<bool>,
+    pub(crate) run_as_owner: Option<bool>,
+    /// True for `slot_name = NONE`.
+    pub(crate) detaches_slot: bool,
+}
+
+/// Parses the options of CREATE SUBSCRIPTION.
+pub(crate) fn of_create(list: &[StorageOption]) -> Result<Options> {
+    let mut given = Options::default();
     for (name, value) in options::pairs(list) {
-        if name == "enabled" {
-            is_enabled = options::parse_boolean(&name, &value)?;
-        } else {
-            check_fixed(&name, &value)?;
+        match name.as_str() {
+            "enabled" => given.is_enabled = Some(options::parse_boolean(&name, &value)?),
+            "run_as_owner" => given.run_as_owner = Some(options::parse_boolean(&name, &value)?),
+            _ => check_fixed(&name, &value)?,
         }
     }
-    Ok(is_enabled)
+    Ok(given)
 }
 
 /// Checks the options of REFRESH PUBLICATION.
@@ -39,17 +47,17 @@ pub(crate) fn check_refresh(list: &[StorageOption]) -> Result<()> {
     options::pairs(list).iter().try_for_each(|(name, value)| check_fixed(name, value))
 }
 
-/// Checks the options of ALTER SUBSCRIPTION … SET, and returns true if they have `slot_name = NONE`.
-pub(crate) fn detaches_slot(list: &[StorageOption]) -> Result<bool> {
-    let mut detaches = false;
+/// Parses the options of ALTER SUBSCRIPTION … SET.
+pub(crate) fn of_set(list: &[StorageOption]) -> Result<Options> {
+    let mut given = Options::default();
     for (name, value) in options::pairs(list) {
-        if name == "slot_name" && value.eq_ignore_ascii_case("none") {
-            detaches = true;
-        } else {
-            check_fixed(&name, &value)?;
+        match name.as_str() {
+            "slot_name" if value.eq_ignore_ascii_case("none") => given.detaches_slot = true,
+            "run_as_owner" => given.run_as_owner = Some(options::parse_boolean(&name, &value)?),
+            _ => check_fixed(&name, &value)?,
         }
     }
-    Ok(detaches)
+    Ok(given)
 }
 
 fn check_fixed(name: &str, value: &str) -> Result<()> {

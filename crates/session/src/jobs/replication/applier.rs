@@ -1,4 +1,4 @@
-//! Applies the transactions of one request to the publisher.
+//! Applies some transactions of the publisher in one local transaction.
 //!
 //! Invariant: a local transaction consists of whole transactions of the publisher, in their order, and of the progress
 //! after the last one.
@@ -13,6 +13,9 @@ use atoll_query::subscriptions::{self, Progress};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The definitions that a stream has sent, by OID.
+pub(super) type Relations = BTreeMap<u32, SourceRelation>;
+
 pub(super) struct Applier<'a> {
     worker: &'a Worker,
     writer: Writer,
@@ -24,8 +27,7 @@ pub(super) struct Applier<'a> {
     reached: Progress,
     /// The ID and the commit position of the publisher's current transaction.
     current: Option<(u32, Lsn)>,
-    /// The published tables, by OID.
-    relations: BTreeMap<u32, SourceRelation>,
+    relations: &'a mut Relations,
     /// The tables that the local transaction has changed, by their OIDs at the publisher.
     targets: BTreeMap<u32, Target>,
     /// The size of the changes that wait in `targets`.
@@ -35,7 +37,7 @@ pub(super) struct Applier<'a> {
 }
 
 impl<'a> Applier<'a> {
-    pub(super) fn new(worker: &'a Worker, progress: Progress) -> Result<Self> {
+    pub(super) fn new(worker: &'a Worker, relations: &'a mut Relations, progress: Progress) -> Result<Self> {
         Ok(Applier {
             worker,
             writer: Writer::new(worker, worker.id)?,
@@ -43,7 +45,7 @@ impl<'a> Applier<'a> {
             committed: progress,
             reached: progress,
             current: None,
-            relations: BTreeMap::new(),
+            relations,
             targets: BTreeMap::new(),
             pending: BatchSize::default(),
             uncommitted: BatchSize::default(),
@@ -56,55 +58,67 @@ impl<'a> Applier<'a> {
             Message::Commit { end, time } => {
                 self.current = None;
                 self.reach(end, time);
-                if self.uncommitted.is_full() {
-                    self.commit().await?;
-                }
             }
-            Message::Relation(relation) => {
+            Message::Position { end, time } if !self.is_within_transaction() => self.reach(end, time),
+            Message::Relation(relation) if self.relations.get(&relation.oid) != Some(&relation) => {
                 // The waiting changes have the previous columns.
-                if let Some(mut target) = self.targets.remove(&relation.oid) {
-                    target.flush(&mut self.writer).await?;
+                if let Some(target) = self.targets.remove(&relation.oid) {
+                    target.finish(&mut self.writer).await?;
                 }
                 self.relations.insert(relation.oid, relation);
             }
             Message::Change(oid, change) => self.change(oid, change).await?,
             Message::Truncate(oids) => self.truncate(oids).await?,
-            Message::Other => {}
+            Message::Position { .. } | Message::Relation(_) | Message::Other => {}
         }
         Ok(())
     }
 
-    /// Records that all transactions before `position` have been passed to [`Applier::apply`].
-    pub(super) fn reach(&mut self, position: Lsn, time: i64) {
-        if Some(position) >= self.reached.applied {
-            self.reached = Progress { applied: Some(position), as_of: Some(time) };
-        }
+    /// Returns true if a transaction of the publisher has begun, but not ended.
+    pub(super) fn is_within_transaction(&self) -> bool {
+        self.current.is_some()
     }
 
-    /// Commits the changes so far, and returns the stored progress.
-    pub(super) async fn commit(&mut self) -> Result<Progress> {
-        if self.current.is_some() {
+    /// Returns true if the local transaction should take no further transaction of the publisher.
+    pub(super) fn must_commit(&self) -> bool {
+        // A deferred trigger must not see later transactions.
+        self.uncommitted.is_full() || self.txn.as_ref().is_some_and(|txn| txn.has_deferred_triggers())
+    }
+
+    /// Commits the changes, and returns the stored progress.
+    pub(super) async fn commit(mut self) -> Result<Progress> {
+        if self.is_within_transaction() {
             return Err(out_of_order());
         }
-        let (txn, worker) = (self.transaction().await?, self.worker);
-        self.flush().await?;
+        let txn = self.transaction().await?;
+        let worker = self.worker;
+        self.finish_targets().await?;
         worker.lock(&*txn).await?;
         let stored = subscriptions::lock::<Progress>(&*txn, worker.id).await?;
         if stored != self.committed {
             return Err(subscriptions::changed_concurrently());
         }
-        let reached = self.reached;
-        subscriptions::write(&*txn, worker.id, &reached).await?;
+        subscriptions::write(&*txn, worker.id, &self.reached).await?;
         self.writer.commit().await?;
-        (self.txn, self.committed, self.uncommitted) = (None, reached, BatchSize::default());
-        self.targets.clear();
-        Ok(reached)
+        Ok(self.reached)
+    }
+
+    /// Records that all transactions before `position` have been passed to [`Applier::apply`].
+    fn reach(&mut self, position: Lsn, time: i64) {
+        if Some(position) >= self.reached.applied {
+            self.reached = Progress { applied: Some(position), as_of: Some(time) };
+        }
     }
 
     async fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
         let txn = match self.txn.take() {
             Some(txn) => txn,
-            None => self.writer.transaction().await?,
+            None => {
+                let txn = self.writer.transaction().await?;
+                // The rows of one statement arrive one at a time.
+                txn.tolerate_transient_conflicts();
+                txn
+            }
         };
         self.txn = Some(txn.clone());
         Ok(txn)
@@ -127,8 +141,9 @@ impl<'a> Applier<'a> {
         }
     }
 
-    fn resolve(&self, catalog: &Catalog, oid: u32) -> Result<Target> {
-        Target::new(catalog, self.worker.subscription.database, self.relations.get(&oid).ok_or_else(out_of_order)?)
+    fn resolve(&self, catalog: &Arc<Catalog>, oid: u32) -> Result<Target> {
+        let definitions = self.worker.engine()?.definitions(catalog);
+        Target::new(&definitions, self.worker.subscription.database, self.relations.get(&oid).ok_or_else(out_of_order)?)
     }
 
     async fn change(&mut self, oid: u32, change: SourceChange) -> Result<()> {
@@ -161,6 +176,14 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
+    async fn finish_targets(&mut self) -> Result<()> {
+        self.pending = BatchSize::default();
+        for target in std::mem::take(&mut self.targets).into_values() {
+            target.finish(&mut self.writer).await?;
+        }
+        Ok(())
+    }
+
     async fn truncate(&mut self, oids: Vec<u32>) -> Result<()> {
         let (catalog, mut targets) = (self.transaction().await?.catalog(), vec![]);
         for oid in oids {
@@ -168,9 +191,13 @@ impl<'a> Applier<'a> {
                 targets.push(self.resolve(&catalog, oid)?);
             }
         }
-        self.flush().await?;
-        for statement in truncation(&catalog, &targets) {
-            self.writer.run(&statement, vec![]).await?;
+        self.finish_targets().await?;
+        if can_truncate(&catalog, &targets) {
+            let names: Vec<&str> = targets.iter().map(Target::name).collect();
+            return self.writer.truncate(&names).await;
+        }
+        for target in &targets {
+            self.writer.run(target.table, &format!("DELETE FROM {}", target.name()), vec![]).await?;
         }
         Ok(())
     }
@@ -184,17 +211,13 @@ fn tuples(change: &SourceChange) -> [Option<&Tuple>; 2] {
     }
 }
 
-/// Returns the statements that empty exactly these tables. TRUNCATE is rejected if another table refers to one.
-fn truncation(catalog: &Catalog, targets: &[Target]) -> Vec<String> {
-    let can_truncate = targets.iter().all(|target| {
-        let mut referring = catalog.tags().tables(Tag::References(target.table));
-        !target.is_partition && referring.all(|other| targets.iter().any(|target| target.table == other.id))
-    });
-    let names = targets.iter().map(|target| target.name.as_str());
-    if can_truncate && !targets.is_empty() {
-        return vec![format!("TRUNCATE {}", names.collect::<Vec<_>>().join(", "))];
-    }
-    names.map(|name| format!("DELETE FROM {name}")).collect()
+/// Returns true if TRUNCATE can empty exactly these tables. It is rejected if another table refers to one.
+fn can_truncate(catalog: &Catalog, targets: &[Target]) -> bool {
+    !targets.is_empty()
+        && targets.iter().all(|target| {
+            let mut referring = catalog.tags().tables(Tag::References(target.table));
+            !target.is_partition && referring.all(|other| targets.iter().any(|target| target.table == other.id))
+        })
 }
 
 fn out_of_order() -> Error {

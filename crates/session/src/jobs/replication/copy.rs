@@ -3,7 +3,7 @@
 //! Invariant: a copy's snapshot contains every transaction that the slot will not send for its table.
 
 use super::worker::Worker;
-use super::writer::{BatchSize, Writer, quoted_columns, quoted_table};
+use super::writer::{BatchSize, Writer};
 use crate::services::subscriptions::{connect, target};
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::publisher::{PublishedTable, Publisher, TableCopy};
@@ -63,7 +63,9 @@ async fn copy_table(worker: &Worker, table: &PublishedTable) -> Result<()> {
     let TableCopy { snapshot, mut rows } = publisher.begin_copy(table).await?;
 
     let mut writer = Writer::new(worker, relation)?;
-    let mut copy = writer.copy(&quoted_table(schema, name), &quoted_columns(columns)).await?;
+    // This spares the transaction from remembering all rows for the checks of deferred constraints.
+    writer.transaction().await?.tolerate_transient_conflicts();
+    let mut copy = writer.copy(stored.id, schema, name, columns).await?;
     let (mut batch, mut size) = (vec![], BatchSize::default());
     while let Some(row) = rows.try_next().await? {
         size.add(&row);

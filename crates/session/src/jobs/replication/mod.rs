@@ -8,6 +8,9 @@
 
 mod applier;
 mod copy;
+mod displaced;
+mod follow;
+mod statements;
 mod target;
 mod worker;
 mod writer;
@@ -16,27 +19,20 @@ use super::rounds::next_round;
 use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, slot_of};
 use crate::shared::EngineShared;
-use applier::Applier;
 use atoll_model::{Error, ErrorKind, RelationId, Result, clock};
+use atoll_ports::cluster::Release;
 use atoll_ports::counters::{self, Event, Subject};
 use atoll_ports::publisher::{Lsn, Publisher, SlotState};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::JobHandle;
-use atoll_query::subscriptions::{self, Progress, PublisherStatus, Subscription};
-use futures::TryStreamExt as _;
+use atoll_query::subscriptions::{self, Failure, Progress, PublisherStatus, Record, Subscription};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::Instant;
 use worker::Worker;
 use writer::Writer;
 
-/// Minimum interval between requests for changes, once the subscription has caught up.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between checks for ALTER SUBSCRIPTION, and between samples of the publisher's state.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of messages after which a request ends with the current transaction. The publisher decodes all the log
-/// that the slot retains for each request, so requests are large.
-const MESSAGES_PER_REQUEST: u32 = 200_000;
 
 /// Runs while this node is the coordinator and the subscription exists.
 pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHandle) {
@@ -59,9 +55,7 @@ async fn replicate(weak: &Weak<EngineShared>, id: RelationId, job: &JobHandle) {
             Ok(subscription) if subscription.is_enabled => {
                 let worker = Arc::new(Worker { engine: weak.clone(), id, name, subscription });
                 tokio::select! {
-                    result = Box::pin(worker.run_phase(job)) => {
-                        result.map(|()| Duration::ZERO).inspect_err(|_| worker.count_error())
-                    }
+                    result = Box::pin(worker.run_and_report(job)) => result.map(|()| Duration::ZERO),
                     () = worker.until_altered() => Ok(Duration::ZERO),
                 }
             }
@@ -72,7 +66,7 @@ async fn replicate(weak: &Weak<EngineShared>, id: RelationId, job: &JobHandle) {
                 job.record_success();
                 pause
             }
-            Err(error) => job.record_failure(&with_hint_in_message(error)),
+            Err(error) => job.record_failure(&error),
         };
     }
 }
@@ -89,9 +83,20 @@ impl Worker {
         self.subscription.tables.values().any(|table| table.copied.is_none())
     }
 
-    fn count_error(&self) {
+    /// Runs a phase, and records its error for the views.
+    async fn run_and_report(self: &Arc<Self>, job: &JobHandle) -> Result<()> {
+        let Err(error) = self.run_phase(job).await else { return Ok(()) };
         let event = if self.is_copying() { Event::SyncError } else { Event::ApplyError };
         counters::record(Subject::Subscription(self.id), event);
+        let sqlstate = error.sqlstate().to_owned();
+        let error = with_hint_in_message(error);
+        let failure = Failure { version: self.subscription.version, message: error.to_string(), sqlstate };
+        let engine = self.engine()?;
+        if engine.cluster.maintenance().all_nodes_run(Release::V0_5) {
+            // The cause of the error may also prevent this. The views then lack only the SQLSTATE.
+            store(&engine, self.id, &failure).await.unwrap_or_default();
+        }
+        Err(error)
     }
 
     /// Returns when the subscription has been altered or dropped, or this node should no longer run it.
@@ -112,19 +117,28 @@ impl Worker {
         let catalog = engine.cluster.catalog();
         check_superuser(&catalog, catalog.security().owner_of(self.id), "run a subscription")?;
         drop(catalog);
-        let mut progress = subscriptions::read::<Progress>(&*engine.cluster, self.id).await?;
+        let progress = subscriptions::read::<Progress>(&*engine.cluster, self.id).await?;
         let publisher = connect(&engine, &self.subscription).await?;
         drop(engine);
         let Some(applied) = progress.applied else { return self.create_slot(&*publisher).await };
+        self.checked_slot(&*publisher, applied).await?;
         if self.is_copying() {
-            self.checked_slot(&*publisher, applied).await?;
             return copy::copy_tables(self, &*publisher).await;
         }
-        loop {
-            let pause = self.follow(&*publisher, &mut progress).await?;
-            job.record_success();
-            tokio::time::sleep(pause).await;
-        }
+        self.check_is_current().await?;
+        let changes = publisher.changes(slot_of(&self.subscription)?, &self.subscription.publications, applied).await?;
+        // The publisher would silently skip what another client of the slot has confirmed in the meantime.
+        let state = self.checked_slot(&*publisher, applied).await?;
+        drop(publisher);
+        follow::follow(self, changes, progress, state.flushed, job).await
+    }
+
+    /// Waits for a running ALTER or DROP SUBSCRIPTION, so that the job does not compete with it for the slot.
+    async fn check_is_current(&self) -> Result<()> {
+        let txn = self.engine()?.cluster.begin(BranchOptions::default());
+        txn.begin_statement().await?;
+        self.lock(&*txn).await?;
+        txn.commit().await.map(drop)
     }
 
     async fn create_slot(&self, publisher: &dyn Publisher) -> Result<()> {
@@ -162,37 +176,6 @@ impl Worker {
         Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("replication slot \"{slot}\" {problem}"))
             .hint("Drop the subscription, empty its tables, and create it again."))
     }
-
-    /// Applies the changes of one request, and returns the delay before the next.
-    async fn follow(&self, publisher: &dyn Publisher, progress: &mut Progress) -> Result<Duration> {
-        let (slot, started_at, now) = (slot_of(&self.subscription)?, Instant::now(), clock::now());
-        let applied = progress.applied.ok_or_else(subscriptions::changed_concurrently)?;
-        let state = self.checked_slot(publisher, applied).await?;
-        if state.confirmed < applied {
-            publisher.advance_slot(slot, applied).await?;
-        }
-        if state.flushed == applied {
-            return Ok(POLL_INTERVAL);
-        }
-        let publications = &self.subscription.publications;
-        let mut messages = publisher.changes(slot, publications, state.flushed, MESSAGES_PER_REQUEST).await?;
-        let mut next = messages.try_next().await?;
-        // The publisher has decoded all changes before it sends the first.
-        let decoding_time = started_at.elapsed();
-        let (mut applier, mut count) = (Applier::new(self, *progress)?, 0_u32);
-        while let Some(message) = next {
-            applier.apply(message).await?;
-            count = count.saturating_add(1);
-            next = messages.try_next().await?;
-        }
-        let has_caught_up = count < MESSAGES_PER_REQUEST;
-        if has_caught_up {
-            applier.reach(state.flushed, now);
-        }
-        *progress = applier.commit().await?;
-        // The pause keeps decoding from using more than half of a core at the publisher.
-        Ok(if has_caught_up { decoding_time.max(POLL_INTERVAL) } else { Duration::ZERO })
-    }
 }
 
 /// Keeps the publisher's status current, also while the subscription is disabled or failing.
@@ -202,7 +185,7 @@ async fn monitor(weak: &Weak<EngineShared>, id: RelationId) {
         // `replicate` reports the errors. After one, the next sample connects again.
         let status = sample(&engine, id, &mut connection).await.unwrap_or_default();
         if stored != Some(status) {
-            stored = store_status(&engine, id, status).await.is_ok().then_some(status);
+            stored = store(&engine, id, &status).await.is_ok().then_some(status);
         }
     }
 }
@@ -222,9 +205,9 @@ async fn sample(engine: &EngineShared, id: RelationId, cached: &mut Option<Conne
     Ok(PublisherStatus { flushed: state.map(|state| state.flushed), retained_bytes })
 }
 
-async fn store_status(engine: &EngineShared, id: RelationId, status: PublisherStatus) -> Result<()> {
+async fn store(engine: &EngineShared, id: RelationId, record: &impl Record) -> Result<()> {
     let txn = engine.cluster.begin(BranchOptions::default());
     txn.begin_statement().await?;
-    subscriptions::write(&*txn, id, &status).await?;
+    subscriptions::write(&*txn, id, record).await?;
     txn.commit().await.map(drop)
 }

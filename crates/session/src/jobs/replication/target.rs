@@ -1,12 +1,15 @@
-//! Collects the changes of one table, and turns them into statements.
+//! Collects the changes of one table, and writes them.
 //!
 //! Invariant: a flush has the effect of the changes in their order. It loads consecutive insertions with one COPY, and
 //! merges the updates of a row only if no constraint can notice that.
 
-use super::writer::{Writer, quoted_columns, quoted_table};
+use super::displaced::DisplacedRows;
+use super::statements::{RowMatch, Statements};
+use super::writer::Writer;
 use crate::services::subscriptions;
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Generated, RelationId, Result};
+use atoll_model::{DatabaseId, Error, ErrorKind, RelationId, Result};
 use atoll_ports::publisher::{Field, OldRow, SourceChange, SourceRelation, Tuple};
+use atoll_query::schema::Definitions;
 use std::collections::HashMap;
 
 /// The number of consecutive insertions from which COPY is used.
@@ -24,51 +27,66 @@ enum Step {
 
 /// A table or partition that receives changes.
 pub(super) struct Target {
-    /// The name in SQL.
-    pub(super) name: String,
     pub(super) table: RelationId,
     pub(super) is_partition: bool,
     /// True if triggers fire for replicated changes.
     pub(super) has_triggers: bool,
-    /// The names of the published columns in SQL. The indexes below refer to them.
-    columns: Vec<String>,
-    /// The columns by which a row is found. If there are none, all columns are compared.
-    key: Vec<usize>,
-    /// True if the publisher has no key, and must send the whole old row.
-    needs_old_row: bool,
-    /// The columns that are GENERATED ALWAYS AS IDENTITY, which UPDATE cannot set.
-    identities: Vec<usize>,
-    /// True if `key` is the table's only unique constraint.
+    source: SourceRelation,
+    statements: Statements,
+    /// True if rows are found by the table's only unique constraint.
     can_merge: bool,
+    /// Present if the publisher's primary key may be deferrable, and a row can be deleted and inserted unnoticed.
+    displaced: Option<DisplacedRows>,
     steps: Vec<Step>,
     /// The indexes of the steps that later updates can be merged into, by key.
     mergeable: HashMap<Tuple, usize>,
 }
 
 impl Target {
-    pub(super) fn new(catalog: &Catalog, database: DatabaseId, source: &SourceRelation) -> Result<Target> {
+    pub(super) fn new(definitions: &Definitions, database: DatabaseId, source: &SourceRelation) -> Result<Target> {
         let SourceRelation { schema, name, columns, .. } = source;
+        let catalog = definitions.catalog();
         let (table, is_partition) = subscriptions::target(catalog, database, schema, name, columns)?;
         let published = |position: usize| columns.iter().position(|name| *name == table.columns[position].name);
         let primary_key: Option<Vec<usize>> = table.key_positions().into_iter().map(published).collect();
         let mut primary_key = primary_key.filter(|_| !table.has_hidden_key()).unwrap_or_default();
         primary_key.sort_unstable();
-        let key = if source.key.is_empty() { primary_key.clone() } else { source.key.clone() };
-        let is_identity = |position: &usize| matches!(table.columns[*position].generated, Some(Generated::Always(_)));
+        let uses_primary_key = !primary_key.is_empty() && (source.key.is_empty() || source.key == primary_key);
+        let row_match = if uses_primary_key {
+            RowMatch::PrimaryKey(primary_key)
+        } else if source.key.is_empty() {
+            RowMatch::WholeRow
+        } else {
+            RowMatch::ReplicaIdentity(source.key.clone())
+        };
+        let typed = definitions.relation(&table.name)?;
+        let type_of =
+            |name: &String| typed.as_ref().and_then(|own| Some(own.columns[own.column_index(name)?].ty.clone()));
+        let types: Option<Vec<_>> = columns.iter().map(type_of).collect();
+        let types = types.ok_or_else(|| Error::internal("replicated column has no type"))?;
+
+        let has_triggers = catalog.triggers().of(table.id).iter().any(|trigger| trigger.is_enabled(true));
         let has_other_keys = table.indexes.iter().any(|index| index.unique || index.constraint);
+        let inputs = table.columns.iter().filter(|column| !column.hidden && column.expression.is_none());
+        // A deferrable key cannot be the replica identity.
+        let may_displace =
+            uses_primary_key && source.key.is_empty() && !has_triggers && inputs.count() == columns.len();
         Ok(Target {
-            name: quoted_table(schema, name),
             table: table.id,
             is_partition,
-            has_triggers: catalog.triggers().of(table.id).iter().any(|trigger| trigger.is_enabled(true)),
-            columns: quoted_columns(columns),
-            needs_old_row: source.key.is_empty(),
-            identities: (0..table.columns.len()).filter(is_identity).filter_map(published).collect(),
-            can_merge: !key.is_empty() && key == primary_key && !has_other_keys,
-            key,
+            has_triggers,
+            source: source.clone(),
+            statements: Statements::new(source, types, row_match),
+            can_merge: uses_primary_key && !has_other_keys,
+            displaced: may_displace.then(DisplacedRows::default),
             steps: vec![],
             mergeable: HashMap::new(),
         })
+    }
+
+    /// Returns the name in SQL.
+    pub(super) fn name(&self) -> &str {
+        &self.statements.table
     }
 
     /// Adds a change.
@@ -85,7 +103,7 @@ impl Target {
             SourceChange::Update(old, new) => {
                 self.check_width(&new)?;
                 let old = self.identity(old.unwrap_or_else(|| self.key_as_old_row(&new)))?;
-                if self.can_merge && self.key.iter().all(|index| old[*index] == new[*index]) {
+                if self.can_merge && self.keeps_key(&old, &new) {
                     self.merge(old, new);
                     return Ok(());
                 }
@@ -101,136 +119,145 @@ impl Target {
     /// Writes the changes that have been added.
     pub(super) async fn flush(&mut self, writer: &mut Writer) -> Result<()> {
         self.mergeable.clear();
-        let (steps, mut missing_rows) = (std::mem::take(&mut self.steps), 0_usize);
-        for step in steps {
+        let mut missing_rows = 0_usize;
+        for step in std::mem::take(&mut self.steps) {
             let written = self.write(writer, step).await;
-            let is_found = written.map_err(|error| error.context(format!("could not change table {}", self.name)))?;
+            let is_found = written.map_err(|error| error.context(format!("could not change table {}", self.name())))?;
             missing_rows += usize::from(!is_found);
         }
         if missing_rows > 0 {
-            tracing::warn!(table = self.name.as_str(), missing_rows, "skipped replicated changes of missing rows");
+            tracing::warn!(table = self.name(), missing_rows, "skipped replicated changes of missing rows");
         }
         Ok(())
     }
 
+    /// Like [`Target::flush`], but also writes the displaced rows. A key that is still taken is a violation.
+    pub(super) async fn finish(mut self, writer: &mut Writer) -> Result<()> {
+        self.flush(writer).await?;
+        if let Some(displaced) = self.displaced.take() {
+            self.steps.push(Step::Insert(displaced.into_rows()));
+        }
+        self.flush(writer).await
+    }
+
     fn check_width(&self, tuple: &[Field]) -> Result<()> {
-        if tuple.len() == self.columns.len() {
+        if tuple.len() == self.source.columns.len() {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::ProtocolViolation, format!("row for table {} has the wrong columns", self.name)))
+        Err(Error::new(ErrorKind::ProtocolViolation, format!("row for table {} has the wrong columns", self.name())))
+    }
+
+    fn key_of(&self, row: &[Field]) -> Tuple {
+        self.statements.row_match.key().iter().map(|index| row[*index].clone()).collect()
+    }
+
+    fn keeps_key(&self, old: &[Field], new: &[Field]) -> bool {
+        self.statements.row_match.key().iter().all(|index| old[*index] == new[*index])
     }
 
     fn key_as_old_row(&self, new: &[Field]) -> OldRow {
-        let field = |index: usize| if self.key.contains(&index) { new[index].clone() } else { Field::Null };
+        let key = self.statements.row_match.key();
+        let field = |index: usize| if key.contains(&index) { new[index].clone() } else { Field::Null };
         OldRow { is_complete: false, tuple: (0..new.len()).map(field).collect() }
     }
 
     /// Checks that an old row has the values by which it is found.
     fn identity(&self, old: OldRow) -> Result<Tuple> {
         self.check_width(&old.tuple)?;
-        let has_key = !self.needs_old_row && self.key.iter().all(|index| old.tuple[*index] != Field::Null);
+        let key = &self.source.key;
+        let has_key = !key.is_empty() && key.iter().all(|index| old.tuple[*index] != Field::Null);
         if old.is_complete || has_key {
             return Ok(old.tuple);
         }
-        let message = format!("the publisher has not sent the replica identity of table {}", self.name);
+        let message = format!("the publisher has not sent the replica identity of table {}", self.name());
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .hint("A partitioned table and its partitions need the same replica identity."))
     }
 
     /// Adds an update that does not change the key.
     fn merge(&mut self, old: Tuple, new: Tuple) {
-        let key: Tuple = self.key.iter().map(|index| new[*index].clone()).collect();
-        let position = *self.mergeable.entry(key).or_insert(self.steps.len());
-        if let Some(Step::Update { new: earlier, .. }) = self.steps.get_mut(position) {
-            let changed = earlier.iter_mut().zip(new).filter(|(_, field)| *field != Field::Unchanged);
-            changed.for_each(|(earlier, field)| *earlier = field);
+        let key = self.key_of(&new);
+        let step = self.mergeable.get(&key).and_then(|position| self.steps.get_mut(*position));
+        // While a key repeats, only the other values tell its rows apart.
+        if let Some(Step::Update { new: earlier, .. }) = step
+            && (self.displaced.is_none() || *earlier == old)
+        {
+            overwrite(earlier, new);
         } else {
+            self.mergeable.insert(key, self.steps.len());
             self.steps.push(Step::Update { old, new });
         }
     }
 
     /// Returns false if the row to change does not exist.
-    async fn write(&self, writer: &mut Writer, step: Step) -> Result<bool> {
+    async fn write(&mut self, writer: &mut Writer, step: Step) -> Result<bool> {
         match step {
             Step::Insert(rows) if rows.len() >= MIN_COPY_ROWS => {
-                let mut copy = writer.copy(&self.name, &self.columns).await?;
+                let SourceRelation { schema, name, columns, .. } = &self.source;
+                let mut copy = writer.copy(self.table, schema, name, columns).await?;
                 copy.push(rows).await?;
                 copy.finish().await.map(|()| true)
             }
             Step::Insert(rows) => {
-                let sql = self.insertion();
                 for row in rows {
-                    writer.run(&sql, row).await?;
+                    self.insert(writer, row).await?;
                 }
                 Ok(true)
             }
             Step::Update { old, new } => self.update(writer, old, new).await,
-            Step::Delete(old) => {
-                let mut parameters = vec![];
-                let sql = format!("DELETE FROM {} WHERE {}", self.name, self.filter(&old, &mut parameters));
-                Ok(writer.run(&sql, parameters).await? > 0)
-            }
+            Step::Delete(old) => self.delete(writer, &old).await,
         }
     }
 
-    async fn update(&self, writer: &mut Writer, old: Tuple, new: Tuple) -> Result<bool> {
-        let (mut assignments, mut parameters) = (vec![], vec![]);
-        for (index, field) in new.into_iter().enumerate() {
-            let is_compared = self.key.is_empty() || self.key.contains(&index);
-            if field == Field::Unchanged || (is_compared && field == old[index]) {
-                continue;
-            }
-            if self.identities.contains(&index) {
-                self.check_identity(writer, &old, index, field).await?;
-            } else {
-                assignments.push(format!("{} = {}", self.columns[index], bind(&mut parameters, field)));
-            }
+    async fn insert(&mut self, writer: &mut Writer, row: Tuple) -> Result<()> {
+        let key = self.key_of(&row);
+        let Some(displaced) = &mut self.displaced else {
+            return writer.run(self.table, &self.statements.insert(), row).await.map(drop);
+        };
+        if writer.run(self.table, &self.statements.insert_if_free(), row.clone()).await? == 0 {
+            displaced.add(key, row)?;
         }
-        if assignments.is_empty() {
+        Ok(())
+    }
+
+    async fn update(&mut self, writer: &mut Writer, mut old: Tuple, new: Tuple) -> Result<bool> {
+        if self.take_displaced(&old) {
+            overwrite(&mut old, new);
+            return self.insert(writer, old).await.map(|()| true);
+        }
+        if self.displaced.is_none() || self.keeps_key(&old, &new) {
+            let Some((sql, parameters)) = self.statements.update(&old, new) else { return Ok(true) };
+            return Ok(writer.run(self.table, &sql, parameters).await? > 0);
+        }
+        if !self.delete(writer, &old).await? {
+            return Ok(false);
+        }
+        overwrite(&mut old, new);
+        self.insert(writer, old).await.map(|()| true)
+    }
+
+    async fn delete(&mut self, writer: &mut Writer, old: &[Field]) -> Result<bool> {
+        if self.take_displaced(old) {
             return Ok(true);
         }
-        let filter = self.filter(&old, &mut parameters);
-        let sql = format!("UPDATE {} SET {} WHERE {filter}", self.name, assignments.join(", "));
-        Ok(writer.run(&sql, parameters).await? > 0)
-    }
-
-    /// Checks that an identity column already has its new value.
-    async fn check_identity(&self, writer: &mut Writer, old: &[Field], index: usize, new: Field) -> Result<()> {
-        let (column, mut parameters) = (&self.columns[index], vec![new]);
-        let filter = self.filter(old, &mut parameters);
-        let sql = format!("SELECT 1 FROM {} WHERE {column} IS DISTINCT FROM $1 AND {filter}", self.name);
-        if writer.run(&sql, parameters).await? == 0 {
-            return Ok(());
+        let (sql, parameters) = self.statements.delete(old);
+        let is_found = writer.run(self.table, &sql, parameters).await? > 0;
+        let key = self.key_of(old);
+        if let Some(successor) = self.displaced.as_mut().and_then(|displaced| displaced.take(&key, |_| true)) {
+            self.insert(writer, successor).await?;
         }
-        Err(Error::new(ErrorKind::GeneratedAlways, format!("the publisher has changed identity column {column}"))
-            .hint("Use ALTER TABLE ... ALTER COLUMN ... SET GENERATED BY DEFAULT."))
+        Ok(is_found)
     }
 
-    fn insertion(&self) -> String {
-        let values: Vec<String> = (1..=self.columns.len()).map(|number| format!("${number}")).collect();
-        let (columns, values) = (self.columns.join(", "), values.join(", "));
-        format!("INSERT INTO {} ({columns}) OVERRIDING SYSTEM VALUE VALUES ({values})", self.name)
-    }
-
-    /// Returns the condition that selects an old row, and appends its parameters.
-    fn filter(&self, old: &[Field], parameters: &mut Vec<Field>) -> String {
-        if !self.key.is_empty() {
-            let equal = |index: &usize| format!("{} = {}", self.columns[*index], bind(parameters, old[*index].clone()));
-            return self.key.iter().map(equal).collect::<Vec<_>>().join(" AND ");
-        }
-        // Some types have no equality, and others have equal values that differ, so the texts are compared. CASE gives
-        // the parameter the column's type. Only one of several identical rows has changed.
-        let same = |(column, field): (&String, &Field)| {
-            let parameter = bind(parameters, field.clone());
-            format!("{column}::text IS NOT DISTINCT FROM (CASE WHEN false THEN {column} ELSE {parameter} END)::text")
-        };
-        let conditions: Vec<String> = self.columns.iter().zip(old).map(same).collect();
-        format!("ctid = (SELECT ctid FROM {} WHERE {} LIMIT 1)", self.name, conditions.join(" AND "))
+    /// Removes a row from the displaced ones. Returns false if it is not among them.
+    fn take_displaced(&mut self, row: &[Field]) -> bool {
+        let key = self.key_of(row);
+        self.displaced.as_mut().is_some_and(|displaced| displaced.take(&key, |other| other == row).is_some())
     }
 }
 
-/// Appends a parameter, and returns its name in SQL.
-fn bind(parameters: &mut Vec<Field>, field: Field) -> String {
-    parameters.push(field);
-    format!("${}", parameters.len())
+/// Applies the new values of an update to a row.
+fn overwrite(row: &mut [Field], new: Tuple) {
+    let changed = row.iter_mut().zip(new).filter(|(_, field)| *field != Field::Unchanged);
+    changed.for_each(|(earlier, field)| *earlier = field);
 }

@@ -221,13 +221,20 @@ impl SetClause<'_> {
                 format!("multiple assignments to same column \"{}\"", column.name),
             ));
         }
-        let value = match (value, &column.default) {
-            (None, _) => check_default(target).and_then(|()| self.table.default_value(b, index))?,
-            (Some(_), Some(ColumnDefault::Generated(_) | ColumnDefault::Identity { always: true, .. })) => {
+        let is_generated = match column.default {
+            Some(ColumnDefault::Generated(_)) => true,
+            Some(ColumnDefault::Identity { always: true, .. }) => {
+                !b.schema.rules().is_some_and(|rules| rules.can_update_identities())
+            }
+            _ => false,
+        };
+        let value = match value {
+            None => check_default(target).and_then(|()| self.table.default_value(b, index))?,
+            Some(_) if is_generated => {
                 let message = format!("column \"{}\" can only be updated to DEFAULT", column.name);
                 return Err(generated_always(column, message));
             }
-            (Some(value), _) => {
+            Some(value) => {
                 let base = earlier
                     .map_or_else(|| b.columns.reference(self.old_row[index], target.name.position), |(_, base)| base);
                 store(b, target, column, base, value)?

@@ -158,6 +158,195 @@ fn publications_select_rows_and_columns_and_a_mismatch_stops_the_subscription() 
     assert_same(&mut source, &mut target, &["SELECT * FROM later ORDER BY a"]);
 }
 
+/// Pairs of values that are equal but not identical, or whose type has no equality.
+const LOOKALIKES: [(&str, &str, &str); 13] = [
+    ("text COLLATE caseless", "ann", "ANN"),
+    ("varchar(5) COLLATE caseless", "ann", "ANN"),
+    ("text[] COLLATE caseless", "{ann}", "{ANN}"),
+    ("citext", "ann", "ANN"),
+    ("numeric", "1.0", "1.00"),
+    ("numrange", "[1.0,2)", "[1.00,2)"),
+    ("interval", "1 day", "24 hours"),
+    ("float8", "0", "-0"),
+    ("bpchar", "a", "a "),
+    ("jsonb", "[1.0]", "[1.00]"),
+    ("json", "[1]", "[ 1]"),
+    ("box", "(1,2),(0,0)", "(2,1),(0,0)"),
+    ("pair", "(ann,)", "(ANN,)"),
+];
+
+#[test]
+fn changes_find_exactly_their_rows() {
+    let mut schema = "CREATE EXTENSION citext;
+        CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TYPE pair AS (name citext, n numeric); CREATE TABLE nulls (v text, p pair);"
+        .to_owned();
+    let mut fill = "CREATE PUBLICATION p FOR ALL TABLES;
+        ALTER TABLE nulls REPLICA IDENTITY FULL; INSERT INTO nulls VALUES ('NULL', NULL), (NULL, '(,)'), (NULL, NULL);
+        CREATE TABLE coded (code text COLLATE caseless NOT NULL, v int); INSERT INTO coded VALUES ('ann'), ('ANN');
+        CREATE UNIQUE INDEX exact ON coded (code COLLATE \"C\"); ALTER TABLE coded REPLICA IDENTITY USING INDEX exact;
+        CREATE TABLE rounded (n numeric, c char(2)); ALTER TABLE rounded REPLICA IDENTITY FULL;
+        INSERT INTO rounded VALUES (1.5, 'a');"
+        .to_owned();
+    let mut changes = "DELETE FROM nulls WHERE ctid = '(0,3)'; UPDATE coded SET v = 1 WHERE ctid = '(0,2)';
+        DELETE FROM rounded;"
+        .to_owned();
+    let mut queries = vec![
+        "SELECT * FROM nulls ORDER BY v".to_owned(),
+        "SELECT * FROM coded ORDER BY code COLLATE \"C\"".to_owned(),
+        "TABLE rounded".to_owned(),
+    ];
+    for (n, (ty, a, b)) in LOOKALIKES.into_iter().enumerate() {
+        schema.push_str(&format!("CREATE TABLE t{n} (k int, v {ty});"));
+        fill.push_str(&format!(
+            "ALTER TABLE t{n} REPLICA IDENTITY FULL;
+             INSERT INTO t{n} VALUES (1, '{a}'), (1, '{b}'), (1, '{b}'), (2, '{b}'), (2, '{a}'), (3, '{a}');"
+        ));
+        changes.push_str(&format!(
+            "DELETE FROM t{n} WHERE ctid = '(0,2)'; UPDATE t{n} SET k = 4 WHERE ctid = '(0,5)';
+             UPDATE t{n} SET v = '{b}' WHERE k = 3;"
+        ));
+        queries.push(format!("SELECT k, format('%L', v) COLLATE \"C\" FROM t{n} ORDER BY 1, 2"));
+    }
+    let atoll = Atoll::start();
+    let postgres = publisher(&atoll, &schema);
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
+    run(&mut source, &fill);
+    run(
+        &mut target,
+        "CREATE TABLE coded (code text COLLATE caseless, v int); CREATE TABLE rounded (n numeric(5, 2), c char(4))",
+    );
+    run(&mut target, &subscription(&postgres, "p"));
+    assert_same(&mut source, &mut target, &[]);
+    run(&mut source, &changes);
+    assert_same(&mut source, &mut target, &queries.iter().map(String::as_str).collect::<Vec<_>>());
+}
+
+#[test]
+fn deferrable_constraints_identities_and_large_transactions_are_followed() {
+    const SCHEMA: &str = "
+        CREATE TABLE ranked (id int PRIMARY KEY, pos int UNIQUE DEFERRABLE);
+        CREATE TABLE booked (id int PRIMARY KEY, during int4range, EXCLUDE USING gist (during WITH &&) DEFERRABLE);
+        CREATE TABLE keyed (pos int PRIMARY KEY DEFERRABLE, v text);
+        CREATE TABLE late (pos int PRIMARY KEY DEFERRABLE INITIALLY DEFERRED, v text);
+        CREATE TABLE numbered (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY);
+        CREATE TABLE large (id int PRIMARY KEY, body text)";
+    const QUERIES: [&str; 6] = [
+        "SELECT * FROM ranked ORDER BY id",
+        "SELECT * FROM booked ORDER BY id",
+        "SELECT * FROM keyed ORDER BY pos",
+        "SELECT * FROM late ORDER BY pos",
+        "SELECT * FROM numbered ORDER BY id",
+        "SELECT count(*), sum(length(body)) FROM large",
+    ];
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start_with(&["wal_level=logical", "work_mem=64kB", "temp_file_limit=1MB"]);
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
+    run(&mut source, SCHEMA);
+    run(&mut target, SCHEMA);
+    run(
+        &mut source,
+        "ALTER TABLE keyed REPLICA IDENTITY FULL; ALTER TABLE late REPLICA IDENTITY FULL;
+         CREATE PUBLICATION p FOR ALL TABLES; INSERT INTO ranked SELECT n, n FROM generate_series(1, 6) n;
+         INSERT INTO booked SELECT id, int4range(id, id + 1) FROM ranked; INSERT INTO keyed TABLE ranked;
+         INSERT INTO late TABLE ranked; INSERT INTO numbered VALUES (DEFAULT), (DEFAULT)",
+    );
+    run(&mut target, &subscription(&postgres, "p"));
+    assert_same(&mut source, &mut target, &QUERIES);
+    for change in [
+        "UPDATE ranked SET pos = pos + 1; UPDATE booked SET during = int4range(id + 1, id + 2)",
+        "UPDATE keyed SET pos = pos + 1; UPDATE keyed SET pos = 9 - pos; UPDATE late SET pos = pos + 1",
+        "SET CONSTRAINTS ALL DEFERRED; INSERT INTO keyed VALUES (2, 'new'); UPDATE keyed SET v = v || '!' WHERE pos = 2;
+         DELETE FROM keyed WHERE pos = 2 AND v <> 'new!'",
+        "UPDATE numbered SET id = DEFAULT WHERE id = 1; UPDATE numbered SET n = DEFAULT",
+        "INSERT INTO large SELECT n, repeat('x', 20000) FROM generate_series(1, 100) n",
+    ] {
+        run(&mut source, change);
+        assert_same(&mut source, &mut target, &QUERIES);
+    }
+    let applied = rows(&mut target, "SELECT applied_lsn FROM atoll.subscriptions").remove(0);
+    let is_confirmed = format!("SELECT confirmed_flush_lsn >= '{applied}' FROM pg_replication_slots");
+    await_query_result(&mut source, &is_confirmed, &["t"]);
+
+    // A conflict that remains is still a violation.
+    run(&mut target, "INSERT INTO ranked VALUES (100, 100); INSERT INTO keyed VALUES (100, 'own')");
+    run(&mut source, "INSERT INTO ranked VALUES (7, 100); INSERT INTO keyed VALUES (100)");
+    await_error(&mut target, "keyed_pkey");
+    run(&mut target, "DELETE FROM keyed WHERE pos = 100");
+    await_error(&mut target, "ranked_pos_key");
+    await_query_result(&mut target, "SELECT last_sqlstate FROM atoll.subscriptions", &["23505"]);
+    run(&mut target, "DELETE FROM ranked WHERE id = 100");
+    assert_same(&mut source, &mut target, &QUERIES);
+}
+
+#[test]
+fn code_of_a_table_runs_as_its_owner() {
+    const TABLES: &str = "CREATE SCHEMA closed; CREATE TABLE closed.a (id int PRIMARY KEY, v varchar);
+        CREATE TABLE b (id int PRIMARY KEY) PARTITION BY RANGE (id); CREATE TABLE low PARTITION OF b DEFAULT;
+        CREATE TABLE c (id int PRIMARY KEY)";
+    const SEEN: &str = "SELECT DISTINCT what, who FROM seen ORDER BY 1, 2";
+    let atoll = Atoll::start();
+    let postgres = publisher(&atoll, TABLES);
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
+    run(&mut source, "CREATE PUBLICATION p FOR ALL TABLES; INSERT INTO closed.a VALUES (1); INSERT INTO b VALUES (1)");
+    run(&mut target, include_str!("subscription_owners.sql"));
+    run(&mut target, &subscription(&postgres, "p"));
+    assert_same(&mut source, &mut target, &[]);
+    let inserted = ["a INSERT,ann", "check,ann", "default,ann", "deferred,ann", "deferred,bob", "low INSERT,bob"];
+    assert_eq!(rows(&mut target, SEEN), inserted);
+
+    run(&mut target, "DELETE FROM seen");
+    run(&mut source, "INSERT INTO closed.a VALUES (2); INSERT INTO b SELECT generate_series(2, 40)");
+    assert_same(&mut source, &mut target, &[]);
+    assert_eq!(rows(&mut target, SEEN), inserted);
+
+    run(&mut target, "DELETE FROM seen");
+    run(&mut source, "UPDATE closed.a SET v = 'x'; DELETE FROM closed.a WHERE id = 1");
+    assert_same(&mut source, &mut target, &["SELECT id, v FROM closed.a"]);
+    run(&mut source, "TRUNCATE closed.a, c");
+    assert_same(&mut source, &mut target, &["SELECT id FROM closed.a"]);
+    assert_eq!(
+        rows(&mut target, SEEN),
+        ["a DELETE,ann", "a TRUNCATE,ann", "a UPDATE,ann", "c TRUNCATE,bob", "check,ann"]
+    );
+
+    run(&mut target, "DELETE FROM seen");
+    run(&mut target, "ALTER SUBSCRIPTION s SET (run_as_owner)");
+    run(&mut source, "TRUNCATE c");
+    assert_same(&mut source, &mut target, &[]);
+    assert_eq!(rows(&mut target, SEEN), ["c TRUNCATE,atoll"]);
+}
+
+#[test]
+fn replication_connections_authenticate() -> io::Result<()> {
+    let atoll = Atoll::start();
+    let postgres = publisher(&atoll, "CREATE TABLE t (id int PRIMARY KEY)");
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
+    let rules = "host all scram all scram-sha-256\nhost all hashed all md5\nhost all clear all password\n\
+                 host all all all trust\nlocal all all trust\n";
+    std::fs::write(rows(&mut source, "SHOW hba_file").remove(0), rules)?;
+    run(
+        &mut source,
+        "CREATE PUBLICATION p FOR TABLE t; CREATE ROLE scram LOGIN REPLICATION PASSWORD 'secret';
+         SET password_encryption = md5; CREATE ROLE hashed LOGIN REPLICATION PASSWORD 'secret';
+         CREATE ROLE clear LOGIN REPLICATION PASSWORD 'secret'; SELECT pg_reload_conf()",
+    );
+    run(&mut target, &subscription(&postgres, "p"));
+    assert_same(&mut source, &mut target, &[]);
+    for (n, user) in ["scram", "hashed", "clear"].into_iter().enumerate() {
+        let url = format!("postgres://{user}:secret@{}/postgres", postgres.address());
+        run(&mut target, &format!("ALTER SUBSCRIPTION s CONNECTION '{url}'"));
+        await_query_result(&mut source, "SELECT usename FROM pg_stat_replication", &[user]);
+        run(&mut source, &format!("INSERT INTO t VALUES ({n})"));
+        assert_same(&mut source, &mut target, &["SELECT id FROM t ORDER BY id"]);
+    }
+    Ok(())
+}
+
 #[test]
 fn only_superusers_manage_subscriptions_and_nobody_sees_the_password() -> io::Result<()> {
     let atoll = Atoll::start();
