@@ -25,6 +25,7 @@ impl Target {
             parameters.push(("options", options));
         }
         parameters.extend(self.date_style.map(|style| ("DateStyle", style)));
+        parameters.extend(self.is_replication.then_some(("replication", "database")));
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush().await?;
         self.authenticate(&mut client, binding).await?;

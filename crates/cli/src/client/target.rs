@@ -48,6 +48,8 @@ pub struct Target {
     tls: tls::Options,
     /// Overrides the `DateStyle` of the server and of the connection string.
     pub(super) date_style: Option<&'static str>,
+    /// True for connections to a WAL sender.
+    pub(super) is_replication: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,12 +113,17 @@ impl Target {
             .get_password()
             .map(<[u8]>::to_vec)
             .or_else(|| std::env::var_os("PGPASSWORD").map(|p| p.into_encoded_bytes()));
-        Ok(Self { config, address, password, tls, date_style: None })
+        Ok(Self { config, address, password, tls, date_style: None, is_replication: false })
     }
 
     /// Makes every connection start with this `DateStyle`.
     pub fn with_date_style(self, date_style: &'static str) -> Self {
         Self { date_style: Some(date_style), ..self }
+    }
+
+    /// Makes every connection one for logical replication.
+    pub fn for_replication(self) -> Self {
+        Self { is_replication: true, ..self }
     }
 
     /// Replaces the database name.

@@ -15,12 +15,16 @@ WHERE current_setting('wal_level') <> 'logical'
 UNION ALL SELECT true, 'the source is a standby. Name its primary.' WHERE pg_is_in_recovery()
 UNION ALL SELECT true, 'fewer than two replication slots are free. Raise max_replication_slots.'
 WHERE current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) < 2
-UNION ALL SELECT true, format('role %I lacks the attribute REPLICATION.', rolname)
-FROM pg_roles WHERE rolname = current_user AND NOT rolsuper AND NOT rolreplication
 UNION ALL SELECT true, format('role %I lacks the privilege CREATE on the database.', current_user)
 WHERE NOT has_database_privilege(current_database(), 'CREATE')
 UNION ALL SELECT true, format('role %I does not own %s.', current_user, name)
 FROM relations WHERE (is_table OR relkind = 'S') AND NOT pg_has_role(relowner, 'USAGE')
+UNION ALL SELECT true, format('role %I lacks the privilege %s on table %s.', current_user, needed, name)
+FROM relations, unnest('{SELECT,TRIGGER}'::text[]) needed
+WHERE is_table AND pg_has_role(relowner, 'USAGE') AND NOT has_table_privilege(oid, needed)
+UNION ALL SELECT true, format('row-level security can hide rows of table %s from role %I. Give the role BYPASSRLS, or '
+    'run ALTER TABLE %1$s NO FORCE ROW LEVEL SECURITY.', name, current_user)
+FROM relations WHERE is_table AND pg_has_role(relowner, 'USAGE') AND row_security_active(oid)
 UNION ALL SELECT true, format('table %s has no replica identity, so publishing it would make its updates fail. '
     'Add a primary key, or run ALTER TABLE %1$s REPLICA IDENTITY FULL.', name)
 FROM identities WHERE relreplident <> 'f' AND indkey IS NULL

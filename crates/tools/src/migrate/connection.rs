@@ -104,6 +104,14 @@ impl Connection {
         }
     }
 
+    /// Runs statements, and returns the SQLSTATE of their error if they have failed.
+    pub(super) async fn failure(&mut self, sql: &str) -> Result<Option<String>> {
+        match self.run(sql).await {
+            Err(Error::Client(_, ClientError::Server(error))) => Ok(Some(error.code)),
+            result => result.map(|()| None),
+        }
+    }
+
     /// Passes each row of a query to `visit`, without buffering the result.
     pub(super) async fn scan(&mut self, sql: &str, mut visit: impl FnMut(&Row)) -> Result<()> {
         let side = self.side;

@@ -25,6 +25,9 @@ pub struct MigrateArgs {
     /// Skip the comparison of the rows
     #[arg(long)]
     pub(super) no_compare: bool,
+    /// Do not move these roles; * matches any characters
+    #[arg(long, value_name = "PATTERN")]
+    pub(super) exclude_role: Vec<String>,
     /// The longest time for which writes may wait
     #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) max_pause: u16,

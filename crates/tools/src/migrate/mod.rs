@@ -7,13 +7,17 @@
 mod compare;
 mod connection;
 mod cutover;
+mod exclusion;
 mod large_objects;
 mod messages;
 mod migration;
+mod optional;
+mod prerequisites;
 mod report;
 mod schema;
 mod source;
 mod subscription;
+mod unvalidated;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -65,7 +69,7 @@ async fn migrate(args: &MigrateArgs) -> Result<()> {
             )));
         }
         _ if is_resumed => term::eprint_line("A migration between these databases has already begun."),
-        _ => report::check_and_restore(&mut source, &address, args.check).await?,
+        _ => report::check_and_restore(&mut source, &address, args).await?,
     }
     if args.check {
         return Ok(());
@@ -89,6 +93,7 @@ impl Migration {
     /// Returns false if the source has accepted a change after the cutover.
     async fn complete(mut self, args: &MigrateArgs) -> Result<bool> {
         if !self.state.is_closed {
+            self.drop_unvalidated_checks().await?;
             self.subscribe().await?;
             self.catch_up(&step("copy")).await?;
             self.check_schema().await?;
@@ -107,6 +112,7 @@ impl Migration {
             self.cut_over().await?;
         }
         self.close_large_objects().await?;
+        self.add_unvalidated_checks().await?;
         term::eprint_line("The source now rejects writes. Point the applications to the target.");
         let bar = step("clean up");
         subscription::remove(&mut self.target, &self.source.address, &self.state).await?;

@@ -6,12 +6,11 @@ use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
 use atoll_cli::term;
 
 use super::connection::{Connection, Error, Result, TARGET};
+use super::exclusion::ExcludedRoles;
 use super::messages::{step, warn};
-use super::schema;
-use super::source::{RELATIONS, State};
-
-/// The first version with `publish_via_partition_root`.
-const MIN_SOURCE_VERSION: u32 = 130_000;
+use super::migration::MigrateArgs;
+use super::source::State;
+use super::{optional, prerequisites, schema};
 
 /// The beginnings of the statements of a dump that can name its database.
 const DATABASE_STATEMENTS: [&str; 5] = ["ALTER DATABASE ", "ALTER ROLE ", "COMMENT ON DATABASE ", "GRANT ", "REVOKE "];
@@ -20,10 +19,10 @@ const DATABASE_STATEMENTS: [&str; 5] = ["ALTER DATABASE ", "ALTER ROLE ", "COMME
 const PARTITION_CLAUSES: &str = "SELECT format(' ON TABLE %I.%I ', nspname, relname) FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE relispartition AND relkind IN ('r', 'p')";
 
-/// Prints the report. Unless it fails or `is_trial` is true, the migration has begun afterwards.
-pub(super) async fn check_and_restore(source: &mut Connection, address: &Target, is_trial: bool) -> Result<()> {
+/// Prints the report. Unless it fails or `--check` is given, the migration has begun afterwards.
+pub(super) async fn check_and_restore(source: &mut Connection, address: &Target, args: &MigrateArgs) -> Result<()> {
     if let Some(target) = Connection::open_if_exists(address).await? {
-        return restore(source, target, is_trial).await;
+        return restore(source, target, args).await;
     }
     let (mut default, database) = (Connection::open_default(address).await?, quote_ident(address.database()));
     let [options, _] = locale(source).await?;
@@ -31,18 +30,20 @@ pub(super) async fn check_and_restore(source: &mut Connection, address: &Target,
         default.run(&format!("CREATE DATABASE {database}")).await?;
         warn(format_args!("the source's locale is not available: {error}"));
     }
-    let result = restore(source, Connection::open_exclusive(TARGET, address).await?, is_trial).await;
-    if is_trial || result.is_err() {
+    let result = restore(source, Connection::open_exclusive(TARGET, address).await?, args).await;
+    if args.check || result.is_err() {
         let dropped = default.run(&format!("DROP DATABASE {database} WITH (FORCE)")).await;
         return result.and(dropped);
     }
     result
 }
 
-async fn restore(source: &mut Connection, mut target: Connection, is_trial: bool) -> Result<()> {
+async fn restore(source: &mut Connection, mut target: Connection, args: &MigrateArgs) -> Result<()> {
     check_target(&mut target).await?;
     compare_collations(source, &mut target).await?;
-    let mut problems = source_problems(source).await?;
+    let mut problems = prerequisites::problems(source).await?;
+    let excluded = ExcludedRoles::find(source, &mut target, &args.exclude_role).await?;
+    problems.extend(excluded.problems(source).await?);
     let objects = schema::objects(&source.address).await?;
     let mut statements = new_roles(source, &mut target).await?;
     let old = source.value("SELECT format('DATABASE %I ', current_database())").await?;
@@ -57,11 +58,14 @@ async fn restore(source: &mut Connection, mut target: Connection, is_trial: bool
         let names_database = DATABASE_STATEMENTS.iter().any(|start| sql.starts_with(*start));
         statements.push(if names_database { sql.replacen(old.as_str(), &new, 1) } else { sql.clone() });
     }
+    statements.retain(|sql| !excluded.are_altered_by(sql));
+    statements.extend(excluded.removal());
+    warn_of_missing_passwords(&statements);
     problems.extend(try_statements(&mut target, &statements).await?);
     for problem in &problems {
         term::eprint_line(format_args!("problem: {problem}"));
     }
-    if is_trial || !problems.is_empty() {
+    if args.check || !problems.is_empty() {
         target.run("ROLLBACK").await?;
         if !problems.is_empty() {
             return Err(Error::Stopped("the database cannot be moved yet; nothing was changed".into()));
@@ -109,22 +113,6 @@ async fn compare_collations(source: &mut Connection, target: &mut Connection) ->
     Ok(())
 }
 
-/// Prints the warnings about the source, and returns its problems.
-async fn source_problems(source: &mut Connection) -> Result<Vec<String>> {
-    if source.value("SHOW server_version_num").await?.parse::<u32>().unwrap_or(0) < MIN_SOURCE_VERSION {
-        return Err(Error::Stopped("the source must run PostgreSQL 13 or later".into()));
-    }
-    let mut problems = vec![];
-    for [is_problem, message] in source.rows::<2>(&[RELATIONS, include_str!("checks.sql")].concat()).await? {
-        if is_problem == "t" {
-            problems.push(message);
-        } else {
-            warn(message);
-        }
-    }
-    Ok(problems)
-}
-
 /// Returns the statements for the source's roles. They do not alter a role that the target already has.
 async fn new_roles(source: &mut Connection, target: &mut Connection) -> Result<Vec<String>> {
     let has_passwords = source.has_rows("SELECT 1 WHERE has_table_privilege('pg_authid', 'SELECT')").await?;
@@ -138,12 +126,15 @@ async fn new_roles(source: &mut Connection, target: &mut Connection) -> Result<V
             statements.retain(|sql| *sql != create && !sql.starts_with(alter.as_str()));
         }
     }
+    Ok(statements)
+}
+
+fn warn_of_missing_passwords(statements: &[String]) {
     for sql in statements.iter().filter(|sql| sql.contains(" LOGIN ") && !sql.contains(" PASSWORD ")) {
         if let Some((role, _)) = sql.strip_prefix("ALTER ROLE ").and_then(|rest| rest.split_once(" WITH ")) {
             warn(format_args!("role {role} has no password, so anyone on a host of the target can log in with it."));
         }
     }
-    Ok(statements)
 }
 
 /// Runs statements in a transaction, which stays open, and describes those that have failed.
@@ -157,7 +148,9 @@ async fn try_statements(target: &mut Connection, statements: &[String]) -> Resul
                 target.run("ROLLBACK TO attempt").await?;
                 // A rejected object also makes the statements for its owner, privileges and comment fail.
                 let is_missing = matches!(error.code.as_str(), "42P01" | "42704" | "42883");
-                if problems.is_empty() || !is_missing || sql.starts_with("CREATE ") {
+                if let Some(skipped) = optional::describe(sql) {
+                    bar.suspend(|| warn(format_args!("skipped {skipped}, which Atoll does not support.")));
+                } else if problems.is_empty() || !is_missing || sql.starts_with("CREATE ") {
                     problems.push(format!("{}\n  in {}", error.message, schema::summary(sql)));
                 }
             }

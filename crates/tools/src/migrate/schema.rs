@@ -50,6 +50,16 @@ pub(super) fn summary(statement: &str) -> String {
     words.join(" ")
 }
 
+/// Splits a statement at the spaces outside quoted identifiers. The words after a string literal are unreliable.
+pub(super) fn words(statement: &str) -> Vec<&str> {
+    let mut is_quoted = false;
+    let is_separator = |character: char| {
+        is_quoted ^= character == '"';
+        !is_quoted && character == ' '
+    };
+    statement.split(is_separator).collect()
+}
+
 async fn dump(program: &str, source: &Target, options: &[&str]) -> Result<Vec<String>> {
     let mut command = Command::new(program);
     command.args(options).args(["--no-password", "--encoding=UTF8"]).arg(format!("--dbname={}", source.url(false)));

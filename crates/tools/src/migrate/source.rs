@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use atoll_cli::client::quote_literal;
 
-use super::connection::{Connection, Result};
+use super::connection::{Connection, Error, Result};
 
 /// The key of the gate's advisory lock.
 pub(super) const GATE_LOCK: &str = "1096044364, 1";
@@ -27,6 +27,10 @@ const UNGUARDED: &str = "SELECT name, in_hash AND relispartition FROM relations 
 
 /// The time for which the application has a table to itself after a lock on it has timed out.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Maximum number of attempts to drop the slot, and the interval between them.
+const MAX_DROP_ATTEMPTS: u32 = 500;
+const DROP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The progress of a migration.
 pub(super) struct State {
@@ -122,8 +126,21 @@ pub(super) async fn publish(source: &mut Connection) -> Result<()> {
 /// Drops the publications, and the slot if the target has not dropped it.
 pub(super) async fn unpublish(source: &mut Connection, state: &State) -> Result<()> {
     let slot = quote_literal(&state.slot);
-    let sql = format!("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {slot}");
-    source.run(&sql).await?;
+    // A target that this command cannot reach may still stream from the slot, and connects again when that ends.
+    let sql = format!(
+        "SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text \
+         ELSE pg_drop_replication_slot(slot_name)::text END FROM pg_replication_slots WHERE slot_name = {slot}"
+    );
+    for attempt in 1.. {
+        match source.has_rows(&sql).await {
+            Ok(false) => break,
+            Ok(true) if attempt >= MAX_DROP_ATTEMPTS => {
+                return Err(Error::Stopped(format!("replication slot {} is in use", state.slot)));
+            }
+            Err(error) if attempt >= MAX_DROP_ATTEMPTS => return Err(error),
+            _ => tokio::time::sleep(DROP_INTERVAL).await,
+        }
+    }
     source.run(&format!("DROP PUBLICATION IF EXISTS {PUBLICATIONS}")).await
 }
 

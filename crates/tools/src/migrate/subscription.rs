@@ -9,7 +9,7 @@ use atoll_cli::client::{Target, quote_ident, quote_literal};
 use atoll_cli::term;
 use indicatif::ProgressBar;
 
-use super::connection::{Connection, Result};
+use super::connection::{Connection, Error, Result};
 use super::messages::{must_restart, warn};
 use super::migration::Migration;
 use super::source::{self, PUBLICATIONS, State};
@@ -17,6 +17,17 @@ use super::source::{self, PUBLICATIONS, State};
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOST: &str = "the target has lost the migration's subscription";
+
+/// Reads a column of `atoll.subscriptions s` that release 0.4 lacks.
+const SQLSTATE: &str = "to_jsonb(s) ->> 'last_sqlstate'";
+
+/// The beginnings of the SQLSTATEs of errors that can pass by themselves: lost connections, conflicts, failovers and
+/// busy resources.
+const TRANSIENT: [&str; 9] = ["080", "40", "53300", "55006", "55P03", "55R", "57", "58030", "72"];
+
+fn is_permanent(sqlstate: &str) -> bool {
+    !sqlstate.is_empty() && !TRANSIENT.iter().any(|start| sqlstate.starts_with(start))
+}
 
 impl Migration {
     /// Creates the subscription unless it exists, and makes it run.
@@ -34,8 +45,10 @@ impl Migration {
             self.state.record_slot(&mut self.source, slot).await?;
         }
         // Altering the subscription restarts its unfinished copies, so that needs a reason.
+        let needs_restart = self.needs_restart().await?;
         let origin = &self.source.address;
-        if known != format!("postgres://{}@{}/{}", origin.user(), origin.address(), origin.database()) {
+        if needs_restart || known != format!("postgres://{}@{}/{}", origin.user(), origin.address(), origin.database())
+        {
             set_connection(&mut self.target, &name, origin).await?;
         }
         if is_enabled != "t" {
@@ -44,22 +57,52 @@ impl Migration {
         Ok(())
     }
 
+    /// Returns true if the subscription has an error that the user may have fixed, or if it may lack a new password.
+    async fn needs_restart(&mut self) -> Result<bool> {
+        let sql = format!(
+            "SELECT {SQLSTATE}, retained_wal_bytes FROM atoll.subscriptions s WHERE name = {} AND state = 'failing'",
+            quote_literal(&self.state.name)
+        );
+        let failing = self.target.rows::<2>(&sql).await?.pop();
+        Ok(failing.is_some_and(|[sqlstate, retained]| is_permanent(&sqlstate) || retained.is_empty()))
+    }
+
+    /// Disables the subscription, which would otherwise keep loading the source, and returns the command's error.
+    async fn give_up(&mut self, error: &str, sqlstate: &str) -> Result<Error> {
+        self.target.run(&format!("ALTER SUBSCRIPTION {} DISABLE", quote_ident(&self.state.name))).await?;
+        self.check_schema().await?;
+        let remedy = match sqlstate {
+            "22021" | "22P05" => "Rewrite such values as UTF-8 in the source",
+            "42501" => "Grant the privilege, or exempt the source's user from row-level security",
+            _ if sqlstate.starts_with("23") => "Correct the row in the source, or drop the constraint in the target",
+            _ => "Remove the cause",
+        };
+        Ok(Error::Stopped(format!(
+            "the subscription cannot continue: {error} (SQLSTATE {sqlstate})\n\
+             HINT:  {remedy}, and run the command again. A change that the source has already logged is sent again as \
+             it was. To get past it, use --abandon, drop the target database, and start again."
+        )))
+    }
+
     /// Waits until the target has all that the source has committed, and returns how long that took.
     pub(super) async fn catch_up(&mut self, bar: &ProgressBar) -> Result<Duration> {
         let started_at = Instant::now();
         // The message's commit also flushes earlier asynchronous commits.
         let end = self.source.value("SELECT pg_logical_emit_message(true, 'atoll', '')").await?;
         let sql = format!(
-            "SELECT state, applied_lsn >= '{end}', copied_tables, tables, lag_bytes, last_error \
-             FROM atoll.subscriptions WHERE name = {}",
+            "SELECT state, applied_lsn >= '{end}', copied_tables, tables, lag_bytes, last_error, {SQLSTATE} \
+             FROM atoll.subscriptions s WHERE name = {}",
             quote_literal(&self.state.name)
         );
         let mut shown_error = String::new();
         loop {
-            let row = self.target.rows::<6>(&sql).await?.pop().ok_or_else(|| must_restart(LOST))?;
-            let [state, has_reached, copied, tables, lag, error] = row;
+            let row = self.target.rows::<7>(&sql).await?.pop().ok_or_else(|| must_restart(LOST))?;
+            let [state, has_reached, copied, tables, lag, error, sqlstate] = row;
             if state == "following" && has_reached == "t" {
                 return Ok(started_at.elapsed());
+            }
+            if is_permanent(&sqlstate) {
+                return Err(self.give_up(&error, &sqlstate).await?);
             }
             // The subscription retries by itself, but cannot recover from a change of the schema.
             if !error.is_empty() && error != shown_error {

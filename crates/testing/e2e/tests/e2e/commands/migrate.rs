@@ -34,9 +34,13 @@ fn start_source() -> PostgreSql {
 
 /// Returns the command that moves the source to the database `shop`. A loaded machine needs a long pause.
 fn migrate(source: &PostgreSql, target: &dyn Server, options: &[&str]) -> Command {
+    migrate_from(&source.url(), target, options)
+}
+
+fn migrate_from(url: &str, target: &dyn Server, options: &[&str]) -> Command {
     let mut command = atoll_command().expect("the binary exists");
     command.args(["migrate", "--max-pause=60"]).args(options).env("PATH", programs());
-    command.arg(source.url()).arg(format!("postgres://atoll@{}/shop", target.address()));
+    command.arg(url).arg(format!("postgres://atoll@{}/shop", target.address()));
     command
 }
 
@@ -210,6 +214,85 @@ fn report_names_all_problems_and_changes_nothing() {
     assert_outcome(migrate(&source, &atoll, &[]), 1, &problems);
     assert_eq!(rows(&mut new, unchanged), ["0"]);
     assert_eq!(rows(&mut old, TRACES), ["0"]);
+}
+
+#[test]
+fn rows_that_violate_unvalidated_constraints_move() {
+    const CONSTRAINTS: &str = "SELECT conname, convalidated, obj_description(oid, 'pg_constraint') FROM pg_constraint \
+                               WHERE conname LIKE 'new%' ORDER BY 1";
+    let source = start_source();
+    let atoll = Atoll::start();
+    let mut old = connect(&source);
+    run(
+        &mut old,
+        "CREATE DOMAIN amount AS int; CREATE TABLE t (id int PRIMARY KEY, n int, a amount, parent int);
+         INSERT INTO t VALUES (1, -1, 1, 9), (2, 1, -1, NULL);
+         ALTER TABLE t ADD CONSTRAINT new_check CHECK (n > 0) NOT VALID;
+         ALTER TABLE t ADD CONSTRAINT new_key FOREIGN KEY (parent) REFERENCES t NOT VALID;
+         ALTER DOMAIN amount ADD CONSTRAINT new_domain CHECK (VALUE > 0) NOT VALID;
+         COMMENT ON CONSTRAINT new_check ON t IS 'it''s new';
+         COMMENT ON CONSTRAINT new_domain ON DOMAIN amount IS 'too'",
+    );
+    assert_outcome(migrate(&source, &atoll, &["--no-cutover"]), 0, &["All 2 rows are equal"]);
+    run(&mut old, "UPDATE t SET n = 2 WHERE id = 2");
+    assert_outcome(migrate(&source, &atoll, &[]), 0, &["All 2 rows are equal", "is complete"]);
+    let mut new = connect_to_shop(&atoll, "atoll");
+    assert_eq!(rows(&mut new, CONSTRAINTS), rows(&mut old, CONSTRAINTS));
+    for values in ["-1, 1", "1, -1"] {
+        assert_eq!(expect_sql_error(&mut new, &format!("INSERT INTO t VALUES (3, {values})")).0, "23514");
+    }
+}
+
+#[test]
+fn unreadable_rows_are_reported_and_a_lasting_error_ends_the_command() {
+    let source = start_source();
+    let atoll = Atoll::start();
+    let mut admin = connect(&source);
+    run(&mut admin, "CREATE ROLE app LOGIN");
+    run(&mut admin, "CREATE DATABASE legacy OWNER app ENCODING SQL_ASCII LOCALE 'C' TEMPLATE template0");
+    let mut old = Client::connect(source.address(), "app", "legacy").expect("the database exists");
+    run(
+        &mut old,
+        r"CREATE TABLE names (id int PRIMARY KEY, name text); INSERT INTO names VALUES (1, E'caf\xe9');
+          CREATE TABLE hidden (id int PRIMARY KEY); INSERT INTO hidden VALUES (1);
+          ALTER TABLE hidden ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+          CREATE FUNCTION is_allowed(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN true; END';
+          CREATE TABLE t (id int PRIMARY KEY CHECK (is_allowed(id))); INSERT INTO t VALUES (1), (2);
+          CREATE OR REPLACE FUNCTION is_allowed(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN $1 = 1; END'",
+    );
+    let url = format!("postgres://app@{}/legacy", source.address());
+    let problems =
+        ["cannot use replication slots", "hide rows of table public.hidden", "column name of table public.names"];
+    assert_outcome(migrate_from(&url, &atoll, &["--check"]), 1, &problems);
+
+    run(&mut admin, "ALTER ROLE app REPLICATION BYPASSRLS");
+    let mut old = Client::connect(source.address(), "app", "legacy").expect("the database exists");
+    run(&mut old, "UPDATE names SET name = 'café'");
+    assert_outcome(migrate_from(&url, &atoll, &[]), 1, &["cannot continue", "t_id_check", "Correct the row"]);
+    run(&mut old, "DELETE FROM t WHERE id = 2");
+    assert_outcome(migrate_from(&url, &atoll, &[]), 0, &["All 3 rows are equal", "is complete"]);
+}
+
+#[test]
+fn hosted_database_moves_without_what_belongs_to_its_provider() {
+    let source = start_source();
+    let atoll = Atoll::start();
+    run(&mut connect(&source), include_str!("migrate_hosted.sql"));
+    let url = format!("postgres://app@{}/postgres", source.address());
+    let skipped = [
+        "skipped setting log_statement of role cloud_admin",
+        "skipped setting role of role cloud_agent",
+        "skipped setting log_lock_waits of database shop",
+        "Nothing prevents",
+    ];
+    assert_outcome(migrate_from(&url, &atoll, &["--check"]), 0, &skipped);
+    let is_owner = ["role app cannot be excluded, because it owns table public.t"];
+    assert_outcome(migrate_from(&url, &atoll, &["--exclude-role=app"]), 1, &is_owner);
+
+    assert_outcome(migrate_from(&url, &atoll, &["--exclude-role=cloud_*"]), 0, &["rows are equal", "is complete"]);
+    let mut new = connect_to_shop(&atoll, "app");
+    assert_eq!(rows(&mut new, "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'cloud%'"), ["0"]);
+    assert_eq!(rows(&mut new, "SELECT id, current_setting('statement_timeout') FROM t"), ["1,1min"]);
 }
 
 #[test]
