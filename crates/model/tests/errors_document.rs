@@ -51,6 +51,9 @@ fn codes_and_sqlstates_are_well_formed_and_unique() {
         assert!(state.len() == 5 && state.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit()), "{state}");
         assert!(!kind.meaning().is_empty(), "{code} has no description");
         assert_eq!(codes.insert(code, kind), None, "code {code} is used by two error kinds");
-        assert_eq!(states.insert(state, kind), None, "SQLSTATE {state} is used by two error kinds");
+        // To clients, a damaged store is corrupted data.
+        if *kind != ErrorKind::StoreDamaged {
+            assert_eq!(states.insert(state, kind), None, "SQLSTATE {state} is used by two error kinds");
+        }
     }
 }

@@ -306,6 +306,8 @@ kinds! {
     SnapshotTooOld = "72000", "snapshot_too_old";
     /// Stored data is damaged or lost.
     DataCorrupted = "XX001", "data_corrupted";
+    /// A file of a cluster node is damaged, and no other replica could serve the statement.
+    StoreDamaged = "XX001", "store_damaged";
     /// An internal error, which indicates a bug in Atoll.
     Internal = "XX000", "internal_error";
 }

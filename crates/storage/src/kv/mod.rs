@@ -8,6 +8,7 @@
 mod bulk;
 mod commit;
 mod compaction;
+mod damage;
 mod error;
 mod export;
 mod free_space;

@@ -3,7 +3,6 @@
 //! Invariant: for equal keys the transaction's own write wins, and its own delete hides the committed value. A scan
 //! owns its sources, so it can outlive the transaction and move to another thread. Test: `model::behaves_as_a_map`.
 
-use super::error::lsm_error;
 use super::keys::is_empty;
 use super::load::Merge;
 use super::range_cache::{self, CachedEntries, Recording};
@@ -117,7 +116,7 @@ impl Scan {
             }
             Some(Err(e)) => {
                 self.base = Base::Ended;
-                Some(Err(lsm_error("reading", self.space.keyspace.path(), &e)))
+                Some(Err(self.space.read_error(&e)))
             }
         }
     }

@@ -14,6 +14,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use super::compaction::Compactions;
+use super::damage::Damage;
 use super::error::lsm_error;
 use super::locks::LockTable;
 use super::options::StoreOptions;
@@ -50,6 +51,7 @@ pub(crate) struct Shared {
     pub(crate) early_loads: Mutex<Vec<Weak<()>>>,
     /// The error with which writes are rejected, once the store has stopped accepting them.
     pub(crate) write_error: OnceLock<Error>,
+    pub(crate) damage: Arc<Damage>,
     /// The number of open serializable transactions.
     pub(crate) serializable: AtomicUsize,
     /// See `Store::advance_clock`.
@@ -77,7 +79,8 @@ impl Shared {
             .keyspace(&keyspace_name(name), || tree_options::for_new_tree(options.memtable_bytes))
             .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
         self.compactions.register(&keyspace);
-        let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace });
+        let damage = self.damage.clone();
+        let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace, damage });
         self.load_sizes(&space)?;
         spaces.push(space.clone());
         Ok(space)
@@ -87,7 +90,8 @@ impl Shared {
         let prefix = size_prefix(&space.name);
         let opened_at = self.published.load().timestamp;
         for entry in self.metadata.prefix(&prefix) {
-            let (key, value) = entry.into_inner().map_err(|e| lsm_error("reading", &self.dir, &e))?;
+            let (key, value) =
+                entry.into_inner().map_err(|e| self.damage.report(lsm_error("reading", &self.dir, &e)))?;
             let (Some(fragment), Some((rows, bytes))) = (
                 key.get(prefix.len()..).and_then(|b| b.try_into().ok()).map(u32::from_be_bytes),
                 value.split_at_checked(8).and_then(|(r, b)| Some((r.try_into().ok()?, b.try_into().ok()?))),
@@ -117,7 +121,7 @@ impl Shared {
             Error::new(ErrorKind::StatementCompletionUnknown, "commit outcome is unknown because the committer stopped")
                 .indeterminate()
         };
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
+        receiver.await.unwrap_or_else(|_| Err(stopped())).map_err(|error| self.damage.report(error))
     }
 
     /// Like [`Shared::execute`], for a task that does not end an open transaction.

@@ -6,7 +6,6 @@ use atoll_model::Result;
 use fjall::{Database, Readable, Slice, Snapshot};
 use parking_lot::Mutex;
 
-use super::error::lsm_error;
 use super::keys::MAX_KEY;
 use super::range_cache::{self, RangeCache};
 use super::row_cache::{self, RowCache};
@@ -71,7 +70,7 @@ impl Published {
             return Ok(None);
         }
         self.row_cache.get_or_read(space.index, key, self.timestamp, || {
-            self.snapshot.get(&space.keyspace, key).map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
+            self.snapshot.get(&space.keyspace, key).map_err(|e| space.read_error(&e))
         })
     }
 }

@@ -1,6 +1,10 @@
 //! The key space of one site, and the names under which the store keeps spaces and its own metadata.
 
+use super::damage::Damage;
+use super::error::lsm_error;
+use atoll_model::Error;
 use fjall::Keyspace;
+use std::sync::Arc;
 
 /// The metadata key of the clock lease, an upper bound on the timestamps that have been issued.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
@@ -13,12 +17,18 @@ pub struct Space {
     pub(crate) index: u32,
     pub(crate) name: String,
     pub(crate) keyspace: Keyspace,
+    pub(crate) damage: Arc<Damage>,
 }
 
 impl Space {
     /// Returns the space's name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Converts the error of a read, and records any damage that it shows.
+    pub(crate) fn read_error(&self, error: &fjall::Error) -> Error {
+        self.damage.report(lsm_error("reading", self.keyspace.path(), error))
     }
 }
 

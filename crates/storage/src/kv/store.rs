@@ -120,6 +120,7 @@ impl Store {
             wake: Condvar::new(),
             early_loads: Mutex::default(),
             write_error: OnceLock::new(),
+            damage: Arc::default(),
             serializable: AtomicUsize::new(0),
             min_clock: AtomicU64::new(0),
             spaces: RwLock::default(),
@@ -356,6 +357,28 @@ impl Store {
     /// Returns the error with which the store rejects writes, if it has stopped accepting them.
     pub fn write_error(&self) -> Option<Error> {
         self.shared.write_error.get().cloned().or_else(|| self.log.write_error())
+    }
+
+    /// Declares that other nodes may have this store's data. Operations that meet damage then fail with `StoreDamaged`
+    /// instead of `DataCorrupted`, so that their callers can turn to another replica.
+    pub fn set_replicated(&self) {
+        self.shared.damage.is_replicated.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that a file of this store is damaged, if `error` is `DataCorrupted`. Returns the error to pass on.
+    pub fn report_damage(&self, error: Error) -> Error {
+        self.shared.damage.report(error)
+    }
+
+    /// Returns the first damage that was found since the store was opened.
+    pub fn damage(&self) -> Option<Error> {
+        let from_write = || self.write_error().filter(|error| error.kind() == ErrorKind::DataCorrupted);
+        self.shared.damage.first().or_else(from_write)
+    }
+
+    /// Waits until damage is [reported](Store::report_damage). Damage that has only stopped writes must be polled for.
+    pub async fn wait_for_damage(&self) {
+        self.shared.damage.wait().await;
     }
 
     /// Completes the pending commits, syncs everything and stops the committer. Open transactions can still read but

@@ -14,7 +14,6 @@ mod background;
 mod replication;
 mod versions;
 
-use super::error::lsm_error;
 use super::locks::{LockMode, LockOwner, LockWait, finished_error};
 use super::prepared::{Staged, check_name};
 use super::reads::ReadSet;
@@ -229,7 +228,7 @@ impl Txn {
         snapshot
             .snapshot
             .range(&space.keyspace, (from, Bound::Unbounded))
-            .map(move |entry| entry.key().map_err(|e| lsm_error("reading", space.keyspace.path(), &e)))
+            .map(move |entry| entry.key().map_err(|e| space.read_error(&e)))
     }
 
     /// Acquires a lock that is held until the transaction ends or rolls back to an earlier savepoint. `lock_space` is a

@@ -95,6 +95,6 @@ impl Past {
     }
 
     pub(super) fn read_error(&self, error: &fjall::Error) -> Error {
-        lsm_error("reading", self.records.path(), error)
+        self.space.damage.report(lsm_error("reading", self.records.path(), error))
     }
 }

@@ -93,7 +93,8 @@ impl Member {
 
     /// Returns at least one batch. Blocks the calling thread.
     fn read(&self, first: u64, last: u64) -> Result<Vec<Bytes>> {
-        let batches = self.store.log().read(self.id, first, last, TRANSFER_BYTES)?;
+        let batches = self.store.log().read(self.id, first, last, TRANSFER_BYTES);
+        let batches = batches.map_err(|error| self.store.report_damage(error))?;
         if batches.is_empty() { Err(mismatch_error(&format!("batch {first} is missing"))) } else { Ok(batches) }
     }
 
