@@ -78,9 +78,10 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
 /// Records why a member cannot apply batches. If its rows conflict with the log and another member has applied those
 /// batches, the member is rebuilt. So is an embedded member whose memory limit is too low for a transaction.
 fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member, error: Error) {
-    let has_diverged =
-        matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn)
-            || (error.kind() == ErrorKind::OutOfMemory && member.is_embedded());
+    let has_diverged = matches!(
+        error.kind(),
+        ErrorKind::DataCorrupted | ErrorKind::StoreDamaged | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn
+    ) || (error.kind() == ErrorKind::OutOfMemory && member.is_embedded());
     // The replication task reports a node that is down.
     let is_node_down = driver.is_on_nodes && error.kind() == ErrorKind::SiteUnavailable;
     if state.member_mut(member.id()).problem.replace(error.clone()).is_none() && !is_node_down {

@@ -33,6 +33,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
     PreparedName, ReadConsistency, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
 };
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -325,7 +326,11 @@ impl Branch for GroupBranch {
         for replica in replicas {
             member_replicas.push(self.readable(replica).await?);
         }
-        self.handle.call(self.branch.share_views(&member_replicas, plan_format)).await
+        let views = self.handle.call(self.branch.share_views(&member_replicas, plan_format)).await?;
+        let handle = self.handle.clone();
+        let translate =
+            move |error: Error| if error.kind() == ErrorKind::StoreDamaged { handle.give_way(error) } else { error };
+        Ok(views.map(|views| BranchViews { guard: views.guard.map(translate).boxed(), ..views }))
     }
 
     async fn lock(

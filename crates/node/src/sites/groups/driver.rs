@@ -204,6 +204,13 @@ impl Driver {
         self.with_state(|state| self.rollbacks.update(&state.log, state.members.keys().copied()))
     }
 
+    /// Records that a read of a member has met a damaged file.
+    pub(super) fn record_damage(&self, member: &Member, error: &Error) {
+        if self.update_state(|state| state.member_mut(member.id()).damage.replace(error.clone())).is_none() {
+            tracing::warn!(group = self.name(), member = member.name, %error, "a member is damaged");
+        }
+    }
+
     /// Allocates a unique commit marker.
     pub(super) fn next_marker(&self) -> CommitMarker {
         CommitMarker { epoch: self.epoch, number: self.marker_counter.fetch_add(1, Ordering::Relaxed) }

@@ -83,6 +83,10 @@ pub(super) struct MemberState {
     pub(super) checkpoint: Index,
     /// The error that prevents the member from replicating or applying the log.
     pub(super) problem: Option<Error>,
+    /// The error with which a read of the member has met a damaged file. The member is then used only as a last resort.
+    pub(super) damage: Option<Error>,
+    /// True if the damage has stopped a copy of the member's rows, so that it cannot be a donor.
+    pub(super) is_unreadable: bool,
     /// Time at which the last successful probe was sent.
     pub(super) last_probe_sent: Option<Instant>,
     /// Time by which the next probe is later than the group's failure timeout requires.
@@ -429,6 +433,8 @@ impl MemberState {
             applied: 0,
             checkpoint: 0,
             problem: None,
+            damage: None,
+            is_unreadable: false,
             last_probe_sent: None,
             probe_delay: Duration::ZERO,
             latency: None,

@@ -149,7 +149,7 @@ async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
 }
 
 /// Returns the next leader: the preferred member if it is eligible, or else the choice of the group's policy. Members
-/// in `failed` are chosen only if there is no other candidate.
+/// in `failed`, and after them damaged ones, are chosen only if there is no other candidate.
 fn choose_nominee(
     driver: &Driver,
     state: &DriverState,
@@ -165,10 +165,13 @@ fn choose_nominee(
         })
     };
     let by_policy = |failed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, failed).0;
+    let damaged = state.members.iter().filter(|(_, member_state)| member_state.damage.is_some());
+    let damaged: BTreeSet<SiteId> = damaged.map(|(member, _)| *member).collect();
+    let avoided = failed | &damaged;
     let preferred = preferred.filter(|member| {
-        is_eligible(member) && !failed.contains(member) && driver.latest_setup().members.contains(member)
+        is_eligible(member) && !avoided.contains(member) && driver.latest_setup().members.contains(member)
     });
-    preferred.or_else(|| by_policy(failed)).or_else(|| by_policy(&BTreeSet::new()))
+    preferred.or_else(|| [avoided, damaged, BTreeSet::new()].iter().find_map(by_policy))
 }
 
 /// Evaluates an election policy. Returns the nominee and each member's score.

@@ -16,8 +16,10 @@ pub(super) async fn read_batches(driver: &Driver, first: Index, last: Index) -> 
     let source = |state: &DriverState| {
         let has_batch =
             |progress: &Progress| progress.follows() && progress.trimmed < first && first <= progress.matched;
-        let is_near = |id: &SiteId| driver.is_resident(*id) && state.log.progress(*id).is_some_and(has_batch);
-        let source = state.members.keys().copied().find(is_near).or_else(|| state.log.source(first))?;
+        let is_intact_source =
+            |id: &SiteId| state.members[id].damage.is_none() && state.log.progress(*id).is_some_and(has_batch);
+        let nearest = state.members.keys().copied().filter(is_intact_source).min_by_key(|id| !driver.is_resident(*id));
+        let source = nearest.or_else(|| state.log.source(first))?;
         Some((
             state.members[&source].member.clone(),
             state.members[&source].session.clone(),
@@ -41,6 +43,7 @@ pub(super) async fn read_batches(driver: &Driver, first: Index, last: Index) -> 
             match read {
                 Ok(batches) if batches.iter().all(has_expected_epoch) => return Ok(batches),
                 Ok(_) => driver.stopped.cancel(),
+                Err(error) if error.kind() == ErrorKind::StoreDamaged => driver.record_damage(&source, &error),
                 Err(error) => {
                     tracing::debug!(group = driver.name(), source = source.name, %error, "could not read log batches")
                 }

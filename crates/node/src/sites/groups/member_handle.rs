@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Branch, BranchOptions, PreparedName};
+use atoll_protocol::group::Progress;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -69,8 +70,24 @@ impl MemberHandle {
                 self.member.probe_requested.notify_one();
                 Err(self.driver.leader_lost().detail(error.message()))
             }
+            Err(error) if error.kind() == ErrorKind::StoreDamaged => Err(self.give_way(error)),
             result => result,
         }
+    }
+
+    /// Deposes a damaged member, and reports a leader change. If no intact member can take over, it keeps serving what
+    /// it can read, and `damage` is returned.
+    #[cold]
+    pub(super) fn give_way(&self, damage: Error) -> Error {
+        self.driver.record_damage(&self.member, &damage);
+        let has_successor = self.driver.with_state(|state| {
+            state.members_where(Progress::votes).any(|other| other.damage.is_none() && other.problem.is_none())
+        });
+        if !has_successor {
+            return damage;
+        }
+        self.depose(&damage);
+        self.driver.leader_lost().detail(damage.message())
     }
 
     /// Wraps a member's result stream so that it fails when the member loses its role.

@@ -27,6 +27,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// Number of rows per scan batch.
 const SCAN_BATCH_ROWS: usize = 256;
@@ -35,27 +36,51 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rebuilds a member and makes it a learner, which receives the log but does not count toward the quorum yet.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
-    let choose_donor = |state: &DriverState| {
-        let donors = state
-            .members_where(|progress| progress.votes() && !progress.diverged)
-            .filter(|member_state| member_state.problem.is_none());
-        // Prefer a follower if one is about as current as the leader.
-        let rank = |member_state: &&MemberState| {
-            (Reverse(state.lag(member_state)), state.leader() != Some(member_state.member.id()))
+    loop {
+        let (donor, session) = driver.wait_until(choose_donor).await?;
+        tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
+        remove_tables(driver, member).await?;
+        member.log().create(driver.epoch, MemberRole::Blank).await?;
+        let donor_lost = || {
+            Err(Error::new(
+                ErrorKind::SiteUnavailable,
+                format!("member \"{}\" became unavailable while it was being copied", donor.name),
+            ))
         };
-        donors.max_by_key(rank).map(|member_state| (member_state.member.clone(), member_state.session.clone()))
+        let copy = copy_from_donor(driver, &donor, member, history);
+        let copied = session.run_until_cancelled(copy).await.unwrap_or_else(donor_lost);
+        if copied.is_ok() || !driver.with_state(|state| state.members[&donor.id()].is_unreadable) {
+            return copied;
+        }
+    }
+}
+
+/// Returns the best donor and its session, or `None` if the caller must wait for one.
+///
+/// # Errors
+/// If no candidate can be read. Waiting for that to change would keep the log from being trimmed.
+fn choose_donor(state: &DriverState) -> Option<Result<(Arc<Member>, CancellationToken)>> {
+    let candidates = state.members_where(|progress| progress.votes() && !progress.diverged);
+    // Prefer a follower if one is about as current as the leader.
+    let rank = |candidate: &&MemberState| {
+        let is_follower = state.leader() != Some(candidate.member.id());
+        (!candidate.is_unreadable, candidate.damage.is_none(), Reverse(state.lag(candidate)), is_follower)
     };
-    let (donor, session) = driver.wait_until(choose_donor).await;
-    tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
-    remove_tables(driver, member).await?;
-    member.log().create(driver.epoch, MemberRole::Blank).await?;
-    let donor_lost = || {
-        Err(Error::new(
-            ErrorKind::SiteUnavailable,
-            format!("member \"{}\" became unavailable while it was being copied", donor.name),
-        ))
-    };
-    session.run_until_cancelled(copy_from_donor(driver, &donor, member, history)).await.unwrap_or_else(donor_lost)
+    let best = candidates.filter(|candidate| candidate.problem.is_none()).max_by_key(rank)?;
+    Some(match best.damage.as_ref().filter(|_| best.is_unreadable) {
+        Some(damage) => Err(best.member.annotate_error(damage).context("no member can be copied")),
+        None => Ok((best.member.clone(), best.session.clone())),
+    })
+}
+
+/// Returns the result of a read from a donor. Damage counts against the donor, and not against the new member.
+fn check_donor<T>(driver: &Driver, donor: &Member, read: Result<T>) -> Result<T> {
+    read.inspect_err(|error| {
+        if matches!(error.kind(), ErrorKind::StoreDamaged | ErrorKind::DataCorrupted) {
+            driver.record_damage(donor, error);
+            driver.update_state(|state| state.member_mut(donor.id()).is_unreadable = true);
+        }
+    })
 }
 
 /// Removes the group's data from a former member, if it is reachable.
@@ -97,10 +122,11 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
 async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
     let snapshot = open_snapshot(donor).await?;
     if let (Some(from), Some(to)) = (&donor.node_log, &member.node_log) {
-        return copy_keys(driver, (&*snapshot, from), to, history).await;
+        return copy_keys(driver, donor, (&*snapshot, from), to, history).await;
     }
-    let (applied, markers) = (donor.store.applied(&*snapshot).await?, donor.store.markers(&*snapshot).await?);
-    let definitions = donor.store.definitions(&*snapshot).await?;
+    let applied = check_donor(driver, donor, donor.store.applied(&*snapshot).await)?;
+    let markers = check_donor(driver, donor, donor.store.markers(&*snapshot).await)?;
+    let definitions = check_donor(driver, donor, donor.store.definitions(&*snapshot).await)?;
     let (donor_replicas, target_replicas) = (
         MemberReplicas::from_definitions(donor, &definitions)?,
         MemberReplicas::from_definitions(member, &definitions)?,
@@ -116,10 +142,10 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
         }
         store.set_definition(&*branch, *fragment, Some(table)).await?;
         store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
-        copy_rows(driver, (&*snapshot, &donor_replicas.0[fragment]), (member, replica), &mut pacer).await?;
+        copy_rows(driver, donor, (&*snapshot, &donor_replicas.0[fragment]), (member, replica), &mut pacer).await?;
     }
     if let Some((from, to)) = donor.decision_replica().zip(member.decision_replica()) {
-        copy_rows(driver, (&*snapshot, &from), (member, &to), &mut pacer).await?;
+        copy_rows(driver, donor, (&*snapshot, &from), (member, &to), &mut pacer).await?;
     }
     drop(snapshot);
     // On an external database, a snapshot does not prevent concurrent DDL.
@@ -138,14 +164,16 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
 /// Copies the encoded keys and values, which include index entries, definitions and markers.
 async fn copy_keys(
     driver: &Driver,
+    donor: &Member,
     (snapshot, from): (&dyn Branch, &NodeLog),
     to: &NodeLog,
     history: &History,
 ) -> Result<()> {
-    let (applied, mut pacer) = (from.applied_in(snapshot).await?, Pacer::default());
+    let applied = check_donor(driver, donor, from.applied_in(snapshot).await)?;
+    let mut pacer = Pacer::default();
     loop {
         let started_at = Instant::now();
-        let (piece, is_last) = from.piece(snapshot, PhysicalRequest::Copy).await?;
+        let (piece, is_last) = check_donor(driver, donor, from.piece(snapshot, PhysicalRequest::Copy).await)?;
         to.execute(driver.epoch, LogCommand::Load(piece)).await?;
         if is_last {
             // The donor's rows must not include the entries of a later driver.
@@ -166,6 +194,7 @@ pub(super) async fn open_snapshot(member: &Member) -> Result<Arc<dyn Branch>> {
 
 async fn copy_rows(
     driver: &Driver,
+    donor: &Member,
     (snapshot, from): (&dyn Branch, &Replica),
     (member, to): (&Member, &Replica),
     pacer: &mut Pacer,
@@ -177,7 +206,7 @@ async fn copy_rows(
         let started_at = Instant::now();
         let (mut changes, mut bytes) = (vec![], 0);
         while bytes < MAX_TRANSFER_BYTES
-            && let Some(batch) = batches.try_next().await?
+            && let Some(batch) = check_donor(driver, donor, batches.try_next().await)?
         {
             let rows = rows::from_batch(&batch, &types)?;
             bytes += rows.iter().flatten().map(Value::size).sum::<usize>();

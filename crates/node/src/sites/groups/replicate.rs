@@ -90,6 +90,8 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
                 if member_state.problem.take().is_some() {
                     tracing::info!(group = driver.name(), member = member.name, "a member is following the log again");
                 }
+                member_state.damage = None;
+                member_state.is_unreadable = false;
                 (member_state.session, member_state.up_since) = (driver.stopped.child_token(), Some(Instant::now()));
             }
         });

@@ -99,7 +99,7 @@ fn member_info(state: &DriverState, member_state: &MemberState, is_leader: bool)
         },
         problem: match &member_state.problem {
             _ if progress.lacks_data() => Some("its data is lost or stale, and it must be rebuilt".to_owned()),
-            problem => problem.as_ref().map(error_text),
+            problem => problem.as_ref().or(member_state.damage.as_ref()).map(error_text),
         },
         stored: progress.matched,
         applied,
