@@ -145,6 +145,9 @@ pub enum GroupCommand {
         /// False if the command only reports what may be lost.
         accepts_loss: bool,
     },
+    /// Commits a batch, and checks that the group could lose its members on a node. Response: `Vec<SiteId>`, the other
+    /// members that have the whole log, or none if they are too few.
+    CommitWithout(NodeId),
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //!   network.
 //! * [`snapshot`]: ensures that a read across several sites sees either all or none of each commit.
 //! * [`group`]: the replicated log of a replica group, whose members are passive storage.
+//! * [`reset`]: decides when a node with a damaged store may discard it.
 //! * [`timestamp`]: unique timestamps in real-time order, issued by servers without a leader.
 //! * [`membership`]: tracks the nodes and their liveness with heartbeats, a phi-accrual failure detector and gossip.
 //! * [`view`]: agreement on the set of nodes that run transactions together.
@@ -106,6 +107,7 @@ pub mod membership;
 mod names;
 pub mod parallel;
 pub mod recovery;
+pub mod reset;
 pub mod snapshot;
 mod time;
 pub mod timestamp;

@@ -392,6 +392,17 @@ impl Driver {
         can_start
     }
 
+    /// Returns the voters outside `lost` that have stored the log through `index`, if that batch is committed and they
+    /// alone can both commit and start the next driver.
+    pub fn survivors(&self, lost: &[SiteId], index: Index) -> Option<Vec<SiteId>> {
+        let is_complete = |progress: &Progress| progress.votes() && !progress.diverged && progress.matched >= index;
+        let survives = |member: SiteId| !lost.contains(&member) && self.members.get(&member).is_some_and(is_complete);
+        let suffice =
+            |config: &QuorumConfig| config.count(survives) >= config.commit_quorum().max(config.seal_quorum());
+        let is_safe = !self.is_terminated && self.committed() >= index.max(1) && self.active_configs().all(suffice);
+        is_safe.then(|| self.members.keys().copied().filter(|member| survives(*member)).collect())
+    }
+
     /// Stops retaining batches up to `through` for lagging members.
     pub fn expire(&mut self, through: Index) {
         self.expired = self.expired.max(through);
