@@ -9,6 +9,7 @@
 //!   it.
 //! - [`coordinator`] drives [`atoll_protocol::election`]. It elects the cluster coordinator for each epoch.
 //! - [`disks`] detects that this node's disk is hung, slow or nearly full.
+//! - [`resets`] drives [`atoll_protocol::reset`]. It lets a node with a damaged store start over.
 //! - [`timestamps`] drives [`atoll_protocol::timestamp`]. It issues unique timestamps in real-time order.
 //!
 //! Nodes communicate only through [`atoll_ports::transport`].
@@ -26,5 +27,6 @@ pub mod marks;
 pub mod membership;
 mod node_status;
 mod records;
+pub mod resets;
 pub mod timestamps;
 mod wire;

@@ -64,7 +64,8 @@ pub struct BranchViews {
     pub holder: ParticipantId,
     /// One token for each requested replica, in order.
     pub tokens: Vec<ViewToken>,
-    /// Keeps the tokens valid until it is dropped. It need not be polled, and completes only if the tokens are lost.
+    /// Keeps the tokens valid until it is dropped. It need not be polled, and completes only if the tokens are lost
+    /// or a scan of a view has met a damaged file.
     pub guard: BoxFuture<'static, Error>,
 }
 

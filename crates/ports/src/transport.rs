@@ -76,6 +76,8 @@ pub enum Service {
     Exchange,
     /// The latency and the free space of the node's disk.
     Disks,
+    /// Reports of a node whose store is damaged.
+    Resets,
 }
 
 impl Service {
@@ -93,6 +95,7 @@ impl Service {
         Service::Bootstrap,
         Service::Exchange,
         Service::Disks,
+        Service::Resets,
     ];
 
     /// Returns the service's name on the wire, which must never change.
@@ -110,6 +113,7 @@ impl Service {
             Service::Bootstrap => "bootstrap",
             Service::Exchange => "exchange",
             Service::Disks => "disks",
+            Service::Resets => "resets",
         }
     }
 

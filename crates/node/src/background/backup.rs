@@ -10,6 +10,7 @@
 use crate::cluster::term::Resource;
 use crate::shared::change_log::{await_writers, pause_commits};
 use crate::shared::context::NodeContext;
+use crate::shared::damaged_sites;
 use crate::shared::sequences::Peak;
 use crate::sites::route;
 use crate::transaction::Txn;
@@ -74,7 +75,9 @@ impl BackupService {
         }
         let replicator = self.node.replicator()?;
         let (mut clock, mut responsive) = (Clock::default(), vec![]);
-        for site in replicator.usable_replicas(fragment) {
+        let catalog = self.node.catalog.latest();
+        for site in replicator.usable_replicas(fragment, |site| !damaged_sites::is_damaged(&self.node, &catalog, site))
+        {
             if let Ok(progress) = replicator.fetch_progress((fragment.id, site)).await {
                 clock.join(&progress.clock);
                 responsive.push(site);

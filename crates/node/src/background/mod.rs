@@ -5,6 +5,7 @@ pub(crate) mod allocator;
 pub(crate) mod backup;
 mod chunking;
 pub(crate) mod cluster_coordinator;
+pub(crate) mod damaged_node;
 pub(crate) mod dropped_indexes;
 pub(crate) mod dropped_sites;
 pub(crate) mod job_store;

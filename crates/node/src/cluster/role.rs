@@ -6,7 +6,7 @@
 
 use super::minority::{MinorityState, no_majority_error};
 use super::term::{NodeRequest, Term, term_ended};
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{ErrorKind, NodeId, Result};
 use atoll_ports::cluster::Release;
 use atoll_ports::supervisor::{JobHandle, JobId, supervise};
 use serde::de::DeserializeOwned;
@@ -35,6 +35,11 @@ impl ClusterRole {
     /// See [`Term::all_nodes_run`]. True on a standalone server.
     pub(crate) fn all_nodes_run(&self, release: Release) -> bool {
         self.term.as_ref().is_none_or(|term| term.all_nodes_run(release))
+    }
+
+    /// Returns true if a node is known to have a damaged store. False on a standalone server.
+    pub(crate) fn is_damaged(&self, node: NodeId) -> bool {
+        self.term.as_ref().is_some_and(|term| term.links().is_damaged(node))
     }
 
     /// See [`Term::uses_timestamps`]. False on a standalone server, whose store assigns the timestamps.

@@ -12,6 +12,7 @@ mod views;
 use crate::background::allocator::Allocator;
 use crate::background::backup::BackupService;
 use crate::background::cluster_coordinator::{CoordinatorService, end_previous_term};
+use crate::background::damaged_node::DamagedNode;
 use crate::background::job_store::HomeJobStore;
 use crate::background::replicas::{self, ReplicaManager};
 use crate::background::splits::SplitManager;
@@ -63,6 +64,7 @@ use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use atoll_protocol::locks::Mode;
+use atoll_protocol::reset::Copies;
 use futures::future::BoxFuture;
 use monitor::ClusterMonitor;
 use sequences::SequenceService;
@@ -341,6 +343,27 @@ impl Node {
             replicas::report_lost_site(&self.context, site.id).await?;
         }
         Ok(())
+    }
+
+    /// Returns the other copies of each table and replica group with data on a node.
+    ///
+    /// # Errors
+    /// Fails if this node reaches no majority.
+    pub async fn find_copies(&self, node_id: NodeId) -> Result<Vec<(String, Copies)>> {
+        DamagedNode::new(&self.context, node_id).find_copies().await
+    }
+
+    /// Marks a node's replicas of write-all tables stale, before the node discards its store.
+    ///
+    /// # Errors
+    /// `SiteUnavailable` if one is still needed, or any error from changing the catalog. The call can be repeated.
+    pub async fn retire_replicas(&self, node_id: NodeId) -> Result<()> {
+        DamagedNode::new(&self.context, node_id).retire_replicas().await
+    }
+
+    /// Returns true if all replicas of a node serve, and all of its members count toward their quorums.
+    pub async fn is_rebuilt(&self, node_id: NodeId) -> bool {
+        DamagedNode::new(&self.context, node_id).is_rebuilt().await
     }
 
     /// Continues to report the sessions that the node of an earlier term reported, and keeps their private sequences.

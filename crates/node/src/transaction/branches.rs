@@ -9,7 +9,10 @@ use super::snapshot_state::SnapshotState;
 use crate::concurrency::admission::AdmissionPermit;
 use crate::concurrency::snapshot_registry::Origin;
 use crate::shared::context::NodeContext;
+use crate::shared::damaged_sites;
+use crate::sites::damage;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
+use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -35,6 +38,8 @@ pub(super) struct BranchSet {
 #[derive(Default)]
 struct BranchSetState {
     branches: BranchList,
+    /// The sites of the leaderless replicas in use that a retry would not choose if they turned out to be damaged.
+    avoidable_sites: Vec<SiteId>,
     /// For each savepoint of the transaction, the savepoints of its branches.
     savepoints: Vec<Vec<(ParticipantId, u64)>>,
     /// A site that failed in a way that allows the transaction to be retried.
@@ -71,6 +76,13 @@ impl BranchSet {
 
     pub(super) fn failed_site(&self) -> Option<SiteId> {
         self.state.lock().failed_site
+    }
+
+    pub(super) fn add_avoidable_site(&self, site: SiteId) {
+        let sites = &mut self.state.lock().avoidable_sites;
+        if !sites.contains(&site) {
+            sites.push(site);
+        }
     }
 
     pub(super) fn set_single_read(&self) {
@@ -333,6 +345,9 @@ impl Branches<'_> {
     /// requests that they be marked and returns a retryable error instead.
     pub(super) fn detect_site_failure<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
+        if error.kind() == ErrorKind::StoreDamaged {
+            return Err(self.avoid_damage(site, error));
+        }
         let definitions = self.catalog.definitions();
         if error.kind() == ErrorKind::SerializationFailure && definitions.sites().is_group(site) {
             // The group may have lost its leader, in which case a retry on the next leader can succeed.
@@ -353,6 +368,27 @@ impl Branches<'_> {
         )
         .detail(error.message().to_owned())
         .hint("Retry the transaction."))
+    }
+
+    /// Returns a retryable error if `error` shows damage at `site`, and other replicas may be able to stand in.
+    pub(super) fn avoid_damage(&self, site: SiteId, error: Error) -> Error {
+        let catalog = self.catalog.definitions();
+        // An earlier release does not record the damage, so a retry would use the same replica.
+        if error.kind() != ErrorKind::StoreDamaged
+            || catalog.sites().is_group(site)
+            || !self.node.role.all_nodes_run(Release::V0_5)
+        {
+            return error;
+        }
+        if damaged_sites::has_joining_replica(&catalog, site)
+            || !damaged_sites::dispensable_replicas(self.node, &catalog, site).is_empty()
+        {
+            self.node.serving.report_down(site);
+        } else if !self.branch_set.state.lock().avoidable_sites.contains(&site) {
+            return error;
+        }
+        self.branch_set.state.lock().failed_site = Some(site);
+        damage::retry_error(&error)
     }
 }
 

@@ -7,6 +7,7 @@
 use super::branches::Branches;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
+use crate::shared::damaged_sites;
 use crate::sites::leaderless::LeaderlessReplicaId;
 use crate::sites::route::{self, Route};
 use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
@@ -85,13 +86,19 @@ impl LeaderlessAccess<'_> {
         let mut chosen = match existing {
             Some(used_replicas) => used_replicas,
             None => {
+                let catalog = self.node.catalog.current.load();
+                let is_intact = |site: SiteId| !damaged_sites::is_damaged(self.node, &catalog, site);
                 let usable =
-                    self.node.replicator().map(|replicator| replicator.usable_replicas(fragment)).unwrap_or_default();
+                    self.node.replicator.as_ref().map(|replicator| replicator.usable_replicas(fragment, is_intact));
+                let usable = usable.unwrap_or_default();
                 let last_site = session.as_ref().and_then(|session| session.observed(fragment.id).covering_site);
                 let site = last_site
                     .filter(|site| usable.contains(site))
                     .or_else(|| self.node.sites.balance_read(table, &usable));
                 let site = site.or(fragment.replicas.first().copied())?;
+                if fragment.replicas.len() > 1 && is_intact(site) {
+                    self.branches.branch_set.add_avoidable_site(site);
+                }
                 UsedReplica { site, is_current: false, is_locked: false, is_written: false }
             }
         };
@@ -227,8 +234,9 @@ impl LeaderlessAccess<'_> {
         self.usage.record_access(replica.fragment, replica.site, true);
         self.node.sites.get(replica.site)?.write_metrics.count(&changes);
         let branch = self.branches.branch_at(replica.site).await?;
-        let Some(request_id) = request_id else { return branch.apply(&replica, changes).await };
-        let outcome = branch.apply_once(&replica, changes, &request_id).await;
+        let avoid_damage = |error| self.branches.avoid_damage(replica.site, error);
+        let Some(request_id) = request_id else { return branch.apply(&replica, changes).await.map_err(avoid_damage) };
+        let outcome = branch.apply_once(&replica, changes, &request_id).await.map_err(avoid_damage);
         if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
             // The client treats the duplicate-request error as the acknowledgement that it missed, so the error must
             // give the same quorum guarantee.

@@ -18,6 +18,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Time that a plan whose task has met damage waits to learn which site has it.
+const DAMAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn can_share(reader: &Reader<'_>, fragment: &FragmentRef, site: SiteId) -> bool {
     reader.node.role.term.is_some()
@@ -119,6 +124,13 @@ impl SharedViews for PlanViews {
                     return txn.branches().detect_site_failure(site, Err(error));
                 }
             };
+            // The guard of the damaged view names its site, which another replica may replace.
+            if batch.as_ref().is_err_and(|error| error.kind() == ErrorKind::StoreDamaged)
+                && let Ok(Some((site, error))) = timeout(DAMAGE_REPORT_TIMEOUT, monitor.guards.next()).await
+                && let Some(txn) = monitor.txn.upgrade()
+            {
+                return txn.branches().detect_site_failure(site, Err(error));
+            }
             // A task reports a lost node without naming the site, so find the branch that has failed.
             if batch.as_ref().is_err_and(|error| error.kind() == ErrorKind::SiteUnavailable)
                 && let Some(txn) = monitor.txn.upgrade()

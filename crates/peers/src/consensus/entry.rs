@@ -52,6 +52,8 @@ pub(super) enum Command {
     SetZone { node: NodeId, zone: Option<String> },
     /// Raises the [format version](crate::wire) that every member must support.
     RequireVersion(u8),
+    /// Sets a key, if it has the expected value. Needs release 0.5.0.
+    Replace { key: Vec<u8>, expected: Option<Value>, value: Value },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,6 +94,9 @@ impl Command {
                 }
                 Command::Commit(commit) => size(&commit.changes),
                 Command::SetZone { zone, .. } => zone.as_ref().map_or(0, String::len),
+                Command::Replace { key, expected, value } => {
+                    key.len() + expected.as_ref().map_or(0, Value::len) + value.len()
+                }
                 Command::Propose(_) | Command::Fence { .. } | Command::BeginTerm(_) => 0,
                 Command::Convert | Command::RequireVersion(_) => 0,
             }

@@ -19,6 +19,7 @@
 //! | `commit`, `retry` | retry a transaction's writes until their outcome is known |
 //! | `members`, `invitation` | add and remove nodes |
 //! | `topology` | the zones of the nodes, and the choice of voters |
+//! | `resets` | the record of damaged nodes |
 //! | `leases` | the leases that the voters grant to nodes |
 //! | `failover` | replaces a leader whose process has exited |
 //! | `resignation` | hands the leadership over before a shutdown |
@@ -45,6 +46,7 @@ mod peer;
 mod record;
 mod registry;
 mod replica;
+mod resets;
 mod resignation;
 mod retry;
 mod state;
@@ -59,6 +61,7 @@ mod writes;
 pub use members::{Member, check_cluster};
 pub use options::Options;
 pub use registry::Registry;
+pub use resets::LedgerChange;
 pub use stored::{NewestValues, StoredState};
 pub use terms::TermState;
 pub use topology::{maintain_voters, record_zone};
@@ -104,6 +107,7 @@ pub struct Consensus {
     members: watch::Receiver<Vec<Member>>,
     /// The channel for an invitation from a cluster, while this node is waiting for one.
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
+    resets: resets::LedgerCache,
 }
 
 impl Consensus {
@@ -156,7 +160,16 @@ impl Consensus {
         let leases = Leases::start(options.me, peer.clone(), log.clone());
         spawn_essential(maintenance::run(peer.clone(), log.clone()));
         let writes = WriteQueue::start(peer.clone());
-        Ok(Arc::new(Consensus { peer, log, disk, writes, leases, members, invitation: Mutex::default() }))
+        Ok(Arc::new(Consensus {
+            peer,
+            log,
+            disk,
+            writes,
+            leases,
+            members,
+            invitation: Mutex::default(),
+            resets: Mutex::default(),
+        }))
     }
 
     /// Returns the cluster that this node belongs to, if any.

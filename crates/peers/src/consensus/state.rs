@@ -144,7 +144,11 @@ impl State {
                 self.values.insert(VERSION_KEY.to_vec(), vec![*version].into());
                 touched(VERSION_KEY);
             }
-            Command::Convert | Command::BeginTerm(_) | Command::RequireVersion(_) => {}
+            Command::Replace { key, expected, value } if self.values.get(key) == expected.as_ref() => {
+                self.values.insert(key.clone(), value.clone());
+                touched(key);
+            }
+            Command::Convert | Command::BeginTerm(_) | Command::RequireVersion(_) | Command::Replace { .. } => {}
         }
     }
 }

@@ -12,6 +12,7 @@ use atoll_ports::cluster::Release;
 use atoll_ports::site::Site;
 use atoll_ports::transport::{RpcError, RpcStream, Service};
 use atoll_protocol::Incarnation;
+use atoll_protocol::reset::{Ledger, ResetState};
 use bytes::Bytes;
 
 use super::term::TermManager;
@@ -43,7 +44,19 @@ impl Links for TermLinks {
     }
 
     fn is_disk_degraded(&self) -> bool {
-        self.terms.disk.is_degraded()
+        self.terms.disk.is_degraded() || self.is_damaged(self.terms.me)
+    }
+
+    fn is_damaged(&self, node: NodeId) -> bool {
+        if node == self.terms.me {
+            self.terms.engine.store().damage().is_some()
+        } else {
+            self.resets().is_damaged(node)
+        }
+    }
+
+    fn resets(&self) -> Arc<Ledger> {
+        self.terms.consensus.resets()
     }
 
     fn begins_term(&self) -> bool {
@@ -148,6 +161,7 @@ impl Links for TermLinks {
         if let Err(error) = self.terms.timestamps.prepare_removal(node).await {
             tracing::info!(%error, "could not replace a timestamp server before its removal");
         }
+        self.terms.consensus.close_reset(node, ResetState::Removed).await?;
         self.terms.consensus.remove(node).await?;
         // Until a removed timestamp server is replaced, the service survives one failure fewer.
         if node != self.terms.me

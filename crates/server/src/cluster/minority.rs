@@ -20,6 +20,7 @@ use atoll_ports::session::Database;
 use atoll_ports::site::Site;
 use atoll_ports::transport::RpcStream;
 use atoll_protocol::Incarnation;
+use atoll_protocol::reset::Ledger;
 use bytes::Bytes;
 use tokio::sync::watch;
 
@@ -300,6 +301,15 @@ impl Links for SingleNodeLinks {
 
     async fn admit_only(&self, _: &[Incarnation], _: u32) -> Result<()> {
         Ok(())
+    }
+
+    fn is_damaged(&self, _: NodeId) -> bool {
+        // No other replica could stand in.
+        false
+    }
+
+    fn resets(&self) -> Arc<Ledger> {
+        self.terms.consensus.resets()
     }
 
     async fn add_node(&self, _: &str) -> Result<()> {

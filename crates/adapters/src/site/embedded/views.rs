@@ -10,13 +10,14 @@ use atoll_ports::exchange::{BranchViews, ReplicaView, ViewRegistry, ViewToken};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{FragmentStatistics, ParticipantId, Replica, ScanAdvisor, ScanFilter, ScanRequest};
 use atoll_storage::View;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use metrics::{describe_gauge, gauge};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 
 /// The maximum number of views on a node. Further queries are not distributed to it.
 const MAX_VIEWS: usize = 65_536;
@@ -27,6 +28,8 @@ pub(super) struct EmbeddedView {
     statistics: FragmentStatistics,
     segments: ReplicaSegments,
     rows: View,
+    /// Reports damage to the guard, once the view is registered. A task does not know which replica it has read.
+    damage: Option<mpsc::Sender<Error>>,
 }
 
 impl EmbeddedView {
@@ -36,6 +39,7 @@ impl EmbeddedView {
             statistics: storage.statistics(replica.site, replica.fragment),
             segments: ReplicaSegments::new(storage, replica)?,
             rows,
+            damage: None,
         })
     }
 }
@@ -54,7 +58,15 @@ impl ReplicaView for EmbeddedView {
     }
 
     fn scan_filtered(&self, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        self.segments.scan(self.rows.clone(), request, filter)
+        let damage = self.damage.clone();
+        let report = move |error: &Error| {
+            if let Some(damage) = damage.as_ref().filter(|_| error.kind() == ErrorKind::StoreDamaged) {
+                // The guard needs only the first error.
+                let _ = damage.try_send(error.clone());
+            }
+        };
+        let batches = self.segments.scan(self.rows.clone(), request, filter).inspect_err(&report)?;
+        Ok(batches.inspect_err(report).boxed())
     }
 }
 
@@ -93,13 +105,18 @@ impl EmbeddedViewRegistry {
         }
         let numbers = state.next_number..state.next_number + views.len() as u64;
         state.next_number = numbers.end;
-        state.views.extend(numbers.clone().zip(views.into_iter().map(Arc::new)));
+        let (damage, mut reported_damage) = mpsc::channel(1);
+        let views = views.into_iter().map(|view| Arc::new(EmbeddedView { damage: Some(damage.clone()), ..view }));
+        state.views.extend(numbers.clone().zip(views));
         state.update_gauge();
         let tokens = numbers.clone().map(|number| ViewToken { registry: self.id, number }).collect();
         let registration = Registration { registry: self.clone(), numbers };
         let guard = async move {
             let _registration = registration;
-            std::future::pending::<Error>().await
+            match reported_damage.recv().await {
+                Some(error) => error,
+                None => std::future::pending().await,
+            }
         };
         Some(BranchViews { holder: self.participant, tokens, guard: guard.boxed() })
     }

@@ -24,7 +24,7 @@ mod repair;
 mod stale;
 mod tasks;
 
-pub(crate) use stale::{apply_replica_change, commit_replica_change, mark_replicas_stale};
+pub(crate) use stale::{apply_replica_change, commit_replica_change, mark_damaged_site_stale, mark_replicas_stale};
 
 pub(crate) use moves::{backfill_error, cancel_move, is_blocked, list_moves, move_fragment};
 

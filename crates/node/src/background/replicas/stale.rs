@@ -1,9 +1,10 @@
-//! Marks replicas stale when their site is down, and starts their catch-up when it returns.
+//! Marks replicas stale when their site is down or damaged, and starts their catch-up when it returns.
 //!
 //! Invariants: a replica is marked stale by a durable catalog change before any write skips it. The last serving
 //! replica is never marked stale. A stale replica returns to service through a backfill, like a new one.
 
 use crate::shared::context::NodeContext;
+use crate::shared::damaged_sites;
 use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag};
@@ -39,7 +40,7 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
     for site in stale_sites.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };
         // Check whether the site responds.
-        if open.site.in_doubt().await.is_err() {
+        if damaged_sites::is_damaged(node, &definitions, site) || open.site.in_doubt().await.is_err() {
             continue;
         }
         let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { continue };
@@ -55,6 +56,9 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
 async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     let definitions = node.catalog.current.load_full();
     let Some(name) = definitions.sites().get(&site).map(|s| s.name.clone()) else { return Ok(()) };
+    if damaged_sites::is_damaged(node, &definitions, site) {
+        return mark_damaged_site_stale(node, site).await;
+    }
     if !definitions.placement().can_mark_site_stale(site, false) {
         return Ok(());
     }
@@ -68,6 +72,27 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
         tracing::info!(site = name, "a site's node has left; its replicas were marked stale");
     } else {
         tracing::warn!(site = name, "a site is down; its replicas were marked stale");
+    }
+    Ok(())
+}
+
+/// Marks the replicas on a damaged site stale, except those for which no other can stand in.
+pub(crate) async fn mark_damaged_site_stale(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
+    let catalog = node.catalog.latest();
+    let name = catalog.sites().name_of(site);
+    let dispensable = damaged_sites::dispensable_replicas(node, &catalog, site);
+    if !dispensable.is_empty() {
+        let txn = Txn::begin(node, maintenance_options());
+        for (table, fragment) in dispensable {
+            let table = table.name.clone();
+            let fragment = fragment.name.clone();
+            txn.apply(CatalogCommand::RebuildReplica { table, fragment, site: name.clone() }).await?;
+        }
+        commit_replica_change(node, txn).await?;
+        tracing::warn!(site = name, "a site is damaged; its replicas were marked stale");
+    }
+    if damaged_sites::has_joining_replica(&catalog, site) {
+        apply_replica_change(node, CatalogCommand::MarkSiteStale { site: name, lost: false }).await?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use atoll_ports::cluster::Release;
 use atoll_ports::site::Site;
 use atoll_ports::transport::RpcStream;
 use atoll_protocol::Incarnation;
+use atoll_protocol::reset::Ledger;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,8 @@ pub trait Links: Send + Sync {
     /// Returns true if no node can run an earlier release than `release`, now or later.
     fn all_nodes_run(&self, release: Release) -> bool;
 
-    /// Returns true if this node should lead no replica group, because its disk is hung, slow or nearly full.
+    /// Returns true if this node should lead no replica group, because its disk is hung, slow, nearly full or
+    /// damaged.
     fn is_disk_degraded(&self) -> bool;
 
     /// Returns true if this node begins the term, and false if it joins it.
@@ -118,6 +120,12 @@ pub trait Links: Send + Sync {
     /// # Errors
     /// `CoordinatorChanged` if the term has ended.
     async fn admit_only(&self, incarnations: &[Incarnation], up_to: u32) -> Result<()>;
+
+    /// Returns true if a node is known to have a damaged store.
+    fn is_damaged(&self, node: NodeId) -> bool;
+
+    /// Returns this node's copy of the cluster's record of damaged nodes.
+    fn resets(&self) -> Arc<Ledger>;
 
     /// Adds the spare node at `address` (`host:port`) to the cluster, and waits until it has a site.
     ///

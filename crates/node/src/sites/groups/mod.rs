@@ -33,7 +33,7 @@
 //! - `store`, `log_table`: the log of external databases, which is a table.
 //! - `switch`: moves the embedded groups of earlier releases from the table to the node log.
 //! - `epochs`, `rollback`, `seal`, `definitions`: detect that a member or the catalog was restored from a backup.
-//! - `repair`: manual repair, by accepting data loss or rebuilding a member.
+//! - `repair`: accepting data loss, rebuilding a member, and the check before a damaged node discards its members.
 //! - `reopen`, `salvage`: continue from a single member, or read its rows offline, after the quorum was lost.
 //! - `decisions`: the commit decisions of earlier releases, and of dropped groups.
 //! - `drain`, `writer_pause`, `handover`: planned changes of leader or host, which let open transactions finish.
@@ -117,7 +117,7 @@ pub(crate) use handover::{Handover, Leadership, Postponed, Urgency};
 pub(crate) use inquiry::{Inquiry, request_status};
 pub(crate) use member::MemberSites;
 pub(crate) use reopen::reopen;
-pub(crate) use repair::{accept_loss, rebuild_member};
+pub(crate) use repair::{accept_loss, commit_without, rebuild_member};
 pub(crate) use roster::Roster;
 pub(crate) use salvage::{FragmentImage, LoggedVotes, MemberImage};
 pub(crate) use setup::DriverContext;

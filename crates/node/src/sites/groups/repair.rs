@@ -14,13 +14,17 @@ use super::setup::DriverSetup;
 use super::site::GroupSite;
 use super::store::Inspection;
 use super::supervised::{LossRecovery, Resumption, SupervisedGroup};
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::site::Site as _;
 use atoll_protocol::group::Progress;
 use futures::future::join_all;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+
+/// Time that the other members have to store a batch, in order to show that the group needs no member of a node.
+const SURVIVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Recovers a group that is unavailable because it lost data. The group continues from its most advanced member and
 /// rebuilds the others.
@@ -146,4 +150,21 @@ pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId) -> Result<(
     };
     let result = driver.stopped.run_until_cancelled(driver.wait_until(outcome)).await;
     result.unwrap_or_else(|| Err(driver.unavailable(format!("the rebuild of member \"{name}\" was interrupted"))))
+}
+
+/// Commits a batch, and returns the members outside `node` that then have the whole log. The list is empty unless they
+/// can commit and open the group by themselves.
+///
+/// # Errors
+/// `SiteUnavailable` if the group has no leader.
+pub(crate) async fn commit_without(site: &GroupSite, node: NodeId) -> Result<Vec<SiteId>> {
+    let driver = site.leader_after_drain().await?.handle.driver.clone();
+    let catalog = site.supervised().catalog();
+    let lost: Vec<SiteId> =
+        catalog.sites().values().filter(|site| site.node() == Some(node)).map(|site| site.id).collect();
+    let survivors = async {
+        let index = driver.barrier().await.ok()?;
+        Some(driver.wait_until(|state| state.log.survivors(&lost, index)).await)
+    };
+    Ok(timeout(SURVIVAL_TIMEOUT, survivors).await.ok().flatten().unwrap_or_default())
 }

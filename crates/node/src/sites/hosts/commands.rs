@@ -10,7 +10,7 @@ use super::router::{Destination, HOST_TIMEOUT};
 use super::{GroupHosts, assigner, placement};
 use crate::cluster::term::{NodeRequest, term_ended, wire};
 use crate::sites::groups::{self, Urgency, cannot_lead, not_hosted};
-use atoll_model::{Error, Result, SiteId};
+use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::Site as _;
 use atoll_protocol::hosts::{GroupCommand, HostRequest};
@@ -72,7 +72,7 @@ async fn execute(hosts: &Arc<GroupHosts>, id: SiteId, command: GroupCommand) -> 
 async fn execute_on(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, command: GroupCommand) -> Result<Vec<u8>> {
     let site = &*group.site;
     let _guard = match command {
-        GroupCommand::Status | GroupCommand::Waits | GroupCommand::Elect(_) => None,
+        GroupCommand::Status | GroupCommand::Waits | GroupCommand::Elect(_) | GroupCommand::CommitWithout(_) => None,
         _ => Some(group.handover_lock.read().await),
     };
     site.check_hosted()?;
@@ -81,6 +81,7 @@ async fn execute_on(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, command: Gr
         GroupCommand::Waits => encode(&site.waits().await?),
         GroupCommand::Elect(policy) => encode(&Box::pin(group.elect(&hosts, policy.as_deref())).await?),
         GroupCommand::Rebuild(member) => encode(&Box::pin(groups::rebuild_member(site, member)).await?),
+        GroupCommand::CommitWithout(node) => encode(&Box::pin(groups::commit_without(site, node)).await?),
         GroupCommand::AcceptLoss => encode(&Box::pin(groups::accept_loss(site, site.id())).await?),
         GroupCommand::Reopen { survivor, accepts_loss } => {
             encode(&Box::pin(groups::reopen(site, survivor, accepts_loss)).await?)
@@ -205,6 +206,11 @@ impl GroupHosts {
     /// Calls [`groups::rebuild_member`] on the group's host.
     pub(crate) async fn rebuild_member(self: &Arc<Self>, group: SiteId, member: SiteId) -> Result<()> {
         run(self, group, GroupCommand::Rebuild(member)).await
+    }
+
+    /// Calls [`groups::commit_without`] on the group's host.
+    pub(crate) async fn commit_without(self: &Arc<Self>, group: SiteId, node: NodeId) -> Result<Vec<SiteId>> {
+        run(self, group, GroupCommand::CommitWithout(node)).await
     }
 
     /// Calls [`groups::accept_loss`] on the group's host.

@@ -4,10 +4,12 @@
 //! the member has applied that batch, reads up to the timestamp need no message.
 //!
 //! Invariant: a result of the member is used only if the member was complete before and after the read began. Any other
-//! read, including one that fails at the member, goes to the leader.
+//! read, including one that fails at the member, goes to the leader. A scan that meets damage after its first rows
+//! fails as in a failover.
 
 use super::branch::RoutedBranch;
 use super::router::{Closed, Router};
+use crate::sites::damage;
 use crate::sites::groups::LocalMember;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, clock};
@@ -20,7 +22,7 @@ use atoll_ports::site::{
     RowChange, RowStream, ScanFilter, ScanRequest,
 };
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -45,13 +47,23 @@ pub(super) async fn begin_at(
     // A branch on another node sends nothing until it is used.
     let leader = RoutedBranch::begin(router.clone(), options).await?;
     leader.read_at(at);
-    if !allows_member || router.current().is_some_and(|host| host.is_local()) {
+    if !allows_member || router.current().is_some_and(|host| host.is_local()) || is_store_damaged(router) {
         return Ok(leader);
     }
     let Ok(Some(closed)) = timeout(CATCH_UP_TIMEOUT, Box::pin(close(router, at))).await else { return Ok(leader) };
     let Ok(local) = closed.member.begin_at(at).await else { return Ok(leader) };
     let (router, isolation, is_at_timestamp) = (router.clone(), options.isolation, AtomicBool::new(true));
     Ok(Arc::new(FollowerBranch(Arc::new(Shared { router, closed, local, leader, at, isolation, is_at_timestamp }))))
+}
+
+fn is_store_damaged(router: &Router) -> bool {
+    let Ok(hosts) = router.hosts() else { return false };
+    hosts.context().is_ok_and(|context| context.role.is_damaged(context.driver.me.node))
+}
+
+/// Makes an error of the member retryable if it shows damage, because the next attempt reads from the leader.
+fn retry_after_damage(error: Error) -> Error {
+    if error.kind() == ErrorKind::StoreDamaged { damage::retry_error(&error) } else { error }
 }
 
 /// Returns a closed timestamp that is not below `at`, or `None` if this node has no complete member.
@@ -116,7 +128,7 @@ impl FollowerBranch {
             let read_first = async {
                 let mut rest = start(&*shared.local, &shared.closed.member.replica(&replica))?.fuse();
                 let first = rest.next().await.transpose()?;
-                Ok(stream::iter(first.map(Ok)).chain(rest).boxed())
+                Ok(stream::iter(first.map(Ok)).chain(rest.map_err(retry_after_damage)).boxed())
             };
             let local: Option<BoxStream<'static, Result<T>>> = shared.try_local(read_first).await;
             local.map_or_else(|| start(&*shared.leader, &replica), Ok)
@@ -174,7 +186,9 @@ impl Branch for FollowerBranch {
         let own: Vec<Replica> = replicas.iter().map(|replica| self.0.closed.member.replica(replica)).collect();
         let local = self.0.try_local(self.0.local.share_views(&own, plan_format)).await;
         match local {
-            Some(views) => Ok(views),
+            Some(views) => {
+                Ok(views.map(|views| BranchViews { guard: views.guard.map(retry_after_damage).boxed(), ..views }))
+            }
             None => self.0.leader.share_views(replicas, plan_format).await,
         }
     }

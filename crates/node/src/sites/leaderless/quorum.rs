@@ -38,9 +38,16 @@ impl Replicator {
 
     /// Returns the replicas of a fragment that are believed to be usable. If any is local, returns only the first local
     /// one, so that this process's writes never conflict with each other.
-    pub(crate) fn usable_replicas(&self, fragment: &Fragment) -> Vec<SiteId> {
+    ///
+    /// A replica that is not intact is returned only if there is no other.
+    pub(crate) fn usable_replicas(&self, fragment: &Fragment, is_intact: impl Fn(SiteId) -> bool) -> Vec<SiteId> {
+        let intact = self.usable_among(fragment, is_intact);
+        if intact.is_empty() { self.usable_among(fragment, |_| true) } else { intact }
+    }
+
+    fn usable_among(&self, fragment: &Fragment, is_allowed: impl Fn(SiteId) -> bool) -> Vec<SiteId> {
         let layout = self.layout.load();
-        let is_usable = |site: &SiteId| self.is_usable(&layout, (fragment.id, *site));
+        let is_usable = |site: &SiteId| self.is_usable(&layout, (fragment.id, *site)) && is_allowed(*site);
         let local_sites =
             fragment.replicas.iter().copied().filter(|site| layout.has_site(*site) && layout.node_of(*site).is_none());
         let local_sites: Vec<SiteId> = local_sites.filter(is_usable).take(1).collect();
