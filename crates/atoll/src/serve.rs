@@ -1,12 +1,16 @@
 //! `atoll serve`: runs a server in the foreground, from startup to graceful shutdown.
 //!
+//! A cluster node that replaces a damaged store executes itself again, so it needs no supervisor.
+//!
 //! Invariant: after SIGTERM or Ctrl-C, running statements have `shutdown_grace` to finish. A second signal stops the
 //! server immediately. No acknowledged commit is lost in either case, because durability never depends on a clean
 //! shutdown.
 
 use atoll_cli::signals::StopSignals;
 use std::future::Future;
-use std::process::ExitCode;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use crate::logging::{self, FatalLog};
@@ -15,6 +19,12 @@ use atoll_server::config::ServeConfig;
 use atoll_server::systemd;
 use atoll_server::units::Addresses;
 use atoll_server::wiring::{self, RunningServer, StartError};
+
+/// What the process does once its server has stopped.
+enum Next {
+    Exit(ExitCode),
+    Restart,
+}
 
 /// Runs the server until it receives a stop signal.
 pub async fn run(args: ServeArgs) -> ExitCode {
@@ -27,14 +37,37 @@ pub async fn run(args: ServeArgs) -> ExitCode {
         }
     };
     fatal.clone().install_panic_hook();
-    let status = serve(&config, &fatal).await;
+    let next = serve(&config, &fatal).await;
     if let Some(sender) = sender {
         sender.finish().await;
     }
-    status
+    match next {
+        Next::Exit(status) => status,
+        Next::Restart => {
+            fatal.report(format_args!("could not start again: {}", restart()));
+            ExitCode::FAILURE
+        }
+    }
 }
 
-async fn serve(config: &ServeConfig, fatal: &FatalLog) -> ExitCode {
+/// Replaces this process with the same command. Returns only if that fails.
+fn restart() -> io::Error {
+    // If an upgrade has replaced the file, Linux can still run the old one.
+    let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    let mut args = std::env::args_os();
+    Command::new(program).arg0(args.next().unwrap_or_default()).args(args).exec()
+}
+
+fn after_failed_start(error: &StartError, fatal: &FatalLog) -> Next {
+    if let StartError::Damaged(damage) = error {
+        tracing::error!(error = %damage, "this node cannot start with its damaged store; restarting to rebuild it");
+        return Next::Restart;
+    }
+    fatal.report(format_args!("cannot start: {error}"));
+    Next::Exit(ExitCode::FAILURE)
+}
+
+async fn serve(config: &ServeConfig, fatal: &FatalLog) -> Next {
     for variable in unknown_variables() {
         tracing::warn!(variable, "ignoring unknown environment variable; check its spelling");
     }
@@ -42,32 +75,35 @@ async fn serve(config: &ServeConfig, fatal: &FatalLog) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => {
             fatal.report(format_args!("could not install signal handlers: {error}"));
-            return ExitCode::FAILURE;
+            return Next::Exit(ExitCode::FAILURE);
         }
     };
     systemd::starting();
     let mut server = tokio::select! {
         started = wiring::start(config) => match started {
             Ok(server) => server,
-            Err(error) => {
-                fatal.report(format_args!("cannot start: {error}"));
-                return ExitCode::FAILURE;
-            }
+            Err(error) => return after_failed_start(&error, fatal),
         },
         name = signals.next() => {
             tracing::info!(signal = name, "stopped while starting");
-            return ExitCode::SUCCESS;
+            return Next::Exit(ExitCode::SUCCESS);
         }
     };
-    let name = tokio::select! {
+    let restart_requested = server.restart_requested();
+    let signal = tokio::select! {
         // Readiness is reported first, even if a signal is already pending.
         biased;
         never = systemd::serving(server.sql_addr(), server.availability()) => match never {},
-        error = announce(&mut server, config) => {
-            fatal.report(format_args!("cannot start: {error}"));
-            return ExitCode::FAILURE;
-        }
-        name = signals.next() => name,
+        error = announce(&mut server, config) => return after_failed_start(&error, fatal),
+        name = signals.next() => Some(name),
+        () = restart_requested => None,
+    };
+    let Some(name) = signal else {
+        tracing::warn!("restarting to replace the damaged store of this node");
+        return tokio::select! {
+            _ = stop(server, config, std::future::pending::<()>()) => Next::Restart,
+            _ = signals.next() => Next::Exit(ExitCode::SUCCESS),
+        };
     };
     systemd::stopping(config.shutdown_grace.0);
     tracing::info!(signal = name, grace = %config.shutdown_grace, "stopping");
@@ -76,7 +112,7 @@ async fn serve(config: &ServeConfig, fatal: &FatalLog) -> ExitCode {
     } else {
         tracing::warn!("stopped before all statements finished");
     }
-    ExitCode::SUCCESS
+    Next::Exit(ExitCode::SUCCESS)
 }
 
 /// Logs that the server is ready, once a node has joined its cluster. Returns only if it cannot join.

@@ -22,6 +22,9 @@ pub enum StartError {
     /// An error from the storage, the catalog or the listeners.
     #[error("{}{}", .0.message(), .0.hint_text().map(|h| format!("\nHINT: {h}")).unwrap_or_default())]
     Engine(#[from] Error),
+    /// The node has opened its store, but cannot start with it. The process must start again to rebuild the node.
+    #[error("{0}")]
+    Damaged(Error),
     /// An error in a certificate, key or password file.
     #[error("{path}: {source}")]
     File {

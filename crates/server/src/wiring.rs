@@ -2,6 +2,7 @@
 
 use nix::sys::stat::Mode;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
@@ -32,6 +33,7 @@ pub struct RunningServer {
     front: FrontHandle,
     backend: Backend,
     store: Arc<Store>,
+    data: PathBuf,
 }
 
 /// The backend behind the listeners.
@@ -78,9 +80,26 @@ impl RunningServer {
     /// Waits until the server is no longer [waiting](Self::is_waiting) to join a cluster. Fails if it cannot start.
     pub async fn until_started(&mut self) -> Result<(), StartError> {
         if let Backend::Clustered(member) = &mut self.backend {
-            member.until_started().await?;
+            let started = member.until_started().await;
+            started.map_err(|error| cluster::explain_failed_start(&self.data, &self.store, error.into()))?;
         }
         Ok(())
+    }
+
+    /// Resolves when the process must shut down and start again, in order to replace a damaged store.
+    pub fn restart_requested(&self) -> impl Future<Output = ()> + use<> {
+        let must_restart = match &self.backend {
+            Backend::Standalone(_) => None,
+            Backend::Clustered(member) => Some(member.must_restart()),
+        };
+        async move {
+            if let Some(mut must_restart) = must_restart
+                && must_restart.wait_for(|must_restart| *must_restart).await.is_ok()
+            {
+                return;
+            }
+            std::future::pending().await
+        }
     }
 
     /// Returns a watch on whether the server accepts statements, and if not, why.
@@ -187,11 +206,16 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         // Otherwise a mistake would show only when this node becomes the coordinator.
         atoll_backup::KeyFile::read(path).await?;
     }
-    let store = open_store(config).await?;
+    let store = match config.node_id {
+        Some(id) => cluster::open_store(config, NodeId(id)).await?,
+        None => open_store(config).await?,
+    };
     crate::reclaim::start(Arc::downgrade(&store), MemorySizes::of(config));
     let (backend, front) = match config.node_id {
         Some(id) => {
-            let (member, front) = cluster::start(config, NodeId(id), store.clone()).await?;
+            let started = cluster::start(config, NodeId(id), store.clone()).await;
+            let (member, front) =
+                started.map_err(|error| cluster::explain_failed_start(&config.data, &store, error))?;
             (Backend::Clustered(member), front)
         }
         None => {
@@ -214,5 +238,5 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         }
     };
     gauges::watch_store(Arc::downgrade(&store), config.data.clone(), backend.transaction_counter());
-    Ok(RunningServer { front, backend, store })
+    Ok(RunningServer { front, backend, store, data: config.data.clone() })
 }

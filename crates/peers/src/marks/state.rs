@@ -27,7 +27,8 @@ pub struct Roster {
 }
 
 impl Roster {
-    pub(super) fn of(members: &[Member]) -> Roster {
+    /// Returns the roster of these members.
+    pub fn of(members: &[Member]) -> Roster {
         Roster {
             addresses: members.iter().map(|member| (member.node, member.address.clone())).collect(),
             voters: members.iter().filter(|member| member.voter).map(|member| member.node).collect(),

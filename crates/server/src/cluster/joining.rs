@@ -17,6 +17,7 @@ use atoll_ports::site::Site;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::healing::DataDirectory;
 use super::waiting;
 use crate::config::ServeConfig;
 
@@ -46,7 +47,9 @@ impl ClusterJoiner<'_> {
             return Ok(());
         }
         let would_found = !has_peers && self.config.join.is_empty() && !self.config.spare;
-        let former = match self.marks.rejoining_cluster() {
+        // The data directory knows its cluster even if its store was set aside.
+        let recorded = || DataDirectory::new(&self.config.data).cluster(self.me);
+        let former = match self.marks.rejoining_cluster().or_else(recorded) {
             None if would_found => tokio::time::timeout(CONTACT_WAIT, self.marks.wait_for_cluster_contact()).await.ok(),
             interrupted => interrupted,
         };

@@ -10,6 +10,7 @@ mod catch_up;
 mod current;
 mod environment;
 mod groups;
+mod healing;
 mod joining;
 mod links;
 mod majority_errors;
@@ -44,6 +45,7 @@ use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::StoredState;
 use atoll_peers::disks::DiskMonitor;
 use atoll_peers::marks::HighWaterMarks;
+use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::transport::{Service, Transport};
 use atoll_storage::Store;
 use tokio::runtime::Handle;
@@ -55,6 +57,8 @@ use crate::config::ServeConfig;
 use crate::gauges::TransactionCounter;
 use crate::memory::MemorySizes;
 use crate::{components, password};
+use healing::{DataDirectory, Healer};
+pub(crate) use healing::{explain_failed_start, open_store};
 use process::ThisNode;
 use services::Services;
 use site_host::participant;
@@ -76,6 +80,10 @@ pub struct RunningNode {
     rpc_server: RpcServer,
     process: Arc<ThisNode>,
     startup_task: JoinHandle<()>,
+    /// The task that watches the store, unless the node is simulated.
+    healer_task: Option<JoinHandle<()>>,
+    /// Becomes true when the process must start again to replace a damaged store.
+    must_restart: watch::Receiver<bool>,
     /// Receives the outcome of the startup. `None` once it has been received.
     startup_result: Option<oneshot::Receiver<Result<()>>>,
     /// True if the stored catalog had a role with a password when the node started.
@@ -200,6 +208,15 @@ async fn start_without_listeners(
 
     let had_password = has_password(|key| stored.value(key));
     let (availability, availability_watch) = watch::channel(Err(term::no_coordinator()));
+    let (request_restart, must_restart) = watch::channel(false);
+    let healer_task = event_loop.is_some().then(|| {
+        let directory = DataDirectory::new(&config.data);
+        let healer = Healer { directory, store, process: process.clone(), transport: transport.clone() };
+        spawn_essential(async move {
+            healer.run().await;
+            request_restart.send_replace(true);
+        })
+    });
     let startup = Startup {
         config: config.clone(),
         me,
@@ -217,6 +234,7 @@ async fn start_without_listeners(
         event_loop: event_loop.as_ref().map_or_else(Handle::current, |event_loop| event_loop.handle().clone()),
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),
+        heals_itself: event_loop.is_some(),
     };
     let (started, outcome) = oneshot::channel();
     let startup_task = tokio::spawn(startup.run(stored, started));
@@ -225,6 +243,8 @@ async fn start_without_listeners(
             rpc_server,
             process,
             startup_task,
+            healer_task,
+            must_restart,
             startup_result: Some(outcome),
             had_password,
             _event_loop: event_loop,
@@ -248,9 +268,15 @@ impl RunningNode {
         outcome.map_err(|_| Error::internal("node startup task panicked"))?
     }
 
+    /// Returns a watch that becomes true when the process must start again to replace a damaged store.
+    pub fn must_restart(&self) -> watch::Receiver<bool> {
+        self.must_restart.clone()
+    }
+
     /// Lets the open transactions finish, and hands this node's replica groups and the coordinator role to other
     /// nodes.
     pub async fn drain(&self, front: &FrontHandle) {
+        self.healer_task.iter().for_each(JoinHandle::abort);
         let Some(terms) = self.process.terms.get() else { return };
         terms.is_shutting_down.store(true, Ordering::Relaxed);
         let node = terms.sessions.lock().as_ref().map(|(current, _)| current.node());

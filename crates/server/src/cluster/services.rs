@@ -3,8 +3,8 @@
 //! Nodes validate their stores by comparing high-water marks, which record how far each store has advanced. A store
 //! that is behind the mark that its peers recorded was erased or restored from a backup.
 //!
-//! Invariant: apart from heartbeats and disk reports, a request is served only if high-water marks were recently
-//! compared with its sender, and this node's disk is not hung.
+//! Invariant: apart from heartbeats and reports on disks and damage, a request is served only if high-water marks were
+//! recently compared with its sender, and this node's disk is not hung.
 
 use std::sync::Arc;
 
@@ -27,6 +27,7 @@ pub(super) struct Services {
     pub(super) groups: Arc<Slot>,
     pub(super) leaderless: Arc<Slot>,
     pub(super) exchange: Arc<Slot>,
+    pub(super) resets: Arc<Slot>,
 }
 
 impl Services {
@@ -41,6 +42,7 @@ impl Services {
             groups: slot(ErrorKind::SiteUnavailable),
             leaderless: slot(ErrorKind::SiteUnavailable),
             exchange: slot(ErrorKind::SiteUnavailable),
+            resets: slot(ErrorKind::SiteUnavailable),
         }
     }
 
@@ -54,6 +56,8 @@ impl Services {
             // Heartbeats are not guarded. They discover routes around a network partition, which the exchange of
             // high-water marks needs.
             .with(Service::Membership, self.membership.clone())
+            // A node whose store does not open has no high-water marks.
+            .with(Service::Resets, self.resets.clone())
             .with(Service::Consensus, guarded(&self.consensus))
             .with(Service::Transactions, guarded(&self.transactions))
             .with(Service::Timestamps, guarded(&self.timestamps))

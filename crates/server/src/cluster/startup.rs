@@ -19,13 +19,16 @@ use atoll_peers::coordinator::{self, Coordination};
 use atoll_peers::disks::DiskMonitor;
 use atoll_peers::marks::{HighWaterMarks, Phase, StoreStatus};
 use atoll_peers::membership::{self, Identity, Members};
+use atoll_peers::resets::ReportHandler;
 use atoll_peers::timestamps::{self, ClusterTimestamps};
 use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::transport::Transport;
 use atoll_query::LoweredFunctions;
+use futures::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use super::healing::{self, DataDirectory};
 use super::joining::ClusterJoiner;
 use super::process::{ThisNode, configured_policy};
 use super::services::Services;
@@ -62,6 +65,8 @@ pub(super) struct Startup {
     pub(super) availability: watch::Sender<Availability>,
     pub(super) consensus: OnceLock<Arc<Consensus>>,
     pub(super) started_at: Instant,
+    /// False for a simulated node, which must not wait for a real disk.
+    pub(super) heals_itself: bool,
 }
 
 impl Startup {
@@ -132,6 +137,14 @@ impl Startup {
         joiner.with_wait_reason(waiting::for_conversion, consensus.convert()).await;
         consensus::complete_upgrade(&consensus);
 
+        let identity_updates = if self.heals_itself {
+            let handler = ReportHandler { consensus: consensus.clone(), examiner: self.process.clone() };
+            self.services.resets.set(Arc::new(handler));
+            let directory = DataDirectory::new(&self.config.data);
+            healing::keep_identity(directory, self.me, cluster, &consensus).await.left_future()
+        } else {
+            std::future::pending().right_future()
+        };
         consensus::record_zone(&consensus, self.me, self.config.zone.clone()).await;
         let terms = self.start_components(cluster, consensus).await?;
         self.process.terms.get_or_init(|| terms.clone());
@@ -140,6 +153,7 @@ impl Startup {
             biased;
             () = terms.clone().run(&self.availability) => {}
             () = self.disk.run(&*self.transport, &terms.consensus, &terms.coordination) => {}
+            () = identity_updates => {}
         }
         Ok(())
     }
