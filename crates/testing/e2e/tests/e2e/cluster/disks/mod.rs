@@ -2,6 +2,7 @@
 //!
 //! Invariant under test: a result has every acknowledged row, or the statement fails.
 
+mod resets;
 mod rounds;
 
 use super::TestResult;

@@ -1,0 +1,224 @@
+//! Nodes with a damaged store.
+//!
+//! Invariant under test: a statement fails only if no other replica has its rows, and a node discards its store only if
+//! the others have everything.
+
+use super::{TestResult, wait_until_rebuilt, wait_until_rejecting};
+use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster, SHARDED};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+const ROWS: usize = 2000;
+const DAMAGE_NOTICED: &str = "the store of this node is damaged";
+const REBUILT: &str = "this node is rebuilt";
+
+/// A table, and a text that only its rows contain. Compression leaves the first occurrence in each block as it is.
+#[derive(Clone, Copy)]
+struct Table(&'static str, &'static str);
+
+const PLAIN: Table = Table("plain", "QZJXKVWPYGMH");
+const WRITE_ALL: Table = Table("write_all", "HMGYPWVKXJZQ");
+const LEADERLESS: Table = Table("leaderless", "ZQXJVKPWGYHM");
+const SINGLE: Table = Table("single", "MHYGWPKVJXQZ");
+
+impl Table {
+    fn create(self, client: &mut Client, options: &str) {
+        let Table(name, needle) = self;
+        run(client, &format!("CREATE TABLE {name} (id int PRIMARY KEY, n int, t text) {options}"));
+        // The first blocks stay intact, so that a scan has begun when it meets the damage.
+        let text = format!("md5(g::text) || CASE WHEN g > {ROWS} / 2 THEN '{needle}' ELSE '' END");
+        run(client, &format!("INSERT INTO {name} SELECT g, 1, {text} FROM generate_series(1, {ROWS}) g"));
+    }
+
+    fn total_sql(self) -> String {
+        format!("SELECT sum(n) FROM {} WHERE t <> ''", self.0)
+    }
+
+    fn assert_complete(self, client: &mut Client) {
+        assert_eq!(rows(client, &self.total_sql()), [ROWS.to_string()], "table {}", self.0);
+    }
+}
+
+/// Starts three nodes that soon write rows to table files, and read them from there.
+fn start() -> Cluster {
+    let settings = [("ATOLL_CACHE_WRITE_BUFFER", "2 MiB"), ("ATOLL_CACHE_COLUMNS", "0"), ("ATOLL_CACHE_BLOCKS", "0")];
+    Cluster::start_with(3, &|_| settings.map(|(name, value)| (name, value.to_owned())).into())
+}
+
+/// Writes enough rows that all earlier ones leave the memtables.
+fn flush(cluster: &Cluster) -> TestResult {
+    let mut client = connect(cluster);
+    run(&mut client, "CREATE TABLE filler (id int PRIMARY KEY, t text)");
+    for round in 0..4 {
+        let sql =
+            format!("INSERT INTO filler SELECT {round} * 100 + g, repeat('x', 8000) FROM generate_series(1, 100) g");
+        run(&mut client, &sql);
+    }
+    wait_until_rebuilt(cluster)
+}
+
+fn table_files(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = |path: PathBuf| if path.is_dir() { table_files(&path) } else { vec![path] };
+    paths.flat_map(files).filter(|path| path.parent().is_some_and(|parent| parent.ends_with("tables"))).collect()
+}
+
+/// Flips a bit wherever a node's table files have `text`, which changes the case of its first letter.
+fn flip(cluster: &Cluster, id: usize, text: &str) -> TestResult {
+    let mut flipped = 0;
+    for path in table_files(&cluster.node(id).data().join("lsm")) {
+        // A compaction may have deleted the file.
+        let (Ok(bytes), Ok(file)) = (fs::read(&path), File::options().write(true).open(&path)) else { continue };
+        for (offset, _) in bytes.windows(text.len()).enumerate().filter(|(_, window)| *window == text.as_bytes()) {
+            file.write_all_at(&[bytes[offset] ^ 0x20], offset as u64)?;
+            flipped += 1;
+        }
+    }
+    assert!(flipped > 0, "no table file of node {id} has {text}");
+    Ok(())
+}
+
+fn damage(cluster: &Cluster, id: usize, table: Table) -> TestResult {
+    flip(cluster, id, table.1)
+}
+
+/// Stops a node and undoes [`damage`], as an operator would who has a backup of the files.
+fn restore_files(cluster: &mut Cluster, id: usize, table: Table) -> TestResult {
+    cluster.stop(id)?;
+    flip(cluster, id, &(table.1[..1].to_lowercase() + &table.1[1..]))
+}
+
+/// Repeats `work` until a node has logged `words`.
+fn repeat_until_logged(cluster: &Cluster, id: usize, words: &str, mut work: impl FnMut()) {
+    let started = Instant::now();
+    while !cluster.node(id).log_output().contains(words) {
+        assert!(started.elapsed() < CLUSTER_TIMEOUT, "node {id} did not log {words:?}");
+        work();
+        atoll_e2e::pause_polling(started);
+    }
+}
+
+fn assert_healed(cluster: &Cluster, id: usize) -> TestResult {
+    cluster.wait_for_log_line(id, &[REBUILT])?;
+    wait_until_rebuilt(cluster)?;
+    let data = cluster.node(id).data();
+    assert!(["DAMAGED", "damaged", "damaged.partial"].iter().all(|name| !data.join(name).exists()));
+    PLAIN.assert_complete(&mut connect(cluster.node(id)));
+    Ok(())
+}
+
+#[test]
+fn damaged_nodes_rebuild_themselves_one_after_another() -> TestResult {
+    let mut cluster = start();
+    let mut client = connect(cluster.node(2));
+    PLAIN.create(&mut client, SHARDED);
+    WRITE_ALL.create(&mut client, "WITH (sites = 'main, node3', replicas = 2, replication = 'all')");
+    flush(&cluster)?;
+
+    // A leader meets a bad block. It is the founder, which has no join address.
+    let notes = cluster.node(1).data().join("notes");
+    fs::write(&notes, "not part of the store")?;
+    damage(&cluster, 1, PLAIN)?;
+    repeat_until_logged(&cluster, 1, REBUILT, || PLAIN.assert_complete(&mut client));
+    assert_healed(&cluster, 1)?;
+    assert!(notes.exists());
+
+    // A store does not open, while the groups of its node cannot do without it.
+    cluster.stop(3)?;
+    cluster.stop(2)?;
+    let format = cluster.node(3).data().join("FORMAT");
+    fs::write(&format, "damaged")?;
+    cluster.launch(3)?;
+    wait_until_rejecting(&cluster, 3, "damaged store")?;
+    assert_eq!(fs::read_to_string(&format)?, "damaged");
+    cluster.restart(2)?;
+    assert_healed(&cluster, 3)?;
+
+    // The founder crashes while it moves its store, and returns when no other node can tell it about its cluster.
+    (1..=3).try_for_each(|id| cluster.stop(id))?;
+    let data = cluster.node(1).data();
+    fs::create_dir(data.join("damaged.partial"))?;
+    fs::rename(data.join("lsm"), data.join("damaged.partial/lsm"))?;
+    cluster.launch(1)?;
+    wait_until_rejecting(&cluster, 1, "waiting for a majority")?;
+    assert!(data.join("damaged/lsm").exists() && data.join("damaged/wal").exists());
+    (2..=3).try_for_each(|id| cluster.launch(id))?;
+    assert_healed(&cluster, 1)?;
+    WRITE_ALL.assert_complete(&mut connect(cluster.node(1)));
+    Ok(())
+}
+
+#[test]
+fn node_with_an_only_copy_keeps_its_store_and_serves_what_it_can_read() -> TestResult {
+    let mut cluster = start();
+    let mut client = connect(cluster.node(2));
+    PLAIN.create(&mut client, SHARDED);
+    WRITE_ALL.create(&mut client, "WITH (sites = 'main, node3', replicas = 2, replication = 'all')");
+    LEADERLESS
+        .create(&mut client, "WITH (replicas = 3, replication = 'leaderless', write_quorum = 2, read_quorum = 2)");
+    SINGLE.create(&mut client, "WITH (sites = 'main')");
+    flush(&cluster)?;
+
+    let follower_read = "SET atoll.read_consistency = 'follower'";
+    let distributed = "SET atoll.small_plans = off; SET atoll.distribute = 'on'";
+    for (table, setting) in [(PLAIN, distributed), (PLAIN, follower_read), (WRITE_ALL, ""), (LEADERLESS, "")] {
+        damage(&cluster, 1, table)?;
+        let mut local = connect(cluster.node(1));
+        run(&mut local, setting);
+        repeat_until_logged(&cluster, 1, "only copy", || table.assert_complete(&mut local));
+        run(&mut client, &format!("UPDATE {} SET n = 1 WHERE id = {ROWS}", table.0));
+        SINGLE.assert_complete(&mut local);
+        restore_files(&mut cluster, 1, table)?;
+        fs::remove_file(cluster.node(1).data().join("DAMAGED"))?;
+        cluster.restart(1)?;
+        cluster.wait_for_log_line(1, &["no longer damaged"])?;
+        wait_until_rebuilt(&cluster)?;
+        cluster.wait_for_default_groups()?;
+    }
+
+    // The rows that only this node has give an error, and the others remain readable.
+    damage(&cluster, 1, SINGLE)?;
+    let (sqlstate, message) = expect_sql_error(&mut client, &SINGLE.total_sql());
+    assert!(sqlstate == "XX001" && message.contains("lsm"), "{sqlstate}: {message}");
+    assert_eq!(rows(&mut client, "SELECT n FROM single WHERE id = 1"), ["1"]);
+
+    // A store that does not open stays where it is.
+    restore_files(&mut cluster, 1, SINGLE)?;
+    let format = cluster.node(1).data().join("FORMAT");
+    let contents = fs::read(&format)?;
+    fs::write(&format, "damaged")?;
+    cluster.launch(1)?;
+    assert!(!cluster.wait_for_exit(1)?);
+    cluster.wait_for_log_line(1, &["cannot start", "FORMAT", "only copy"])?;
+    fs::write(&format, contents)?;
+
+    cluster.restart(1)?;
+    run(&mut client, "DROP TABLE single");
+    cluster.wait_for_log_line(1, &["only copy", "\"leaderless\""])?;
+    run(&mut client, "DROP TABLE leaderless");
+    assert_healed(&cluster, 1)
+}
+
+#[test]
+fn replaced_node_is_rebuilt_although_a_donor_is_damaged() -> TestResult {
+    let mut cluster = start();
+    PLAIN.create(&mut connect(cluster.node(1)), SHARDED);
+    flush(&cluster)?;
+    cluster.stop(3)?;
+    cluster.replace_disk(3, None)?;
+    // Nothing reads the bad blocks until the rebuild, for which node 2 is the follower of the groups that node 1 leads.
+    damage(&cluster, 2, PLAIN)?;
+    cluster.restart(3)?;
+    cluster.wait_for_log_line(2, &[DAMAGE_NOTICED])?;
+    assert_healed(&cluster, 2)?;
+    let logs: String = (1..=3).map(|id| cluster.node(id).log_output()).collect();
+    let blames = |line: &&str| line.contains("a member is damaged");
+    assert!(logs.lines().filter(blames).all(|line| line.contains("node2")), "{logs}");
+    let attempts = logs.lines().filter(|line| line.contains("rebuilding a member") && line.contains("from=\"node2\""));
+    assert!((1..10).contains(&attempts.count()), "{logs}");
+    Ok(())
+}
