@@ -1,9 +1,22 @@
 //! The Parquet format. A file is read as lines of COPY's text format, so its values pass the same checks as any others.
 //!
+//! The library only decodes values, because it allocates whatever a file declares. `footer` and `schema` read the
+//! metadata, and `pages` reads and decompresses each page. `footprint` then predicts the memory for decoding it, which
+//! is reserved before the library gets the page. `read` does the same for the text of each row, which `values` prints.
+//!
 //! Invariant: a value that the file's type cannot represent is an error when it is written, and is never approximated.
 
+mod compression;
+mod encodings;
+mod footer;
+mod footprint;
+mod header;
+mod memory;
+mod pages;
 mod read;
+mod schema;
 mod source;
+mod thrift;
 mod values;
 mod write;
 

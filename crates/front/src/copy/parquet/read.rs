@@ -3,49 +3,71 @@
 //! Invariant: the rows end without an error only if there were as many as the footer declares.
 
 use super::annotate;
-use super::source::{Source, TAIL_BYTES, VALUE_BYTES, damaged};
+use super::footer::{Footer, RowGroup};
+use super::footprint::value_bytes;
+use super::memory::MemoryShare;
+use super::pages::GroupPages;
+use super::source::{Source, damaged};
 use super::values::{ColumnKind, Leaves, Values, check_length};
 use crate::copy::encode::escape_text;
-use arrow_schema::{DataType, Field, FieldRef, Fields, Schema, TimeUnit};
-use atoll_model::{Error, ErrorKind, Result};
-use parquet::arrow::ProjectionMask;
-use parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
-};
-use parquet::basic::{Compression, ConvertedType, LogicalType, Type as PhysicalType};
-use parquet::file::metadata::ParquetMetaDataReader;
+use arrow_schema::{DataType, Field, FieldRef, Fields, TimeUnit};
+use atoll_model::memory::SMALL_BYTES;
+use atoll_model::{Error, Result};
+use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
+use parquet::arrow::{FieldLevels, ProjectionMask, parquet_to_arrow_field_levels, parquet_to_arrow_schema};
+use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
+use parquet::file::metadata::{FileMetaData, ParquetMetaData};
 use parquet::schema::types::{ColumnDescPtr, SchemaDescPtr, Type};
 use std::ops::Range;
 use std::sync::Arc;
 
 const MAX_BATCH_ROWS: usize = 1024;
 /// The size of a batch of wide rows, estimated from the average of their row group.
-const BATCH_BYTES: usize = 4 << 20;
-/// Maximum number of levels in a schema. A list has two.
-const MAX_DEPTH: usize = 64;
+const BATCH_BYTES: u128 = 4 << 20;
 
 /// A Parquet file whose footer has been read. Its methods block.
 pub struct ParquetFile {
     source: Source,
     /// The schema as the file declares it.
     schema: SchemaDescPtr,
-    metadata: ArrowReaderMetadata,
+    /// The schema as the library reads it.
+    metadata: ParquetMetaData,
+    /// The columns, with the types as which they are read.
+    fields: Fields,
+    groups: Vec<RowGroup>,
+    footer_memory: MemoryShare,
 }
 
 impl ParquetFile {
     /// Opens a file of `length` bytes. `read_at` returns the given number of bytes at an offset.
     ///
     /// # Errors
-    /// 22P04 if the file is damaged, and the errors of `read_at`.
+    /// 22P04 if the file is damaged, 53200 if its footer does not fit in memory, and the errors of `read_at`.
     pub fn open(length: u64, read_at: impl Fn(u64, usize) -> Result<Vec<u8>> + Send + Sync + 'static) -> Result<Self> {
         let source = Source::new(length, Arc::new(read_at));
-        let (schema, metadata) = source.guard(|| read_metadata(&source))?;
-        Ok(ParquetFile { source, schema, metadata })
+        source.guard(|| ParquetFile::read_footer(source.clone()))
+    }
+
+    fn read_footer(source: Source) -> Result<Self> {
+        let mut footer_memory = MemoryShare::default();
+        let Footer { schema, arrow_schema, groups } = Footer::read(&source, &mut footer_memory)?;
+        // The library would drop the months of an interval, so it reads the bytes instead.
+        let mut annotations = (schema.columns().iter())
+            .map(|leaf| (leaf.converted_type() == ConvertedType::INTERVAL).then_some((ConvertedType::NONE, None)));
+        let plain = annotate(&schema, &mut annotations).map_err(damaged)?;
+        let declared = parquet_to_arrow_schema(&plain, Some(&Vec::from_iter(arrow_schema))).map_err(damaged)?;
+        let mut leaves = schema.columns().iter();
+        let fields: Fields = declared.fields().iter().map(|field| simplify_field(field, &mut leaves)).collect();
+        if fields.len() != schema.root_schema().get_fields().len() {
+            return Err(damaged("a column is a group without fields"));
+        }
+        let metadata = ParquetMetaData::new(FileMetaData::new(1, 0, None, None, Arc::new(plain), None), Vec::new());
+        Ok(ParquetFile { source, schema, metadata, fields, groups, footer_memory })
     }
 
     /// Returns the names of the columns.
     pub fn names(&self) -> Vec<String> {
-        self.metadata.schema().fields().iter().map(|field| field.name().clone()).collect()
+        self.fields.iter().map(|field| field.name().clone()).collect()
     }
 
     /// Starts to read the columns with the given indexes, each for a table column of the given kind.
@@ -68,38 +90,21 @@ impl ParquetFile {
             columns.push(Selected { position: roots.partition_point(|other| *other < root), kind, leaves });
         }
         let mask = ProjectionMask::roots(&self.schema, roots);
-        let groups = 0..self.metadata.metadata().num_row_groups();
-        Ok(ParquetRows { file: self, mask, columns, groups, reader: None, unread: 0, batch: Vec::new(), rows: 0..0 })
+        let plain = self.metadata.file_metadata().schema_descr();
+        let find_levels = || parquet_to_arrow_field_levels(plain, mask.clone(), Some(&self.fields)).map_err(damaged);
+        Ok(ParquetRows {
+            levels: self.source.guard(find_levels)?,
+            mask,
+            columns,
+            groups: 0..self.groups.len(),
+            reader: None,
+            unread: 0,
+            batch: Vec::new(),
+            rows: 0..0,
+            row_memory: self.footer_memory.sibling(),
+            file: self,
+        })
     }
-}
-
-fn read_metadata(source: &Source) -> Result<(SchemaDescPtr, ArrowReaderMetadata)> {
-    let footer = source.footer()?;
-    let schema = ParquetMetaDataReader::decode_schema(&footer[..footer.len() - TAIL_BYTES]).map_err(damaged)?;
-    if is_deeper_than(schema.root_schema(), MAX_DEPTH) {
-        return Err(Error::new(ErrorKind::ProgramLimit, format!("Parquet schema has more than {MAX_DEPTH} levels")));
-    }
-    // The library would drop the months of an interval, so it reads the bytes instead.
-    let mut annotations = (schema.columns().iter())
-        .map(|leaf| (leaf.converted_type() == ConvertedType::INTERVAL).then_some((ConvertedType::NONE, None)));
-    let plain = Arc::new(annotate(&schema, &mut annotations).map_err(damaged)?);
-    let options = ArrowReaderOptions::new().with_parquet_schema(plain);
-    let declared = ArrowReaderMetadata::load(&footer, options).map_err(damaged)?;
-    let mut leaves = schema.columns().iter();
-    let fields: Fields = declared.schema().fields().iter().map(|field| simplify_field(field, &mut leaves)).collect();
-    let metadata = declared.metadata().clone();
-    let rows: i128 = metadata.row_groups().iter().map(|group| i128::from(group.num_rows())).sum();
-    if rows != i128::from(metadata.file_metadata().num_rows())
-        || fields.len() != schema.root_schema().get_fields().len()
-    {
-        return Err(damaged("the footer is inconsistent"));
-    }
-    let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
-    Ok((schema, ArrowReaderMetadata::try_new(metadata, options).map_err(damaged)?))
-}
-
-fn is_deeper_than(ty: &Type, levels: usize) -> bool {
-    ty.is_group() && (levels == 0 || ty.get_fields().iter().any(|field| is_deeper_than(field, levels - 1)))
 }
 
 fn has_variant(ty: &Type) -> bool {
@@ -144,23 +149,27 @@ struct Selected {
 /// The rows of a [`ParquetFile`].
 pub struct ParquetRows {
     file: ParquetFile,
+    levels: FieldLevels,
     mask: ProjectionMask,
     columns: Vec<Selected>,
     /// The row groups that have not been opened.
     groups: Range<usize>,
     reader: Option<ParquetRecordBatchReader>,
     /// The number of rows that `reader` must still return.
-    unread: i64,
+    unread: u64,
     batch: Vec<Values>,
     /// The remaining rows of `batch`.
     rows: Range<usize>,
+    /// The memory for loading the largest row so far, which may still be on its way to the table.
+    row_memory: MemoryShare,
 }
 
 impl ParquetRows {
     /// Appends the next row as a line of COPY's text format. Returns false at the end of the file.
     ///
     /// # Errors
-    /// 22P04 if the file is damaged, and 53200 if its pages do not fit in memory. No row can be read afterwards.
+    /// 22P04 if the file is damaged, 53200 if a batch does not fit in memory, and 54000 if a row is too long. No row
+    /// can be read afterwards.
     pub fn write_next(&mut self, out: &mut Vec<u8>) -> Result<bool> {
         self.file.source.clone().guard(|| {
             if self.rows.is_empty() {
@@ -177,7 +186,7 @@ impl ParquetRows {
                 }
                 let start = out.len();
                 values.write(row, out)?;
-                check_length(out)?;
+                check_length(out.len())?;
                 escape_text(b'\t', start, out);
             }
             out.push(b'\n');
@@ -193,7 +202,7 @@ impl ParquetRows {
                 break batch.map_err(damaged)?;
             }
             if self.unread != 0 {
-                return Err(damaged("a row group does not have the declared number of rows"));
+                return Err(wrong_row_count());
             }
             let Some(group) = self.groups.next() else { return Ok(()) };
             self.open_row_group(group)?;
@@ -201,36 +210,44 @@ impl ParquetRows {
         for Selected { position, kind, leaves } in &self.columns {
             self.batch.push(Values::new(batch.column(*position), *kind, &mut leaves.iter())?);
         }
-        self.unread -= batch.num_rows() as i64;
+        self.unread = self.unread.checked_sub(batch.num_rows() as u64).ok_or_else(wrong_row_count)?;
         self.rows = 0..batch.num_rows();
-        Ok(())
+        self.row_memory.grow_to(self.largest_row_bytes())
+    }
+
+    /// Returns a bound on the memory for loading any one row of the batch.
+    fn largest_row_bytes(&self) -> usize {
+        let bytes = |rows: Range<usize>| {
+            self.batch.iter().map(|values| values.load_bytes(rows.clone())).fold(0, usize::saturating_add)
+        };
+        match bytes(self.rows.clone()) {
+            total @ ..=SMALL_BYTES => total,
+            _ => self.rows.clone().map(|row| bytes(row..row + 1)).max().unwrap_or_default(),
+        }
     }
 
     fn open_row_group(&mut self, index: usize) -> Result<()> {
-        let ParquetFile { source, metadata, .. } = &self.file;
-        let group = metadata.metadata().row_group(index);
-        (self.reader, self.unread) = (None, group.num_rows());
-        if self.unread <= 0 {
+        let ParquetFile { source, schema, metadata, groups, footer_memory, .. } = &self.file;
+        let group = &groups[index];
+        self.reader = None;
+        self.unread = group.rows;
+        if group.rows == 0 {
             return Ok(());
         }
-        let (mut offsets, mut bytes) = (Vec::new(), 0_i64);
-        for (_, chunk) in group.columns().iter().enumerate().filter(|(leaf, _)| self.mask.leaf_included(*leaf)) {
-            if matches!(chunk.compression(), Compression::BROTLI(_) | Compression::LZO) {
-                return Err(Error::unsupported("Parquet files with Brotli or LZO compression are not supported")
-                    .hint("Write the file with Snappy, zstd, gzip or LZ4 compression."));
-            }
-            offsets.push(chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()).unsigned_abs());
-            let decoded_bytes = chunk.num_values().saturating_mul(VALUE_BYTES as i64);
-            bytes = bytes.saturating_add(decoded_bytes).saturating_add(chunk.uncompressed_size());
+        let mut bytes = 0;
+        for (leaf, chunk) in group.chunks.iter().enumerate().filter(|(leaf, _)| self.mask.leaf_included(*leaf)) {
+            let decoded_bytes = u128::from(chunk.values) * value_bytes(&schema.column(leaf)) as u128;
+            bytes += decoded_bytes + u128::from(chunk.plain_bytes);
         }
-        let row_bytes = (bytes / self.unread).max(1) as usize;
-        let batch_rows = (BATCH_BYTES / row_bytes).clamp(1, MAX_BATCH_ROWS);
-        source.start_row_group(offsets.into_iter(), batch_rows * row_bytes)?;
-        let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(source.clone(), metadata.clone())
-            .with_row_groups(vec![index])
-            .with_projection(self.mask.clone())
-            .with_batch_size(batch_rows);
-        self.reader = Some(builder.build().map_err(damaged)?);
+        let row_bytes = (bytes / u128::from(group.rows)).max(1);
+        let batch_rows = ((BATCH_BYTES / row_bytes) as usize).clamp(1, MAX_BATCH_ROWS);
+        let pages = GroupPages { source, metadata, group, batch_rows, memory: footer_memory };
+        let reader = ParquetRecordBatchReader::try_new_with_row_groups(&self.levels, &pages, batch_rows, None);
+        self.reader = Some(reader.map_err(damaged)?);
         Ok(())
     }
+}
+
+fn wrong_row_count() -> Error {
+    damaged("a row group does not have the declared number of rows")
 }

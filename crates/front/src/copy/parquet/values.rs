@@ -9,7 +9,7 @@ use crate::params::utf8;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int64Type, UInt64Type};
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType};
-use arrow_buffer::{NullBuffer, OffsetBuffer};
+use arrow_buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{DataType, TimeUnit};
 use atoll_model::text::{self, Interval};
 use atoll_model::{Error, ErrorKind, Result, Zone};
@@ -18,6 +18,10 @@ use parquet::schema::types::{ColumnDescPtr, ColumnDescriptor};
 use std::ops::Range;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
+/// The memory that a value takes on its way to a table: its text, and its parsed and stored forms.
+const LOADED_VALUE_BYTES: usize = 128;
+/// The number of copies of a string on that way. Escapes and hexadecimal digits count as copies.
+const STRING_COPIES: usize = 8;
 
 /// The types of table columns that affect how a value is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,10 +49,35 @@ pub(super) struct Values {
 }
 
 enum Shape {
-    Scalar { print: Printer, is_json: bool },
+    Scalar { print: Printer, is_json: bool, lengths: Lengths },
     List { offsets: OffsetBuffer<i32>, items: Box<Values>, is_array: bool },
     Struct(Vec<(String, Values)>),
     Map { offsets: OffsetBuffer<i32>, keys: Box<Values>, values: Box<Values> },
+}
+
+/// The lengths of the strings or byte arrays in a column.
+enum Lengths {
+    Fixed(usize),
+    /// Arrow's views, whose low 32 bits are a length.
+    Views(ScalarBuffer<u128>),
+}
+
+impl Lengths {
+    fn of(array: &ArrayRef) -> Lengths {
+        match array.data_type() {
+            DataType::Utf8View => Lengths::Views(array.as_string_view().views().clone()),
+            DataType::BinaryView => Lengths::Views(array.as_binary_view().views().clone()),
+            DataType::FixedSizeBinary(length) => Lengths::Fixed(length.unsigned_abs() as usize),
+            _ => Lengths::Fixed(0),
+        }
+    }
+
+    fn sum(&self, rows: Range<usize>) -> usize {
+        match self {
+            Lengths::Fixed(length) => length * rows.len(),
+            Lengths::Views(views) => views[rows].iter().map(|view| *view as u32 as usize).sum(),
+        }
+    }
 }
 
 impl Values {
@@ -76,7 +105,7 @@ impl Values {
                 let leaf = leaves.next().ok_or_else(|| damaged("the schema is inconsistent"))?;
                 let is_json =
                     ty.is_numeric() || *ty == DataType::Boolean || leaf.converted_type() == ConvertedType::JSON;
-                Shape::Scalar { print: scalar_printer(array, kind, leaf)?, is_json }
+                Shape::Scalar { print: scalar_printer(array, kind, leaf)?, is_json, lengths: Lengths::of(array) }
             }
         };
         Ok(Values { nulls: array.logical_nulls(), shape })
@@ -84,6 +113,24 @@ impl Values {
 
     pub(super) fn is_null(&self, row: usize) -> bool {
         self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
+    }
+
+    /// Estimates the memory for loading some rows. A dictionary can make it far larger than the batch.
+    pub(super) fn load_bytes(&self, rows: Range<usize>) -> usize {
+        let count = rows.len();
+        let nested = |offsets: &OffsetBuffer<i32>| offsets[rows.start] as usize..offsets[rows.end] as usize;
+        let content = match &self.shape {
+            Shape::Scalar { lengths, .. } => lengths.sum(rows.clone()).saturating_mul(STRING_COPIES),
+            Shape::List { offsets, items, .. } => items.load_bytes(nested(offsets)),
+            Shape::Struct(members) => members.iter().fold(0, |sum: usize, (name, values)| {
+                sum.saturating_add(count * name.len() * STRING_COPIES).saturating_add(values.load_bytes(rows.clone()))
+            }),
+            // The text of a key is escaped once more.
+            Shape::Map { offsets, keys, values } => {
+                keys.load_bytes(nested(offsets)).saturating_mul(2).saturating_add(values.load_bytes(nested(offsets)))
+            }
+        };
+        content.saturating_add(count * LOADED_VALUE_BYTES)
     }
 
     /// Appends a value that is not NULL.
@@ -155,14 +202,15 @@ fn write_all(
             out.push(b',');
         }
         write(item, out)?;
-        check_length(out)?;
+        check_length(out.len())?;
     }
     out.push(brackets[1]);
     Ok(())
 }
 
-pub(super) fn check_length(line: &[u8]) -> Result<()> {
-    if line.len() > MAX_RECORD {
+/// Checks the length of a row's text.
+pub(super) fn check_length(bytes: usize) -> Result<()> {
+    if bytes > MAX_RECORD {
         return Err(Error::new(ErrorKind::ProgramLimit, format!("COPY row is longer than {MAX_RECORD} bytes")));
     }
     Ok(())

@@ -10,6 +10,7 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const DUCKDB: &[u8] = include_bytes!("../../../../../../tests/parquet/duckdb.parquet");
 const PYARROW: &[u8] = include_bytes!("../../../../../../tests/parquet/pyarrow.parquet");
+const ENCODINGS: &[u8] = include_bytes!("../../../../../../tests/parquet/encodings.parquet");
 const PYARROW_TABLE: &str =
     "CREATE TABLE p (name text, id int, span interval, late timestamp, wide numeric, data bytea, pair real[])";
 const PYARROW_ROWS: &str = r"VALUES (E'a\tb\\N', 1, '-90 s', '9999-12-31', -0.05, '\x00ff', '{0.5,1}'),
@@ -63,6 +64,11 @@ fn reads_files_of_duckdb_and_pyarrow() {
     run(client, PYARROW_TABLE);
     assert_eq!(copy_in(client, "COPY p FROM STDIN (FORMAT parquet)", PYARROW), "COPY 3");
     expect_rows(client, "p", PYARROW_ROWS);
+    run(client, "CREATE TABLE e (id int, name text, tags text[])");
+    assert_eq!(copy_in(client, "COPY e FROM STDIN (FORMAT parquet)", ENCODINGS), "COPY 300");
+    let expected = "SELECT i, CASE WHEN i % 7 > 0 THEN 'name ' || i END, array_fill(i::text, ARRAY[i % 3])
+        FROM generate_series(0, 299) i";
+    expect_rows(client, "e", expected);
 
     run(client, "CREATE TABLE few (id numeric(2)); CREATE TABLE other (id int, note text DEFAULT 'x')");
     for (sql, expected) in [

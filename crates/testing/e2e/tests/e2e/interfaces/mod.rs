@@ -11,4 +11,5 @@ mod malformed_input;
 mod messages;
 mod notifications;
 mod parameters;
+mod parquet_limits;
 mod rest;
