@@ -69,7 +69,7 @@ impl Export {
     fn write(&mut self, batch: &RecordBatch) -> Result<Vec<u8>> {
         self.rows.fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
         match &mut self.encoder {
-            Encoder::Parquet(writer) => writer.write(batch, &self.zone),
+            Encoder::Parquet(writer) => writer.write(batch),
             Encoder::Rows { header, compressor } => {
                 let (mut out, columns) = (take(header), columns_of(batch, &self.columns)?);
                 for row in 0..batch.num_rows() {

@@ -13,7 +13,7 @@ use super::stop::Stop;
 use crate::cells::{Cell, columns_of};
 use crate::copy::{Decoder, encode};
 use crate::metrics::StatementKind;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, OutputFormats, Result};
 use atoll_ports::copy::CopyDestination;
 use atoll_ports::progress::Progress as CopyProgress;
 use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, Notice, ResultColumn};
@@ -182,9 +182,13 @@ impl Connection {
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
         let CopyIn { now, source, input, options, table, columns, schema, sink, progress, spread_after } = copy;
         let (width, format) = (columns.len(), options.format);
-        let decoder = Decoder::new(options, table, columns, schema)?
-            .with_input(input)
-            .with_time_zone(self.session.zone().at(now));
+        let mut zone = self.session.zone().at(now);
+        if format == CopyFormat::Parquet {
+            // An exported XML value need not be a document.
+            let formats = OutputFormats { xml_documents: false, ..zone.formats() };
+            zone = zone.with_formats(formats);
+        }
+        let decoder = Decoder::new(options, table, columns, schema)?.with_input(input).with_time_zone(zone);
         if source.as_ref().is_none_or(|source| source.files.is_none()) {
             // psql sends a file unchanged only in binary mode.
             let format = if source.is_some() { CopyFormat::Binary } else { format };

@@ -181,7 +181,8 @@ impl Parts {
         let mut part = (is_columnar && !plan.columns.is_empty()).then(|| self.parts.remove(&root))??;
         crate::metrics::record_statement(part.plan.fragments());
         let results = plan.columns.clone();
-        Some(part.start(cx).map(move |batch| part.result(&batch?, &results)).boxed())
+        let settings = cx.result_settings(&part.settings).clone();
+        Some(part.start(cx).map(move |batch| part.result(&batch?, &results, &settings)).boxed())
     }
 }
 
@@ -230,7 +231,7 @@ impl Part {
         column.codec.decode(&mut column.arrays.iter().map(|at| batch.column(*at)), &self.settings)
     }
 
-    fn result(&self, batch: &RecordBatch, results: &[ResultColumn]) -> Result<RecordBatch> {
+    fn result(&self, batch: &RecordBatch, results: &[ResultColumn], settings: &Settings) -> Result<RecordBatch> {
         let convert = |(own, result): (&PartColumn, &ResultColumn)| -> Result<(SqlType, ArrayRef)> {
             if own.codec.is_result_form(&result.ty) {
                 return Ok((result.ty.clone(), rows::cast_to_sql_type(batch.column(own.arrays[0]), &result.ty)?));
@@ -239,7 +240,7 @@ impl Part {
                 return Ok((SqlType::Text, rows::jsonb_texts(batch.column(own.arrays[0]))?));
             }
             let values = self.decode(own, batch)?.into_iter();
-            let texts = values.map(|value| datums::to_result(&value, &result.ty, &self.settings));
+            let texts = values.map(|value| datums::to_result(&value, &result.ty, settings));
             Ok((
                 SqlType::Text,
                 rows::build(&SqlType::Text, batch.num_rows(), texts.collect::<Result<Vec<_>>>()?.iter())?,

@@ -12,7 +12,7 @@ use atoll_model::{IndexId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::types::Settings;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::runtime::Handle;
 
 /// What a statement runs in.
@@ -40,6 +40,9 @@ pub struct RunContext {
     pub small_plans: bool,
     /// When the batch executor runs a query on several nodes.
     pub distribution: DistributionMode,
+    /// True if results have the default text formats, which mean the same in any session. Expressions, such as casts
+    /// to text, still follow the session's settings.
+    pub has_portable_results: bool,
     /// The rows of `BindOptions::input`, with their values in stored form.
     pub input: Option<Arc<[Row]>>,
     /// The rows of `BindOptions::transition_tables`.
@@ -60,6 +63,12 @@ impl RunContext {
     /// Returns the session for a call, given its [`is_implicit`](atoll_sql::algebra::FunctionCall::is_implicit).
     pub(super) fn session_for(&self, is_implicit: bool) -> &dyn SessionAccess {
         &**self.owner_session.as_ref().filter(|_| is_implicit).unwrap_or(&self.session)
+    }
+
+    /// Returns the settings with which a result becomes text, given those of the statement.
+    pub(super) fn result_settings<'a>(&self, statement: &'a Settings) -> &'a Settings {
+        static DEFAULTS: LazyLock<Settings> = LazyLock::new(Settings::default);
+        if self.has_portable_results { &DEFAULTS } else { statement }
     }
 
     pub(super) fn call_context<'a>(&'a self, plan: &'a RowPlan, settings: &'a Settings) -> CallContext<'a> {

@@ -224,6 +224,6 @@ pub async fn run_to_batches(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<
 /// Runs a statement that writes or locks. Returns the number of affected rows, and the rows for the client.
 async fn run_to_completion(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<(u64, Vec<Row>)> {
     let outcome = attempts::run(plan, cx, parameters, None).await?;
-    let rows = outcome.rows.into_iter().map(|row| output::row(plan, &row, &plan.settings));
+    let rows = outcome.rows.into_iter().map(|row| output::row(plan, &row, cx.result_settings(&plan.settings)));
     Ok((outcome.count, rows.collect::<Result<_>>()?))
 }

@@ -191,7 +191,7 @@ pub(super) fn chunks(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>,
             let mut execution = eval::Execution::new(&plan.algebra, &parameters, &mut backend, &environment)?;
             let (mut rows, mut bytes) = (Vec::new(), 0);
             while let Some(row) = execution.next_row().await? {
-                let row = output::row(&plan, &row, &environment.settings)?;
+                let row = output::row(&plan, &row, cx.result_settings(&environment.settings))?;
                 bytes += row.iter().map(Value::size).sum::<usize>();
                 rows.push(row);
                 if output::is_full(rows.len(), bytes) {

@@ -8,7 +8,7 @@ use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Tabl
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::progress::Command;
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
-use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
+use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption};
@@ -54,7 +54,10 @@ pub(crate) async fn run(
     }
     let table = if matches!(relation, CopyRelation::Table { .. }) { table_oid(&plan) } else { 0 };
     let progress = cx.view.session.commands.start(Command::Copy { is_from: false, is_file: file.is_some() }, table);
-    let stream = cx.cancellable(row::run_to_batches(plan, cx.run_context(), parameters).await?);
+    // As in PostgreSQL, only the text and CSV formats follow the session's settings.
+    let has_portable_results = matches!(format, CopyFormat::Parquet | CopyFormat::Binary);
+    let run = RunContext { has_portable_results, ..cx.run_context() };
+    let stream = cx.cancellable(row::run_to_batches(plan, run, parameters).await?);
     let file = file.map(|file| (file.store, file.path));
     let destination = is_file.then(|| Box::new(CopyDestination { file, compression }));
     Ok(Execution::CopyOut { options, columns, destination, progress, stream })

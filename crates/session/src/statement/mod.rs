@@ -123,6 +123,7 @@ impl StatementContext {
             started_at: self.view.statement_start,
             allows_batches: settings.allows_batches(),
             external: self.shared.external.clone(),
+            has_portable_results: false,
             input: None,
             transition_tables: Vec::new(),
             nesting: self.view.session.nesting.clone(),

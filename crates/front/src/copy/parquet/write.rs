@@ -1,6 +1,7 @@
 //! Writes the rows of a result as a Parquet file.
 //!
-//! Invariant: the file's schema depends only on the types of the columns. At most one row group is held in memory.
+//! Invariant: the file's schema depends only on the types of the columns, and its values on no setting of the session.
+//! At most one row group is held in memory.
 
 use super::{Annotation, UNCONSTRAINED_DECIMAL, annotate};
 use crate::cells::{Cell, Column, item_type};
@@ -67,11 +68,11 @@ impl ParquetWriter {
     }
 
     /// Adds rows, and returns the next bytes of the file.
-    pub(in crate::copy) fn write(&mut self, batch: &RecordBatch, zone: &Zone) -> Result<Vec<u8>> {
+    pub(in crate::copy) fn write(&mut self, batch: &RecordBatch) -> Result<Vec<u8>> {
         let mut arrays = Vec::new();
         for ((array, ty), field) in batch.columns().iter().zip(&self.types).zip(self.schema.fields()) {
             let context = |error: Error| error.context(format!("could not write column \"{}\"", field.name()));
-            arrays.push(convert(array, ty, field.data_type(), zone).map_err(context)?);
+            arrays.push(convert(array, ty, field.data_type()).map_err(context)?);
         }
         self.writer.write(&RecordBatch::try_new(self.schema.clone(), arrays).map_err(failed)?).map_err(failed)?;
         // A row group is copied when it is written.
@@ -121,56 +122,56 @@ fn annotation(ty: &SqlType) -> Option<Annotation> {
     }
 }
 
-fn convert(array: &ArrayRef, ty: &SqlType, to: &DataType, zone: &Zone) -> Result<ArrayRef> {
+fn convert(array: &ArrayRef, ty: &SqlType, to: &DataType) -> Result<ArrayRef> {
     let is_plain = to.is_numeric() || matches!(ty, SqlType::Text | SqlType::Varchar(_) | SqlType::Bytea);
     if is_plain && array.data_type() == to {
         return Ok(array.clone());
     }
     let (column, mut builder) = (Column::new(array)?, Builder::new(&value_type(ty)));
     for row in 0..array.len() {
-        builder.push_value(file_value(ty, column.cell(row), zone)?)?;
+        builder.push_value(file_value(ty, column.cell(row))?)?;
     }
     arrow_cast::cast(&builder.finish(), to).map_err(failed)
 }
 
 /// Converts a value, which may be given as its text.
-fn file_value(ty: &SqlType, cell: Cell<'_>, zone: &Zone) -> Result<Value> {
+fn file_value(ty: &SqlType, cell: Cell<'_>) -> Result<Value> {
     Ok(match (ty, cell) {
         (_, Cell::Null) => Value::Null,
         (SqlType::Array(item), Cell::List(items)) => {
-            Value::Array(items.iter().map(|cell| file_value(item, cell, zone)).collect::<Result<_>>()?)
+            Value::Array(items.iter().map(|cell| file_value(item, cell)).collect::<Result<_>>()?)
         }
         (SqlType::Array(_), Cell::Text(literal)) => {
-            let ArrayValue { dimensions, elements } = ArrayValue::parse(&SqlType::Text, literal, zone)?;
+            let ArrayValue { dimensions, elements } = ArrayValue::parse(&SqlType::Text, literal, &Zone::UTC)?;
             if !matches!(dimensions.as_slice(), [] | [(1, _)]) {
                 return Err(unsupported_array());
             }
             let list = Value::Array(elements);
-            file_value(ty, Cell::from(&list), zone)?
+            file_value(ty, Cell::from(&list))?
         }
         (_, Cell::List(_)) => return Err(unsupported_array()),
-        (SqlType::Numeric(limits), _) => decimal(&text_of(ty, cell, zone)?, limits.unwrap_or(UNCONSTRAINED_DECIMAL))?,
+        (SqlType::Numeric(limits), _) => decimal(&text_of(ty, cell)?, limits.unwrap_or(UNCONSTRAINED_DECIMAL))?,
         (SqlType::Uuid | SqlType::Interval, _) => {
             let mut bytes = Vec::new();
-            write_binary(ty, cell, zone, &mut bytes)?;
+            write_binary(ty, cell, &Zone::UTC, &mut bytes)?;
             Value::Bytea(if *ty == SqlType::Uuid { bytes } else { interval(&bytes)? })
         }
-        _ if ty.has_text_values() => Value::Text(text_of(ty, cell, zone)?),
+        _ if ty.has_text_values() => Value::Text(text_of(ty, cell)?),
         (_, Cell::Text(literal)) => {
-            let parsed = text::parse_in(ty, literal, zone)?;
-            file_value(ty, Cell::from(&parsed), zone)?
+            let parsed = text::parse_in(ty, literal, &Zone::UTC)?;
+            file_value(ty, Cell::from(&parsed))?
         }
         // DuckDB's negative infinity is the negated maximum.
         (SqlType::Date, Cell::Date(days)) => Value::Date(days.max(-i32::MAX)),
         (SqlType::Timestamp(_), Cell::Timestamp(micros)) => Value::Timestamp(micros.max(-i64::MAX)),
         (SqlType::TimestampTz(_), Cell::Timestamp(micros)) => Value::TimestampTz(micros.max(-i64::MAX)),
-        _ => text::parse(ty, &text_of(ty, cell, &Zone::UTC)?)?,
+        _ => text::parse(ty, &text_of(ty, cell)?)?,
     })
 }
 
-fn text_of(ty: &SqlType, cell: Cell<'_>, zone: &Zone) -> Result<String> {
+fn text_of(ty: &SqlType, cell: Cell<'_>) -> Result<String> {
     let mut bytes = Vec::new();
-    write_text(ty, cell, zone, &mut bytes);
+    write_text(ty, cell, &Zone::UTC, &mut bytes);
     String::from_utf8(bytes).map_err(failed)
 }
 

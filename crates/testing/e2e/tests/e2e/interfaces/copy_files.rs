@@ -126,6 +126,50 @@ fn written_files_load_the_same_rows_unless_truncated() -> TestResult {
 }
 
 #[test]
+fn parquet_and_binary_files_mean_the_same_under_all_settings() -> TestResult {
+    const UNUSUAL: &str = "SET datestyle = 'SQL, DMY'; SET intervalstyle = sql_standard; SET timezone = 'Asia/Kolkata';
+        SET extra_float_digits = -3; SET bytea_output = escape; SET xmloption = document";
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    let unusual = &mut connect(&server);
+    run(unusual, UNUSUAL);
+    run(
+        client,
+        "CREATE TYPE pair AS (day date, at timestamptz, span interval, ratio float8, data bytea);
+         CREATE DOMAIN stay AS daterange;
+         CREATE TABLE t (id int, a tstzrange, b datemultirange, c pair, d pair[], e stay[], f xml, g timestamptz[])",
+    );
+    let pair = r"ROW('2030-11-03', '2030-11-03 06:30Z', '-1 day +2 hours', 1 / 3::float8, '\x00ff')::pair";
+    let values = format!(
+        "VALUES (1, '[2030-11-03 06:30+00,)', '{{[2030-01-02,2030-03-04)}}', {pair}, ARRAY[{pair}],
+            ARRAY['[2030-01-02,)'::stay], 'a<b/>', ARRAY['2030-11-03 06:30Z'::timestamptz])"
+    );
+    for (format, source) in [
+        ("parquet", "t"),
+        ("parquet", "(SELECT id, a, b, c, d, e, f, g FROM t ORDER BY random())"),
+        ("parquet", "(UPDATE t SET id = 1 RETURNING *)"),
+        ("binary", "t"),
+    ] {
+        run(client, &format!("INSERT INTO t {values}"));
+        let export = format!("COPY {source} TO STDOUT (FORMAT {format})");
+        let file = unusual.copy_out(&export)?;
+        assert!(file == client.copy_out(&export)?, "{export}");
+        run(client, "DELETE FROM t");
+        // As in PostgreSQL, `xmloption` applies to the binary format.
+        let loader = if format == "binary" { &mut *client } else { &mut *unusual };
+        assert_eq!(copy_in(loader, &format!("COPY t FROM STDIN (FORMAT {format})"), &file), "COPY 1", "{export}");
+        expect_rows(client, "t", &values);
+    }
+
+    // Expressions still follow the settings.
+    let file = unusual.copy_out("COPY (SELECT 1 AS id, '03/11/2030'::date::text AS v) TO STDOUT (FORMAT parquet)")?;
+    run(client, "CREATE TABLE texts (id int, v text)");
+    assert_eq!(copy_in(client, "COPY texts FROM STDIN (FORMAT parquet)", &file), "COPY 1");
+    expect_rows(client, "texts", "VALUES (1, '03/11/2030')");
+    Ok(())
+}
+
+#[test]
 fn loader_reads_parquet_and_zstd() -> TestResult {
     let (server, directory) = (Atoll::start(), tempfile::tempdir()?);
     let (client, file) = (&mut connect(&server), directory.path().join("data").display().to_string());
