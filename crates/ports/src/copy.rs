@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 /// The input of a COPY FROM that is compressed, in Parquet format or at a site.
 pub struct CopySource {
-    /// The names and contents of the files, or `None` if the client sends one.
-    pub files: Option<Vec<(String, ObjectBytes)>>,
+    /// The files, or `None` if the client sends one.
+    pub files: Option<Vec<CopyFile>>,
     /// The size of `files`, or zero.
     pub total_bytes: u64,
     /// True if a Parquet file may have columns that are not copied.
@@ -20,6 +20,16 @@ pub struct CopySource {
     pub spool: Arc<dyn Spool>,
     /// Completes when the statement is cancelled or times out.
     pub interrupted: BoxFuture<'static, Error>,
+}
+
+/// One file of a COPY FROM.
+pub struct CopyFile {
+    /// The name at the site, or empty for the client's file.
+    pub name: String,
+    /// The folders in the name that hold [values of columns](crate::dataset).
+    pub partition_folders: Vec<String>,
+    /// The contents.
+    pub bytes: ObjectBytes,
 }
 
 /// A temporary file that counts toward the limit on spill space.

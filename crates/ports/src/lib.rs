@@ -22,6 +22,7 @@ pub mod connection;
 pub mod copy;
 pub mod counters;
 pub mod cpu;
+pub mod dataset;
 pub mod digest;
 pub mod exchange;
 pub mod group;

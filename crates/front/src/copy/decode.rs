@@ -4,12 +4,14 @@
 //! most one incomplete record is buffered, bounded by [`MAX_RECORD`].
 
 use super::builder::Builder;
+use super::partitions::Partition;
 use crate::params::utf8;
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::session::{CopyFormat, CopyInput, CopyOptions, ResultColumn};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Rows per batch. Large enough to amortize the per-batch overhead and to let the engine work in parallel.
@@ -49,6 +51,8 @@ pub struct Decoder {
     /// The name of the file at a site, or empty for the client's data.
     file: String,
     pub(super) columns: Vec<ResultColumn>,
+    /// The values of the columns that the file omits, by their position. `None` is NULL.
+    pub(super) path_values: BTreeMap<usize, Option<Arc<str>>>,
     schema: SchemaRef,
     pub(super) builders: Vec<Builder>,
     pub(super) zone: Zone,
@@ -114,6 +118,7 @@ impl Decoder {
             table,
             file: String::new(),
             columns,
+            path_values: BTreeMap::new(),
             schema,
             builders,
             zone: Zone::UTC,
@@ -147,9 +152,24 @@ impl Decoder {
         (self.line_ending, self.crlf) = (LineEnding::Undetermined { cr: false }, None);
         (self.carry, self.scan) = (Vec::new(), CsvScan::default());
         self.skip_header = self.options.header || self.options.format == CopyFormat::Binary;
+        self.path_values.clear();
     }
 
-    /// Returns the messages about the rows that were skipped.
+    /// Takes a column's value from a folder in the file's path. A later folder overrides an earlier one.
+    pub(super) fn add_partition(&mut self, Partition { key, value }: Partition) {
+        let exact = self.columns.iter().position(|column| column.name == key);
+        let similar = || self.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&key));
+        if let Some(position) = exact.or_else(similar) {
+            self.path_values.insert(position, value);
+            return;
+        }
+        let notice = format!("skipping partition key \"{key}\", which is not a column to copy");
+        if self.input.reports_count && self.notices.len() < MAX_REPORTED_ROWS && !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
+    }
+
+    /// Returns the messages about the rows and the partition keys that were skipped.
     pub fn into_notices(mut self) -> Vec<String> {
         if self.skipped_rows > 0 && self.input.reports_count {
             let rows = if self.skipped_rows == 1 { "row was" } else { "rows were" };
@@ -348,6 +368,9 @@ impl Decoder {
             let hint = "Save the file as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8.";
             return Err(self.add_context(error.hint(hint), None, None));
         }
+        if self.line == 1 && !self.path_values.is_empty() && self.has_all_columns(body)? {
+            self.path_values.clear();
+        }
         if std::mem::take(&mut self.skip_header) {
             if self.input.matches_header {
                 self.check_header(body)?;
@@ -374,26 +397,43 @@ impl Decoder {
         Ok(())
     }
 
-    /// Checks that the header line names the columns.
-    fn check_header(&mut self, body: &[u8]) -> Result<(), CopyError> {
-        use std::mem::take;
+    /// Returns true if the first line of a text or CSV file has a field for each column, so that none is in the path.
+    fn has_all_columns(&mut self, body: &[u8]) -> Result<bool, CopyError> {
+        if self.options.format == CopyFormat::Parquet {
+            return Ok(false);
+        }
         let line = utf8(body).map_err(|e| self.add_context(e, None, None))?;
+        Ok(self.split_header(line)?.count == self.columns.len())
+    }
+
+    fn split_header(&mut self, line: &str) -> Result<Header, CopyError> {
+        use std::mem::take;
         self.header = Some(Header { names: vec![None; self.columns.len()], count: 0 });
         // Without columns and their options, every field goes to the header.
         let saved = (take(&mut self.columns), take(&mut self.builders), take(&mut self.input));
+        let path_values = take(&mut self.path_values);
         let decoded = self.decode_fields(line);
         (self.columns, self.builders, self.input) = saved;
-        let Header { names, count } = self.header.take().unwrap_or_default();
-        decoded?;
-        let differs = |index: &usize| names[*index].as_ref() != Some(&self.columns[*index].name);
-        let message = if count != names.len() {
-            format!("wrong number of fields in header line: got {count}, expected {}", names.len())
+        self.path_values = path_values;
+        let header = self.header.take().unwrap_or_default();
+        decoded.map(|()| header)
+    }
+
+    /// Checks that the header line names the columns of the file.
+    fn check_header(&mut self, body: &[u8]) -> Result<(), CopyError> {
+        let line = utf8(body).map_err(|e| self.add_context(e, None, None))?;
+        let Header { names, count } = self.split_header(line)?;
+        let own = self.columns.iter().enumerate().filter(|(position, _)| !self.path_values.contains_key(position));
+        let columns: Vec<&ResultColumn> = own.map(|(_, column)| column).collect();
+        let differs = |index: &usize| names[*index].as_ref() != Some(&columns[*index].name);
+        let message = if count != columns.len() {
+            format!("wrong number of fields in header line: got {count}, expected {}", columns.len())
         } else if let Some(index) = (0..count).find(differs) {
             let found = match &names[index] {
                 Some(name) => format!("\"{name}\""),
                 None => format!("null value (\"{}\")", self.options.null),
             };
-            let expected = &self.columns[index].name;
+            let expected = &columns[index].name;
             format!("column name mismatch in header line field {}: got {found}, expected \"{expected}\"", index + 1)
         } else {
             return Ok(());
@@ -488,8 +528,9 @@ impl Decoder {
 
     fn decode_text_fields(&mut self, line: &str) -> Result<(), CopyError> {
         let delimiter = self.options.delimiter;
-        let mut rest = Some(line);
-        let mut column = 0;
+        let mut column = self.push_path_values(0, line)?;
+        // The line is empty if all columns come from the path.
+        let mut rest = (column == 0 || column < self.columns.len() || !line.is_empty()).then_some(line);
         while let Some(from) = rest {
             let bytes = from.as_bytes();
             let mut escaped = false;
@@ -521,7 +562,7 @@ impl Decoder {
                 Some(Cow::Borrowed(field))
             };
             self.push(column, value.as_deref(), line)?;
-            column += 1;
+            column = self.push_path_values(column + 1, line)?;
         }
         self.check_row_complete(column, line)
     }
@@ -529,7 +570,7 @@ impl Decoder {
     fn decode_csv_fields(&mut self, line: &str) -> Result<(), CopyError> {
         let (delimiter, quote, escape) = (self.options.delimiter, self.options.quote, self.options.escape);
         let bytes = line.as_bytes();
-        let mut column = 0;
+        let mut column = self.push_path_values(0, line)?;
         let mut from = 0;
         loop {
             let next;
@@ -578,12 +619,24 @@ impl Decoder {
                 self.push(column, value, line)?;
                 next = end;
             }
-            column += 1;
+            column = self.push_path_values(column + 1, line)?;
             match next {
                 Some(offset) => from = offset + 1,
                 None => return self.check_row_complete(column, line),
             }
         }
+    }
+
+    /// Fills the consecutive columns from `column` on that come from the path. Returns the column of the next field.
+    #[inline]
+    fn push_path_values(&mut self, mut column: usize, line: &str) -> Result<usize, CopyError> {
+        while !self.path_values.is_empty()
+            && let Some(value) = self.path_values.get(&column).cloned()
+        {
+            self.push(column, value.as_deref(), line)?;
+            column += 1;
+        }
+        Ok(column)
     }
 
     #[inline]

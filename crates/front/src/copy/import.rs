@@ -3,10 +3,11 @@
 //! Invariant: the last message is [`Imported::Done`] or an error. The thread stops when its receiver is dropped.
 
 use super::parquet::{ColumnKind, ParquetFile};
+use super::partitions::Partition;
 use super::{CopyError, Decoder};
 use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
-use atoll_ports::copy::Spool;
+use atoll_ports::copy::{CopyFile, Spool};
 use atoll_ports::objects::ObjectBytes;
 use atoll_ports::session::{ResultColumn, STACK_BYTES};
 use bytes::Bytes;
@@ -55,15 +56,15 @@ pub(crate) struct Importer {
 }
 
 impl Importer {
-    /// Starts the thread. The client's file has an empty name.
-    pub(crate) fn start(self, files: Vec<(String, ObjectBytes)>) -> Result<()> {
+    /// Starts the thread.
+    pub(crate) fn start(self, files: Vec<CopyFile>) -> Result<()> {
         let thread = std::thread::Builder::new().name("copy".to_owned()).stack_size(STACK_BYTES);
         let started = thread.spawn(move || self.run(files)).map(drop);
         started.map_err(|error| Error::new(ErrorKind::OutOfMemory, format!("could not start a thread: {error}")))
     }
 
-    fn run(mut self, files: Vec<(String, ObjectBytes)>) {
-        let result = files.into_iter().try_for_each(|(name, bytes)| self.import(name, bytes));
+    fn run(mut self, files: Vec<CopyFile>) {
+        let result = files.into_iter().try_for_each(|file| self.import(file));
         let last = match result {
             Ok(()) => Imported::Done(self.decoder.into_notices()),
             Err(error) => Imported::Failed(error),
@@ -72,8 +73,13 @@ impl Importer {
         let _ = self.sender.blocking_send(last);
     }
 
-    fn import(&mut self, name: String, bytes: ObjectBytes) -> Result<(), CopyError> {
+    fn import(&mut self, file: CopyFile) -> Result<(), CopyError> {
+        let CopyFile { name, partition_folders, bytes } = file;
         self.decoder.start_file(name);
+        for folder in &partition_folders {
+            let partition = Partition::parse(folder).map_err(|error| self.locate(error))?;
+            self.decoder.add_partition(partition);
+        }
         let sender = self.sender.clone();
         let bytes = bytes.take_until(async move { sender.closed().await }).fuse().boxed();
         let reader = BlockingReader { bytes, chunk: Bytes::new(), runtime: self.runtime.clone() };
@@ -82,7 +88,7 @@ impl Importer {
             return self.decode(|chunk| read_chunk(&mut *input, chunk));
         }
         let rows = self.download(&mut *input).and_then(|file| {
-            let selected = match_columns(&file.names(), &self.decoder.columns, self.allows_extra_columns)?;
+            let selected = match_columns(&file.names(), &mut self.decoder, self.allows_extra_columns)?;
             file.into_rows(&selected)
         });
         let mut rows = rows.map_err(|error| self.locate(error))?;
@@ -132,20 +138,28 @@ impl Importer {
     }
 }
 
-/// Finds each column among the `names` of a Parquet file. Case matters only if it tells names apart.
-fn match_columns(names: &[String], columns: &[ResultColumn], allows_extra: bool) -> Result<Vec<(usize, ColumnKind)>> {
+/// Finds each column among the `names` of a Parquet file. Case matters only if it tells names apart. A column
+/// that the file has does not come from its path.
+fn match_columns(names: &[String], decoder: &mut Decoder, allows_extra: bool) -> Result<Vec<(usize, ColumnKind)>> {
+    let Decoder { columns, path_values, .. } = decoder;
     let mismatch = |message: String| {
         Error::new(ErrorKind::BadCopyFormat, message)
             .detail(format!("The file has the columns {:.1000}.", names.join(", ")))
             .hint("List the columns to copy after the name of the table.")
     };
     let mut selected = Vec::new();
-    for ResultColumn { name, ty, codec, .. } in columns {
+    for (position, ResultColumn { name, ty, codec, .. }) in columns.iter().enumerate() {
         let has_exact = names.contains(name);
         let is_similar = |other: &str| other.eq_ignore_ascii_case(name) && columns.iter().all(|own| own.name != other);
         let mut found =
             (0..names.len()).filter(|at| if has_exact { names[*at] == *name } else { is_similar(&names[*at]) });
-        let index = found.next().ok_or_else(|| mismatch(format!("Parquet file has no column \"{name}\"")))?;
+        let Some(index) = found.next() else {
+            if path_values.contains_key(&position) {
+                continue;
+            }
+            return Err(mismatch(format!("Parquet file has no column \"{name}\"")));
+        };
+        path_values.remove(&position);
         if found.next().is_some() {
             return Err(mismatch(format!("Parquet file has more than one column \"{name}\"")));
         }

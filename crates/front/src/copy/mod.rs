@@ -11,9 +11,12 @@ pub(crate) mod encode;
 pub(crate) mod export;
 pub(crate) mod import;
 mod parquet;
+mod partitions;
 #[cfg(test)]
 mod tests;
 
 pub use self::parquet::{ColumnKind, ParquetFile, ParquetRows};
+pub use atoll_ports::dataset::Dataset;
 pub use decode::{CopyError, Decoder};
 pub use import::decompress;
+pub use partitions::Partition;

@@ -11,7 +11,7 @@ use crate::copy::Decoder;
 use crate::copy::export::encode_file;
 use crate::copy::import::{Imported, Importer};
 use atoll_model::{Error, Result};
-use atoll_ports::copy::{CopyDestination, CopySource};
+use atoll_ports::copy::{CopyDestination, CopyFile, CopySource};
 use atoll_ports::objects::ObjectBytes;
 use atoll_ports::progress::Progress;
 use atoll_ports::session::{BatchStream, CopyFormat, CopyOptions, ResultColumn};
@@ -77,10 +77,11 @@ impl Connection {
         let files = files.unwrap_or_else(|| {
             let (upload, bytes) = client_file();
             import.upload = Some(upload);
-            vec![(String::new(), bytes)]
+            vec![CopyFile { name: String::new(), partition_folders: Vec::new(), bytes }]
         });
         pipeline.progress.update(|state| state.total_bytes = total_bytes);
-        let files = files.into_iter().map(|(name, bytes)| (name, counted(bytes, pipeline.progress.clone()))).collect();
+        let count = |file: CopyFile| CopyFile { bytes: counted(file.bytes, pipeline.progress.clone()), ..file };
+        let files = files.into_iter().map(count).collect();
         let (is_parquet, runtime) = (format == CopyFormat::Parquet, self.workers.runtime());
         Importer { decoder, is_parquet, allows_extra_columns, spool, runtime, sender }.start(files)?;
         loop {

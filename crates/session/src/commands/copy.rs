@@ -2,7 +2,7 @@
 //!
 //! Invariant: COPY needs the privileges of the SELECT or INSERT that it stands for.
 
-use super::copy_files;
+use super::copy_files::{self, SitePath};
 use crate::statement::StatementContext;
 use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Table, text};
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
@@ -22,8 +22,8 @@ pub(crate) async fn run(
     query: Option<(Arc<RowPlan>, Vec<Datum>)>,
 ) -> Result<Execution> {
     let CopyStatement { relation, from, location, options, filter: _ } = statement;
-    let file = copy_files::resolve(cx, location, *from)?;
-    let (format, compression) = file_format(options, file.as_ref().map_or("", |file| file.path.as_str()))?;
+    let file = copy_files::resolve(cx, location, *from).await?;
+    let (format, compression) = file_format(options, file.as_ref())?;
     let mut options = copy_options(options, format, *from)?;
     let is_file = file.is_some() || format == CopyFormat::Parquet || compression != Compression::None;
     let (plan, parameters) = match relation {
@@ -31,7 +31,7 @@ pub(crate) async fn run(
             let has_list = !columns.is_empty();
             let columns = &super::computed::copied_columns(cx, name, columns)?;
             if *from {
-                let source = if is_file { Some(copy_files::source(cx, file, has_list).await?) } else { None };
+                let source = is_file.then(|| copy_files::source(cx, file, has_list));
                 return copy_from(cx, name, columns, options, source, statement).await;
             }
             let select: Dml = {
@@ -159,10 +159,11 @@ fn check_columns(cx: &StatementContext, table: &Table, positions: &[usize]) -> R
     })
 }
 
-/// Returns the format and the compression. The extensions of `path` supply the defaults.
-fn file_format(options: &[UtilityOption], path: &str) -> Result<(CopyFormat, Compression)> {
+/// Returns the format and the compression. The extensions of the file's name supply the defaults.
+fn file_format(options: &[UtilityOption], file: Option<&SitePath>) -> Result<(CopyFormat, Compression)> {
     let value = |name: &str| options.iter().rfind(|option| option.name == name).map(string).transpose();
-    let path = path.to_lowercase();
+    let dataset_file = file.and_then(SitePath::dataset_file);
+    let path = dataset_file.or(file.map(|file| file.path.as_str())).unwrap_or_default().to_lowercase();
     let (stem, implied) = match path.rsplit_once('.') {
         Some((stem, "gz")) => (stem, Compression::Gzip),
         Some((stem, "zst")) => (stem, Compression::Zstd),
@@ -174,6 +175,10 @@ fn file_format(options: &[UtilityOption], path: &str) -> Result<(CopyFormat, Com
         None if stem.ends_with(".csv") => CopyFormat::Csv,
         None => CopyFormat::Text,
     };
+    if let Some(name) = dataset_file.filter(|_| format != CopyFormat::Parquet && stem.ends_with(".parquet")) {
+        return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is a Parquet file"))
+            .hint("Omit the option FORMAT."));
+    }
     let compression = match value("compression")?.map(|name| name.to_lowercase()).as_deref() {
         None if format == CopyFormat::Parquet && implied == Compression::None => Compression::Snappy,
         None => implied,

@@ -2,11 +2,12 @@
 //!
 //! Invariant: COPY reaches only keys under the site's prefix, and none of the objects that Atoll keeps there for blobs.
 
+use super::copy_listing::{Listing, find_file, invalid_name, list, path_problem};
 use crate::shared::EngineShared;
 use crate::statement::{StatementContext, interrupted};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::copy::{CopySource, Spool};
+use atoll_ports::copy::{CopyFile, CopySource, Spool};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use atoll_ports::session::ObjectStoreRef;
 use atoll_sql::eval::SpillFile;
@@ -15,17 +16,28 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Maximum number of files that a pattern may match.
-const MAX_FILES: usize = 10_000;
-
-/// A file or a pattern that the current role may use.
+/// A file that the current role may write, or the files that it may read.
 pub(super) struct SitePath {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) path: String,
+    /// Present for COPY FROM.
+    listing: Option<Listing>,
 }
 
-/// Checks the location of a COPY. Returns `None` for the client.
-pub(super) fn resolve(cx: &StatementContext, location: &CopyLocation, is_input: bool) -> Result<Option<SitePath>> {
+impl SitePath {
+    /// Returns the name of the first file, if the path stands for a dataset. The path itself may have no extension.
+    pub(super) fn dataset_file(&self) -> Option<&str> {
+        let listing = self.listing.as_ref().filter(|listing| listing.is_dataset)?;
+        listing.entries.first().map(|entry| entry.name.as_str())
+    }
+}
+
+/// Checks the location of a COPY, and finds the files of an input. Returns `None` for the client.
+pub(super) async fn resolve(
+    cx: &StatementContext,
+    location: &CopyLocation,
+    is_input: bool,
+) -> Result<Option<SitePath>> {
     let address = match location {
         CopyLocation::Client => return Ok(None),
         CopyLocation::File(name) => name.strip_prefix("site://"),
@@ -47,46 +59,35 @@ pub(super) fn resolve(cx: &StatementContext, location: &CopyLocation, is_input: 
     let site = catalog.services().object_store().filter(|site| site.name == name).ok_or_else(|| {
         Error::new(ErrorKind::UndefinedObject, format!("object store site \"{name}\" does not exist"))
     })?;
-    let problem = match path.matches('*').count() {
-        1.. if !is_input => Some("COPY TO writes a single file."),
-        2.. => Some("A pattern can have only one \"*\"."),
-        _ => path_problem(path),
+    let problem = match (is_input, path.contains('*')) {
+        (false, true) => Some("COPY TO writes a single file."),
+        (false, false) => path_problem(path),
+        // An input may be a folder. Each file that it stands for is checked too.
+        (true, _) => path_problem(&format!("{}/*", path.strip_suffix('/').unwrap_or(path))),
     };
     if let Some(problem) = problem {
-        return Err(Error::new(ErrorKind::InvalidName, format!("invalid file name \"{path}\"")).detail(problem));
+        return Err(invalid_name(path, problem));
     }
-    Ok(Some(SitePath { store: cx.shared.objects(ObjectStoreRef::Site(Some(site)))?, path: path.to_owned() }))
-}
-
-/// Returns the reason why COPY must not access a path.
-fn path_problem(path: &str) -> Option<&'static str> {
-    if path.split('/').any(|part| matches!(part.trim(), "" | "." | "..")) {
-        Some("No part of a path can be empty, \".\" or \"..\".")
-    } else if path.contains(|c: char| c == '\\' || c.is_control()) {
-        Some("A path cannot contain a backslash or a control character.")
-    } else if !path.contains(['/', '.']) {
-        Some("Names without a directory or an extension are reserved for blobs.")
-    } else if path.starts_with("server-") || path.ends_with(".part") {
-        Some("Names that start with \"server-\" or end in \".part\" are reserved.")
-    } else {
-        None
-    }
+    let store = cx.shared.objects(ObjectStoreRef::Site(Some(site)))?;
+    let listing = if is_input { Some(list(&*store, path).await?) } else { None };
+    Ok(Some(SitePath { store, path: path.to_owned(), listing }))
 }
 
 /// Returns the input of a COPY from `path`, or from the client.
-pub(super) async fn source(
-    cx: &StatementContext,
-    path: Option<SitePath>,
-    allows_extra_columns: bool,
-) -> Result<CopySource> {
-    let (mut files, mut total_bytes) = (None, 0);
-    if let Some(SitePath { store, path }) = path {
-        let entries = find(&*store, &path).await?;
+pub(super) fn source(cx: &StatementContext, path: Option<SitePath>, allows_extra_columns: bool) -> CopySource {
+    let mut files = None;
+    let mut total_bytes = 0;
+    if let Some(SitePath { store, listing: Some(Listing { entries, dataset, .. }), .. }) = path {
         total_bytes = entries.iter().map(|entry| entry.bytes).sum::<u64>();
-        files = Some(entries.into_iter().map(|entry| (entry.name.clone(), contents(store.clone(), entry))).collect());
+        let open = |entry: ObjectEntry| CopyFile {
+            name: entry.name.clone(),
+            partition_folders: dataset.partition_folders(&entry.name).into_iter().map(str::to_owned).collect(),
+            bytes: contents(store.clone(), entry),
+        };
+        files = Some(entries.into_iter().map(open).collect());
     }
     let (canceller, timeout) = (cx.view.session.canceller.clone(), cx.settings().statement_timeout());
-    Ok(CopySource {
+    CopySource {
         files,
         total_bytes,
         allows_extra_columns,
@@ -96,39 +97,7 @@ pub(super) async fn source(
             file: Mutex::new(None),
         }),
         interrupted: Box::pin(async move { interrupted(&canceller, timeout).await }),
-    })
-}
-
-/// Lists the files that match a pattern, in the order of their names.
-async fn find(store: &dyn ObjectStore, pattern: &str) -> Result<Vec<ObjectEntry>> {
-    let (prefix, suffix) = match pattern.split_once('*') {
-        Some((prefix, suffix)) => (prefix, Some(suffix)),
-        None => (pattern, None),
-    };
-    let (mut listing, mut found) = (store.list(prefix), Vec::new());
-    while let Some(entry) = listing.try_next().await? {
-        let Some(rest) = entry.name.strip_prefix(prefix) else { continue };
-        match suffix {
-            None if rest.is_empty() => return Ok(vec![entry]),
-            Some(suffix) if rest.strip_suffix(suffix).is_some_and(|matched| !matched.contains('/')) => {}
-            _ => continue,
-        }
-        if path_problem(&entry.name).is_none() {
-            found.push(entry);
-        }
-        if found.len() > MAX_FILES {
-            return Err(Error::new(
-                ErrorKind::ProgramLimit,
-                format!("more than {MAX_FILES} files match \"{pattern}\""),
-            ));
-        }
     }
-    if found.is_empty() {
-        return Err(Error::new(ErrorKind::UndefinedFile, format!("file \"{pattern}\" does not exist"))
-            .hint("The path is relative to the option \"prefix\" of the site."));
-    }
-    found.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(found)
 }
 
 /// Returns a stream that opens the file when it is first polled.
@@ -140,7 +109,7 @@ fn contents(store: Arc<dyn ObjectStore>, entry: ObjectEntry) -> ObjectBytes {
 
 /// Fails if a file has been replaced since it was listed, because only a part of the new one may have been read.
 async fn check_unchanged(store: Arc<dyn ObjectStore>, entry: ObjectEntry) -> Result<()> {
-    if find(&*store, &entry.name).await?.contains(&entry) {
+    if find_file(&*store, &entry.name).await?.as_ref() == Some(&entry) {
         return Ok(());
     }
     Err(Error::new(ErrorKind::Io, format!("file \"{}\" has changed during COPY", entry.name)))

@@ -9,6 +9,7 @@ mod computed;
 pub(crate) mod concurrent;
 pub(crate) mod copy;
 mod copy_files;
+mod copy_listing;
 mod data_steps;
 mod deferred;
 mod index_progress;

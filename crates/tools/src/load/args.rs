@@ -15,7 +15,7 @@ pub struct LoadArgs {
     /// The target table, optionally schema-qualified
     #[arg(required_unless_present = "dir")]
     pub(super) table: Option<String>,
-    /// Files, glob patterns or `site://SITE/PATH`, plain, gzip or zstd; `-` reads standard input
+    /// Files, folders, glob patterns or `site://SITE/PATH`, plain, gzip or zstd; `-` reads standard input
     #[arg(required_unless_present_any = ["dir", "blobs"])]
     pub(super) files: Vec<String>,
     /// Load each file in this directory into the table of the same name

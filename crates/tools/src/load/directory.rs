@@ -3,11 +3,12 @@
 //! Invariant: a table is loaded after the tables that its foreign keys reference.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use atoll_cli::client::{Target, quote_ident};
 
 use super::error::LoadCommandError;
+use super::inputs::InputFile;
 
 /// A query for the pairs of referencing and referenced tables.
 const REFERENCES: &str = "SELECT c.relname, p.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid \
@@ -15,7 +16,7 @@ const REFERENCES: &str = "SELECT c.relname, p.relname FROM pg_constraint k JOIN 
 
 /// Lists a directory's files, each with its target table. `users.csv`, `users.2.csv` and `users.json.gz` all go into
 /// `users`.
-pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(String, PathBuf)>, LoadCommandError> {
+pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(String, InputFile)>, LoadCommandError> {
     let unreadable = |e| LoadCommandError::File(directory.display().to_string(), e);
     let mut files = vec![];
     for entry in std::fs::read_dir(directory).map_err(unreadable)? {
@@ -38,7 +39,7 @@ pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(Stri
         parents.entry(text(row, 0)).or_default().push(text(row, 1));
     }
     files.sort_by_cached_key(|(table, path)| (depth(table, &parents), table.clone(), path.clone()));
-    Ok(files.into_iter().map(|(table, path)| (quote_ident(&table), path)).collect())
+    Ok(files.into_iter().map(|(table, path)| (quote_ident(&table), InputFile::from(path))).collect())
 }
 
 /// Returns the length of the longest chain of references from a table. For a cycle, which has no valid order, the

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
+use std::sync::Arc;
 
 use memchr::memchr2;
 use serde_json::value::RawValue;
@@ -125,12 +126,15 @@ impl ValueScanner {
     }
 }
 
-/// Converts JSON objects to CSV rows that have all columns of the table, in order. A missing key is NULL.
+/// Converts JSON objects to CSV rows that have all columns of the table, in order. A missing key is NULL, unless
+/// the path has a value.
 pub struct JsonRows {
     /// The table's columns.
     pub columns: Vec<TableColumn>,
     /// The first keys that were skipped.
     pub skipped: BTreeSet<String>,
+    /// The values that the file's path gives to the columns.
+    pub path_values: Vec<Option<Arc<str>>>,
     rules: ValueRules,
     ignore_extra: bool,
 }
@@ -138,7 +142,7 @@ pub struct JsonRows {
 impl JsonRows {
     /// Creates a converter. With `ignore_extra`, it skips keys that match no column.
     pub fn new(columns: Vec<TableColumn>, rules: ValueRules, ignore_extra: bool) -> Self {
-        Self { columns, skipped: BTreeSet::new(), rules, ignore_extra }
+        Self { columns, skipped: BTreeSet::new(), path_values: Vec::new(), rules, ignore_extra }
     }
 
     /// Appends the row to `out`, without a line end. After an error, `out` may contain a part of it.
@@ -147,6 +151,9 @@ impl JsonRows {
         for (i, (column, raw)) in self.columns.iter().zip(values).enumerate() {
             if i > 0 {
                 out.push(b',');
+            }
+            if let (None, Some(Some(value))) = (raw, self.path_values.get(i)) {
+                write_quoted(value, out);
             }
             let Some(raw) = raw.filter(|raw| *raw != "null") else {
                 continue;
@@ -166,9 +173,7 @@ impl JsonRows {
                 Kind::Integer => json_integer(raw).unwrap_or_else(|| raw.to_owned()),
                 _ => raw.to_owned(),
             };
-            out.push(b'"');
-            out.extend_from_slice(value.replace('"', "\"\"").as_bytes());
-            out.push(b'"');
+            write_quoted(&value, out);
         }
         Ok(())
     }
@@ -203,6 +208,12 @@ impl JsonRows {
         }
         Ok(values)
     }
+}
+
+fn write_quoted(value: &str, out: &mut Vec<u8>) {
+    out.push(b'"');
+    out.extend_from_slice(value.replace('"', "\"\"").as_bytes());
+    out.push(b'"');
 }
 
 fn unquoted(raw: &str) -> Result<String, BadRow> {

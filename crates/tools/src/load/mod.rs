@@ -10,11 +10,13 @@ mod dates;
 mod directory;
 mod encoding;
 mod error;
+mod inputs;
 mod interrupt;
 mod json;
 mod layout;
 mod numbers;
 mod parquet;
+mod path_columns;
 pub mod pipeline;
 pub mod progress;
 mod reader;
@@ -28,7 +30,7 @@ mod text;
 mod values;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,6 +41,7 @@ pub use args::LoadArgs;
 use atoll_cli::client::{ClientError, Target, quote_literal};
 use atoll_cli::term;
 use error::LoadCommandError;
+use inputs::InputFile;
 use interrupt::Interrupt;
 use layout::TableColumn;
 use pipeline::{Counters, Loader, Reject, RejectSink};
@@ -78,7 +81,7 @@ async fn load(args: &LoadArgs) -> Result<bool, LoadCommandError> {
         (Some(directory), _) => directory::files(directory, &target).await?,
         (None, table) => {
             let table = table.clone().unwrap_or_default();
-            expand(&args.files)?.into_iter().map(|file| (table.clone(), file)).collect()
+            inputs::expand(&args.files)?.into_iter().map(|file| (table.clone(), file)).collect()
         }
     };
     // Look up all tables first, so that nothing is loaded if one is missing.
@@ -104,7 +107,7 @@ async fn load(args: &LoadArgs) -> Result<bool, LoadCommandError> {
         let result = load_file(&args, &target, &columns[table], file, check_dates, &interrupt).await;
         let remaining = &files[i + 1..];
         if !remaining.is_empty() && (interrupt.graceful.is_cancelled() || !matches!(result, Ok(true))) {
-            let names: Vec<String> = remaining.iter().map(|(_, file)| file.display().to_string()).collect();
+            let names: Vec<String> = remaining.iter().map(|(_, file)| file.path.display().to_string()).collect();
             term::eprint_line(format_args!("not started: {}", names.join(", ")));
             return result.map(|_| false);
         }
@@ -113,26 +116,6 @@ async fn load(args: &LoadArgs) -> Result<bool, LoadCommandError> {
         }
     }
     Ok(true)
-}
-
-/// Expands file names and glob patterns, in order.
-fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, LoadCommandError> {
-    let mut files = Vec::new();
-    for pattern in patterns {
-        if pattern == "-" || pattern.starts_with(site::SCHEME) || Path::new(pattern).exists() {
-            files.push(PathBuf::from(pattern));
-            continue;
-        }
-        let matches = glob::glob(pattern).map_err(|e| LoadCommandError::Message(format!("{pattern}: {e}")))?;
-        let before = files.len();
-        for file in matches {
-            files.push(file.map_err(|e| LoadCommandError::Message(e.to_string()))?);
-        }
-        if files.len() == before {
-            return Err(LoadCommandError::Message(format!("{pattern}: no such file")));
-        }
-    }
-    Ok(files)
 }
 
 /// Returns a subquery for the schema in which the session's search path finds a table.
@@ -187,10 +170,11 @@ async fn load_file(
     args: &LoadArgs,
     target: &Target,
     columns: &[TableColumn],
-    file: &Path,
+    input: &InputFile,
     check_dates: bool,
     interrupt: &Interrupt,
 ) -> Result<bool, LoadCommandError> {
+    let file = &input.path;
     let file_name = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
     if file_name.starts_with(site::SCHEME) {
         return site::load(args, target, &file_name, interrupt).await;
@@ -201,9 +185,11 @@ async fn load_file(
     let rejects = Arc::new(RejectFile::new(path, args.from_line > 1));
     let counters = Arc::new(Counters { abort: interrupt.immediate.clone(), ..Counters::default() });
     let opening = spawn_detached({
-        let (args, columns, file) = (args.clone(), columns.to_vec(), file.to_owned());
+        let args = args.clone();
+        let columns = columns.to_vec();
+        let input = input.clone();
         let (bytes_read, counters, rejects) = (bytes_read.clone(), counters.clone(), rejects.clone());
-        move || Reader::open(args, columns, &file, check_dates, bytes_read, counters, rejects)
+        move || Reader::open(args, &columns, &input, check_dates, bytes_read, counters, rejects)
     });
     let opened = tokio::select! {
         opened = opening => opened?,

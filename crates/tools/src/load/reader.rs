@@ -1,7 +1,6 @@
 //! Reads a file into batches, converting CSV records and JSON objects to CSV for COPY, and Parquet rows to text.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,12 +10,14 @@ use super::args::{Format, LoadArgs};
 use super::csv_rows::CsvRows;
 use super::dates::DateCheck;
 use super::encoding::check_utf8;
+use super::inputs::InputFile;
 use super::json::{JsonRows, Objects, spans_lines};
 use super::layout::{Layout, LayoutOptions, TableColumn, find_header, separator_line};
 use super::numbers::NumberFormat;
 use super::parquet::{self, NumberedRows};
+use super::path_columns::PathColumns;
 use super::pipeline::{Batch, Counters, Reject};
-use super::records::Records;
+use super::records::{Records, split_fields};
 use super::rejects::RejectFile;
 use super::text::{self, Buffered};
 use super::values::{BadRow, ValueRules};
@@ -32,6 +33,9 @@ pub struct Reader {
     converter: Converter,
     /// The first row of a CSV file, which was read ahead to detect the layout.
     first_row: Option<(u64, Vec<u8>)>,
+    /// The fields that the file's path adds to each row.
+    path_fields: String,
+    path_warning: Option<String>,
     statement: Arc<str>,
     batch: Batch,
     dates: DateCheck,
@@ -99,13 +103,15 @@ impl Reader {
     /// Fails if the file cannot be read, or needs more flags to be read.
     pub fn open(
         args: LoadArgs,
-        columns: Vec<TableColumn>,
-        file: &Path,
+        columns: &[TableColumn],
+        input_file: &InputFile,
         check_dates: bool,
         bytes_read: Arc<AtomicU64>,
         counters: Arc<Counters>,
         rejects: Arc<RejectFile>,
     ) -> Result<Self, String> {
+        let file = input_file.path.as_path();
+        let mut path = PathColumns::new(input_file, columns);
         let numbers = NumberFormat::new(args.decimal, args.thousands)?;
         let rules = ValueRules { numbers, null: args.null.clone(), trim: args.trim };
         let (head, input) = text::open(file, bytes_read.clone()).map_err(|e| e.to_string())?;
@@ -113,7 +119,7 @@ impl Reader {
         let mut first_row = None;
         let (source, converter, text_head) = match args.format.unwrap_or(detected) {
             Format::Parquet => {
-                let (rows, layout) = parquet::open(&args, &columns, file, input, bytes_read)?;
+                let (rows, layout) = parquet::open(&args, columns, file, input, bytes_read)?;
                 (Source::Parquet(rows), Converter::Parquet(layout), Vec::new())
             }
             Format::Json => {
@@ -123,12 +129,16 @@ impl Reader {
                 } else {
                     Source::Records(Records::new(text.input, None))
                 };
-                (source, Converter::Json(JsonRows::new(columns, rules, args.ignore_extra)), text.head)
+                // Each object decides for itself which columns it has.
+                path.exclude(&[])?;
+                let mut rows = JsonRows::new(columns.to_vec(), rules, args.ignore_extra);
+                rows.path_values = path.by_position();
+                (source, Converter::Json(rows), text.head)
             }
             Format::Csv => {
                 let text = text::read(input, args.encoding).map_err(|e| e.to_string())?;
                 let mut records = Records::new(text.input, Some(b'"'));
-                let layout = read_csv_layout(&args, &columns, &text.head, &mut records, &mut first_row)?;
+                let layout = read_csv_layout(&args, columns, &path, &text.head, &mut records, &mut first_row)?;
                 (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)), text.head)
             }
         };
@@ -140,7 +150,10 @@ impl Reader {
             Converter::Parquet(layout) => (layout.columns.as_slice(), "text", '\t', "\\N"),
         };
         let dates = if check_dates { DateCheck::new(columns_read, delimiter as u8) } else { DateCheck::default() };
-        let names: Vec<String> = columns_read.iter().map(|c| quote_ident(&c.name)).collect();
+        path.exclude(columns_read)?;
+        let is_text = matches!(converter, Converter::Parquet(_));
+        let path_fields = if is_text { path.text_fields() } else { path.csv_fields(delimiter, null) };
+        let names: Vec<String> = columns_read.iter().chain(path.columns()).map(|c| quote_ident(&c.name)).collect();
         let statement = format!(
             "COPY {} ({}) FROM STDIN WITH (FORMAT {format}, DELIMITER {}, NULL {})",
             args.table.as_deref().unwrap_or_default(),
@@ -150,8 +163,20 @@ impl Reader {
         );
         let (statement, batch) = (statement.into(), Batch::default());
         let must_load_all = args.max_errors == 0 && args.from_line <= 1 && args.to_line.is_none();
-        let reader =
-            Self { args, source, converter, first_row, statement, batch, dates, counters, rejects, stop_line: None };
+        let reader = Self {
+            args,
+            source,
+            converter,
+            first_row,
+            path_fields,
+            path_warning: path.warning(),
+            statement,
+            batch,
+            dates,
+            counters,
+            rejects,
+            stop_line: None,
+        };
         if must_load_all {
             // Failing before the first row is loaded lets the user repeat the command with --encoding.
             check_utf8(&text_head, reader.line())?;
@@ -210,6 +235,7 @@ impl Reader {
     fn finish(self, resume_line: Option<u64>, error: Option<io::Error>) -> ReadResult {
         let unit = self.unit();
         let mut warnings = self.converter.warnings();
+        warnings.extend(self.path_warning);
         warnings.extend(self.dates.ambiguities().iter().map(|ambiguity| ambiguity.warning(unit)));
         ReadResult { resume_line, error, warnings }
     }
@@ -261,6 +287,7 @@ impl Reader {
             return self.reject(line, record, &bad);
         }
         self.dates.observe(line, &batch.data[start..]);
+        batch.data.extend_from_slice(self.path_fields.as_bytes());
         // The reject file shows source rows. A batch stores them separately only after conversion has changed one of
         // its rows.
         if batch.raw.is_none() && batch.data[start..] != *source {
@@ -300,6 +327,7 @@ impl Reader {
 fn read_csv_layout(
     args: &LoadArgs,
     columns: &[TableColumn],
+    path: &PathColumns<'_>,
     head: &[u8],
     records: &mut Records<Buffered>,
     first: &mut Option<(u64, Vec<u8>)>,
@@ -351,6 +379,11 @@ fn read_csv_layout(
     let mut layout = layout?;
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
+        // Without names, only the number of fields shows whether the file omits the columns of its path.
+        let is_short = split_fields(row, layout.delimiter).count() < columns.len();
+        if args.no_header && args.columns.is_empty() && is_short {
+            layout = Layout::new(None, &path.other_columns(), &options)?;
+        }
         let is_specified = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
         // Suggest another delimiter only if no rejected rows are allowed. Otherwise a first row without the delimiter
         // may just be a bad row.

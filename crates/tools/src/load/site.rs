@@ -4,8 +4,9 @@
 
 use std::path::Path;
 
-use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
+use atoll_cli::client::{Client, ClientError, Event, QueryResult, Target, quote_ident, quote_literal};
 use atoll_cli::term;
+use atoll_model::ErrorKind;
 
 use super::args::{Format, LoadArgs};
 use super::error::LoadCommandError;
@@ -21,25 +22,67 @@ pub(super) async fn load(
     name: &str,
     interrupt: &Interrupt,
 ) -> Result<bool, LoadCommandError> {
-    let failed = |reason: String| LoadCommandError::Message(format!("{name}: {reason}"));
-    let sql = statement(args, name).map_err(failed)?;
-    let mut client = target.connect().await?;
+    let format = args.format.unwrap_or_else(|| Format::of(Path::new(name)));
+    let loading = async {
+        let result = copy(args, target, name, format).await;
+        // Only the server sees the names of the files in a folder.
+        let is_parquet = matches!(&result, Err(CopyFailure::WrongFormat(_))) && args.format.is_none();
+        if is_parquet { copy(args, target, name, Format::Parquet).await } else { result }
+    };
     let result = tokio::select! {
-        result = client.query(&sql) => result,
+        result = loading => result,
         () = interrupt.immediate.cancelled() => {
-            return Err(failed("interrupted; either all rows were loaded, or none".to_owned()));
+            Err(CopyFailure::Other("interrupted; either all rows were loaded, or none".to_owned()))
         }
     };
-    let rows = match result {
-        Err(ClientError::Server(error)) => return Err(failed(error.render(&sql).trim_end().to_owned())),
-        result => result?.affected(),
-    };
-    client.close().await;
-    term::eprint_line(format_args!("{name}: {}", counted(rows, "row")));
+    match result {
+        Ok(rows) => term::eprint_line(format_args!("{name}: {}", counted(rows, "row"))),
+        Err(CopyFailure::Client(error)) => return Err(error.into()),
+        Err(CopyFailure::WrongFormat(reason) | CopyFailure::Other(reason)) => {
+            return Err(LoadCommandError::Message(format!("{name}: {reason}")));
+        }
+    }
     Ok(true)
 }
 
-fn statement(args: &LoadArgs, name: &str) -> Result<String, String> {
+enum CopyFailure {
+    Client(ClientError),
+    WrongFormat(String),
+    Other(String),
+}
+
+/// Runs one COPY, and returns the number of rows.
+async fn copy(args: &LoadArgs, target: &Target, name: &str, format: Format) -> Result<u64, CopyFailure> {
+    let sql = statement(args, name, format).map_err(CopyFailure::Other)?;
+    let mut client = target.connect().await.map_err(CopyFailure::Client)?;
+    let result = run_with_warnings(&mut client, &sql, name).await;
+    client.close().await;
+    result.map_err(|error| match error {
+        ClientError::Server(error) => {
+            let reason = error.render(&sql).trim_end().to_owned();
+            let is_wrong_format = error.code == ErrorKind::WrongObjectType.sqlstate();
+            if is_wrong_format { CopyFailure::WrongFormat(reason) } else { CopyFailure::Other(reason) }
+        }
+        error => CopyFailure::Client(error),
+    })
+}
+
+/// Runs a statement and prints its notices. Returns the number of rows.
+async fn run_with_warnings(client: &mut Client, sql: &str, name: &str) -> Result<u64, ClientError> {
+    client.send(sql).await?;
+    let mut result = QueryResult::default();
+    loop {
+        match client.next().await? {
+            Event::Notice(notice) => term::eprint_line(format_args!("{name}: warning: {}", notice.message)),
+            Event::Complete(tag) => result.tag = tag,
+            Event::Error(error) => return Err(error.into()),
+            Event::Ready => return Ok(result.affected()),
+            _ => {}
+        }
+    }
+}
+
+fn statement(args: &LoadArgs, name: &str, format: Format) -> Result<String, String> {
     let row_flags = [
         ("--ignore-extra", args.ignore_extra),
         ("--max-errors", args.max_errors > 0),
@@ -48,7 +91,7 @@ fn statement(args: &LoadArgs, name: &str) -> Result<String, String> {
         ("--to-line", args.to_line.is_some()),
     ];
     args.reject_text_flags(&row_flags, "a file at a site")?;
-    let format = match args.format.unwrap_or_else(|| Format::of(Path::new(name))) {
+    let format = match format {
         Format::Json => return Err("JSON cannot be loaded from a site; download the file first".to_owned()),
         // The flag renames the columns of a file, whereas COPY would select them by name.
         Format::Parquet if !args.columns.is_empty() => {

@@ -187,6 +187,88 @@ fn loader_reads_parquet_and_zstd() -> TestResult {
     Ok(())
 }
 
+const SALES_TABLE: &str = "CREATE TABLE sales (year int DEFAULT 0, id int, city text, note text)";
+const SALES_ROWS: &str = r#"VALUES (2024, 1, E'a/b "é"\t+=', 'x'), (NULL, 2, '', 'x'), (2025, 3, NULL, 'x')"#;
+/// The folder of each row, and the query for its file.
+const SALES_FILES: [(&str, &str); 3] = [
+    ("year=2024/City=a%2Fb %22%C3%A9%22%09+%3D", "SELECT 1 AS id, 'x' AS note"),
+    ("year=__HIVE_DEFAULT_PARTITION__/City=", "SELECT 2 AS id, 'x' AS note"),
+    ("year=1/City=__HIVE_DEFAULT_PARTITION__", "SELECT 2025 AS year, 3 AS id, NULL::text AS city, 'x' AS note"),
+];
+/// Files that writers leave in a dataset.
+const AUXILIARY_FILES: [&str; 3] = ["_SUCCESS", "year=1/City=/.0.crc", "_temporary/0/0.parquet"];
+
+#[test]
+fn loader_takes_columns_from_folders() -> TestResult {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    let directory = tempfile::tempdir()?;
+    let root = format!("{}/note=above", directory.path().display());
+    let write = |name: &str, content: &[u8]| {
+        let path = std::path::Path::new(&root).join(name);
+        std::fs::create_dir_all(path.with_file_name("")).and_then(|()| std::fs::write(&path, content))
+    };
+    run(client, SALES_TABLE);
+    for (dataset, extension, options, flags) in [
+        ("parquet", "parquet", "FORMAT parquet", &[][..]),
+        ("csv", "csv", "FORMAT csv, HEADER", &[]),
+        ("bare", "csv", "FORMAT csv", &["--no-header"]),
+        ("json", "json", "FORMAT text", &[]),
+    ] {
+        for (folder, query) in SALES_FILES {
+            let query = if dataset == "json" { format!("SELECT to_json(r) FROM ({query}) r") } else { query.into() };
+            let content = client.copy_out(&format!("COPY ({query}) TO STDOUT ({options})"))?;
+            write(&format!("{dataset}/{folder}/0.{extension}"), &content)?;
+        }
+        AUXILIARY_FILES.iter().try_for_each(|name| write(&format!("{dataset}/{name}"), b"other"))?;
+        for pattern in ["", "/*/*/*", "/year=*"] {
+            let name = format!("{root}/{dataset}{pattern}");
+            expect_load(&server, &[["sales", &name].as_slice(), flags].concat(), true, "1 row");
+            expect_rows(client, "sales", SALES_ROWS);
+        }
+    }
+
+    write("other/year=7/batch=1/0.csv", b"id\n4\n")?;
+    expect_load(&server, &["sales", &format!("{root}/other/year=7/batch=1/0.csv")], true, "not columns: \"batch\"");
+    expect_rows(client, "sales", "VALUES (7, 4, NULL, NULL)");
+    write("other/0.csv", b"id\n5\n")?;
+    expect_load(&server, &["sales", &format!("{root}/other")], false, "\"year\" is neither in this file nor");
+    write("other/_delta_log/0.json", b"{}")?;
+    expect_load(&server, &["sales", &format!("{root}/other")], false, "transaction log");
+    Ok(())
+}
+
+#[test]
+fn copy_takes_columns_from_folders_at_a_site() -> TestResult {
+    let bucket = require!(Bucket::start()?, "SeaweedFS");
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, &format!("CREATE SITE lake {}", bucket.definition()));
+    run(client, SALES_TABLE);
+    for (format, options) in [("parquet", ""), ("csv", "(HEADER)")] {
+        let root = format!("site://lake/note=above/{format}");
+        for (folder, query) in SALES_FILES {
+            run(client, &format!("COPY ({query}) TO '{root}/{folder}/0.{format}' {options}"));
+        }
+        for name in AUXILIARY_FILES {
+            run(client, &format!("COPY (SELECT 'other' AS other) TO '{root}/{name}'"));
+        }
+        for pattern in [String::new(), "/year=*/".to_owned(), format!("/*/*/*.{format}"), "/**".to_owned()] {
+            run(client, &format!("COPY sales FROM '{root}{pattern}' {options}"));
+            expect_rows(client, "sales", SALES_ROWS);
+            expect_load(&server, &["sales", &format!("{root}{pattern}")], true, "3 rows");
+            expect_rows(client, "sales", SALES_ROWS);
+        }
+    }
+
+    run(client, "COPY sales (year) FROM 'site://lake/note=above/parquet/year=2024'");
+    assert!(client.notices().concat().contains("partition key \"City\""), "{:?}", client.notices());
+    expect_rows(client, "sales", "(year) VALUES (2024)");
+    run(client, "COPY (SELECT 4 AS id, 'x' AS note) TO 'site://lake/note=above/parquet/0.parquet'");
+    assert_eq!(expect_sql_error(client, "COPY sales FROM 'site://lake/note=above/parquet'").0, "22P04");
+    Ok(())
+}
+
 #[test]
 fn files_at_a_site_need_privileges_and_stay_under_its_prefix() -> TestResult {
     let bucket = require!(Bucket::start()?, "SeaweedFS");
@@ -203,7 +285,7 @@ fn files_at_a_site_need_privileges_and_stay_under_its_prefix() -> TestResult {
     expect_load(&server, &["t", "site://lake/a/*.csv.zst"], true, "2 rows");
     expect_rows(client, "t", "VALUES (0), (0), (1), (1)");
 
-    for path in ["../x.csv", "/x.csv", "a/../../x.csv", "..\\x.csv", "0123456789abcdef0123456789abcdef", "*/*.csv"] {
+    for path in ["../x.csv", "/x.csv", "a/../../x.csv", "..\\x.csv", "0123456789abcdef0123456789abcdef", "*/../*"] {
         for direction in ["FROM", "TO"] {
             assert_eq!(expect_sql_error(client, &format!("COPY t {direction} 'site://lake/{path}'")).0, "42602");
         }
