@@ -8,6 +8,7 @@
 //!
 //! Invariant: a cluster becomes the writer of a location with another cluster's claim or backups only on request.
 
+use crate::inventory::Inventory;
 use crate::store::RepositoryStore;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
@@ -68,13 +69,12 @@ impl Claims {
             None => claims.iter().map(|claim| claim.cluster).collect(),
         };
         if exclusive.is_none() && !writers.contains(&cluster) {
-            for (_, summary) in store.summaries().await? {
-                match summary {
-                    // A damaged backup must not prevent the next one.
-                    Err(error) if error.kind() == ErrorKind::DataCorrupted => {}
-                    summary => _ = writers.insert(summary?.cluster),
-                }
-            }
+            let mut summaries = store.summaries().await?;
+            // A damaged backup must not prevent the next one.
+            summaries.retain(|(_, summary)| !matches!(summary, Err(e) if e.kind() == ErrorKind::DataCorrupted));
+            let inventory = Inventory::from_summaries(summaries)?;
+            writers.extend(inventory.readable.iter().map(|backup| backup.cluster));
+            writers.extend(inventory.locked_clusters(store).await?);
         }
         Ok(Claims { store: store.clone(), claims, writers, cluster })
     }

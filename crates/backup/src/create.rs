@@ -72,7 +72,7 @@ pub async fn create_backup(
     store: &RepositoryStore,
     snapshot: &dyn BackupSnapshot,
     blobs: &BlobStores,
-    options: BackupOptions,
+    mut options: BackupOptions,
     progress: &Progress,
 ) -> Result<BackupSummary> {
     let cluster = snapshot.moment().cluster;
@@ -80,6 +80,8 @@ pub async fn create_backup(
         Some(id) => id.clone(),
         None => next_backup_id(store, last_attempt(store, cluster).await?).await?,
     };
+    // Blobs and the catalogs of the log would otherwise still need the earlier key.
+    options.full = options.full || has_new_key(store, cluster).await?;
     let reusable = if options.full { HashMap::new() } else { reusable_objects(store, cluster).await? };
     let prefix = format!("{}{id}_", data_prefix(cluster));
     let uploader = Arc::new(Uploader { store: store.clone(), prefix, reusable });
@@ -93,6 +95,23 @@ pub async fn create_backup(
         tracing::warn!(%error, "could not remove the chunks of a failed backup");
     }
     result
+}
+
+/// Returns true if the cluster's newest backup was not written with the current key.
+async fn has_new_key(store: &RepositoryStore, cluster: ClusterId) -> Result<bool> {
+    if !store.is_encrypted() {
+        return Ok(false);
+    }
+    for (id, bytes) in store.summary_sizes().await?.into_iter().rev() {
+        match store.summary(&id, bytes).await {
+            Ok(backup) if backup.cluster != cluster => {}
+            Ok(BackupSummary { manifest, .. }) => {
+                return Ok(!manifest.name.ends_with(&store.fingerprint(&manifest.sha256)));
+            }
+            Err(error) => return Ok(error.kind() == ErrorKind::ConfigurationFile),
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the names of the objects that a backup may reuse, by fingerprint.

@@ -19,6 +19,7 @@ mod create;
 mod encryption;
 pub mod envelope;
 pub mod feed;
+mod inventory;
 mod job;
 mod keys;
 mod listing;

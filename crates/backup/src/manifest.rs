@@ -16,6 +16,9 @@ pub(crate) const BACKUP_FORMAT: u32 = 1;
 /// The prefix of the names of summaries.
 pub(crate) const SUMMARIES: &str = "backups/";
 
+/// The prefix of the names of chunks and manifests.
+pub(crate) const DATA: &str = "data/";
+
 /// The suffix of an object whose write was interrupted.
 pub(crate) const PARTIAL_SUFFIX: &str = ".part";
 
@@ -98,7 +101,13 @@ pub struct Chunk {
 
 /// Returns the prefix of the names of a cluster's chunks and manifests.
 pub(crate) fn data_prefix(cluster: ClusterId) -> String {
-    format!("data/{:016x}/", cluster.0)
+    format!("{DATA}{:016x}/", cluster.0)
+}
+
+/// Returns the cluster that wrote a chunk or manifest.
+pub(crate) fn cluster_of_data_name(name: &str) -> Option<ClusterId> {
+    let (cluster, _) = name.strip_prefix(DATA)?.split_once('/')?;
+    u64::from_str_radix(cluster, 16).ok().map(ClusterId)
 }
 
 /// Splits the name of a chunk or manifest into the ID of the backup that wrote it, and its fingerprint.

@@ -3,6 +3,7 @@
 //! Invariant: retention removes only objects of its own cluster that are older than a given complete backup and that
 //! this backup does not use. Later backups never refer to those, so retention is safe even if it has been delayed.
 
+use crate::inventory::Inventory;
 use crate::manifest::{BackupSummary, PARTIAL_SUFFIX, SUMMARIES, data_prefix, split_data_name};
 use crate::store::RepositoryStore;
 use crate::{blobs, log};
@@ -22,10 +23,14 @@ const CONCURRENT_REMOVALS: usize = 8;
 /// Keeps the backups of the period `keep` before `newest`, the last one before that period, and all salvaged ones.
 /// Returns the number of backups removed.
 ///
+/// A backup whose key is missing may be salvaged or belong to another cluster. It remains, with all chunks and blobs
+/// that it may use.
+///
 /// # Errors
-/// Any error from the store, or `DataCorrupted` if it cannot tell what a kept backup needs.
+/// Any error from the store, or `DataCorrupted` or `ConfigurationFile` if it cannot tell what a kept backup needs.
 pub async fn apply_retention(store: &RepositoryStore, newest: &BackupSummary, keep: Duration) -> Result<usize> {
-    let mut backups = store.backups().await?;
+    let inventory = Inventory::read(store).await?;
+    let mut backups = inventory.readable.clone();
     backups.retain(|backup| backup.cluster == newest.cluster && backup.id < newest.id);
     let salvaged: Vec<BackupSummary> = backups.extract_if(.., |backup| backup.salvage.is_some()).collect();
     backups.push(newest.clone());
@@ -35,6 +40,7 @@ pub async fn apply_retention(store: &RepositoryStore, newest: &BackupSummary, ke
     if expired.is_empty() {
         return Ok(0);
     }
+    inventory.check_choice(kept.first())?;
     let positions: Vec<LogPosition> = kept.iter().filter_map(|backup| backup.log).collect();
     for backup in expired {
         // Only the summary shows that a former log belongs to this cluster, so the log is removed first.
@@ -46,12 +52,17 @@ pub async fn apply_retention(store: &RepositoryStore, newest: &BackupSummary, ke
     log::remove_expired(store.objects(), &positions).await?;
 
     let used = used_objects(store, &[kept, &salvaged].concat()).await?;
-    let is_older = |entry: &ObjectEntry| split_data_name(&entry.name).is_some_and(|(id, _)| id < newest.id.as_str());
-    remove_unused(store, &data_prefix(newest.cluster), &used, &is_older).await?;
+    let locked = inventory.newest_locked();
+    let is_known = |entry: &ObjectEntry| {
+        split_data_name(&entry.name).is_some_and(|(id, _)| locked < Some(id) && id < newest.id.as_str())
+    };
+    remove_unused(store, &data_prefix(newest.cluster), &used, &is_known).await?;
     // The log needs the blobs that were created and deleted between two backups.
     let oldest = kept.iter().map(|backup| backup.taken_at).min().unwrap_or_default();
     let predates_kept = |entry: &ObjectEntry| entry.written_at < oldest.saturating_sub(CLOCK_MARGIN);
-    remove_unused(store, &blobs::name(newest.cluster, ""), &used, &predates_kept).await?;
+    if locked.is_none() {
+        remove_unused(store, &blobs::name(newest.cluster, ""), &used, &predates_kept).await?;
+    }
     let is_abandoned = |entry: &ObjectEntry| entry.name.ends_with(PARTIAL_SUFFIX) && predates_kept(entry);
     remove_unused(store, SUMMARIES, &used, &is_abandoned).await?;
     Ok(expired.len())

@@ -3,6 +3,7 @@
 //! Invariant: damage does not end the check, so the error counts all damaged objects that it can reach.
 
 use crate::blobs::{self, CONCURRENT_BLOBS};
+use crate::inventory::Inventory;
 use crate::job::Progress;
 use crate::log::{LogArchive, LogEvent};
 use crate::manifest::{BackupSummary, Chunk, Manifest};
@@ -30,16 +31,22 @@ pub struct Verified {
 /// Returns the backup with this ID, or all backups, or else those that a restore may choose by default.
 ///
 /// # Errors
-/// `UndefinedObject` for an unknown ID. Without an ID, `DataCorrupted` if any summary is damaged, as in a restore.
+/// `UndefinedObject` for an unknown ID. Without an ID, `DataCorrupted` if any summary is damaged, as in a restore,
+/// and `ConfigurationFile` if the key of the newest backup is missing, or with `all` that of any backup.
 pub async fn backups_to_verify(store: &RepositoryStore, id: Option<&str>, all: bool) -> Result<Vec<BackupSummary>> {
     if id.is_some() {
         return Ok(vec![store.find(id).await?]);
     }
-    let (mut backups, mut covered) = (store.backups().await?, HashSet::new());
+    if all {
+        return store.backups().await;
+    }
+    let inventory = Inventory::read(store).await?;
+    inventory.check_choice(inventory.readable.last())?;
+    let mut backups = inventory.readable;
+    let mut covered = HashSet::new();
     backups.reverse();
     // AS OF passes over salvaged backups.
     backups.retain(|backup| match backup.salvage {
-        _ if all => true,
         Some(_) => !covered.contains(&backup.cluster),
         None => covered.insert(backup.cluster),
     });

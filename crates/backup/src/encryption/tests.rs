@@ -208,6 +208,20 @@ async fn an_earlier_key_is_needed_until_its_backups_expire() -> Result<()> {
 }
 
 #[tokio::test]
+async fn retention_without_an_earlier_key_keeps_what_its_backups_need() -> Result<()> {
+    let vault = Vault::new();
+    back_up(&vault.open(&[1]).await?, (1, 0), 0..3).await?;
+    back_up(&vault.open(&[2, 1]).await?, (1, 10), 0..4).await?;
+    let store = vault.open(&[2]).await?;
+    Claims::read(&store, ClusterId(1)).await?.check_writer()?;
+    assert!(Claims::read(&store, ClusterId(2)).await?.check_writer().is_err());
+    let newest = back_up(&store, (1, 20), 0..5).await?;
+    assert_eq!(apply_retention(&store, &newest, Duration::ZERO).await?, 1);
+    assert_eq!(verify_all(&vault.open(&[2, 1]).await?).await?, 2);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_location_is_never_partly_encrypted() -> Result<()> {
     let (encrypted, plain) = (Vault::new(), Vault::new());
     back_up(&encrypted.open(&[1]).await?, (1, 0), 0..1).await?;

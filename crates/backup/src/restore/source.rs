@@ -4,6 +4,7 @@
 
 use super::changes::{LogSpool, TableChanges};
 use super::spool::{Spool, SpoolFile};
+use crate::inventory::Inventory;
 use crate::log::{LogArchive, LogEnd, LogEvent};
 use crate::{BackupSummary, Chunk, Manifest, Progress, RepositoryStore, blocking};
 use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value, clock};
@@ -55,6 +56,7 @@ impl RestoreSource {
     /// # Errors
     /// - `UndefinedObject` if there is no such backup.
     /// - `NotInPrerequisiteState` if the choice is ambiguous, or the time cannot be restored.
+    /// - `ConfigurationFile` if the key of a backup that could be the right one is missing.
     /// - `DataCorrupted`, or any other error of the repository.
     pub async fn open(
         store: &RepositoryStore,
@@ -62,15 +64,11 @@ impl RestoreSource {
         options: SourceOptions,
         progress: &Progress,
     ) -> Result<Self> {
-        let backups = match options.backup.as_deref() {
-            Some(id) => vec![store.find(Some(id)).await?],
-            None => store.backups().await.map_err(|error| match error.kind() {
-                ErrorKind::DataCorrupted => error.hint(CHOOSE_BACKUP),
-                _ => error,
-            })?,
-        };
         let own = cluster.backups().cluster();
-        let backup = choose(store, backups, own, &options)?;
+        let backup = match options.backup.as_deref() {
+            Some(id) => choose(store, vec![store.find(Some(id)).await?], own, &options)?,
+            None => choose_by_default(store, own, &options).await?,
+        };
         let manifest = store.manifest(&backup).await?;
         let (catalog, time) = (manifest.catalog.clone(), backup.taken_at);
         let mut source = RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None };
@@ -207,6 +205,33 @@ impl TableInput {
     }
 }
 
+/// Chooses among all backups of the repository.
+async fn choose_by_default(store: &RepositoryStore, own: ClusterId, options: &SourceOptions) -> Result<BackupSummary> {
+    let mut inventory = Inventory::read(store).await.map_err(|error| match error.kind() {
+        ErrorKind::DataCorrupted => error.hint(CHOOSE_BACKUP),
+        _ => error,
+    })?;
+    if let Some(LogEnd::Time(time)) = options.as_of {
+        inventory.ignore_locked_after(time);
+    }
+    let chosen = choose(store, inventory.readable.clone(), own, options);
+    // If there is no choice because it is ambiguous or salvaged, the key is not the problem.
+    let newest_candidate = inventory
+        .readable
+        .iter()
+        .rfind(|backup| is_early(backup, options) && options.cluster.is_none_or(|cluster| cluster == backup.cluster));
+    inventory.check_choice(chosen.as_ref().ok().or(newest_candidate))?;
+    let chosen = chosen?;
+    let is_cluster_certain = options.cluster.is_some() || (options.prefers_own && chosen.cluster == own);
+    if !is_cluster_certain && inventory.locked_clusters(store).await?.iter().any(|other| *other != chosen.cluster) {
+        return Err(several_clusters(store).detail(format!(
+            "The newest backup of cluster {:016x} is {}. The key of another cluster's backups is missing.",
+            chosen.cluster.0, chosen.id
+        )));
+    }
+    Ok(chosen)
+}
+
 /// Chooses among backups, which are ordered from the oldest to the newest.
 fn choose(
     store: &RepositoryStore,
@@ -248,9 +273,7 @@ fn choose_cluster(
         let message = format!("repository \"{}\" has no such backup of cluster {:016x}", store.name(), cluster.0);
         return newest.get(&cluster).map(|_| cluster).ok_or_else(|| Error::new(ErrorKind::UndefinedObject, message));
     }
-    let is_early =
-        |backup: &BackupSummary| !matches!(options.as_of, Some(LogEnd::Time(time)) if backup.taken_at > time);
-    newest.retain(|cluster, _| backups.iter().any(|backup| backup.cluster == *cluster && is_early(backup)));
+    newest.retain(|cluster, _| backups.iter().any(|backup| backup.cluster == *cluster && is_early(backup, options)));
     // A new cluster may already have backed up its empty state.
     if !backups.iter().any(|backup| backup.cluster == own && backup.tables > 0) {
         newest.remove(&own);
@@ -261,11 +284,19 @@ fn choose_cluster(
     if newest.len() > 1 {
         let lines =
             newest.iter().map(|(cluster, id)| format!("The newest backup of cluster {:016x} is {id}.", cluster.0));
-        return Err(not_restorable(format!("repository \"{}\" has backups of several clusters", store.name()))
-            .detail(lines.collect::<Vec<_>>().join("\n"))
-            .hint("Choose from SHOW BACKUPS, and specify WITH (cluster = '…') or WITH (backup = '…')."));
+        return Err(several_clusters(store).detail(lines.collect::<Vec<_>>().join("\n")));
     }
     Ok(newest.into_keys().next().unwrap_or(own))
+}
+
+/// Returns false if a backup was taken after the time to restore.
+fn is_early(backup: &BackupSummary, options: &SourceOptions) -> bool {
+    !matches!(options.as_of, Some(LogEnd::Time(time)) if backup.taken_at > time)
+}
+
+fn several_clusters(store: &RepositoryStore) -> Error {
+    not_restorable(format!("repository \"{}\" has backups of several clusters", store.name()))
+        .hint("Choose from SHOW BACKUPS, and specify WITH (cluster = '…') or WITH (backup = '…').")
 }
 
 /// Gives this cluster's archiver some time to reach `time`, unless that is in the future.

@@ -59,10 +59,10 @@ fn rows_blobs_and_the_log_are_encrypted_and_outlive_their_first_key() -> io::Res
     run(client, "INSERT INTO confidential VALUES (2)");
     await_archive(client);
 
+    let before_change = rows(client, "SELECT now()").concat();
     write_keys(keys.path(), "server", &[NEW_KEY, OLD_KEY])?;
     await_archive(client);
-    run(client, "BACKUP TO vault WITH (full = true)");
-    let backup = rows(client, "SELECT max(backup) FROM atoll.backups").concat();
+    run(client, "BACKUP TO vault");
     run(client, "INSERT INTO confidential VALUES (3)");
     await_archive(client);
     run(client, "VERIFY BACKUP ALL IN vault");
@@ -82,13 +82,32 @@ fn rows_blobs_and_the_log_are_encrypted_and_outlive_their_first_key() -> io::Res
     assert!(backup_command(&["list", &path, "--key-file", &both], 0)?.contains("restorable until"));
     backup_command(&["verify", &path, "--all", "--key-file", &both], 0)?;
     assert!(backup_command(&["verify", &path, "--all", "--key-file", &new], 1)?.contains("needs key"));
+    backup_command(&["verify", &path, "--key-file", &new], 0)?;
+    assert!(backup_command(&["list", &path, "--key-file", &new], 0)?.contains("needs key"));
 
     let target = start_with_keys(&new)?;
     let client = &mut connect(&target);
     assert_eq!(expect_sql_error(client, &format!("RESTORE FROM {url}")).0, "55000");
-    run(client, &format!("RESTORE FROM {url} OPTIONS (encrypted 'on') AS OF 'latest' WITH (backup = '{backup}')"));
+    run(client, &format!("RESTORE FROM {url} OPTIONS (encrypted 'on') AS OF 'latest'"));
     assert_eq!(rows(client, "TABLE confidential ORDER BY 1"), ["1", "2", "3"]);
     assert_eq!(request(target.http_address(), &[&format!("GET /blobs/{blob}")], b"")?.text(), "confidential");
+    let location = format!("{url} OPTIONS (encrypted 'on')");
+    run(client, &format!("VERIFY BACKUP IN {location}"));
+    let too_early = format!("RESTORE TABLE confidential AS early FROM {location} AS OF '{before_change}'");
+    assert_eq!(expect_sql_error(client, &too_early).0, "F0000");
+
+    // With only the old key, the older backup is no substitute for the newest one.
+    write_keys(keys.path(), "new", &[OLD_KEY])?;
+    for statement in ["VERIFY BACKUP IN", "RESTORE TABLE confidential AS old FROM"] {
+        assert_eq!(expect_sql_error(client, &format!("{statement} {location}")).0, "F0000", "{statement}");
+    }
+
+    // A later cluster is not chosen only because the backups of the first one are unreadable.
+    write_keys(keys.path(), "new", &[&"5".repeat(64), NEW_KEY])?;
+    run(client, &format!("BACKUP TO {location} WITH (take_over = true)"));
+    let other = start_with_keys(&write_keys(keys.path(), "third", &[&"5".repeat(64)])?)?;
+    let (_, message) = expect_sql_error(&mut connect(&other), &format!("RESTORE FROM {location}"));
+    assert!(message.contains("several clusters"), "{message}");
     Ok(())
 }
 
