@@ -1,6 +1,6 @@
 """Reports whether clients trust a certificate.
 
-    tls_server.py postgres|mysql|direct CERTIFICATE KEY
+    tls_server.py postgres|mysql|direct CERTIFICATE KEY [TLSv1_2|TLSv1_3]
 
 Prints its port, and then "accepted" or "rejected" for each handshake. Exits after a minute without a client.
 """
@@ -10,8 +10,10 @@ import ssl
 import struct
 import sys
 
-protocol, certificate, key = sys.argv[1:]
+protocol, certificate, key, *version = sys.argv[1:]
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+if version:
+    context.maximum_version = ssl.TLSVersion[version[0]]
 context.load_cert_chain(certificate, key)
 listener = socket.create_server(("127.0.0.1", 0))
 listener.settimeout(60)

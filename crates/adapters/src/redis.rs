@@ -64,6 +64,7 @@ impl Redis {
     }
 
     async fn connect(&self) -> std::result::Result<(), RedisError> {
+        atoll_tls::install_provider();
         let config = AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_TIMEOUT));
         let mut client = self.client.clone();
         if let Some(file) = &self.root_certificates {

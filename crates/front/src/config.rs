@@ -175,11 +175,7 @@ impl Acceptors {
         }
         let channel_binding = atoll_tls::channel_binding(&chain[0]);
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| TlsError::Pem { what: "key", why: e.to_string() })?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, key)?;
+        let config = atoll_tls::server_config(chain, key)?;
         let mut sql = config.clone();
         // Clients that use direct TLS (`sslnegotiation=direct`) must negotiate the protocol with ALPN.
         sql.alpn_protocols = vec![b"postgresql".to_vec()];

@@ -4,6 +4,8 @@
 
 use ring::digest::{SHA256, SHA384, SHA512, digest};
 
+use crate::der::split_element;
+
 /// Returns the channel binding data of a certificate in DER format.
 pub fn channel_binding(certificate: &[u8]) -> Option<Vec<u8>> {
     let (fields, _) = split_element(certificate)?;
@@ -20,16 +22,4 @@ pub fn channel_binding(certificate: &[u8]) -> Option<Vec<u8>> {
         _ => return None,
     };
     Some(digest(hash, certificate).as_ref().to_vec())
-}
-
-/// Returns the contents of the first DER element, and the bytes after it.
-fn split_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    match bytes {
-        [_, length @ 0..=0x7f, rest @ ..] => rest.split_at_checked(usize::from(*length)),
-        [_, form @ 0x81..=0x83, rest @ ..] => {
-            let (length, rest) = rest.split_at_checked(usize::from(*form & 0x7f))?;
-            rest.split_at_checked(length.iter().fold(0_usize, |sum, byte| sum * 256 + usize::from(*byte)))
-        }
-        _ => None,
-    }
 }

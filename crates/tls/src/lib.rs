@@ -5,20 +5,26 @@
 //! checks the host name. `sslrootcert=system` trusts the operating system's CAs, and implies `verify-full`.
 
 mod binding;
+mod certificate;
+mod der;
+mod parameters;
+mod provider;
+mod server;
+mod verifier;
 
 pub use binding::channel_binding;
+pub use provider::{install_provider, provider};
+pub use server::server_config;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{
-    self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use parameters::ConnectionString;
+use verifier::{Roots, Verifier};
 
 /// The value of `sslrootcert` that stands for the operating system's CAs.
 pub const SYSTEM_ROOTS: &str = "system";
@@ -33,36 +39,35 @@ pub struct Options {
 }
 
 impl Options {
-    /// Extracts `sslrootcert` and `sslmode=verify-full` from a URL. Returns the options and the remaining URL for the
-    /// driver's parser.
+    /// Extracts `sslrootcert` and `sslmode=verify-full` from a URL or from `key=value` pairs. Returns the options and
+    /// the remaining string for the driver's parser.
     ///
     /// # Errors
     /// A message that describes the unsupported or missing option.
     pub fn take(url: &str) -> Result<(Self, String), String> {
-        let Some((head, query)) = url.split_once('?').filter(|_| url.contains("://")) else {
+        let Some(string) = ConnectionString::parse(url) else {
             return Ok((Self::default(), url.to_owned()));
         };
-        let (mut options, mut rest, mut verify_ca) = (Self::default(), Vec::new(), false);
-        for parameter in query.split('&') {
-            match parameter.split_once('=') {
-                Some(("sslrootcert", file)) => options.root = Some(file.to_owned()),
-                Some(("sslmode", "verify-full")) => {
+        let mut options = Self::default();
+        let mut rest = Vec::new();
+        let mut verify_ca = false;
+        for parameter in &string.parameters {
+            match (parameter.key, parameter.value.as_str()) {
+                ("sslrootcert", file) => options.root = Some(file.to_owned()),
+                ("sslmode", "verify-full") => {
                     options.verify = true;
                     rest.push("sslmode=require");
                 }
-                Some(("sslmode", "verify-ca")) => {
+                ("sslmode", "verify-ca") => {
                     verify_ca = true;
                     rest.push("sslmode=require");
                 }
-                _ => rest.push(parameter),
+                _ => rest.push(parameter.text),
             }
         }
         if options.root.as_deref() == Some(SYSTEM_ROOTS) {
             // Anyone can get a certificate from a public CA, so only the host name identifies the server.
-            if query
-                .split('&')
-                .any(|parameter| parameter.strip_prefix("sslmode=").is_some_and(|mode| mode != "verify-full"))
-            {
+            if string.parameters.iter().any(|other| other.key == "sslmode" && other.value != "verify-full") {
                 return Err("sslrootcert=system requires sslmode=verify-full".into());
             }
             if !std::mem::replace(&mut options.verify, true) {
@@ -72,8 +77,7 @@ impl Options {
         if (options.verify || verify_ca) && options.root.is_none() {
             return Err("sslmode=verify-full and verify-ca require sslrootcert=FILE or sslrootcert=system".into());
         }
-        let separator = if rest.is_empty() { "" } else { "?" };
-        Ok((options, format!("{head}{separator}{}", rest.join("&"))))
+        Ok((options, string.with_parameters(&rest)))
     }
 
     /// Like [`Options::client_config`], but announces PostgreSQL's protocol, as `sslnegotiation=direct` requires.
@@ -91,23 +95,15 @@ impl Options {
     /// # Errors
     /// A message that names the CA file and describes its problem.
     pub fn client_config(&self) -> Result<ClientConfig, String> {
-        let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider.clone())
+        let verifier = Verifier {
+            roots: self.root.as_deref().map(|file| read_roots(Path::new(file))).transpose()?,
+            checks_host: self.verify,
+            algorithms: provider().signature_verification_algorithms,
+        };
+        let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|e| e.to_string())?;
-        let authority = match &self.root {
-            Some(file) => {
-                let authority = roots(Path::new(file))?;
-                if self.verify {
-                    return Ok(builder.with_root_certificates(authority).with_no_client_auth());
-                }
-                let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(authority), provider.clone());
-                Some(verifier.build().map_err(|e| format!("{file}: {e}"))?)
-            }
-            None => None,
-        };
-        let verifier = Arc::new(AnyHost { authority, provider });
-        Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+        Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
     }
 }
 
@@ -123,69 +119,27 @@ pub fn system_certificates() -> Vec<CertificateDer<'static>> {
 /// # Errors
 /// Fails if the file cannot be read or contains no valid certificate.
 pub fn roots(file: &Path) -> Result<RootCertStore, String> {
+    read_roots(file).map(|roots| roots.store)
+}
+
+fn read_roots(file: &Path) -> Result<Roots, String> {
     let fail = |e: &dyn std::fmt::Display| format!("{}: {e}", file.display());
+    let is_system = file == Path::new(SYSTEM_ROOTS);
+    let certificates = if is_system {
+        system_certificates()
+    } else {
+        let found = CertificateDer::pem_file_iter(file).map_err(|e| fail(&e))?;
+        found.collect::<Result<Vec<_>, _>>().map_err(|e| fail(&e))?
+    };
+    if certificates.is_empty() {
+        let problem = if is_system { "no CA certificates are installed" } else { "file contains no certificate" };
+        return Err(fail(&problem));
+    }
     let mut store = RootCertStore::empty();
-    if file == Path::new(SYSTEM_ROOTS) {
-        store.add_parsable_certificates(system_certificates());
-        return if store.is_empty() { Err(fail(&"no CA certificates are installed")) } else { Ok(store) };
+    for certificate in &certificates {
+        store.add(certificate.clone()).map_err(|e| fail(&e))?;
     }
-    for certificate in CertificateDer::pem_file_iter(file).map_err(|e| fail(&e))? {
-        store.add(certificate.map_err(|e| fail(&e))?).map_err(|e| fail(&e))?;
-    }
-    if store.is_empty() {
-        return Err(fail(&"file contains no certificate"));
-    }
-    Ok(store)
-}
-
-/// A certificate verifier that ignores the host name. Accepts certificates signed by the CA, or any certificate if
-/// there is no CA. The server must still hold the certificate's private key.
-#[derive(Debug)]
-struct AnyHost {
-    authority: Option<Arc<WebPkiServerVerifier>>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for AnyHost {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(authority) = &self.authority else { return Ok(ServerCertVerified::assertion()) };
-        // The name is checked last, so a name error implies that all other checks passed.
-        match authority.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    Ok(Roots { store, certificates })
 }
 
 #[cfg(test)]
@@ -206,5 +160,16 @@ mod tests {
         let system = Options { root: Some("system".into()), verify: true };
         assert_eq!(take("postgres://h/d?sslrootcert=system"), Ok((system, "postgres://h/d?sslmode=require".into())));
         assert!(take("postgres://h/d?sslrootcert=system&sslmode=require").is_err());
+    }
+
+    #[test]
+    fn extracts_tls_options_from_pairs() {
+        let strict = Options { root: Some("my ca's.pem".into()), verify: true };
+        assert_eq!(
+            Options::take(r"password='a://b?sslmode=x' sslmode = verify-full sslrootcert='my ca\'s.pem' port=1"),
+            Ok((strict, "password='a://b?sslmode=x' sslmode=require port=1".into()))
+        );
+        assert!(Options::take("host=h sslmode=verify-ca").is_err());
+        assert_eq!(Options::take("host='h"), Ok((Options::default(), "host='h".into())));
     }
 }

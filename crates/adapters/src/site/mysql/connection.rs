@@ -114,8 +114,7 @@ impl Connector {
     async fn open(&self) -> Result<Conn> {
         let encryption = self.options.encryption;
         if encryption != Encryption::Never {
-            // The driver uses the process-wide crypto provider. If one is already installed, it works too.
-            let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+            atoll_tls::install_provider();
             let options =
                 |skips_name| self.options.encrypted(skips_name).map_err(|reason| self.site.unavailable(reason));
             let mut outcome = Conn::new(options(self.skips_name.load(Ordering::Relaxed))?).await;

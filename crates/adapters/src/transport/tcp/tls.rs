@@ -10,7 +10,6 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::rustls::client::{ClientConfig, Resumption, verify_server_name};
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::{NoServerSessionStorage, ParsedCertificate, ServerConfig, WebPkiClientVerifier};
@@ -44,7 +43,8 @@ impl PeerTls {
         for authority in parse_certificate_chain(ca, "the authority's certificate")? {
             roots.add(authority).map_err(|error| tls_config_error("the authority's certificate", error))?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = atoll_tls::provider();
         let chain = parse_certificate_chain(certificate, "the node's certificate")?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| tls_config_error("the node's key", error))?;
 

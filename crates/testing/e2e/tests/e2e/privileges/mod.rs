@@ -11,6 +11,7 @@ mod reused_names;
 mod search_path;
 mod secrets;
 mod snapshots;
+mod tls_certificates;
 mod tls_clients;
 mod violations;
 

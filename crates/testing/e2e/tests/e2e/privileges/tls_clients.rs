@@ -29,7 +29,7 @@ const SSL_MODES: [(&str, Accepted); 6] = [
 ];
 const URL_MODES: [(&str, Accepted); 2] = [("", NONE), ("sslrootcert=ROOT", SAME_NAME)];
 
-struct KillOnDrop(Child);
+pub(super) struct KillOnDrop(pub(super) Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
