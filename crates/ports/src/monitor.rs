@@ -21,7 +21,7 @@ pub trait Monitor: Send + Sync {
     /// Registers the source of this node's reports, which also serves later terms.
     fn attach(&self, local: Weak<dyn LocalMonitor>);
 
-    /// Returns all sessions, without [`SessionInfo::blocked_by`].
+    /// Returns all sessions, without [`SessionInfo::blocked_by`] and [`SessionInfo::commit_wait_sites`].
     async fn sessions(&self) -> Vec<SessionInfo>;
 
     /// Returns all sessions with their blockers. This also queries external databases.
@@ -155,6 +155,9 @@ pub struct SessionInfo {
     pub locks: Vec<LockInfo>,
     /// The process IDs of the sessions that this one waits for. Zero stands for a transaction without a session.
     pub blocked_by: Vec<i32>,
+    /// The names of the participants at which the session waits for the outcome of another transaction's commit.
+    #[serde(skip)]
+    pub commit_wait_sites: Vec<String>,
 }
 
 impl SessionInfo {

@@ -24,6 +24,7 @@
 //!   reachable again.
 
 mod branch;
+mod commit_waits;
 mod guarded;
 mod lock_timeout;
 mod row_stream;
@@ -35,6 +36,7 @@ pub use crate::row_lock::{LockMode, LockWait, LockedRow};
 pub use crate::scan::{Condition, KeyRange, RowTest, ScanAdvisor, ScanFilter, ScanRequest};
 pub use atoll_model::ParticipantId;
 pub use branch::{Branch, CommitTiming, Drift, Meta, Misplaced, ParentLookup, PlacementCheck, RowChange};
+pub use commit_waits::{COMMIT_IN_PROGRESS, CommitWaits};
 pub use guarded::GuardedInsert;
 pub use lock_timeout::LockTimeout;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};

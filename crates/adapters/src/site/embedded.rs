@@ -31,12 +31,12 @@ use atoll_ports::group::{
 };
 use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::LockTimeout;
 use atoll_ports::site::{
     Branch, BranchOptions, CommitTiming, Drift, FinishOutcome, FragmentStatistics, Isolation, LockMode, LockWait,
     LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, RowChunk, RowStream, ScanAdvisor,
     ScanFilter, ScanRequest, Site,
 };
+use atoll_ports::site::{CommitWaits, LockTimeout};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv::{self, Export};
 use atoll_storage::rows::{Change, RowLockResult, TableCodec, WriteContext};
@@ -47,8 +47,8 @@ use futures::stream;
 use parking_lot::{Mutex, RwLock};
 use std::fmt;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The name of the key space for node metadata.
@@ -187,6 +187,7 @@ impl EmbeddedEngine {
             meta_failure: Mutex::default(),
             has_failed: AtomicBool::new(false),
             export: Mutex::default(),
+            commit_waits: OnceLock::new(),
         })
     }
 }
@@ -341,6 +342,8 @@ struct EmbeddedBranch {
     /// True if a call failed and may have written only some of its rows.
     has_failed: AtomicBool,
     export: Mutex<ExportState>,
+    /// Created by the first read at a past time, and shared with the scans.
+    commit_waits: OnceLock<Arc<CommitWaits>>,
 }
 
 impl EmbeddedBranch {
@@ -458,7 +461,7 @@ impl Branch for EmbeddedBranch {
         let Some(past) = self.past_view(&space, replica) else {
             return codec.get(&self.txn, &space, replica.fragment.0, key);
         };
-        let view = past.open().await?;
+        let view = self.open_past(past).await?;
         codec.get_in_view(&view, replica.fragment.0, key)
     }
 
@@ -594,7 +597,9 @@ impl Branch for EmbeddedBranch {
     }
 
     fn blocked_by(&self) -> Vec<u64> {
-        self.txn.blocked_by()
+        let mut blockers = self.txn.blocked_by();
+        blockers.extend(self.commit_waits.get().and_then(|waits| waits.blocker()));
+        blockers
     }
 
     fn set_lock_timeout(&self, timeout: Duration) {

@@ -20,6 +20,9 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 
     fn open_branches(&self) -> Vec<(ParticipantId, Arc<dyn Branch>)>;
 
+    /// Returns the participants at which the transaction cannot take a snapshot until other commits are applied.
+    fn commit_waits(&self) -> Vec<ParticipantId>;
+
     /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
     fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>);
 

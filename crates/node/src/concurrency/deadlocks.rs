@@ -23,7 +23,7 @@ use crate::cluster::term::{NodeRequest, Resource, Term};
 use crate::coordinator::Coordinator;
 use crate::metadata::prepared_registry;
 use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result};
-use atoll_ports::site::Site;
+use atoll_ports::site::{COMMIT_IN_PROGRESS, Site};
 use futures::future::join_all;
 use futures::join;
 use graph::{LockOwner, WaitForGraph};
@@ -45,6 +45,14 @@ const SITE_QUERY_DELAY: Duration = Duration::from_millis(300);
 
 /// Timeout for querying the lock waits of an external database.
 const SITE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the transactions of all nodes wait for.
+pub(crate) struct ClusterWaits {
+    /// The pairs of a lock's waiter and holder.
+    pub(crate) locks: BTreeSet<(ClusterTxnId, ClusterTxnId)>,
+    /// The transactions that wait for the outcome of a commit, each with a participant at which it waits.
+    pub(crate) commits: BTreeSet<(ClusterTxnId, ParticipantId)>,
+}
 
 /// Builds the wait-for graph and finds cycles in it.
 #[derive(Clone, Copy)]
@@ -77,12 +85,13 @@ impl DeadlockDetector<'_> {
         let waits = |txn: &Arc<dyn ActiveTransaction>| {
             let branches = txn.open_branches();
             let blocked = branches.iter().flat_map(|(p, branch)| branch.blocked_by().into_iter().map(|by| (*p, by)));
+            let commits = txn.commit_waits().into_iter().map(|participant| (participant, COMMIT_IN_PROGRESS));
             let mut table_blockers = self.table_locks.blockers(txn.number());
             table_blockers.retain(|blocker| !yielding.contains(blocker));
             TxnWaits {
                 txn: (me, txn.number()),
                 owners: branches.iter().map(|(p, branch)| (*p, branch.lock_owner())).collect(),
-                blocked_by: blocked.collect(),
+                blocked_by: blocked.chain(commits).collect(),
                 table_blockers,
             }
         };
@@ -198,13 +207,21 @@ impl DeadlockDetector<'_> {
         graph.cluster_locks.iter().filter(holds).map(|locks| locks.txn).chain(prepared).collect()
     }
 
-    /// Returns the pairs of waiter and holder across all nodes and sites.
-    pub(crate) async fn all_waits(&self) -> BTreeSet<(ClusterTxnId, ClusterTxnId)> {
+    /// Returns the waits across all nodes and sites.
+    pub(crate) async fn all_waits(&self) -> ClusterWaits {
         let mut graph =
             WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
         self.add_remote_waits(&mut graph, Some(&BTreeSet::new())).await;
         let blockers = graph.blockers();
-        graph.waits.iter().flat_map(|waits| blockers(waits.txn).into_iter().map(|holder| (waits.txn, holder))).collect()
+        let owners: BTreeSet<LockOwner> = graph.waits.iter().flat_map(|waits| &waits.owners).copied().collect();
+        let mut all = ClusterWaits { locks: BTreeSet::new(), commits: BTreeSet::new() };
+        for waits in &graph.waits {
+            all.locks.extend(blockers(waits.txn).into_iter().map(|holder| (waits.txn, holder)));
+            // A lock that no open transaction owns belongs to a prepared one.
+            let commits = waits.blocked_by.iter().filter(|blocker| !owners.contains(*blocker));
+            all.commits.extend(commits.map(|(participant, _)| (waits.txn, *participant)));
+        }
+        all
     }
 
     /// Adds the waits on other nodes, and on the sites that are not in `queried`. If `queried` is `None`, no site is

@@ -158,7 +158,11 @@ impl Monitor for ClusterMonitor {
             .map(|(index, session)| ((session.node, session.transaction_id), index))
             .collect();
         let index_of = |node, number| by_transaction.get(&(self.me().and(Some(node)), Some(number))).copied();
-        for ((waiter_node, waiter), (holder_node, holder)) in waits {
+        for ((waiter_node, waiter), participant) in waits.commits {
+            let Some(waiter) = index_of(waiter_node.node, waiter) else { continue };
+            sessions[waiter].commit_wait_sites.extend(self.node.sites.name_of(participant));
+        }
+        for ((waiter_node, waiter), (holder_node, holder)) in waits.locks {
             let Some(waiter) = index_of(waiter_node.node, waiter) else { continue };
             let blocker = index_of(holder_node.node, holder).map_or(0, |index| sessions[index].process_id);
             let waiter = &mut sessions[waiter];

@@ -57,6 +57,7 @@ impl ClusterViews for Views {
             .deadlocks()
             .all_waits()
             .await
+            .locks
             .into_iter()
             .map(|(waiter, holder)| (to_view_id(waiter), to_view_id(holder)))
             .collect()

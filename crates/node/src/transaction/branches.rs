@@ -14,7 +14,9 @@ use crate::sites::damage;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
 use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
+use futures::FutureExt as _;
 use parking_lot::Mutex;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -44,10 +46,44 @@ struct BranchSetState {
     savepoints: Vec<Vec<(ParticipantId, u64)>>,
     /// A site that failed in a way that allows the transaction to be retried.
     failed_site: Option<SiteId>,
+    /// The participants of each [`CommitWait`].
+    commit_waits: Vec<ParticipantId>,
     finished: bool,
 }
 
+/// Lists a wait for the commits at some participants until it is dropped.
+struct CommitWait<'a>(&'a BranchSet, &'a [ParticipantId]);
+
+impl Drop for CommitWait<'_> {
+    fn drop(&mut self) {
+        let listed = &mut self.0.state.lock().commit_waits;
+        for participant in self.1 {
+            if let Some(position) = listed.iter().position(|other| other == participant) {
+                listed.swap_remove(position);
+            }
+        }
+    }
+}
+
 impl BranchSet {
+    /// Awaits the commits of other transactions at `participants`, and shows the wait unless it ends at once.
+    pub(super) async fn show_commit_wait<F: Future>(
+        &self,
+        participants: &[ParticipantId],
+        mut commits: Pin<&mut F>,
+    ) -> F::Output {
+        if let Some(output) = commits.as_mut().now_or_never() {
+            return output;
+        }
+        self.state.lock().commit_waits.extend(participants);
+        let _wait = CommitWait(self, participants);
+        commits.await
+    }
+
+    pub(super) fn commit_waits(&self) -> Vec<ParticipantId> {
+        self.state.lock().commit_waits.clone()
+    }
+
     /// Makes a new transaction the guest of another, whose branch it uses.
     pub(super) fn borrow_branch(&self, guest: Guest, participant: ParticipantId, branch: Arc<dyn Branch>) {
         self.guest.get_or_init(|| Box::new(guest));
@@ -167,7 +203,7 @@ impl Branches<'_> {
         if !coordinator.has_single_participant() {
             // Record the start time first, so that a node failure in the meantime is detected.
             self.snapshot_state.snapshot_set.lock().begin(|| coordinator.ledger_time());
-            self.detect_site_failure(site, coordinator.wait_for_acknowledged_commits(participant).await)?;
+            self.detect_site_failure(site, self.await_commits_at(participant).await)?;
         }
         self.branch_without_waiting(site).await
     }
@@ -273,11 +309,17 @@ impl Branches<'_> {
 
     /// Waits until all commits that were acknowledged to clients are visible at `participant`.
     pub(super) async fn wait_for_acknowledged_commits(&self, participant: ParticipantId) -> Result<()> {
-        let result = self.node.coordinator.wait_for_acknowledged_commits(participant).await;
+        let result = self.await_commits_at(participant).await;
         match self.site_of(participant) {
             Ok(site) => self.detect_site_failure(site, result),
             Err(_) => result,
         }
+    }
+
+    /// Like [`Branches::wait_for_acknowledged_commits`], but does not record a failure of the site.
+    pub(super) async fn await_commits_at(&self, participant: ParticipantId) -> Result<()> {
+        let commits = pin!(self.node.coordinator.wait_for_acknowledged_commits(participant));
+        self.branch_set.show_commit_wait(&[participant], commits).await
     }
 
     /// Discards a branch that has only taken a snapshot.

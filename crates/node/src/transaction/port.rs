@@ -33,7 +33,10 @@ use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult, ShippedTable};
-use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, RowStream, ScanFilter, ScanRequest};
+use atoll_ports::site::{
+    BranchOptions, COMMIT_IN_PROGRESS, LockMode, LockWait, LockedRow, ParticipantId, RowChange, RowStream, ScanFilter,
+    ScanRequest,
+};
 use atoll_protocol::locks::Mode;
 use std::pin::pin;
 use std::sync::Arc;
@@ -279,9 +282,10 @@ impl Transaction for Txn {
     }
 
     fn is_waiting_for_lock(&self) -> bool {
+        let is_lock_owner = |owner: &u64| *owner != COMMIT_IN_PROGRESS;
         self.lock_set.awaits_cluster_lock()
             || !self.node.table_locks.blockers(self.id).is_empty()
-            || self.branch_set.all().iter().any(|(_, branch)| !branch.blocked_by().is_empty())
+            || self.branch_set.all().iter().any(|(_, branch)| branch.blocked_by().iter().any(is_lock_owner))
     }
 
     fn start_recording_reads(&self) {
@@ -567,6 +571,10 @@ impl ActiveTransaction for Txn {
 
     fn open_branches(&self) -> BranchList {
         self.branch_set.all()
+    }
+
+    fn commit_waits(&self) -> Vec<ParticipantId> {
+        self.branch_set.commit_waits()
     }
 
     fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {

@@ -12,7 +12,7 @@ use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::registry::OpenSite;
 use crate::sites::route::{self, Route, missing_fragment_error};
-use atoll_model::{Error, Result, Row, SiteEngine, SiteId, Table, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -64,11 +64,15 @@ impl Reader<'_> {
         let may_read_directly = !self.usage.is_recording() || self.node.role.term.is_none();
         if may_read_directly && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
             self.node.meters.count_key(&fragment.table, fragment.position, key);
-            let row = self
-                .branches
-                .detect_site_failure(replica.site, self.read_committed(&*site, &replica, key, columns).await)?;
-            self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
-            return Ok(row);
+            match self.read_committed(&*site, &replica, key, columns).await {
+                // Only a branch can wait for a prepared transaction without delaying other reads.
+                Err(error) if error.kind() == ErrorKind::LockTimeout && site.engine() == SiteEngine::Quorum => {}
+                result => {
+                    let row = self.branches.detect_site_failure(replica.site, result)?;
+                    self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
+                    return Ok(row);
+                }
+            }
         }
         self.snapshots.set_reads_announced(true);
         self.get(fragment, key).await
@@ -222,7 +226,7 @@ impl Reader<'_> {
     ) -> Result<Option<Row>> {
         self.leaderless.catch_up(false).await?;
         if self.node.coordinator.needs_consistent_reads(self.options) {
-            self.node.coordinator.wait_for_acknowledged_commits(site.participant()).await?;
+            self.branches.await_commits_at(site.participant()).await?;
         }
         site.read(replica, key, columns).await
     }

@@ -20,6 +20,7 @@ use crate::shared::context::NodeContext;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
 use futures::future::try_join_all;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// Opens mutually consistent snapshots at the participants that a statement reads.
@@ -186,9 +187,9 @@ impl Snapshots<'_> {
         if participants.len() > 1
             && !coordinator.try_open_snapshots(participants, self.take_snapshots(participants, 1)).await?
         {
-            coordinator
-                .open_snapshots(participants.to_vec(), |attempt| self.take_snapshots(participants, attempt + 1))
-                .await?;
+            let take = |attempt: u32| self.take_snapshots(participants, attempt + 1);
+            let opening = pin!(coordinator.open_snapshots(participants.to_vec(), take));
+            self.branches.branch_set.show_commit_wait(participants, opening).await?;
         }
         Ok(())
     }

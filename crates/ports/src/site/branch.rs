@@ -384,7 +384,7 @@ pub trait Branch: Send + Sync {
     fn lock_owner(&self) -> u64;
 
     /// Returns the owners of the locks that the branch is waiting for, if the participant is in this process. See
-    /// [`Site::waits`](super::Site::waits).
+    /// [`Site::waits`](super::Site::waits). A read can also wait for [`COMMIT_IN_PROGRESS`](super::COMMIT_IN_PROGRESS).
     fn blocked_by(&self) -> Vec<u64>;
 
     /// Changes the timeout of later lock waits. A rollback to a savepoint does not undo this.

@@ -28,7 +28,8 @@ const SSL: &str = "pid:int4 ssl:bool version:text cipher:text bits:int4 client_d
     issuer_dn:text";
 
 const SESSIONS: &str = "node:int8 pid:int4 user_name:text database:text application:text client:text state:text \
-    state_change:timestamptz transaction_id:int8 transaction_start:timestamptz blocked_by:int4[] query:text";
+    state_change:timestamptz transaction_id:int8 transaction_start:timestamptz blocked_by:int4[] query:text \
+    wait_event:text wait_sites:text[]";
 
 /// Returns the views in `pg_catalog`.
 pub(super) fn tables() -> Vec<Declaration> {
@@ -135,10 +136,7 @@ fn name_awaited_transactions(sessions: &mut [SessionInfo]) {
 fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
     let details = details(cx, session);
     let client = details.and_then(|session| session.client);
-    let wait = details.and_then(|session| match session.awaited_lock() {
-        Some(lock) => Some(("Lock", lock_type(lock.target))),
-        None => (session.state != SessionInfo::ACTIVE).then_some(("Client", "ClientRead")),
-    });
+    let wait = details.and_then(wait_event);
     vec![
         o(session.database.0),
         t(cx.catalog.databases().name_of(session.database)),
@@ -180,7 +178,18 @@ fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         time(session.transaction_started_at),
         Value::Array(session.blocked_by.iter().copied().map(Value::Int4).collect()),
         query_text(cx, details),
+        details.and_then(wait_event).map_or(Value::Null, |(_, event)| t(event)),
+        details.map_or(Value::Null, |session| Value::Array(session.commit_wait_sites.iter().map(t).collect())),
     ]
+}
+
+/// Returns the type and the name of the event for which a session waits.
+fn wait_event(session: &SessionInfo) -> Option<(&'static str, &'static str)> {
+    match session.awaited_lock() {
+        Some(lock) => Some(("Lock", lock_type(lock.target))),
+        None if session.state != SessionInfo::ACTIVE => Some(("Client", "ClientRead")),
+        None => (!session.commit_wait_sites.is_empty()).then_some(("IPC", "CommitOutcome")),
+    }
 }
 
 fn lock_type(target: LockTarget) -> &'static str {

@@ -189,6 +189,7 @@ impl SessionEntry {
             state_changed_at: activity.state_changed_at,
             locks: id_lock.into_iter().chain((self.locks)()).collect(),
             blocked_by: vec![],
+            commit_wait_sites: vec![],
         }
     }
 

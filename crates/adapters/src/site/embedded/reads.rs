@@ -10,6 +10,7 @@ use atoll_storage::rows::TableCodec;
 use atoll_storage::{Space, View};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryFutureExt as _};
+use std::pin::pin;
 use std::sync::Arc;
 
 impl EmbeddedBranch {
@@ -18,9 +19,15 @@ impl EmbeddedBranch {
         if replica.table.leaderless().is_some() { None } else { self.txn.past_view(space, replica.fragment.0) }
     }
 
+    /// See [`PastView::open`].
+    pub(super) fn open_past(&self, past: PastView) -> impl Future<Output = Result<View>> + Send + use<> {
+        let waits = self.commit_waits.get_or_init(Arc::default).clone();
+        async move { waits.count(pin!(past.open())).await }
+    }
+
     pub(super) async fn view(&self, space: &Arc<Space>, replica: &Replica) -> Result<View> {
         match self.past_view(space, replica) {
-            Some(past) => past.open().await,
+            Some(past) => self.open_past(past).await,
             None => Ok(self.txn.view(space)),
         }
     }
@@ -33,7 +40,8 @@ impl EmbeddedBranch {
     ) -> Result<BoxStream<'static, Result<T>>> {
         let (space, codec) = self.space_and_codec_for_read(replica)?;
         let Some(past) = self.past_view(&space, replica) else { return scan(codec, self.txn.view(&space)) };
-        let started = async move { past.open().await.and_then(|view| scan(codec, view)) };
+        let opening = self.open_past(past);
+        let started = async move { opening.await.and_then(|view| scan(codec, view)) };
         Ok(started.try_flatten_stream().boxed())
     }
 }

@@ -210,8 +210,9 @@ impl GroupBranch {
     }
 
     async fn wait_for_row(&self, inserts: Awaited, replica: &Replica, key: &[Value]) -> Result<()> {
-        let (leader, row) = (self.leader()?, Scope::Row(replica.fragment, row_hash(replica.fragment, key)));
-        if leader.clock.admits(inserts, row) { Ok(()) } else { Box::pin(leader.wait_for_commits(inserts, row)).await }
+        // Only the groups that have `reads` track their commits in progress.
+        let Some(reads) = &self.reads else { return Ok(()) };
+        reads.wait_for_commits(inserts, Scope::Row(replica.fragment, row_hash(replica.fragment, key))).await
     }
 
     /// Waits until a whole replica may be read, and returns the member's replica.
@@ -503,7 +504,9 @@ impl Branch for GroupBranch {
     }
 
     fn blocked_by(&self) -> Vec<u64> {
-        self.branch.blocked_by()
+        let mut blockers = self.branch.blocked_by();
+        blockers.extend(self.reads.as_ref().and_then(BranchReads::blocker));
+        blockers
     }
 
     fn set_lock_timeout(&self, timeout: Duration) {

@@ -12,11 +12,12 @@ use super::leader::Leader;
 use super::member_handle::Batches;
 use crate::cluster::term::TimestampHold;
 use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result};
-use atoll_ports::site::{Branch, Isolation};
+use atoll_ports::site::{Branch, CommitWaits, Isolation};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -42,6 +43,7 @@ struct Reader {
     snapshot: Mutex<Snapshot>,
     /// The first timestamp that the leader has chosen. A cursor can read at it after its statement has ended.
     oldest: OnceLock<TimestampHold>,
+    waits: CommitWaits,
 }
 
 impl Reader {
@@ -100,7 +102,11 @@ impl Reader {
         self.complete().await?;
         let Snapshot::At(at) = self.current() else { return Ok(()) };
         self.leader.require_node_log()?;
-        self.leader.wait_for_commits(Awaited::Through(at), scope).await
+        self.wait_for_commits(Awaited::Through(at), scope).await
+    }
+
+    async fn wait_for_commits(&self, awaited: Awaited, scope: Scope) -> Result<()> {
+        self.waits.count(pin!(self.leader.wait_for_commits(awaited, scope))).await
     }
 }
 
@@ -139,8 +145,14 @@ impl BranchReads {
             || leader.clock.prepared_in(Scope::Group).is_some()
             || (!leader.handle.is_resident && leader.uses_timestamps());
         let snapshot = if is_incomplete { Snapshot::Incomplete } else { Snapshot::Native };
-        let reader =
-            Arc::new(Reader { leader, branch, isolation, snapshot: Mutex::new(snapshot), oldest: OnceLock::new() });
+        let reader = Arc::new(Reader {
+            leader,
+            branch,
+            isolation,
+            snapshot: Mutex::new(snapshot),
+            oldest: OnceLock::new(),
+            waits: CommitWaits::default(),
+        });
         BranchReads { reader, steps: Arc::default() }
     }
 
@@ -167,6 +179,19 @@ impl BranchReads {
     pub(super) async fn wait(&self, scope: Scope) -> Result<()> {
         self.steps.run().await;
         if self.reader.is_ready(scope) { Ok(()) } else { Box::pin(self.reader.wait(scope)).await }
+    }
+
+    /// Waits until the awaited commits that write within `scope` have ended.
+    pub(super) async fn wait_for_commits(&self, awaited: Awaited, scope: Scope) -> Result<()> {
+        if self.reader.leader.clock.admits(awaited, scope) {
+            return Ok(());
+        }
+        Box::pin(self.reader.wait_for_commits(awaited, scope)).await
+    }
+
+    /// See [`CommitWaits::blocker`].
+    pub(super) fn blocker(&self) -> Option<u64> {
+        self.reader.waits.blocker()
     }
 
     /// Calls `start` with the member's branch as soon as the fragment may be read.
@@ -198,8 +223,7 @@ impl BranchReads {
 }
 
 impl Leader {
-    /// Waits until the awaited commits that write within `scope` have ended.
-    pub(super) async fn wait_for_commits(&self, awaited: Awaited, scope: Scope) -> Result<()> {
+    async fn wait_for_commits(&self, awaited: Awaited, scope: Scope) -> Result<()> {
         let Leader { handle, clock, .. } = self;
         let waiting = async {
             timeout(WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok()

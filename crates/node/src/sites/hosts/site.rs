@@ -8,9 +8,7 @@ use super::router::{Destination, Route, Router};
 use super::{GroupHosts, commands};
 use crate::cluster::term::term_ended;
 use atoll_macros::dyn_async;
-use atoll_model::{
-    CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value, clock,
-};
+use atoll_model::{CommitTime, Error, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value, clock};
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -96,13 +94,7 @@ impl Site for RoutedSite {
     }
 
     async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
-        match self.router.call(|host| async move { host.site.read(replica, key, columns).await }).await {
-            // Only a branch can wait for a prepared transaction without delaying other reads.
-            Err(error) if error.kind() == ErrorKind::LockTimeout => {
-                self.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?.get(replica, key).await
-            }
-            result => result,
-        }
+        self.router.call(|host| async move { host.site.read(replica, key, columns).await }).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {

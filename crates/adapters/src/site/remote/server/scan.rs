@@ -21,13 +21,16 @@ use tokio::task::AbortHandle;
 pub(super) struct ScanTask {
     credit: Arc<Semaphore>,
     abort_handle: AbortHandle,
+    /// False until the scan has returned a batch. It may be waiting for a commit.
+    pub(super) has_started: bool,
 }
 
 impl ScanTask {
     fn start(batches: BatchWriter, credit: u32, batch_sender: &mpsc::Sender<ScanChunk>, workers: &Handle) -> ScanTask {
+        let has_started = credit < SCAN_WINDOW;
         let credit = Arc::new(Semaphore::new(credit as usize));
         let abort_handle = workers.spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
-        ScanTask { credit, abort_handle }
+        ScanTask { credit, abort_handle, has_started }
     }
 
     /// Adds credit for batches that the client has consumed.
@@ -47,8 +50,9 @@ impl Drop for ScanTask {
 /// The frames that a scan task has produced.
 pub(super) struct ScanChunk {
     pub(super) frames: Outbox,
-    /// The scan's request number, if these are the scan's last frames.
-    pub(super) finished_scan: Option<u64>,
+    /// The scan's request number.
+    pub(super) number: u64,
+    pub(super) is_last: bool,
 }
 
 /// Encodes a scan's batches as frames.
@@ -124,8 +128,8 @@ async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender
         }
         let mut frames = Outbox::default();
         let has_more = batches.write(next, &mut frames).unwrap_or(false);
-        let finished_scan = (!has_more).then_some(batches.number);
-        if sender.send(ScanChunk { frames, finished_scan }).await.is_err() || !has_more {
+        let chunk = ScanChunk { frames, number: batches.number, is_last: !has_more };
+        if sender.send(chunk).await.is_err() || !has_more {
             return;
         }
     }

@@ -18,13 +18,14 @@ use crate::site::remote::wire::{
 };
 use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::site::{Branch, RowStream};
-use atoll_ports::transport::RpcStream;
+use atoll_ports::site::{Branch, COMMIT_IN_PROGRESS, Replica, RowStream};
+use atoll_ports::transport::{Outgoing, RpcStream};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{AbortHandle, Abortable, Aborted, BoxFuture, abortable};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -127,15 +128,13 @@ impl StreamSession {
                     // The next poll is on a worker.
                     tokio::task::yield_now().await;
                 }
-                self.execute(command).await?;
+                self.execute(command, &outgoing).await?;
             }
-            while let Some(message) = self.out.peek_message() {
-                if outgoing.send(message).await.is_err() {
-                    return Ok(());
-                }
-                self.out.mark_sent();
+            if self.flush(&outgoing).await.is_err() {
+                return Ok(());
             }
-            let may_be_blocked = self.branch.is_some() && !self.calls.is_empty();
+            let has_pending_request = !self.calls.is_empty() || self.scans.values().any(|scan| !scan.has_started);
+            let may_be_blocked = self.branch.is_some() && has_pending_request;
             tokio::select! {
                 biased;
                 next = incoming.next() => match next {
@@ -147,18 +146,33 @@ impl StreamSession {
                 },
                 Some(completion) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(completion)?,
                 Some(ended) = self.view_guards.next(), if !self.view_guards.is_empty() => self.finish_call(ended)?,
-                Some(chunk) = self.batches.recv() => {
-                    self.out.append(chunk.frames);
-                    if let Some(number) = chunk.finished_scan {
-                        self.scans.remove(&number);
-                    }
-                }
+                Some(chunk) = self.batches.recv() => self.forward(chunk)?,
                 () = async { tokio::time::sleep(BLOCKER_REPORT_INTERVAL).await }, if may_be_blocked => self.report_blockers()?,
             }
         }
     }
 
-    async fn execute(&mut self, command: Command<'static>) -> Result<()> {
+    /// Sends the queued frames. Fails if the client has closed the stream.
+    async fn flush(&mut self, outgoing: &Outgoing) -> Result<()> {
+        while let Some(message) = self.out.peek_message() {
+            outgoing.send(message).await?;
+            self.out.mark_sent();
+        }
+        Ok(())
+    }
+
+    /// Queues the frames of a scan task.
+    fn forward(&mut self, chunk: ScanChunk) -> Result<()> {
+        self.out.append(chunk.frames);
+        if chunk.is_last {
+            self.scans.remove(&chunk.number);
+        } else if let Some(scan) = self.scans.get_mut(&chunk.number) {
+            scan.has_started = true;
+        }
+        if self.reported_blockers.is_empty() { Ok(()) } else { self.report_blockers() }
+    }
+
+    async fn execute(&mut self, command: Command<'static>, outgoing: &Outgoing) -> Result<()> {
         if let Some(error) = self.write_failure.clone() {
             match &command {
                 Command::Request(number, Request::Scan(..) | Request::ScanRows(..) | Request::Query(_)) => {
@@ -240,7 +254,7 @@ impl StreamSession {
                 }
             }
             Command::Request(number, Request::ShareViews(replicas, plan_format)) => {
-                self.share_views(number, replicas, &plan_format).await?;
+                self.share_views(number, replicas, &plan_format, outgoing).await?;
             }
             Command::Request(number, Request::Site(site_request)) => {
                 let response = requests::handle_site_request(self.server.clone(), self.sender, site_request);
@@ -269,12 +283,18 @@ impl StreamSession {
     }
 
     /// Freezes views before any later command runs, and keeps them until the request is cancelled.
-    async fn share_views(&mut self, number: u64, replicas: Vec<ReplicaRef>, plan_format: &str) -> Result<()> {
+    async fn share_views(
+        &mut self,
+        number: u64,
+        replicas: Vec<ReplicaRef>,
+        plan_format: &str,
+        outgoing: &Outgoing,
+    ) -> Result<()> {
         let branch = self.branch().await?;
-        let replicas: Result<Vec<_>> =
+        let replicas: Result<Vec<Replica>> =
             replicas.into_iter().map(|replica_ref| self.server.definitions.replica(replica_ref)).collect();
         let shared = match replicas {
-            Ok(replicas) => branch.share_views(&replicas, plan_format).await,
+            Ok(replicas) => self.await_reporting(branch.share_views(&replicas, plan_format), outgoing).await?,
             Err(error) => Err(error),
         };
         match shared {
@@ -286,6 +306,19 @@ impl StreamSession {
             }
             Ok(None) => self.respond(number, &Ok(ResponseBody::Views(None))),
             Err(error) => self.respond(number, &Err(error)),
+        }
+    }
+
+    /// Awaits a command that delays all later ones, and meanwhile reports what it waits for.
+    async fn await_reporting<F: Future>(&mut self, command: F, outgoing: &Outgoing) -> Result<F::Output> {
+        let mut command = pin!(command);
+        loop {
+            let output = tokio::time::timeout(BLOCKER_REPORT_INTERVAL, &mut command).await;
+            self.report_blockers()?;
+            match output {
+                Ok(output) => return Ok(output),
+                Err(_) => self.flush(outgoing).await?,
+            }
         }
     }
 
@@ -344,7 +377,8 @@ impl StreamSession {
     fn report_blockers(&mut self) -> Result<()> {
         self.report_owner()?;
         let blockers = self.branch.as_ref().map(|branch| branch.blocked_by()).unwrap_or_default();
-        if blockers == self.reported_blockers {
+        // The client forgets the blockers whenever it ends a request, which may be another scan of the same statement.
+        if blockers == self.reported_blockers && !blockers.contains(&COMMIT_IN_PROGRESS) {
             return Ok(());
         }
         self.notify(&Notification::Blocked(blockers.clone()))?;

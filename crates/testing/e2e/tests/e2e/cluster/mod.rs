@@ -5,6 +5,7 @@
 //! choices, but not its timing.
 
 mod bootstrap;
+mod commit_waits;
 mod deadlocks;
 mod decisions;
 mod defaults;
