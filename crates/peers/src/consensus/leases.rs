@@ -140,7 +140,7 @@ impl Leases {
     }
 
     /// Renews the lease with the voters that granted it last. Attempts overlap, so that an unresponsive voter delays
-    /// nothing. Each ends within one lease duration, which bounds their number.
+    /// nothing. Each times out after one lease duration, which bounds their number.
     async fn keep_renewing(&self) {
         let mut attempts = FuturesUnordered::new();
         let (mut last_quorum, mut due) = (None, Instant::now());

@@ -4,6 +4,7 @@
 use super::connection::{Connection, connect};
 use super::envelope::Codec;
 use super::identity::LocalIdentity;
+use super::timeout::{before, elapse};
 use super::traffic::{CallKind, MAX_ATTEMPTS, TrafficClass, keeps_closing, request_counter};
 use super::{Options, grpc};
 use crate::per_event_loop::{PerEventLoop, current_event_loop};
@@ -15,11 +16,11 @@ use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, timeout_at};
 
 /// If a request with at least this timeout times out, the connections to its node are replaced.
 const MIN_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,12 +90,12 @@ impl Transport for TcpTransport {
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
         check_message_size(service, &payload).map_err(RpcError::Unreachable)?;
-        let deadline = Instant::now() + timeout;
+        let mut deadline = pin!(elapse(timeout));
         let timeout_message = || format!("no response within {timeout:?}");
         let class = TrafficClass::of(service, CallKind::Unary);
         for _ in 0..MAX_ATTEMPTS {
-            let connection = timeout_at(deadline, self.0.connection(address, class));
-            let connection = connection.await.map_err(|_| RpcError::unreachable(address, timeout_message()))??;
+            let connection = before(deadline.as_mut(), self.0.connection(address, class));
+            let connection = connection.await.ok_or_else(|| RpcError::unreachable(address, timeout_message()))??;
             request_counter(service).increment(1);
             let response = async {
                 match &connection {
@@ -106,7 +107,7 @@ impl Transport for TcpTransport {
                     }
                 }
             };
-            let Ok(response) = timeout_at(deadline, response).await else {
+            let Some(response) = before(deadline.as_mut(), response).await else {
                 let is_alive =
                     matches!(&connection, Connection::Framed(framed) if framed.silence() < MIN_SUSPECT_SILENCE);
                 if timeout >= MIN_SUSPECT_TIMEOUT && !is_alive {

@@ -5,6 +5,7 @@
 //! the rejection of its certificate only after the handshake.
 
 use super::negotiation::{self, Negotiated};
+use super::timeout::{before, elapse};
 use super::tls::explain_tls_error;
 use super::traffic::TrafficClass;
 use super::{Options, framed, grpc};
@@ -12,6 +13,7 @@ use crate::transport::sockets::{self, Sockets};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::transport::RpcError;
 use std::io::{self, ErrorKind as Io};
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::task::AbortHandle;
 
@@ -60,7 +62,7 @@ pub(super) async fn connect(
         let tls_hint = if options.tls.is_none() { "; the node may require TLS" } else { "" };
         RpcError::unreachable(address, format!("no response within {:?}{tls_hint}", options.connect_timeout))
     };
-    tokio::time::timeout(options.connect_timeout, connecting).await.unwrap_or_else(|_| Err(timed_out()))
+    before(pin!(elapse(options.connect_timeout)), connecting).await.unwrap_or_else(|| Err(timed_out()))
 }
 
 /// Performs the TLS handshake, and starts the protocol that the node supports.

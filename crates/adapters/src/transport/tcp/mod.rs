@@ -17,6 +17,7 @@ mod grpc;
 mod identity;
 mod negotiation;
 mod server;
+mod timeout;
 mod tls;
 mod traffic;
 

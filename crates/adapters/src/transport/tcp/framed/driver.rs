@@ -21,6 +21,9 @@ use tokio::time::{Instant, Sleep, sleep};
 /// The number of reads and writes after which the driver lets other tasks run.
 const MAX_ROUNDS: usize = 8;
 
+/// The number of steps in which the wait for the response to a ping passes.
+const PONG_STEPS: u32 = 4;
+
 /// The part of a connection that its driver shares with the endpoints of its channels.
 pub(super) struct Link {
     state: Mutex<State>,
@@ -85,8 +88,8 @@ pub(super) struct Driver {
     written: usize,
     needs_flush: bool,
     keepalive_timeout: Duration,
-    /// True if nothing has arrived since the last ping.
-    awaits_pong: bool,
+    /// The steps that have begun since the last ping, or 0 if anything has arrived after it.
+    silent_steps: u32,
 }
 
 impl Driver {
@@ -106,7 +109,7 @@ impl Driver {
             written: 0,
             needs_flush: false,
             keepalive_timeout,
-            awaits_pong: false,
+            silent_steps: 0,
         }
     }
 
@@ -149,7 +152,7 @@ impl Driver {
         if length? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.awaits_pong = false;
+        self.silent_steps = 0;
         let mut state = self.link.state.lock();
         state.last_read = Instant::now();
         let result = state.multiplexer.read_frames(&mut self.input, &mut self.effects);
@@ -185,10 +188,10 @@ impl Driver {
         }
     }
 
-    /// Pings a silent peer, and returns the time of the next check. The peer gets half of the timeout from the ping, so
-    /// that a pause of this node is not taken for a failure of the peer.
+    /// Pings a silent peer, and returns the time of the next check. The peer gets half of the timeout from the ping, in
+    /// steps, so that a pause of this node is not taken for a failure of the peer.
     fn check_peer(&mut self) -> io::Result<Instant> {
-        if self.awaits_pong {
+        if self.silent_steps == PONG_STEPS {
             let message = format!("connection was silent for {:?}", self.keepalive_timeout);
             return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
@@ -197,9 +200,11 @@ impl Driver {
         if now < state.last_read + interval {
             return Ok(state.last_read + interval);
         }
-        state.multiplexer.send_control(Frame::empty(kind::PING, 0));
-        self.awaits_pong = true;
-        Ok(now + interval)
+        if self.silent_steps == 0 {
+            state.multiplexer.send_control(Frame::empty(kind::PING, 0));
+        }
+        self.silent_steps += 1;
+        Ok(now + interval / PONG_STEPS)
     }
 }
 
