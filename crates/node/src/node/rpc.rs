@@ -93,7 +93,7 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &self.advisory.release_for(incarnation, &locks).await?)
             }
             NodeRequest::AdvisoryLocks(incarnation) => wire::encode(epoch, &self.advisory.locks_of(incarnation)),
-            NodeRequest::Ping => wire::encode(epoch, &()),
+            NodeRequest::Ping => wire::encode(epoch, &term.links().is_store_busy()),
             NodeRequest::ForCoordinator(request) => routing::respond(term, from, request).await,
             NodeRequest::ReloadCatalog => wire::encode(epoch, &reload_catalog(node).await?),
             NodeRequest::Loads(tables) => wire::encode(epoch, &node.meters.read(tables.as_deref())),

@@ -8,6 +8,7 @@ use atoll_model::{ErrorKind, Result};
 use atoll_storage::{Store, Txn, TxnOptions};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::sync::RwLock;
 
 use super::retry::RetryLogger;
 
@@ -16,16 +17,23 @@ pub(super) struct Disk {
     pub(super) store: Arc<Store>,
     /// The number of writes that are waiting for disk space.
     blocked_writes: Arc<AtomicUsize>,
+    /// Each write in progress holds a shared lock.
+    writes: Arc<RwLock<()>>,
 }
 
 impl Disk {
     pub(super) fn new(store: Arc<Store>) -> Disk {
-        Disk { store, blocked_writes: Arc::default() }
+        Disk { store, blocked_writes: Arc::default(), writes: Arc::default() }
     }
 
     /// Returns true if a write is waiting for disk space.
     pub(super) fn is_full(&self) -> bool {
         self.blocked_writes.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns true if a write is waiting for the store, which may be busy with a large commit.
+    pub(super) fn is_busy(&self) -> bool {
+        self.writes.try_write().is_err() && !self.is_full()
     }
 
     /// Commits the writes that `put` makes, calling it again for each attempt.
@@ -35,6 +43,7 @@ impl Disk {
     pub(super) async fn commit(&self, durable: bool, put: impl Fn(&Txn) -> Result<()>) -> Result<()> {
         let mut retry = RetryLogger::new("a write of the cluster's replicated state to disk");
         let mut is_blocked = false;
+        let _writing = self.writes.read().await;
         let result = loop {
             let txn = self.store.begin(TxnOptions { synchronous_commit: durable, ..TxnOptions::default() });
             txn.use_reserve();

@@ -35,6 +35,9 @@ pub trait Registry: Send + Sync {
     /// Returns the index of the last entry that this node has applied.
     fn applied_index(&self) -> u64;
 
+    /// Returns true if this node's log waits for its store, which a large commit can occupy for many seconds.
+    fn is_store_busy(&self) -> bool;
+
     /// Returns the voting members.
     fn voters(&self) -> Vec<NodeId>;
 
@@ -75,6 +78,10 @@ impl Registry for Consensus {
 
     fn applied_index(&self) -> u64 {
         self.peer.replica.timestamp().0
+    }
+
+    fn is_store_busy(&self) -> bool {
+        self.disk.is_busy()
     }
 
     fn voters(&self) -> Vec<NodeId> {

@@ -2,7 +2,7 @@
 //!
 //! Each node periodically asks the coordinator to *confirm* its epoch. The response postpones that node's takeover, and
 //! the requests of a majority extend the coordinator's lease. The coordinator renews the register only while some node
-//! gets no confirmations.
+//! gets no confirmations. Confirmations also revive a lease that has expired during a stall.
 //!
 //! Invariant: a coordinator confirms nothing if its disk is degraded, it cannot reach a majority, or its log is stuck.
 //! It then keeps its role only if it can renew the register.
@@ -17,22 +17,27 @@ use atoll_protocol::election::nomination::Position;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// The protocol version that introduced [`ElectionRequest::Confirm`].
 const CONFIRM_VERSION: u8 = 4;
+
+/// The number of requests to an overdue coordinator that responds to polls. It may first have to renew its node lease.
+const LAST_ATTEMPTS: u32 = 4;
 
 impl Coordination {
     /// Handles [`ElectionRequest::Confirm`].
     pub(super) fn confirm(&self, from: NodeId, epoch: u64, position: Position) -> bool {
         let (Electorate { registry, is_degraded, .. }, now) = (&*self.electorate, self.alarm.now());
-        if self.held_epoch() != Some(epoch) || is_degraded.load(Ordering::Relaxed) || !registry.has_node_lease() {
+        let kept_epoch = self.machine.lock().kept_epoch(now);
+        if kept_epoch != Some(epoch) || is_degraded.load(Ordering::Relaxed) || !registry.has_node_lease() {
             return false;
         }
         let (members, voters) = (registry.member_ids(), registry.voters());
         let own_position = Position { index: registry.applied_index(), ..registry.position() };
         let mut followers = self.followers.lock();
         // A removed node notices its removal only once it has no coordinator.
-        if !members.contains(&from) || !followers.keeps_up(now, own_position, position) {
+        if !members.contains(&from) || !followers.keeps_up(now, own_position, position, registry.is_store_busy()) {
             return false;
         }
         followers.confirmed_at.extend([(from, now), (self.incarnation.node, now)]);
@@ -40,6 +45,26 @@ impl Coordination {
         let majority_since = followers.confirmed_since(&voters, voters.len().saturating_sub(1) / 2);
         self.step(Input::Followed { epoch, majority_since, all_since: followers.confirmed_since(&members, 0) });
         true
+    }
+
+    /// Asks a coordinator whose confirmations are overdue, although it runs. Returns true if it keeps its role.
+    pub(super) async fn ask_again(
+        coordination: &Weak<Coordination>,
+        electorate: &Electorate,
+        register: Register,
+    ) -> bool {
+        let interval = electorate.options.poll_timeout;
+        for _ in 0..LAST_ATTEMPTS {
+            let next_attempt_at = Instant::now() + interval;
+            if let Ok(Ok(true)) = timeout(2 * interval, ask(coordination, electorate, register)).await {
+                if let Some(this) = coordination.upgrade() {
+                    this.step(Input::HolderConfirmed(register.epoch));
+                }
+                return true;
+            }
+            sleep_until(next_attempt_at).await;
+        }
+        false
     }
 
     /// Returns the time since the coordinator's last renewal or confirmation.

@@ -56,16 +56,23 @@ pub(super) struct CandidateStatus {
     is_term_member: bool,
 }
 
-/// A nomination, with the incarnation of each live node.
+/// A nomination, with the status of each live node.
 pub(super) struct NominationResult {
     pub(super) nomination: Nomination,
-    incarnations: BTreeMap<NodeId, Incarnation>,
+    statuses: BTreeMap<NodeId, CandidateStatus>,
 }
 
 impl NominationResult {
     /// Returns the incarnation of the nominee.
     pub(super) fn nominee(&self) -> Option<Incarnation> {
-        self.incarnations.get(&self.nomination.nominee()?).copied()
+        self.statuses.get(&self.nomination.nominee()?).map(|status| status.incarnation)
+    }
+
+    /// Returns true if an incarnation has responded as a member of the term, and its disk is not degraded.
+    pub(super) fn is_working(&self, incarnation: Incarnation) -> bool {
+        self.statuses.get(&incarnation.node).is_some_and(|status| {
+            status.incarnation == incarnation && status.is_term_member && status.position != Position::default()
+        })
     }
 }
 
@@ -104,10 +111,7 @@ impl Electorate {
             margin: self.options.margin,
         });
         tracing::debug!(%nomination);
-        NominationResult {
-            nomination,
-            incarnations: statuses.into_iter().map(|(node, status)| (node, status.incarnation)).collect(),
-        }
+        NominationResult { nomination, statuses }
     }
 
     /// Waits until the successor's log has everything that this node's log has.

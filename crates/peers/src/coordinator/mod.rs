@@ -239,7 +239,16 @@ async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, request
     let Options { lease, poll_timeout, policy, .. } = electorate.options;
     let next_request_at = Instant::now() + lease;
     loop {
-        let nomination = electorate.nominate(policy, None, &excluded).await.nomination;
+        let result = electorate.nominate(policy, None, &excluded).await;
+        // The silence may have been this node's own stall, or one of the whole machine.
+        let register = *electorate.registry.register().borrow();
+        if let Some(register) = register.filter(|register| result.is_working(register.holder))
+            && electorate.registry.allows_confirmations()
+            && Coordination::ask_again(&this, &electorate, register).await
+        {
+            return;
+        }
+        let nomination = result.nomination;
         let Some(this) = this.upgrade() else { return };
         if !matches!(nomination.outcome, Outcome::NoQuorum { .. }) || next_request_at <= Instant::now() {
             return this.step(Input::nominated(request_id, &nomination, this.incarnation.node));

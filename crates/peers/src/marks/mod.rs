@@ -408,7 +408,19 @@ async fn run(marks: Weak<HighWaterMarks>) {
         ticks::pause(ROUND_INTERVAL).await;
         let Some(marks) = marks.upgrade() else { return };
         if advanced_at.elapsed() >= MARK_INTERVAL {
-            marks.advance(activity.check(&marks.store)).await;
+            let advance = marks.advance(activity.check(&marks.store));
+            // A large commit can delay the write for longer than a comparison lasts.
+            let keep_comparing = async {
+                loop {
+                    sleep(MARK_INTERVAL).await;
+                    marks.compare_all(false, RPC_TIMEOUT).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = advance => {}
+                never = keep_comparing => never,
+            }
             advanced_at = Instant::now();
         }
         marks.compare_since(advanced_at, false, RPC_TIMEOUT).await;

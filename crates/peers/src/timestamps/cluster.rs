@@ -39,6 +39,10 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a request that makes the coordinator poll the other nodes.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Time for which requests that have timed out are repeated while the servers' nodes are alive. A server waits for its
+/// store, which a large commit can occupy.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The name of the record that holds the store's ID.
 const STORE_ID_RECORD: &str = "store";
 
@@ -116,11 +120,18 @@ impl ClusterTimestamps {
 
     async fn next_from_any_servers(&self) -> Result<Timestamp> {
         let mut current = self.await_first_choice().await?;
+        let started_at = Instant::now();
         loop {
             // The servers of a generation that is being replaced do not reply, so retry in the next generation.
             let successor = tokio::select! {
                 biased;
-                generated = current.client.next() => return generated,
+                generated = current.client.next() => {
+                    let has_timed_out = matches!(&generated, Err(error) if error.kind() == ErrorKind::SiteUnavailable);
+                    if has_timed_out && started_at.elapsed() < BUSY_TIMEOUT && current.has_live_quorum() {
+                        continue;
+                    }
+                    return generated;
+                }
                 successor = self.await_successor(current.generation().number) => successor?,
             };
             current = successor;

@@ -35,6 +35,7 @@ use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::transport::{RpcHandler, Transport};
+use atoll_protocol::membership::State;
 use atoll_protocol::timestamp::Request;
 use atoll_storage::Store;
 use bytes::Bytes;
@@ -96,6 +97,14 @@ impl Timestamps {
     fn has_stopped_serving(&self) -> bool {
         let ServerRouter { server_list, members, server, .. } = &*self.router;
         server_list.server_id(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())
+    }
+
+    /// Returns true if the failure detector considers the nodes of a quorum of the servers alive.
+    fn has_live_quorum(&self) -> bool {
+        let ServerRouter { server_list, members, servers, .. } = &*self.router;
+        let views = members.views();
+        let live = views.iter().filter(|view| view.state == State::Alive && server_list.server_id(view.node).is_some());
+        live.count() >= servers.quorum()
     }
 
     fn server_of(&self, generation: u64) -> Result<&Server> {

@@ -106,6 +106,10 @@ impl Registry for Replica {
         self.voters.clone()
     }
 
+    fn is_store_busy(&self) -> bool {
+        false
+    }
+
     fn has_node_lease(&self) -> bool {
         !self.is_partitioned.load(Ordering::Relaxed)
     }

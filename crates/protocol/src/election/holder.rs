@@ -188,8 +188,8 @@ pub enum Input {
     HolderStopped(Register),
     /// The holder has just confirmed that it holds this epoch. This postpones a takeover as a renewal does.
     HolderConfirmed(u64),
-    /// Nodes have asked this holder for confirmations. This extends a valid lease without a renewal. A node that
-    /// received no confirmation may still take over, and the two leases then overlap.
+    /// Nodes have asked this holder for confirmations. This gives a [kept epoch](Holder::kept_epoch) a lease without a
+    /// renewal. A node that received no confirmation may still take over, and the two leases then overlap.
     Followed {
         /// The epoch that was confirmed.
         epoch: u64,
@@ -343,8 +343,8 @@ impl Holder {
             Input::HolderStopped(register) => self.stopped = Some(register),
             Input::HolderConfirmed(epoch) => self.on_confirmed(now, epoch),
             Input::Followed { epoch, majority_since, all_since } => {
-                if self.held_epoch(now) == Some(epoch) {
-                    self.lease = self.lease.max(Some(majority_since + self.options.lease));
+                if self.kept_epoch(now) == Some(epoch) {
+                    self.extend_lease(now, epoch, majority_since + self.options.lease, &mut out);
                     self.followed_until = all_since + self.options.lease / 2;
                 }
             }
@@ -369,6 +369,15 @@ impl Holder {
     pub fn held_epoch(&self, now: Time) -> Option<u64> {
         let register = self.register.filter(|register| register.holder == self.me)?;
         self.lease.filter(|expiry| now < *expiry).map(|_| register.epoch)
+    }
+
+    /// Like [`Holder::held_epoch`], but also returns an epoch without a lease that [`Input::KeepEpoch`] lets this node
+    /// resume.
+    pub fn kept_epoch(&self, now: Time) -> Option<u64> {
+        let epoch = self.register.filter(|register| register.holder == self.me)?.epoch;
+        let is_given_up =
+            self.abandoned_epoch == Some(epoch) || matches!(self.handover, HandoverState::Transferring { .. });
+        self.held_epoch(now).or((self.keeps_epoch && !is_given_up).then_some(epoch))
     }
 
     /// Returns the time at which the lease expires unless it is renewed.
@@ -458,8 +467,14 @@ impl Holder {
         let expiry = own_proposal.first_sent_at + self.options.lease;
         if now < expiry {
             self.renew_at = own_proposal.first_sent_at + self.options.lease / 3;
+        }
+        self.extend_lease(now, register.epoch, expiry, out);
+    }
+
+    fn extend_lease(&mut self, now: Time, epoch: u64, expiry: Time, out: &mut Vec<Effect>) {
+        if now < expiry {
             if self.lease.is_none() {
-                out.push(Effect::Begin { epoch: register.epoch });
+                out.push(Effect::Begin { epoch });
             }
             self.lease = self.lease.max(Some(expiry));
         }
@@ -634,6 +649,21 @@ mod tests {
         holder.step(Time(14_000), followed(Time(14_000), Time(14_000)));
         assert_eq!(holder.held_epoch(Time(14_000)), None);
         assert!(matches!(follower.step(Time(14_000), Input::HolderConfirmed(2))[..], [Effect::Nominate { .. }]));
+    }
+
+    #[test]
+    fn majority_revives_only_a_kept_epoch_without_a_renewal() {
+        let me = Incarnation { node: NodeId(1), number: 1 };
+        let register = Register { epoch: 1, holder: me, renewal: 0, proposed_by: me };
+        let now = Time(9000);
+        for (is_kept, majority_since, epoch) in [(true, now, Some(1)), (true, Time(0), None), (false, now, None)] {
+            let mut holder = Holder::begin(Time(0), Options::default(), me, Some(register));
+            holder.step(Time(0), Input::KeepEpoch(is_kept));
+            holder.step(Time(0), Input::Applied(Register { renewal: 1, ..register }));
+            assert_eq!(holder.held_epoch(Time(0)), Some(1));
+            holder.step(now, Input::Followed { epoch: 1, majority_since, all_since: majority_since });
+            assert_eq!(holder.held_epoch(now), epoch);
+        }
     }
 
     #[test]

@@ -59,6 +59,10 @@ impl Links for TermLinks {
         self.terms.consensus.resets()
     }
 
+    fn is_store_busy(&self) -> bool {
+        self.terms.consensus.is_store_busy() && !self.is_disk_degraded()
+    }
+
     fn begins_term(&self) -> bool {
         self.begins_term
     }

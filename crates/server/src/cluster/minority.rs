@@ -231,6 +231,10 @@ impl Links for SingleNodeLinks {
         false
     }
 
+    fn is_store_busy(&self) -> bool {
+        false
+    }
+
     fn begins_term(&self) -> bool {
         true
     }

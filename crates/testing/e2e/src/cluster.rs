@@ -550,8 +550,21 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is not running or the signal cannot be sent.
     pub fn signal(&self, id: usize, signal: &str) -> io::Result<()> {
-        let process = self.node(id).process_id().ok_or_else(|| io::Error::other("the node is not running"))?;
-        let status = Command::new("kill").args([signal, &process.to_string()]).status()?;
+        self.signal_together(&[id], signal)
+    }
+
+    /// Sends a signal to the processes of several nodes at the same time.
+    ///
+    /// # Errors
+    /// As [`Cluster::signal`].
+    pub fn signal_together(&self, ids: &[usize], signal: &str) -> io::Result<()> {
+        let mut command = Command::new("kill");
+        command.arg(signal);
+        for id in ids {
+            let process = self.node(*id).process_id().ok_or_else(|| io::Error::other("the node is not running"))?;
+            command.arg(process.to_string());
+        }
+        let status = command.status()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("kill {signal}: {status}"))) }
     }
 

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum time that a member's request waits for this node to start its takeover.
 const START_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,9 +34,10 @@ const START_TIMEOUT: Duration = Duration::from_millis(500);
 /// The silence that is attributed to a coordinator which was replaced because it had stopped responding.
 const FAILOVER_SILENCE: Duration = Duration::from_millis(800);
 
-/// The time for which a takeover waits for a member that responds but has not reconnected, and the interval of the
-/// checks. A longer stall is a hung disk.
+/// The time for which a takeover waits for a member that responds but has not reconnected.
 const MAX_STALL: Duration = Duration::from_secs(2);
+/// The same time if the member's store is busy.
+const MAX_BUSY_STALL: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of departed incarnations beyond which a new coordinator begins a new term. The replicated state keeps the
@@ -169,14 +170,22 @@ async fn take_over(
 /// Counts the responses of a member as heartbeats until it reconnects. It learns of the election through its disk, which
 /// a large commit can occupy. Removing it would abort its transactions and move its groups.
 async fn keep_while_responsive(coordinator: Arc<ClusterCoordinator>, member: Incarnation) {
-    let is_absent = || coordinator.state.lock().members.get(&member).is_some_and(|member| member.attempt.is_none());
-    let ping = async {
-        while is_absent() && coordinator.term.call::<()>(member.node, &NodeRequest::Ping).await.is_ok() {
-            coordinator.step(Input::Heartbeat(member));
-            sleep(PING_INTERVAL).await;
-        }
+    let is_awaited = || {
+        let state = coordinator.state.lock();
+        state.members.get(&member).is_some_and(|member| member.attempt.is_none() && member.phase == Phase::Active)
     };
-    let _ = timeout(MAX_STALL, ping).await;
+    let started_at = Instant::now();
+    while is_awaited() && started_at.elapsed() < MAX_BUSY_STALL {
+        let has_more_time = if started_at.elapsed() < MAX_STALL {
+            coordinator.term.call::<()>(member.node, &NodeRequest::Ping).await.is_ok()
+        } else {
+            matches!(coordinator.term.call::<bool>(member.node, &NodeRequest::Ping).await, Ok(true))
+        };
+        if has_more_time {
+            coordinator.step(Input::Heartbeat(member));
+        }
+        sleep(PING_INTERVAL).await;
+    }
 }
 
 async fn complete_takeover(coordinator: Arc<ClusterCoordinator>, node: Arc<NodeContext>, run: u32) {

@@ -38,6 +38,9 @@ pub trait Links: Send + Sync {
     /// damaged.
     fn is_disk_degraded(&self) -> bool;
 
+    /// Returns true if this node's replica of the metadata waits for its store, although the disk is healthy.
+    fn is_store_busy(&self) -> bool;
+
     /// Returns true if this node begins the term, and false if it joins it.
     fn begins_term(&self) -> bool;
 

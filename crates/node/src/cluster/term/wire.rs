@@ -193,7 +193,8 @@ pub(crate) enum NodeRequest {
     UncapturedWriters(Option<RelationId>),
     /// Assigns, hands over or operates a replica group.
     Hosts(atoll_protocol::hosts::HostRequest),
-    /// Checks that the node responds. Response: `()`.
+    /// Checks that the node responds. Response: `()`, which since release 0.5.0 is followed by
+    /// [`Links::is_store_busy`](super::Links::is_store_busy).
     Ping,
     /// Runs an encoded request if the node is the active coordinator. Response: `Option<Result<Vec<u8>>>`.
     ForCoordinator(#[serde(with = "serde_bytes")] Vec<u8>),

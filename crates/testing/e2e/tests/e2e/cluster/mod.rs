@@ -25,6 +25,7 @@ mod shared_state;
 mod shipping;
 mod slow_disks;
 mod spreading;
+mod stalls;
 mod transaction_status;
 mod version_gate;
 mod voters;
