@@ -7,6 +7,7 @@
 //! affects all nodes therefore moves nothing.
 
 mod probe;
+mod run_queue;
 
 pub use probe::DiskProbe;
 
@@ -185,7 +186,8 @@ impl RpcHandler for DiskMonitor {
         wire::decode::<()>(&request)?;
         self.probe.request();
         let report = self.probe.report();
-        if report.mean.is_zero() && !self.probe.has_full_window() {
+        // A node that was idle or stalled has no recent flush, and would appear to have the fastest disk.
+        if report.mean.is_zero() {
             return Err(Error::new(ErrorKind::SiteUnavailable, "this node has not measured its disk recently"));
         }
         wire::encode(&report)

@@ -1,9 +1,11 @@
 //! Measures the disk of a data directory, by flushing one block from a dedicated thread.
 //!
 //! The latency of commits would not do, because it also grows with their size and with the load on the processors.
+//! For the same reason, the time for which the thread waits for a processor does not count.
 //!
 //! Invariant: reading the measurements never waits for the disk.
 
+use super::run_queue::RunQueue;
 use crate::activity::WriteActivity;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use atoll_ports::supervisor::spawn_essential;
@@ -24,6 +26,8 @@ use std::time::{Duration, Instant};
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Time for which a completed flush counts as recent.
 const WINDOW: Duration = Duration::from_millis(1500);
+/// No flush counts as shorter, because a duration of zero means that there was none.
+const MIN_FLUSH: Duration = Duration::from_micros(1);
 /// Time after which a flush counts as hung.
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Space that must be free beyond the amount at which a group's leader rejects writes.
@@ -72,10 +76,14 @@ impl DiskProbe {
         spawn_essential(log_hangs(probe.clone()));
         let run = move || {
             let mut file = None;
+            let run_queue = RunQueue::of_this_thread();
             while let Some(probe) = probe.upgrade().filter(|_| store.strong_count() > 0) {
                 let is_requested = std::mem::take(&mut probe.0.lock().is_requested);
                 if is_needed() || is_requested {
-                    probe.measure(|| flush(&mut file, &directory).is_ok() && accepts_writes(&store));
+                    probe.measure(
+                        || run_queue.waited(),
+                        || flush(&mut file, &directory).is_ok() && accepts_writes(&store),
+                    );
                 } else {
                     probe.0.lock().measuring_since = None;
                 }
@@ -128,16 +136,21 @@ impl DiskProbe {
         }
     }
 
-    fn measure(&self, attempt: impl FnOnce() -> bool) {
+    /// Times a flush. `waited` returns the total time for which this thread has waited for a processor.
+    fn measure(&self, waited: impl Fn() -> Option<Duration>, attempt: impl FnOnce() -> bool) {
+        let waited_before = waited();
         let started_at = Instant::now();
         self.0.lock().measuring_since.get_or_insert(started_at);
         self.0.lock().pending_since = Some(started_at);
         let has_succeeded = attempt();
+        let elapsed = started_at.elapsed();
+        let starved =
+            waited().zip(waited_before).map_or(Duration::ZERO, |(after, before)| after.saturating_sub(before));
         let mut samples = self.0.lock();
         samples.pending_since = None;
         samples.is_requested |= !has_succeeded;
         samples.flushes.retain(|(end, _)| end.elapsed() < WINDOW);
-        samples.flushes.push_back((Instant::now(), started_at.elapsed()));
+        samples.flushes.push_back((Instant::now(), elapsed.saturating_sub(starved).max(MIN_FLUSH)));
         samples.failures = if has_succeeded { 0 } else { samples.failures.saturating_add(1) };
     }
 }
@@ -177,5 +190,29 @@ async fn log_hangs(probe: Weak<DiskProbe>) {
         }
         was_hung = state.is_err();
         ticks::pause(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[test]
+    fn wait_for_a_processor_does_not_count_as_a_slow_flush() {
+        const DELAY: Duration = Duration::from_millis(20);
+        for is_starved in [false, true] {
+            let probe = DiskProbe::default();
+            let starved_since = Cell::new(None);
+            let waited = || Some(starved_since.get().map_or(Duration::ZERO, |since: Instant| since.elapsed() + DELAY));
+            probe.measure(waited, || {
+                starved_since.set(is_starved.then(Instant::now));
+                std::thread::sleep(DELAY);
+                true
+            });
+            let (_, flush) = probe.0.lock().flushes[0];
+            assert_eq!((flush < DELAY, flush.is_zero()), (is_starved, false));
+        }
+        assert_eq!(RunQueue::of_this_thread().waited().is_some(), Path::new("/proc/self/schedstat").exists());
     }
 }
