@@ -11,6 +11,7 @@
 
 use super::driver::{Driver, DriverState};
 use super::member::Member;
+use crate::cluster::term::NodeRequest;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::group::LogCommand;
 use atoll_ports::ticks;
@@ -69,7 +70,8 @@ async fn probe(driver: &Driver, member: &Member, count: i64) -> Result<i64> {
 /// Resolves when the probe sent at `sent` has timed out.
 async fn probe_deadline(driver: &Driver, member: &Member, sent: Instant) {
     let probe_timeout = driver.setup.options.failure_timeout;
-    sleep(probe_timeout).await;
+    sleep(probe_timeout / 2).await;
+    let (is_busy, ()) = tokio::join!(node_responds(driver, member, probe_timeout / 2), sleep(probe_timeout / 2));
     let has_timed_out = |state: &DriverState| {
         let backlog = Duration::from_secs_f64(state.backlog(&state.members[&member.id()]) as f64 / MIN_WRITE_RATE);
         let others_respond =
@@ -78,13 +80,22 @@ async fn probe_deadline(driver: &Driver, member: &Member, sent: Instant) {
     };
     // Sleep in steps, so that a pause of this process counts as only one step.
     for _ in 0..MAX_UNRESPONSIVE_FACTOR * 20 {
-        if driver.with_state(has_timed_out) {
+        if !is_busy && driver.with_state(has_timed_out) {
             return;
         }
         sleep(probe_timeout / 20).await;
     }
     let backlog = driver.with_state(|state| state.backlog(&state.members[&member.id()]));
     sleep(Duration::from_secs_f64(backlog as f64 / MIN_WRITE_RATE)).await;
+}
+
+/// Returns true if a leader is on another node that responds within `limit`. A probe waits behind that node's
+/// statements, and this request does not.
+async fn node_responds(driver: &Driver, member: &Member, limit: Duration) -> bool {
+    let node = driver.latest_setup().catalog.sites().get(&member.id()).and_then(|site| site.node());
+    let is_leader = driver.with_state(DriverState::leader) == Some(member.id());
+    let Some((term, node)) = driver.setup.node.term.as_ref().zip(node).filter(|_| is_leader) else { return false };
+    term.call_with_timeout::<()>(node, &NodeRequest::Ping, limit).await.is_ok()
 }
 
 /// Returns the error for a member that did not respond.
