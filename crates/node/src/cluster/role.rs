@@ -11,6 +11,7 @@ use atoll_ports::cluster::Release;
 use atoll_ports::supervisor::{JobHandle, JobId, supervise};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 /// A node's role in its cluster.
 pub(crate) struct ClusterRole {
@@ -18,6 +19,8 @@ pub(crate) struct ClusterRole {
     pub(crate) term: Option<Arc<Term>>,
     /// Set if the node cannot reach a majority.
     pub(crate) minority: Option<MinorityState>,
+    /// See [`Environment::background_runtime`](crate::Environment::background_runtime).
+    pub(crate) background: Option<Handle>,
 }
 
 impl ClusterRole {
@@ -52,9 +55,26 @@ impl ClusterRole {
         self.term.as_ref().map_or_else(|| atoll_model::clock::now().unsigned_abs(), |term| term.links().cluster_time())
     }
 
+    /// Calls `spawn`, whose tasks then run apart from those that keep the node in its cluster.
+    pub(crate) fn in_background(&self, spawn: impl FnOnce()) {
+        let _context = self.background.as_ref().map(Handle::enter);
+        spawn();
+    }
+
     /// Starts a job with the coordinator's epoch each time that this node becomes the coordinator, and cancels it when
     /// the node steps down. It never runs in minority mode.
     pub(crate) fn spawn_while_coordinator<F>(
+        &self,
+        kind: &'static str,
+        start: impl Fn(JobHandle, u64) -> F + Clone + Send + 'static,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.in_background(|| self.spawn_urgent_while_coordinator(kind, start));
+    }
+
+    /// Like [`ClusterRole::spawn_while_coordinator`], for a light job that a failover needs. It waits for no other job.
+    pub(crate) fn spawn_urgent_while_coordinator<F>(
         &self,
         kind: &'static str,
         start: impl Fn(JobHandle, u64) -> F + Clone + Send + 'static,
@@ -80,7 +100,7 @@ impl ClusterRole {
         let task = supervise(id, start);
         match (&self.term, self.coordinator_epoch()) {
             (None, _) => drop(tokio::spawn(task)),
-            (Some(term), Some(epoch)) => term.role.spawn(epoch, task),
+            (Some(term), Some(epoch)) => self.in_background(|| term.role.spawn(epoch, task)),
             (Some(_), None) => {}
         }
     }

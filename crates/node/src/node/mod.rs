@@ -114,6 +114,7 @@ impl Node {
     /// See [`Node::open`].
     pub async fn open_with(environment: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
         let replicator = environment.replicator();
+        let background = environment.background_runtime();
         let sites = Arc::new(Sites::new(environment));
         let initial_catalog = Catalog::initial();
         let first_site = initial_catalog
@@ -166,7 +167,7 @@ impl Node {
             reader_gates.follow_all(term);
         }
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
-        let role = Arc::new(ClusterRole { term: term.clone(), minority: state });
+        let role = Arc::new(ClusterRole { term: term.clone(), minority: state, background });
         let context = Arc::new(NodeContext {
             statuses: TransactionStatuses::new(me),
             home: Home { site: home, term },
@@ -222,7 +223,9 @@ impl Node {
         supervisor::spawn("dropped sites", move |_| dropped_sites::run(weak_context.clone()));
         snapshots::start(&context);
         let weak_context = Arc::downgrade(&context);
-        supervisor::spawn("dropped indexes", move |job| dropped_indexes::run(weak_context.clone(), job));
+        context.role.in_background(|| {
+            supervisor::spawn("dropped indexes", move |job| dropped_indexes::run(weak_context.clone(), job));
+        });
         if context.role.minority.is_none() {
             let weak_context = Arc::downgrade(&context);
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));

@@ -69,6 +69,11 @@ pub trait Environment: Send + Sync {
         None
     }
 
+    /// Returns the runtime for the coordinator's jobs, if they must not delay the one that opens the node.
+    fn background_runtime(&self) -> Option<tokio::runtime::Handle> {
+        None
+    }
+
     /// Validates a site definition before it is accepted.
     ///
     /// # Errors

@@ -95,6 +95,10 @@ impl Environment for ClusterEnvironment {
         Some(if is_embedded { &terms.event_loop } else { &terms.statements }.clone())
     }
 
+    fn background_runtime(&self) -> Option<tokio::runtime::Handle> {
+        Some(self.links.terms.background.clone())
+    }
+
     fn validate_site(&self, site: &Definition) -> Result<()> {
         atoll_adapters::site::check_tls_files(site)
     }

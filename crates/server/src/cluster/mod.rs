@@ -164,6 +164,7 @@ async fn start_without_listeners(
         config.cluster.addr.resolve().map_err(|reason| Error::new(ErrorKind::InvalidParameterValue, reason))?;
     let tls = components::peer_tls(config)?;
     let statements = if event_loop.is_some() { statement_runtime::handle()? } else { Handle::current() };
+    let background = if event_loop.is_some() { statement_runtime::background()? } else { Handle::current() };
     let create_engine = || EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0);
     let engine = statement_runtime::create_on(&statements, create_engine)?;
     crate::gauges::watch_segments(Arc::downgrade(&engine));
@@ -231,6 +232,7 @@ async fn start_without_listeners(
         process: process.clone(),
         availability,
         statements,
+        background,
         event_loop: event_loop.as_ref().map_or_else(Handle::current, |event_loop| event_loop.handle().clone()),
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),

@@ -15,6 +15,7 @@ use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::transport::{RpcHandler, RpcHandlers, RpcStream, Service};
 use bytes::Bytes;
 use parking_lot::RwLock;
+use tokio::runtime::Handle;
 
 /// One slot for each service that starts later than the listener.
 #[derive(Clone)]
@@ -80,6 +81,11 @@ impl Slot {
         *self.handler.write() = Some(handler);
     }
 
+    /// Sets a handler whose requests run on another runtime.
+    pub(super) fn set_on(&self, runtime: Handle, handler: Arc<dyn RpcHandler>) {
+        self.set(Arc::new(OnRuntime { runtime, handler }));
+    }
+
     /// Starts a handler that sends messages at once. Their replies wait until it is set, instead of being rejected.
     pub(super) fn start<H: RpcHandler + 'static>(&self, start: impl FnOnce() -> Arc<H>) -> Arc<H> {
         let mut slot = self.handler.write();
@@ -105,6 +111,27 @@ impl RpcHandler for Slot {
 
     async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         self.get()?.handle_stream(from, opening, stream).await
+    }
+}
+
+/// Runs a handler on other threads than those that receive its requests.
+struct OnRuntime {
+    runtime: Handle,
+    handler: Arc<dyn RpcHandler>,
+}
+
+#[dyn_async]
+impl RpcHandler for OnRuntime {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        let handler = self.handler.clone();
+        let task = self.runtime.spawn(async move { handler.handle_call(from, request).await });
+        task.await.map_err(|error| Error::internal(error.to_string()).indeterminate())?
+    }
+
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+        let handler = self.handler.clone();
+        let task = self.runtime.spawn(async move { handler.handle_stream(from, opening, stream).await });
+        task.await.map_err(|error| Error::internal(error.to_string()).indeterminate())?
     }
 }
 

@@ -50,6 +50,8 @@ pub(super) struct Startup {
     pub(super) config: ServeConfig,
     /// The runtime for statements.
     pub(super) statements: tokio::runtime::Handle,
+    /// The runtime for background jobs that handle rows.
+    pub(super) background: tokio::runtime::Handle,
     /// The runtime that serves the requests of other nodes.
     pub(super) event_loop: tokio::runtime::Handle,
     pub(super) me: NodeId,
@@ -207,8 +209,8 @@ impl Startup {
             transport: transport.clone(),
             address: Box::new(move |node| address_source.address(node)),
         };
-        let replicator = Replicator::new(engine.clone(), Some(peers));
-        services.leaderless.set(replicator.clone());
+        let replicator = create_on(&self.background, || Replicator::new(engine.clone(), Some(peers)));
+        services.leaderless.set_on(self.background.clone(), replicator.clone());
 
         let identity = Identity { cluster, node: *me, incarnation_record: incarnation, address: self.address.clone() };
         let seeds = consensus.members().into_iter().map(|member| member.address).chain(config.join.iter().cloned());
@@ -238,6 +240,7 @@ impl Startup {
             replicator,
             workspace,
             statements: self.statements.clone(),
+            background: self.background.clone(),
             event_loop: self.event_loop.clone(),
             transport: transport.clone(),
             consensus,

@@ -1,7 +1,7 @@
-//! The threads on which a cluster node runs statements.
+//! The threads on which a cluster node runs statements, and those on which it copies, repairs and purges rows.
 //!
 //! Invariant: heartbeats, Raft and elections run on other threads. A statement can occupy its thread for longer than a
-//! lease lasts, for example while it is bound, and would otherwise cause a failover.
+//! lease lasts, for example while it is bound, and would otherwise cause a failover. So can a background job.
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::STACK_BYTES;
@@ -9,15 +9,27 @@ use std::io;
 use std::sync::LazyLock;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Like the main runtime, it lasts as long as the process, so commits in flight can finish while the node stops.
-static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    Builder::new_multi_thread().thread_name("atoll-statements").thread_stack_size(STACK_BYTES).enable_all().build()
-});
+/// Like the main runtime, these last as long as the process, so commits in flight can finish while the node stops.
+static STATEMENTS: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("atoll-statements"));
+static BACKGROUND: LazyLock<io::Result<Runtime>> = LazyLock::new(|| start("atoll-background"));
 
-/// Returns the runtime, and starts it if necessary.
+/// Returns the runtime for statements, and starts it if necessary.
 pub(super) fn handle() -> Result<Handle> {
-    let failed = |error| Error::new(ErrorKind::Io, format!("could not start the statement threads: {error}"));
-    RUNTIME.as_ref().map(|runtime| runtime.handle().clone()).map_err(failed)
+    handle_of(&STATEMENTS)
+}
+
+/// Returns the runtime for background jobs that handle rows, and starts it if necessary.
+pub(super) fn background() -> Result<Handle> {
+    handle_of(&BACKGROUND)
+}
+
+fn start(name: &str) -> io::Result<Runtime> {
+    Builder::new_multi_thread().thread_name(name).thread_stack_size(STACK_BYTES).enable_all().build()
+}
+
+fn handle_of(runtime: &io::Result<Runtime>) -> Result<Handle> {
+    let failed = |error| Error::new(ErrorKind::Io, format!("could not start the worker threads: {error}"));
+    runtime.as_ref().map(|runtime| runtime.handle().clone()).map_err(failed)
 }
 
 /// Creates a component whose tasks run on `runtime`.

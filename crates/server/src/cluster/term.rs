@@ -58,6 +58,8 @@ pub struct TermManager {
     pub(super) workspace: Workspace,
     /// The runtime for statements.
     pub(super) statements: tokio::runtime::Handle,
+    /// The runtime for background jobs that handle rows.
+    pub(super) background: tokio::runtime::Handle,
     /// The runtime that serves the requests of other nodes.
     pub(super) event_loop: tokio::runtime::Handle,
     pub(super) transport: Arc<dyn Transport>,

@@ -113,7 +113,7 @@ impl GroupHosts {
     pub(crate) fn start(self: &Arc<Self>, context: HostContext) {
         let (role, hosts) = (&self.context.get_or_init(|| context).role, Arc::downgrade(self));
         if self.assigning_term().is_some() {
-            role.spawn_while_coordinator("host assignment", move |_, epoch| run(hosts.clone(), epoch));
+            role.spawn_urgent_while_coordinator("host assignment", move |_, epoch| run(hosts.clone(), epoch));
         }
     }
 }

@@ -41,6 +41,7 @@ use layout::{Layout, LeaderlessFragment, LocalReplica};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -71,6 +72,8 @@ pub struct Replicator {
     /// Signalled when another node reports progress.
     remote_changed: watch::Sender<()>,
     stop: CancellationToken,
+    /// The runtime of the background tasks, on which the replicator was created.
+    runtime: Option<Handle>,
 }
 
 impl Replicator {
@@ -86,6 +89,7 @@ impl Replicator {
             changed: watch::Sender::new(()),
             remote_changed: watch::Sender::new(()),
             stop: CancellationToken::new(),
+            runtime: Handle::try_current().ok(),
         })
     }
 
@@ -95,6 +99,7 @@ impl Replicator {
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let _context = self.runtime.as_ref().map(Handle::enter);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(work));
     }
 
