@@ -12,6 +12,8 @@ use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
 use std::sync::Weak;
 use std::time::Duration;
+use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::timeout;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The interval while the reserved memory is steady and far below the budget.
@@ -29,20 +31,38 @@ async fn run(store: Weak<Store>) {
     describe_gauge!("atoll_memory_reserved_bytes", Unit::Bytes, "Memory that counts against the node's budget");
     let (mut memory, mut reserved) = (Reservation::default(), 0);
     while let Some(store) = store.upgrade() {
-        // A store that has failed reports that itself.
-        if let Ok(Ok(bytes)) = tokio::task::spawn_blocking(move || reclaim(&store)).await {
-            memory.resize(usize::try_from(bytes).unwrap_or(0));
+        let trimmed = store.clone();
+        let mut trimming = spawn_blocking(move || trimmed.trim_memory(free_unused()));
+        match timeout(INTERVAL, &mut trimming).await {
+            Ok(outcome) => count(&mut memory, outcome),
+            // The trim waits for a large commit, and that is when the store grows fastest.
+            Err(_) => {
+                while !trimming.is_finished() {
+                    let measured = store.clone();
+                    count(&mut memory, spawn_blocking(move || measured.measure_memory(free_unused())).await);
+                    ticks::pause(INTERVAL).await;
+                }
+            }
         }
+        drop(store);
         let previous = std::mem::replace(&mut reserved, BUDGET.reserved());
-        gauge!("atoll_memory_reserved_bytes").set(reserved as f64);
         let is_idle = reserved.abs_diff(previous) < STEADY_BYTES && reserved < BUDGET.total() / 4;
         ticks::pause(if is_idle { IDLE_INTERVAL } else { INTERVAL }).await;
     }
 }
 
-fn reclaim(store: &Store) -> atoll_model::Result<u64> {
+/// Reserves the memory that the store has reported. A store that has failed reports that itself.
+fn count(memory: &mut Reservation, outcome: Result<atoll_model::Result<u64>, JoinError>) {
+    if let Ok(Ok(bytes)) = outcome {
+        memory.resize(usize::try_from(bytes).unwrap_or(0));
+    }
+    gauge!("atoll_memory_reserved_bytes").set(BUDGET.reserved() as f64);
+}
+
+/// Makes the allocator free unused memory if the process is large. Returns the bytes by which it remains too large.
+fn free_unused() -> u64 {
     let is_scarce = resident_bytes().is_some_and(|resident| resident > BUDGET.total() / 2);
     allocator::adapt(is_scarce);
     let resident = is_scarce.then(resident_bytes).flatten().unwrap_or(0);
-    store.trim_memory(resident.saturating_sub(BUDGET.limit()) as u64)
+    resident.saturating_sub(BUDGET.limit()) as u64
 }

@@ -127,6 +127,9 @@ impl TableChanges {
                     self.memory.resize(expected);
                 }
                 self.memory.try_resize(bytes.max(self.memory.bytes()))?;
+                if expected > SMALL_BYTES {
+                    BUDGET.record_progress();
+                }
             }
         }
         Ok(is_unchanged)

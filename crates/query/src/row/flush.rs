@@ -78,6 +78,9 @@ impl TableChanges {
             }
             bytes -= chunk_bytes;
             memory.resize(bytes);
+            if has_many_bytes {
+                BUDGET.record_progress();
+            }
             tokio::task::yield_now().await;
         }
     }

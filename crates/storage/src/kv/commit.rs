@@ -23,6 +23,7 @@ use super::error::{lsm_error, panic_text};
 use super::ingest::wait_for_flushes;
 use super::journal::SyncState;
 use super::locks::{coordinator_changed, is_superseded};
+use super::oversized::OversizedCommits;
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, ReadSet, serialization_failure};
 use super::record;
@@ -79,6 +80,7 @@ pub(crate) struct Committer {
     history: History,
     prepared: PreparedSet,
     loads: DeferredLoads,
+    oversized: OversizedCommits,
     /// The time of the oldest commit that waits for the periodic sync.
     unsynced_since: Option<Instant>,
     journal: SyncState,
@@ -98,6 +100,7 @@ impl Committer {
             history: History::default(),
             prepared: PreparedSet::default(),
             loads: DeferredLoads::default(),
+            oversized: OversizedCommits::default(),
             unsynced_since: None,
             journal: SyncState::default(),
             space_checked: None,
@@ -146,8 +149,9 @@ impl Committer {
     /// is closing.
     fn next_group(&mut self, shared: &Shared) -> Option<Vec<Request>> {
         let mut queue = shared.queue.lock();
+        queue.has_oversized_round = false;
         loop {
-            let poll_at = self.loads.resume(&mut queue.waiting);
+            let poll_at = self.loads.resume(&mut queue.waiting).or(self.oversized.resume(&mut queue.waiting));
             if !queue.waiting.is_empty() {
                 break;
             }
@@ -180,6 +184,7 @@ impl Committer {
             if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == MAX_ROUND_REQUESTS) {
                 break;
             }
+            queue.has_oversized_round = bytes > shared.options.group_bytes;
             group.extend(queue.waiting.pop_front());
         }
         Some(group)
@@ -190,6 +195,10 @@ impl Committer {
         self.clock = self.clock.max(shared.min_clock.load(Ordering::Relaxed));
         let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], finished: vec![] };
         for mut request in group {
+            if self.awaits_flush(shared, &request) {
+                self.oversized.push(request);
+                continue;
+            }
             match self.accept(shared, &mut round, &mut request) {
                 Ok(true) => round.accepted.push((self.tick(), request)),
                 Ok(false) => self.loads.push(request),
@@ -208,6 +217,7 @@ impl Committer {
         for (timestamp, request) in &round.accepted {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
             shared.sizes.apply(request.writes.deltas(), *timestamp);
+            self.oversized.record(shared, &request.writes);
             if bulk::is_large(shared, &request.writes) {
                 shared.snapshots.clear_caches(*timestamp);
             } else {
@@ -234,6 +244,17 @@ impl Committer {
             }
             request.respond(Ok(timestamp));
         }
+    }
+
+    /// Returns true if a request is an oversized commit that must wait for the flush of the last one.
+    fn awaits_flush(&self, shared: &Shared, request: &Request) -> bool {
+        let writes = match &request.task {
+            // The commits that overtake a serializable transaction could invalidate its reads.
+            Task::Commit if request.reads.is_none() => Some(&request.writes),
+            Task::Finish { name, commit: true, .. } => self.prepared.get(name).map(|prepared| &prepared.writes),
+            _ => None,
+        };
+        writes.is_some_and(|writes| self.oversized.must_wait(shared, writes))
     }
 
     /// Makes a written round visible.

@@ -15,29 +15,59 @@ use atoll_model::memory::BUDGET;
 use fjall::{AbstractTree as _, Keyspace};
 use std::collections::BTreeMap;
 
+/// The number of full memtables that a tree can have without an [oversized](super::oversized) commit.
+const MAX_ORDINARY_MEMTABLES: u64 = 4;
+
 /// See [`Store::trim_memory`](super::Store::trim_memory).
 pub(crate) fn trim(shared: &Shared) -> Result<u64> {
-    let failed = |error: fjall::Error| lsm_error("freeing memtables in", &shared.dir, &error);
-    let mut keyspaces: Vec<Keyspace> = shared.spaces.read().iter().map(|space| space.keyspace.clone()).collect();
-    keyspaces.extend([shared.records.clone(), shared.undo.keyspace.clone()]);
-    let mut bytes = 0;
-    for keyspace in &keyspaces {
-        bytes += drop_unread_versions(keyspace, &shared.snapshots).map_err(failed)?;
-    }
+    let keyspaces = all_keyspaces(shared);
+    let bytes = drop_unread(shared, &keyspaces)?;
     let active_bytes = |keyspace: &Keyspace| keyspace.tree.active_memtable().size();
     let active: u64 = keyspaces.iter().map(active_bytes).sum();
     if active > BUDGET.total() as u64 / 16
         && let Some(largest) = keyspaces.iter().max_by_key(|keyspace| active_bytes(keyspace))
         && largest.sealed_memtable_count() == 0
     {
-        largest.rotate_memtable().map_err(failed)?;
+        largest.rotate_memtable().map_err(|error| lsm_error("freeing memtables in", &shared.dir, &error))?;
     }
     // In an idle store, the published snapshot keeps the memtable that the last commit has filled.
     let is_outdated = shared.published.load().snapshot.seqno() < shared.db.visible_seqno();
     if is_outdated && bytes > active + 2 * shared.options.memtable_bytes {
         shared.await_round()?;
     }
-    Ok(bytes + shared.db.cache_size() + shared.snapshots.row_cache.bytes() + shared.snapshots.range_cache.bytes())
+    Ok(bytes + cache_bytes(shared))
+}
+
+/// See [`Store::measure_memory`](super::Store::measure_memory).
+pub(crate) fn measure(shared: &Shared) -> Result<u64> {
+    Ok(drop_unread(shared, &all_keyspaces(shared))? + cache_bytes(shared))
+}
+
+fn all_keyspaces(shared: &Shared) -> Vec<Keyspace> {
+    let mut keyspaces: Vec<Keyspace> = shared.spaces.read().iter().map(|space| space.keyspace.clone()).collect();
+    keyspaces.extend([shared.records.clone(), shared.undo.keyspace.clone()]);
+    keyspaces
+}
+
+fn cache_bytes(shared: &Shared) -> u64 {
+    shared.db.cache_size() + shared.snapshots.row_cache.bytes() + shared.snapshots.range_cache.bytes()
+}
+
+/// Frees the memtables that no snapshot reads, and returns the size of the others.
+fn drop_unread(shared: &Shared, keyspaces: &[Keyspace]) -> Result<u64> {
+    let mut total = 0;
+    let mut is_releasing = shared.queue.lock().has_oversized_round;
+    for keyspace in keyspaces {
+        let bytes = drop_unread_versions(keyspace, &shared.snapshots);
+        let bytes = bytes.map_err(|error| lsm_error("freeing memtables in", &shared.dir, &error))?;
+        is_releasing |=
+            bytes > MAX_ORDINARY_MEMTABLES * shared.options.memtable_bytes && keyspace.sealed_memtable_count() > 0;
+        total += bytes;
+    }
+    if is_releasing {
+        BUDGET.record_progress();
+    }
+    Ok(total)
 }
 
 /// Drops the versions of a tree that no snapshot reads. Returns the approximate size of the remaining memtables.

@@ -19,6 +19,7 @@ mod load;
 mod locks;
 mod memtables;
 mod options;
+mod oversized;
 mod past_view;
 mod piece;
 mod prepared;

@@ -323,8 +323,19 @@ impl Store {
     }
 
     /// Frees the memtables that no snapshot reads, and at least `excess` bytes of the column cache. Returns the size of
-    /// the remaining memtables and of the other caches. Call it several times a second. Blocks the calling thread.
-    /// Also deletes the files that the undo log has discarded.
+    /// the remaining memtables and of the other caches. Blocks the calling thread, but waits for no commit.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn measure_memory(&self, excess: u64) -> Result<u64> {
+        if let Some(shrink_cache) = self.shrink_cache.get() {
+            shrink_cache(excess);
+        }
+        memtables::measure(&self.shared)
+    }
+
+    /// Like [`Store::measure_memory`], but also starts flushes, and deletes the files that the undo log has discarded.
+    /// It may wait for commits. Call it several times a second.
     ///
     /// # Errors
     /// `Io`, or the error with which the store rejects writes.

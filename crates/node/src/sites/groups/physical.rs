@@ -18,6 +18,7 @@ use super::member::encode_table;
 use super::member_handle::MemberHandle;
 use super::node_log::NodeLog;
 use super::{decisions, log_reader};
+use atoll_model::memory::BUDGET;
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
 use atoll_ports::site::{Branch, BranchOptions, LockMode};
@@ -48,6 +49,7 @@ impl Leader {
             let next = handle.call(log.piece(branch, PhysicalRequest::ExportNext));
             let (index, next) = Box::pin(try_join(handle.clone().log_part(piece.0.into()), next)).await?;
             Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
+            BUDGET.record_progress();
             (piece, is_last) = next;
         }
         work.last_piece = piece;

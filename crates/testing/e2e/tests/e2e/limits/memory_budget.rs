@@ -109,6 +109,19 @@ fn parallel_writes_of_gigabytes_stay_within_the_budget_of_three_nodes() {
 }
 
 #[test]
+#[ignore = "long tier: writes 1.6 GB to each of three nodes"]
+fn parallel_updates_take_turns_within_the_budget_of_three_nodes() {
+    let (cluster, mut clients) = load_in_parallel(DEFAULT_LAYOUTS[0], 2048, 200_000, 1024);
+    thread::scope(|scope| {
+        for (table, client) in &mut clients {
+            scope.spawn(move || run(client, &format!("UPDATE {table} SET n = 1")));
+        }
+    });
+    cluster.wait_for_default_groups().expect("all members should follow");
+    (1..=3).for_each(|id| assert_peak_below(cluster.node(id), 2048 / 8 * 7));
+}
+
+#[test]
 #[ignore = "long tier: writes 4 GB to each of three nodes"]
 fn four_loads_of_a_gigabyte_stay_within_the_budget_of_three_nodes() {
     for layout in DEFAULT_LAYOUTS {
