@@ -2,12 +2,14 @@
 //!
 //! Invariant: messages to a member are queued in the order in which they were generated.
 
+use crate::cluster::term::Starvation;
 use crate::cluster::term::record::MemberRecord;
 use crate::cluster::term::wire::{CoordinatorMessage, Resource, Resumption};
 use atoll_protocol::locks::{LockNotification, LockServer, Mode};
 use atoll_protocol::view::{Effect, Input, ViewManager};
 use atoll_protocol::{Incarnation, Time};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::Instant;
@@ -28,6 +30,7 @@ pub(super) struct CoordinatorState {
     /// The time for which this process has run. Its own pauses do not count as the silence of other nodes.
     running_time: Duration,
     last_step_at: Instant,
+    starvation: Arc<Starvation>,
 }
 
 pub(super) struct Member {
@@ -71,7 +74,7 @@ impl Member {
 
 impl CoordinatorState {
     /// Creates the state at `now` on the view manager's clock. No lock above `lock_limit` is granted for now.
-    pub(super) fn new(view: ViewManager, now: Duration, lock_limit: Option<Mode>) -> Self {
+    pub(super) fn new(view: ViewManager, now: Duration, lock_limit: Option<Mode>, starvation: Arc<Starvation>) -> Self {
         CoordinatorState {
             view,
             locks: LockServer::with_limit(lock_limit),
@@ -79,6 +82,7 @@ impl CoordinatorState {
             has_taken_over: false,
             running_time: now,
             last_step_at: Instant::now(),
+            starvation,
         }
     }
 
@@ -138,7 +142,7 @@ impl CoordinatorState {
 
     fn now(&mut self) -> Time {
         let previous = std::mem::replace(&mut self.last_step_at, Instant::now());
-        self.running_time += (self.last_step_at - previous).min(TICK_INTERVAL);
+        self.running_time += self.starvation.discount((self.last_step_at - previous).min(TICK_INTERVAL));
         Time(0) + self.running_time
     }
 
@@ -193,7 +197,7 @@ mod tests {
     fn rejects_delayed_reports_and_those_of_lost_members() {
         let [me, member] = [1, 2].map(|node| Incarnation { node: NodeId(node), number: u32::from(node) });
         let view = ViewManager::take_over(Options::default(), me, std::iter::once((member, Time(0))));
-        let mut state = CoordinatorState::new(view, Duration::ZERO, None);
+        let mut state = CoordinatorState::new(view, Duration::ZERO, None, Arc::default());
         state.add(member, 9, Phase::Active);
         let report = |attempt, mode| Resumption {
             member,

@@ -117,8 +117,8 @@ pub(crate) async fn end_previous_term(term: &Term, sites: &Sites) -> Result<()> 
 /// Starts the first coordinator of a term.
 fn begin(term: &Arc<Term>, node: &Arc<NodeContext>, own_stream: RpcStream) -> Arc<ClusterCoordinator> {
     let (links, me) = (term.links(), term.me());
-    let mut state =
-        CoordinatorState::new(ViewManager::new(Options::default(), me), Duration::ZERO, Some(Mode::Exclusive));
+    let view = ViewManager::new(Options::default(), me);
+    let mut state = CoordinatorState::new(view, Duration::ZERO, Some(Mode::Exclusive), term.starvation());
     let queue = state.add(me, links.writer_id(), Phase::Active).connect(0);
     let coordinator = ClusterCoordinator::start(term.clone(), Arc::downgrade(node), links.epoch(), state);
     tokio::spawn(MemberStream { coordinator: coordinator.clone(), member: me, attempt: 0 }.serve(own_stream, queue));
@@ -149,8 +149,8 @@ async fn take_over(
         let has_failed = elected.is_failover && record.coordinator == Some(member);
         (member, if has_failed { Time(0) } else { Time(0) + FAILOVER_SILENCE })
     });
-    let mut state =
-        CoordinatorState::new(ViewManager::take_over(Options::default(), me, others), FAILOVER_SILENCE, None);
+    let view = ViewManager::take_over(Options::default(), me, others);
+    let mut state = CoordinatorState::new(view, FAILOVER_SILENCE, None, term.starvation());
     for member in &record.members {
         state.add(member.incarnation, member.writer, Phase::Active);
     }

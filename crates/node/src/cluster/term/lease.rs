@@ -3,17 +3,17 @@
 //! Invariant: a valid lease proves that the node has been a member without interruption, even if it had expired before.
 
 use super::Links;
+use super::starvation::Starvation;
 use atoll_ports::ticks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(150);
 
-/// The number of consecutive checks without a lease after which a node leaves its term. A pause of the process counts
-/// only once.
-const MAX_FAILED_CHECKS: u32 = 8;
+/// The time without a lease after which a node leaves its term. A pause of the process counts as one check.
+const MAX_SUSPENSION: Duration = Duration::from_millis(1200);
 
 /// Time for the first lease to arrive.
 const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,11 +27,19 @@ pub(super) struct Lease {
     /// The expiry, in microseconds since `started_at`.
     expiry: AtomicU64,
     is_surrendered: AtomicBool,
+    /// Measured by the checks of the lease.
+    pub(super) starvation: Arc<Starvation>,
 }
 
 impl Lease {
     pub(super) fn new(links: Arc<dyn Links>) -> Lease {
-        Lease { links, started_at: Instant::now(), expiry: AtomicU64::new(0), is_surrendered: AtomicBool::new(false) }
+        Lease {
+            links,
+            started_at: Instant::now(),
+            expiry: AtomicU64::new(0),
+            is_surrendered: AtomicBool::new(false),
+            starvation: Arc::default(),
+        }
     }
 
     fn now(&self) -> u64 {
@@ -84,14 +92,20 @@ impl Lease {
 
     /// Resolves when the node must leave the term. That is never the case for a node that is already leaving.
     pub(super) async fn wait_until_lost(&self) {
-        let mut failures = 0;
+        let mut suspended_for = Duration::ZERO;
         while !self.is_surrendered() {
             let is_starting = self.started_at.elapsed() < FIRST_LEASE_TIMEOUT;
-            failures = if self.refresh() || is_starting { 0 } else { failures + 1 };
-            if failures >= MAX_FAILED_CHECKS || self.links.is_fenced() {
+            if self.refresh() || is_starting {
+                suspended_for = Duration::ZERO;
+            } else {
+                suspended_for += self.starvation.discount(CHECK_INTERVAL);
+            }
+            if suspended_for >= MAX_SUSPENSION || self.links.is_fenced() {
                 return;
             }
-            ticks::pause(CHECK_INTERVAL).await;
+            let due = ticks::end_of_pause(Instant::now(), CHECK_INTERVAL);
+            sleep_until(due).await;
+            self.starvation.record_wake(due);
         }
         std::future::pending().await
     }

@@ -32,6 +32,7 @@ pub(crate) mod member;
 mod reads;
 pub(crate) mod record;
 pub(crate) mod routing;
+mod starvation;
 mod timestamps;
 mod view;
 pub(crate) mod wire;
@@ -39,6 +40,7 @@ pub(crate) mod wire;
 pub use links::{ElectedCoordinator, Links};
 pub(crate) use locks::{ClusterLock, ClusterLockGuard};
 pub(crate) use reads::{RemoteReader, RemoteWatch};
+pub(crate) use starvation::Starvation;
 pub(crate) use timestamps::TimestampHold;
 pub(crate) use view::View;
 pub(crate) use wire::{NodeRequest, ReadInstruction, Resource, term_ended};
@@ -225,6 +227,10 @@ impl Term {
     /// Returns the mode in which this node holds a cluster-wide lock, whether in use or only cached.
     pub(crate) fn held_mode(&self, resource: Resource) -> Option<Mode> {
         self.locks.held_mode(resource)
+    }
+
+    pub(crate) fn starvation(&self) -> Arc<Starvation> {
+        self.lease.starvation.clone()
     }
 
     /// Returns the expiry of this node's lease.
