@@ -130,6 +130,10 @@ impl TableChanges {
                 if expected > SMALL_BYTES {
                     BUDGET.record_progress();
                 }
+                // Free locks are granted without a wait, so a large statement would occupy its thread until it has all.
+                if locked_rows > FIRST_LOCK_ROWS {
+                    tokio::task::yield_now().await;
+                }
             }
         }
         Ok(is_unchanged)
