@@ -4,6 +4,7 @@
 //! definitions and the server's own statements are bound without one.
 
 use super::{Caller, CatalogSchema, Source, input_table};
+use crate::system::is_partitioned;
 use atoll_model::{
     Catalog, Error, ErrorKind, Policy, RelationId, Result, Securable, TriggerEvent, TriggerTiming, ViewOptions,
 };
@@ -35,6 +36,10 @@ pub fn applicable_policies(catalog: &Catalog, table: RelationId, role: &str) -> 
 impl Rules for CatalogSchema<'_> {
     fn is_stored(&self, table: &Table) -> bool {
         matches!(self.definitions.source(table), Ok(Source::Table(_) | Source::Fragment(..)))
+    }
+
+    fn is_partitioned(&self, table: &Table) -> bool {
+        self.definitions.class_oid(table).is_some_and(|oid| is_partitioned(self.catalog(), oid))
     }
 
     fn with_row_version(&self, table: &Table) -> Result<Arc<Table>> {

@@ -78,6 +78,11 @@ pub(crate) enum ConstraintKind<'a> {
     Foreign(&'a ForeignKey),
 }
 
+/// Returns true if the relation with this OID has the `relkind` of a partitioned table.
+pub fn is_partitioned(catalog: &Catalog, oid: u32) -> bool {
+    TableEntry::find(catalog, oid).is_some_and(TableEntry::is_partitioned)
+}
+
 impl<'a> TableEntry<'a> {
     pub fn of(catalog: &'a Catalog, table: &'a Table) -> Self {
         TableEntry { catalog, table, partition: None }

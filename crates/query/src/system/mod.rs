@@ -22,7 +22,7 @@ pub(crate) mod settings;
 pub(crate) mod signatures;
 pub(crate) mod texts;
 
-pub use members::index_oids;
+pub use members::{index_oids, is_partitioned};
 pub use operator_classes::check_operator_class;
 pub use reader::Reader;
 

@@ -7,7 +7,8 @@ use super::clause::{self, Clause};
 use super::queries::from::{self, Source};
 use super::queries::query::{Output, Target};
 use super::scope::Item;
-use crate::algebra::{ColumnId, Relation, Scan, Table};
+use crate::algebra::{ColumnId, Expr, Relation, Scan, Table};
+use crate::catalog::TypeId;
 use crate::syntax::tree::{self, QualifiedName};
 use atoll_model::{Policy, Result, TriggerEvent, ViewOptions};
 use std::sync::Arc;
@@ -16,6 +17,9 @@ use std::sync::Arc;
 pub trait Rules {
     /// Returns true if the rows of a table are stored under a key, so that they have a `ctid`.
     fn is_stored(&self, table: &Table) -> bool;
+
+    /// Returns true if `pg_class` lists a table as partitioned, so that all its rows belong to its partitions.
+    fn is_partitioned(&self, table: &Table) -> bool;
 
     /// Returns a stored table with `xmin` as its last column.
     ///
@@ -54,6 +58,12 @@ pub trait Rules {
 
 pub(super) fn view_options<'a>(b: &Binder<'a>, view: &Table) -> Option<&'a ViewOptions> {
     b.schema.rules()?.view_options(view)
+}
+
+/// Returns the condition that ONLY puts on the rows of a table. A partitioned table has no rows of its own.
+pub(super) fn own_rows(b: &Binder<'_>, table: &Table, only: bool) -> Option<Expr> {
+    let has_none = only && b.schema.rules().is_some_and(|rules| rules.is_partitioned(table));
+    has_none.then(|| Expr::constant(false, TypeId::BOOL))
 }
 
 /// Returns true while a stored definition is bound.

@@ -5,6 +5,7 @@
 
 use super::cascade;
 use crate::ddl::names::wrong_kind;
+use crate::ddl::relations::only::PartitionedTable;
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, ownership, plain_name, table_name, undefined_table};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable, Tag};
 use atoll_sql::syntax::build;
@@ -92,7 +93,12 @@ pub(crate) fn truncate(
     let mut tables: Vec<RelationName> = vec![];
     for target in targets {
         let name = binder.relation_name(&target.name)?;
-        match catalog.names().get(&name).ok_or_else(|| undefined_table(&name))? {
+        let named = catalog.names().get(&name).ok_or_else(|| undefined_table(&name))?;
+        if target.only && PartitionedTable::of(catalog, &object::relation(binder, &target.name)?).is_some() {
+            return Err(Error::new(ErrorKind::WrongObjectType, "cannot truncate only a partitioned table")
+                .hint("Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly."));
+        }
+        match named {
             NamedObject::Table(_) if catalog.materialized_view(&name).is_none() => {}
             NamedObject::Fragment(id) => {
                 if catalog.tags().any(Tag::References(*id)) {

@@ -4,6 +4,7 @@
 
 use super::roles::role_name;
 use crate::ddl::names::wrong_kind;
+use crate::ddl::relations::only::PartitionedTable;
 use crate::ddl::table_parts::typed;
 use crate::ddl::{Binder, BoundDdl, object, ownership};
 use atoll_model::{
@@ -14,7 +15,7 @@ use atoll_query::references;
 use atoll_sql::syntax::tree::{AlterObject, ObjectAction, ObjectKind, ObjectName, RoleName};
 
 pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<BoundDdl> {
-    let AlterObject { object: target, if_exists, only: _, action } = alter;
+    let AlterObject { object: target, if_exists, only, action } = alter;
     let (catalog, (tag, _)) = (binder.catalog, object::tags(target.kind)?);
     let resolved = match (target.kind, &target.name) {
         // As in PostgreSQL, these statements accept other kinds of relations.
@@ -28,6 +29,9 @@ pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<B
         other => other?,
     };
     object::check_owner(binder, &object)?;
+    if let Some(parent) = PartitionedTable::of(catalog, &object).filter(|_| *only) {
+        parent.check_only_rename(action)?;
+    }
     let mut bound = BoundDdl::empty(tag);
     let is_service = matches!(object::kind_of(catalog, &object), ObjectKind::Endpoint | ObjectKind::Consumer);
     match (action, &object) {

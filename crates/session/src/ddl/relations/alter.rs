@@ -1,10 +1,11 @@
 //! Binds the actions of ALTER TABLE, which indexes, sequences and views share.
 //!
-//! Invariants: a change applies to all fragments of a table, with or without ONLY. As in PostgreSQL, the actions run in
-//! passes rather than in the order of the statement, and each sees the effects of the earlier ones.
+//! Invariants: a change applies to all fragments of a table. As in PostgreSQL, the actions run in passes rather than
+//! in the order of the statement, and each sees the effects of the earlier ones.
 
 use super::add_column;
 use super::column_type::{self, TypeChange};
+use super::only::PartitionedTable;
 use super::{alter_column, alter_constraint, alter_options, not_null, object_names, partition, partition_member};
 use crate::ddl::admin::{cascade, rename};
 use crate::ddl::ownership;
@@ -89,6 +90,9 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
         _ => object::resolve(binder, *kind, &ObjectName::Plain(target.name.clone()))?,
     };
     object::check_owner(binder, &object)?;
+    if let Some(parent) = PartitionedTable::of(binder.catalog, &object).filter(|_| target.only) {
+        actions.iter().try_for_each(|action| parent.check_only_action(action))?;
+    }
     let table = object.root().and_then(|id| binder.catalog.tables().get(&id));
     if let Some((table, change)) = table.zip(actions.iter().find_map(column_change)) {
         typed::check_untyped(binder.catalog, table.id, change)?;

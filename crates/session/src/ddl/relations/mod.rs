@@ -11,6 +11,7 @@ pub(super) mod import;
 pub(crate) mod layout;
 mod not_null;
 pub(crate) mod object_names;
+pub(super) mod only;
 mod partition;
 pub(super) mod partition_member;
 pub(super) mod topic;

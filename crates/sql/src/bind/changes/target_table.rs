@@ -35,6 +35,8 @@ pub(crate) struct TargetTable {
     /// The views above the table, starting with the one that the statement names.
     views: Vec<UpdatableView>,
     alias: Option<Alias>,
+    /// True if the statement, or else the innermost view, names the table with ONLY.
+    only: bool,
     /// The row that is updated or deleted, once the table is scanned.
     pub old_row: Option<ExistingRow>,
 }
@@ -48,7 +50,8 @@ impl TargetTable {
             return Err(Error::unsupported(message));
         }
         let mut table = b.with_system_columns(type_name::table(b.schema, name)?);
-        let (mut access, mut views) = (b.new_access(&table), Vec::new());
+        let mut access = b.new_access(&table);
+        let mut views: Vec<UpdatableView> = Vec::new();
         while table.view.is_some() {
             let event = event.map_or_else(|| merge_event(b, &table), Ok)?;
             if b.schema.rules().is_some_and(|rules| rules.has_instead_trigger(&table, event)) {
@@ -59,7 +62,8 @@ impl TargetTable {
             views.push(view);
         }
         let alias = syntax.alias.clone().map(|name| Alias { name, columns: Vec::new() });
-        Ok(TargetTable { table, access, views, alias, old_row: None })
+        let only = views.last().map_or(syntax.table.only, |view| view.only);
+        Ok(TargetTable { table, access, views, alias, only, old_row: None })
     }
 
     /// Returns the relation that the statement names, and its access.
@@ -78,7 +82,7 @@ impl TargetTable {
         } else {
             let (scan, _) = from::scan(b, &self.table, self.access);
             let old_row = ExistingRow { row_id: scan.row_id, columns: scan.columns.clone() };
-            (Relation::Scan(Box::new(scan)), old_row)
+            (Relation::Scan(Box::new(scan)).filter(rules::own_rows(b, &self.table, self.only)), old_row)
         };
         let (rows, item) = self.view_rows(b, &old_row.columns)?;
         for ViewRow { filter, columns } in rows {

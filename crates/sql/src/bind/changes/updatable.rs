@@ -11,7 +11,7 @@ use crate::bind::queries::from;
 use crate::bind::rules;
 use crate::bind::typing::{coerce, type_name};
 use crate::catalog::TypeId;
-use crate::syntax::tree::{self, Alias, FromItem, Position, QualifiedName, QueryBody};
+use crate::syntax::tree::{self, Alias, FromItem, Position, QueryBody, TableReference};
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 use std::sync::Arc;
 
@@ -25,6 +25,8 @@ pub(crate) struct UpdatableView {
     /// The relation in the view's FROM clause.
     pub base: Arc<Table>,
     pub base_access: usize,
+    /// True if the view names `base` with ONLY.
+    pub only: bool,
     /// For each column of the view, the column of `base` that it copies.
     pub sources: Vec<Option<usize>>,
     event: TriggerEvent,
@@ -41,14 +43,15 @@ impl UpdatableView {
     pub fn open(b: &mut Binder<'_>, access: usize, event: TriggerEvent) -> Result<UpdatableView> {
         let view = b.accesses[access].table.clone();
         b.accesses[access].is_barrier = rules::view_options(b, &view).is_some_and(|options| options.security_barrier);
-        let (_, name, _) = parts(&view, event)?;
+        let (_, reference, _) = parts(&view, event)?;
+        let only = reference.only;
         let (base, base_access) = within(b, &view, |b| {
-            let base = b.with_system_columns(type_name::table(b.schema, name)?);
+            let base = b.with_system_columns(type_name::table(b.schema, &reference.name)?);
             Ok((base.clone(), b.new_access(&base)))
         })?;
         let columns = from::new_row(b, &base);
         let assignable = base.without_version(&columns);
-        let mut opened = UpdatableView { view, access, base, base_access, sources: Vec::new(), event };
+        let mut opened = UpdatableView { view, access, base, base_access, only, sources: Vec::new(), event };
         let source = |(_, expr): &(ColumnId, Expr)| assignable.iter().position(|own| Some(*own) == expr.as_column());
         // The view's query binds over a scan, so only a system column can be missing from the row.
         let row = opened.row(b, &columns).map_err(|error| match error.kind() {
@@ -135,7 +138,7 @@ fn within<T>(b: &mut Binder<'_>, view: &Arc<Table>, bind: impl FnOnce(&mut Binde
 }
 
 /// Returns the SELECT of a view, with the name and alias of its only source.
-fn parts(view: &Table, event: TriggerEvent) -> Result<(&tree::Select, &QualifiedName, Option<&Alias>)> {
+fn parts(view: &Table, event: TriggerEvent) -> Result<(&tree::Select, &TableReference, Option<&Alias>)> {
     let (query, select) = match view.view.as_ref().map(|query| (query, &query.body)) {
         Some((query, QueryBody::Select(select))) => (query, &**select),
         Some((_, QueryBody::SetOperation { .. })) => {
@@ -154,7 +157,7 @@ fn parts(view: &Table, event: TriggerEvent) -> Result<(&tree::Select, &Qualified
     ];
     reject(&obstacles, view, event)?;
     match select.from.as_slice() {
-        [FromItem::Table { table, alias, sample: None }] => Ok((select, &table.name, alias.as_ref())),
+        [FromItem::Table { table, alias, sample: None }] => Ok((select, table, alias.as_ref())),
         [FromItem::Table { .. }] => Err(not_updatable(view, event, "containing TABLESAMPLE")),
         _ => Err(not_updatable(view, event, SEVERAL_SOURCES)),
     }

@@ -11,7 +11,7 @@ use crate::bind::scope::{self, Item, Visibility};
 use crate::bind::typing::{coerce, type_name};
 use crate::bind::{annotations, lenient, policies, rules};
 use crate::catalog::TypeId;
-use crate::syntax::tree::{self, Alias, FromItem, Name, QualifiedName};
+use crate::syntax::tree::{self, Alias, FromItem, Name, TableReference};
 use atoll_model::{Error, ErrorKind, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(crate) fn combine(left: Relation, kind: JoinKind, right: Relation, condition
 
 pub(super) fn item(b: &mut Binder<'_>, syntax: &FromItem) -> Result<Source> {
     b.nested(1, |b| match syntax {
-        FromItem::Table { table, alias, sample } => named(b, &table.name, alias.as_ref(), sample.as_deref()),
+        FromItem::Table { table, alias, sample } => named(b, table, alias.as_ref(), sample.as_deref()),
         FromItem::Subquery { query, alias, lateral } => {
             let name = alias.as_ref().map(|alias| &alias.name);
             let lock = b.scopes.current().locks.for_item(name);
@@ -70,7 +70,7 @@ pub(super) fn item(b: &mut Binder<'_>, syntax: &FromItem) -> Result<Source> {
             Ok(Source { relation, items: vec![item], locks })
         }
         FromItem::Functions(functions) => match lenient::user_table(b, functions)? {
-            Some(name) => named(b, &name, functions.alias.as_ref(), None),
+            Some(name) => named(b, &TableReference { name, only: false }, functions.alias.as_ref(), None),
             None => from_functions::bind(b, functions),
         },
         FromItem::Join(join) => join::bind(b, join),
@@ -112,10 +112,11 @@ pub(crate) fn declare(b: &mut Binder<'_>, mut item: Item, alias: Option<&Alias>)
 /// Binds a name in FROM: a common table, a view or a table.
 fn named(
     b: &mut Binder<'_>,
-    name: &QualifiedName,
+    reference: &TableReference,
     alias: Option<&Alias>,
     sample: Option<&tree::TableSample>,
 ) -> Result<Source> {
+    let name = &reference.name;
     let visible_name = alias.map_or(&name.name, |alias| &alias.name);
     let mut stored_access = None;
     let mut source = match with::reference(b, name)?.or_else(|| rules::transition_table(b, name)) {
@@ -148,6 +149,7 @@ fn named(
     }
     if let Some(access) = stored_access {
         policies::restrict_query(b, access, &mut source.relation)?;
+        source.relation = source.relation.filter(rules::own_rows(b, &b.accesses[access].table, reference.only));
     }
     source.items = source.items.into_iter().map(|item| declare(b, item, alias)).collect::<Result<_>>()?;
     Ok(source)
