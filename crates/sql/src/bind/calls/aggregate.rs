@@ -117,7 +117,16 @@ fn bind_within_group(b: &mut Binder<'_>, syntax: &tree::FunctionCall, aggregate:
         if function.kind == FunctionKind::Hypothetical {
             coerce::unify(b, &mut [&mut *value, &mut direct[index]], "WITHIN GROUP")?;
         }
-        aggregate.order_by.push(ArgumentOrder { index, order: ordering::order(b, key, value)? });
+        let order = ordering::order(b, key, value)?;
+        if function.kind == FunctionKind::Hypothetical {
+            for operand in [&mut *value, &mut direct[index]] {
+                *operand = order.value(b, std::mem::take(operand))?;
+            }
+        } else if order.is_bytewise {
+            // The result keeps the collation of the argument.
+            aggregate.sort_values.push(order.value(b, value.clone())?);
+        }
+        aggregate.order_by.push(ArgumentOrder { index: index + aggregate.sort_values.len(), order: order.order });
     }
     aggregate.call = FunctionCall::new(function, aggregated);
     aggregate.direct_arguments = direct;
@@ -141,17 +150,17 @@ fn bind_order_and_distinct(
                     if **inner == value && value.ty.id == TypeId::VARCHAR && argument.ty.id == TypeId::TEXT)
         };
         let index = match arguments.iter().zip(&syntax.arguments).position(is_key) {
-            Some(index) => index,
+            Some(index) if !order.is_bytewise => index,
             None if syntax.distinct => {
                 let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
                 return Err(error_at(key.expr.position, ErrorKind::InvalidColumnReference, message));
             }
-            None => {
-                aggregate.sort_values.push(value);
+            _ => {
+                aggregate.sort_values.push(order.value(b, value)?);
                 arguments.len() + aggregate.sort_values.len() - 1
             }
         };
-        aggregate.order_by.push(ArgumentOrder { index, order });
+        aggregate.order_by.push(ArgumentOrder { index, order: order.order });
     }
     if syntax.distinct {
         for (index, argument) in aggregate.call.arguments.iter_mut().enumerate() {

@@ -84,7 +84,7 @@ fn define(b: &mut Binder<'_>, window: &tree::Window) -> Result<Definition> {
     for key in &window.order_by {
         let mut expr = clause::bind_in(b, Clause::WindowKey, &key.expr)?;
         let order = ordering::order(b, key, &mut expr)?;
-        definition.order_by.push(SortKey { expr, order });
+        definition.order_by.push(order.sort_key(b, expr)?);
     }
     for key in &window.partition_by {
         let mut expr = clause::bind_in(b, Clause::WindowKey, key)?;

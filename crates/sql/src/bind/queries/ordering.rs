@@ -5,14 +5,15 @@
 use super::query::{Output, Target};
 use crate::algebra::{ColumnId, Expr, Limit, Order, Relation, RowLock, SortKey};
 use crate::bind::binder::{Binder, Role, error_at};
-use crate::bind::calls::operator;
 use crate::bind::calls::set_calls::{self, Stages};
+use crate::bind::calls::{operator, user_operators};
 use crate::bind::clause::{self, Clause};
 use crate::bind::expressions::constructor;
 use crate::bind::lenient;
-use crate::bind::typing::coerce;
+use crate::bind::typing::{coerce, collation};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, Literal, Name, SortDirection};
+use crate::types::Type;
 use atoll_model::{ErrorKind, Result};
 use std::collections::BTreeMap;
 
@@ -73,23 +74,50 @@ fn result_column(b: &Binder<'_>, clause: Clause, key: &tree::Expr, targets: &[Ta
     }
 }
 
-/// Returns the direction of a sort key whose expression was bound to `expr`.
-pub(crate) fn order(b: &mut Binder<'_>, key: &tree::SortKey, expr: &mut Expr) -> Result<Order> {
+/// How the values of a sort key are compared.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyOrder {
+    pub order: Order,
+    /// True for `USING ~<~` and `USING ~>~`, which ignore the collation.
+    pub is_bytewise: bool,
+}
+
+impl KeyOrder {
+    /// Returns the expression to sort by for a key that was bound to `expr`.
+    pub fn value(self, b: &mut Binder<'_>, expr: Expr) -> Result<Expr> {
+        if self.is_bytewise { collation::bytewise(b, expr) } else { Ok(expr) }
+    }
+
+    pub fn sort_key(self, b: &mut Binder<'_>, expr: Expr) -> Result<SortKey> {
+        Ok(SortKey { expr: self.value(b, expr)?, order: self.order })
+    }
+}
+
+/// Returns the order of a sort key whose expression was bound to `expr`.
+pub(crate) fn order(b: &mut Binder<'_>, key: &tree::SortKey, expr: &mut Expr) -> Result<KeyOrder> {
     coerce::resolve_unknown(b, expr)?;
-    let descending = match &key.direction {
-        SortDirection::Ascending => false,
-        SortDirection::Descending => true,
-        SortDirection::Using(name) => match operator::resolve(b, name, &[expr.ty.clone(), expr.ty.clone()])?.name {
-            "<" | "~<~" => false,
-            ">" | "~>~" => true,
-            other => {
-                let message = format!("operator {other} is not a valid ordering operator");
-                return Err(error_at(name.position, ErrorKind::WrongObjectType, message));
-            }
-        },
+    let symbol = match &key.direction {
+        SortDirection::Ascending => "<",
+        SortDirection::Descending => ">",
+        SortDirection::Using(name) => ordering_operator(b, name, &expr.ty)?,
     };
     lenient::check_comparable(b, &expr.ty, "an ordering", key.expr.position)?;
-    Ok(Order { descending, nulls_first: key.nulls_first.unwrap_or(descending) })
+    let descending = matches!(symbol, ">" | "~>~");
+    let order = Order { descending, nulls_first: key.nulls_first.unwrap_or(descending) };
+    Ok(KeyOrder { order, is_bytewise: matches!(symbol, "~<~" | "~>~") })
+}
+
+/// Returns the symbol of the operator after USING. No user-defined operator belongs to an operator class.
+fn ordering_operator(b: &Binder<'_>, name: &tree::QualifiedName, ty: &Type) -> Result<&'static str> {
+    let operands = [ty.clone(), ty.clone()];
+    if user_operators::find(b.schema, name, &operands).is_none() {
+        let symbol = operator::resolve(b, name, &operands)?.name;
+        if matches!(symbol, "<" | ">" | "~<~" | "~>~") {
+            return Ok(symbol);
+        }
+    }
+    let message = format!("operator {} is not a valid ordering operator", name.name);
+    Err(error_at(name.position, ErrorKind::WrongObjectType, message))
 }
 
 /// Binds an expression that must have the same value for all rows of the current query.
@@ -110,7 +138,7 @@ pub(crate) fn without_variables(
 /// The clauses that follow the select list. Keys are indexes of targets.
 pub(crate) struct Ordering {
     visible: usize,
-    sort: Vec<(usize, Order)>,
+    sort: Vec<(usize, KeyOrder)>,
     distinct: Option<Vec<usize>>,
     offset: Option<Expr>,
     count: Option<Expr>,
@@ -127,7 +155,7 @@ impl Ordering {
         targets: &mut Vec<Target>,
         visible: usize,
     ) -> Result<Ordering> {
-        let mut sort: Vec<(usize, Order)> = Vec::new();
+        let mut sort: Vec<(usize, KeyOrder)> = Vec::new();
         for key in &query.order_by {
             let index = find_target(b, Clause::OrderBy, &key.expr, targets, visible)?;
             let order = order(b, key, &mut targets[index].expr)?;
@@ -161,7 +189,7 @@ impl Ordering {
         mut set_calls: Stages,
         mut targets: Vec<Target>,
         mut locks: Vec<RowLock>,
-    ) -> Output {
+    ) -> Result<Output> {
         let keys = self.sort.iter().map(|(index, _)| *index).chain(self.distinct.iter().flatten().copied());
         // As in PostgreSQL, set-returning functions run after sorting and DISTINCT ON if no key depends on one.
         let needs_set_call = |index: usize| b.columns.is_read_by(&targets[index].expr, b.scopes.level(), Role::Set);
@@ -181,9 +209,8 @@ impl Ordering {
             relation = Relation::Project(relation.into(), all);
         }
         if !self.sort.is_empty() {
-            let keys =
-                self.sort.iter().map(|(index, order)| SortKey { expr: targets[*index].expr.clone(), order: *order });
-            relation = Relation::Sort(relation.into(), keys.collect());
+            let keys = self.sort.iter().map(|(index, order)| order.sort_key(b, targets[*index].expr.clone()));
+            relation = Relation::Sort(relation.into(), keys.collect::<Result<_>>()?);
         }
         if let Some(keys) = &self.distinct {
             relation = Relation::Distinct(relation.into(), keys.iter().map(|index| columns[index]).collect());
@@ -203,7 +230,7 @@ impl Ordering {
                 Relation::Limit(relation.into(), Box::new(Limit { offset: self.offset, count: self.count, ties }));
         }
         targets.truncate(self.visible);
-        Output { locks, ..Output::new(relation, targets) }
+        Ok(Output { locks, ..Output::new(relation, targets) })
     }
 }
 
@@ -242,7 +269,7 @@ fn compute(
 fn distinct_keys(
     b: &mut Binder<'_>,
     on: &[tree::Expr],
-    sort: &[(usize, Order)],
+    sort: &[(usize, KeyOrder)],
     targets: &mut Vec<Target>,
     visible: usize,
 ) -> Result<Vec<usize>> {

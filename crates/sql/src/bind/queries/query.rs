@@ -115,7 +115,7 @@ fn order(b: &mut Binder<'_>, query: &tree::Query, relation: Relation, item: Item
         )
         .detail("Only result column names can be used, not expressions or functions."));
     }
-    Ok(ordering.apply(b, relation, Stages::default(), targets, Vec::new()))
+    ordering.apply(b, relation, Stages::default(), targets, Vec::new())
 }
 
 type NamedColumns = Vec<(Name, ColumnId)>;

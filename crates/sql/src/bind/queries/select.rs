@@ -39,7 +39,7 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Selec
     check_locks(b, select)?;
     let (relation, set_calls) = compute(b, relation.filter(filter), group_by, having, &mut targets)?;
     let qualify = targets.pop_if(|_| select.qualify.is_some()).map(|target| target.expr);
-    Ok(ordering.apply(b, relation.filter(qualify), set_calls, targets, locks))
+    ordering.apply(b, relation.filter(qualify), set_calls, targets, locks)
 }
 
 /// Checks that each result row of a query with a locking clause corresponds to table rows.

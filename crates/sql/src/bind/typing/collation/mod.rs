@@ -62,6 +62,11 @@ pub(crate) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) 
     assign(b, operand, collation)
 }
 
+/// Makes a string compare bytewise, whatever its collation is.
+pub(crate) fn bytewise(b: &mut Binder<'_>, operand: Expr) -> Result<Expr> {
+    if is_used(b) { assign(b, operand, Collation::bytewise()) } else { Ok(operand) }
+}
+
 /// Gives a value a collation.
 pub(crate) fn assign(b: &mut Binder<'_>, mut operand: Expr, collation: Collation) -> Result<Expr> {
     let index = b.collations.iter().position(|other| *other == collation).unwrap_or_else(|| {

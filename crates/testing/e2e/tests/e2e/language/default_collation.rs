@@ -17,9 +17,13 @@ const SCHEMA: &str = r#"
     CREATE FUNCTION is_less(a text, b text) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN a < b; END'"#;
 
 /// Each is the sort key of a query.
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 18] = [
     "w",
     "w DESC",
+    "w USING ~<~",
+    "v USING ~>~",
+    "w::char(9) USING ~<~",
+    "w USING >",
     "v",
     "c",
     "n",
@@ -34,7 +38,15 @@ const KEYS: [&str; 14] = [
     "c COLLATE \"default\"",
 ];
 
-const QUERIES: [&str; 13] = [
+const QUERIES: [&str; 20] = [
+    "SELECT array_agg(w ORDER BY w USING ~<~), string_agg(DISTINCT w, ',' ORDER BY w USING ~>~) FROM words",
+    "SELECT percentile_disc(0.3) WITHIN GROUP (ORDER BY w USING ~<~), mode() WITHIN GROUP (ORDER BY w USING ~>~),
+        rank('b') WITHIN GROUP (ORDER BY w USING ~<~) FROM words",
+    "SELECT rank() OVER (ORDER BY w USING ~<~), rank() OVER (ORDER BY w) FROM words ORDER BY c",
+    "SELECT DISTINCT w FROM words ORDER BY w USING ~<~",
+    "SELECT DISTINCT ON (left(w, 1)) w FROM words ORDER BY left(w, 1) USING ~<~, w USING ~>~",
+    "SELECT w FROM words UNION SELECT 'N' ORDER BY 1 USING ~<~",
+    "SELECT w FROM (SELECT w FROM words ORDER BY w USING ~<~ LIMIT 4) s ORDER BY w",
     "SELECT min(w), max(v), min(c), max(c), string_agg(DISTINCT w, ','), array_agg(c ORDER BY v) FROM words",
     "SELECT percentile_disc(0.3) WITHIN GROUP (ORDER BY w), rank('b') WITHIN GROUP (ORDER BY w) FROM words",
     "SELECT w FROM words WHERE w BETWEEN 'ab' AND 'C' ORDER BY c",
