@@ -28,7 +28,7 @@ use crate::user_types;
 use atoll_model::datetime::XmlInput;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationName, Result, Table, Tag, View};
 use atoll_sql::algebra;
-use atoll_sql::bind::{Context, Extensions, Schema, TableOid};
+use atoll_sql::bind::{Context, Extensions, LiteralDependency, Schema, TableOid};
 use atoll_sql::catalog::Function;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{Dml, Name};
@@ -205,6 +205,8 @@ pub struct CatalogSchema<'a> {
     enclosing_views: usize,
     /// The greatest view depth of the relations that have been resolved.
     view_depth: Cell<usize>,
+    /// What the statement's literals depend on, if their values are fixed when it is bound.
+    literal_dependency: Option<Cell<LiteralDependency>>,
 }
 
 impl<'a> CatalogSchema<'a> {
@@ -226,6 +228,16 @@ impl<'a> CatalogSchema<'a> {
     /// Hides user-defined routines, operators and casts from the statement's own text.
     pub(crate) fn with_built_ins_only(self, built_ins_only: bool) -> Self {
         CatalogSchema { built_ins_only, ..self }
+    }
+
+    /// Chooses whether the values of literals such as `'now'` are fixed when the statement is bound.
+    pub(crate) fn with_fixed_literals(self, are_fixed: bool) -> Self {
+        CatalogSchema { literal_dependency: are_fixed.then(Cell::default), ..self }
+    }
+
+    /// Returns what the fixed literals so far depend on.
+    pub(crate) fn literal_dependency(&self) -> LiteralDependency {
+        self.literal_dependency.as_ref().map(Cell::get).unwrap_or_default()
     }
 
     fn hides_user_code(&self) -> bool {
@@ -250,6 +262,7 @@ impl<'a> CatalogSchema<'a> {
             caller: None,
             enclosing_views: 0,
             view_depth: Cell::new(0),
+            literal_dependency: None,
         }
     }
 
@@ -461,6 +474,12 @@ impl Schema for CatalogSchema<'_> {
 
     fn definition_settings(&self) -> Option<&Settings> {
         Some(&DEFINITION_SETTINGS)
+    }
+
+    fn fix_literal(&self, dependency: LiteralDependency) -> bool {
+        let Some(so_far) = &self.literal_dependency else { return false };
+        so_far.set(so_far.get().max(dependency));
+        true
     }
 }
 

@@ -32,8 +32,10 @@ pub struct RunContext {
     pub external: ExternalServices,
     /// The cancel request and the timeout.
     pub interrupt: Interrupt,
-    /// The start of the statement, in microseconds since the Unix epoch.
+    /// The value of `statement_timestamp()`, in microseconds since the Unix epoch.
     pub started_at: i64,
+    /// The time from which AS OF SYSTEM TIME counts back. Unlike `started_at`, it advances within a query string.
+    pub execution_start: i64,
     /// False if the session has turned the batch executor off.
     pub allows_batches: bool,
     /// False if a query that may be large goes straight to the batch executor.

@@ -30,8 +30,8 @@ impl StatementEnvironment {
     }
 
     /// Creates the environment of expressions that need no session. They cannot be cancelled.
-    pub(super) fn detached(settings: Settings) -> Self {
-        let started_at = TimestampTz::from_unix_micros(clock::now());
+    pub(super) fn detached(settings: Settings, statement_start: i64) -> Self {
+        let started_at = TimestampTz::from_unix_micros(statement_start);
         StatementEnvironment { settings, started_at, interrupt: None, session: None, budget: None }
     }
 

@@ -30,6 +30,7 @@ mod identities;
 mod index_build;
 mod index_keys;
 mod large_scans;
+mod literals;
 mod load_size;
 mod lock_filter;
 mod locking_cursor;
@@ -79,6 +80,7 @@ pub use constant::{evaluate_constant, evaluate_for_column};
 pub use context::RunContext;
 pub use explain::explain;
 pub use index_build::IndexBuild;
+pub use literals::LiteralSettings;
 pub use load_size::load_bytes;
 pub use locking_cursor::LockingCursor;
 pub use nested::{NestedOptions, NestedResult, run_nested};
@@ -114,9 +116,7 @@ use std::sync::Arc;
 /// Any error from evaluation, locking, constraint checks or writing.
 pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     if plan.is_point() && !cx.nesting.records_writes() {
-        let transaction_start = cx.session.transaction_start();
-        return run_point(plan, PointContext { txn: &*cx.txn, cluster: &*cx.cluster, transaction_start }, &parameters)
-            .await;
+        return run_point(plan, PointContext::of(&cx), &parameters).await;
     }
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if plan.may_be_large && cx.allows_batches && !plan.writes() {

@@ -3,6 +3,7 @@
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
 use super::history::History;
+use super::literals::LiteralSettings;
 use super::point_plan::{self, Point};
 use super::reach::{MAX_LOOKUPS, reach, stored_scans};
 use super::rounding;
@@ -50,6 +51,8 @@ pub struct BindOptions<'a> {
     pub is_never_run: bool,
     /// The IDs that a query returns after its columns, for a [`RowTracker`](super::RowTracker).
     pub row_ids: algebra::RowIds,
+    /// What literals are read with. By default, that is the session's zone and the time of each execution.
+    pub literals: Option<LiteralSettings>,
 }
 
 /// Produces the algebra, given the declared parameter types.
@@ -87,6 +90,8 @@ pub struct RowPlan {
     pub has_effects: bool,
     /// True for a statement that may read enough rows to need the batch executor.
     pub may_be_large: bool,
+    /// The part of [`BindOptions::literals`] on which the plan depends.
+    pub literals: Option<LiteralSettings>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
@@ -156,10 +161,15 @@ impl RowPlan {
         let schema =
             schema.for_role((!options.is_internal).then_some(caller)).with_built_ins_only(options.built_ins_only);
         let schema = options.variables.into_iter().fold(schema, |schema, variables| schema.with_variables(variables));
+        let schema = schema.with_fixed_literals(options.literals.is_some());
         let settings = Settings::with_zone(&identity.zone);
+        let fixed_settings = options.literals.as_ref().map(LiteralSettings::for_binder);
         let declared: Vec<_> =
             options.declared_types.iter().map(|ty| declared_type(ty.as_ref()?, definitions)).collect();
-        let mut algebra = bind(Context { schema: &schema, settings: &settings, text: options.text }, &declared)?;
+        let context =
+            Context { schema: &schema, settings: fixed_settings.as_ref().unwrap_or(&settings), text: options.text };
+        let mut algebra = bind(context, &declared)?;
+        let literals = options.literals.and_then(|literals| literals.needed_for(schema.literal_dependency()));
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         let row_ids = algebra.return_row_ids(options.row_ids);
         algebra.optimize();
@@ -219,6 +229,7 @@ impl RowPlan {
             shipment: OnceLock::new(),
             is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
             summary,
+            literals,
             point,
             algebra,
             settings,
@@ -245,6 +256,11 @@ impl RowPlan {
     /// Returns true if the plan is valid for this catalog and session.
     pub fn is_valid_for(&self, catalog: &Arc<Catalog>, identity: &Identity) -> bool {
         Arc::ptr_eq(catalog, &self.catalog) && self.identity == *identity
+    }
+
+    /// Returns the settings of the literals, unless the statement's text and the session determine their values.
+    pub fn earlier_literals(&self) -> Option<&LiteralSettings> {
+        self.literals.as_ref().filter(|literals| !literals.are_current(&self.identity.zone))
     }
 
     /// Returns true if [`run_point`](super::run_point) can run the statement.

@@ -6,6 +6,7 @@
 
 use super::changes;
 use super::constraints::Constraints;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::point_plan::{Operation, Point, Update};
@@ -31,6 +32,19 @@ pub struct PointContext<'a> {
     pub cluster: &'a dyn Cluster,
     /// The start of the transaction, in microseconds since the Unix epoch.
     pub transaction_start: i64,
+    /// The start of the statement, in the same unit.
+    pub statement_start: i64,
+}
+
+impl<'a> PointContext<'a> {
+    pub(super) fn of(cx: &'a RunContext) -> Self {
+        PointContext {
+            txn: &*cx.txn,
+            cluster: &*cx.cluster,
+            transaction_start: cx.session.transaction_start(),
+            statement_start: cx.started_at,
+        }
+    }
 }
 
 /// Runs a statement for which [`RowPlan::is_point`] is true.
@@ -232,6 +246,6 @@ impl Run<'_> {
     }
 
     fn environment(&self) -> StatementEnvironment {
-        StatementEnvironment::detached(self.plan.settings_at(self.cx.transaction_start))
+        StatementEnvironment::detached(self.plan.settings_at(self.cx.transaction_start), self.cx.statement_start)
     }
 }

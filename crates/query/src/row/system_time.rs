@@ -86,7 +86,7 @@ async fn evaluate(time: &Expr, plan: &RowPlan, cx: &RunContext, parameters: &[Da
     let value = Evaluator::new(&plan.algebra, parameters, &mut backend, &environment).evaluate(time).await?;
     // The default settings print times without ambiguity or loss.
     let text = (!value.is_null()).then(|| value.try_to_text(&Settings::default())).transpose()?;
-    resolve_system_time(text.as_deref(), &plan.settings_at(cx.started_at)).await
+    resolve_system_time(text.as_deref(), &plan.settings_at(cx.execution_start)).await
 }
 
 /// Converts the argument of AS OF SYSTEM TIME to microseconds since the Unix epoch. An interval is relative to the time

@@ -163,9 +163,14 @@ impl<'a> Frame<'a> {
     /// Moves to the session's current transaction, after a statement that may have ended this one.
     pub async fn follow_transaction(&mut self) -> Result<()> {
         if let Some(control) = self.control.filter(|_| self.cx.view.savepoints == 0) {
-            let SessionView { routine_depth, statement_start, .. } = *self.cx.view;
+            let SessionView { routine_depth, statement_start, execution_start, .. } = *self.cx.view;
             let current = control.context().await?;
-            self.set_view(SessionView { routine_depth, statement_start, ..SessionView::clone(&current.view) });
+            self.set_view(SessionView {
+                routine_depth,
+                statement_start,
+                execution_start,
+                ..SessionView::clone(&current.view)
+            });
         }
         Ok(())
     }

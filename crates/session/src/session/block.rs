@@ -36,6 +36,8 @@ pub(super) struct TransactionBlock {
     pub(super) activity: ActivityHandle,
     /// True if several statements arrived in one query string, and so form an implicit transaction block.
     pub(super) is_implicit: bool,
+    /// The time at which the current statement or query string arrived. A transaction that it begins starts then.
+    pub(super) received_at: Option<i64>,
     /// Set while the transaction consists of one statement that can be repeated.
     pub(super) replay: Option<Replay>,
     pub(super) timer: TransactionTimer,
@@ -71,6 +73,7 @@ impl TransactionBlock {
             state: Arc::new(state),
             current: CurrentTransaction::default(),
             is_implicit: false,
+            received_at: None,
             options: None,
             settings,
             settings_at_begin: None,
@@ -274,13 +277,23 @@ impl TransactionBlock {
         self.replay = None;
         self.apply_clock_changes();
         let options = self.options();
-        let txn = self.current.get_or_begin(|| self.state.begin(options))?;
+        let txn = self.current.get_or_begin(self.received_at, || self.state.begin(options))?;
         self.state.check_private()?;
         txn.counters().set_database(self.settings.identity().database);
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
         txn.set_lock_timeout(options.lock_timeout);
         Ok(txn.clone())
+    }
+
+    /// Returns the value of `statement_timestamp()`, in microseconds since the Unix epoch.
+    pub(super) fn statement_start(&self) -> i64 {
+        self.received_at.unwrap_or_else(atoll_model::clock::now)
+    }
+
+    /// Returns the value of `now()` in the open transaction, or else in one that the statement begins.
+    pub(super) fn transaction_start(&self) -> i64 {
+        if self.current.txn().is_some() { self.current.start_time() } else { self.statement_start() }
     }
 
     /// Returns the context of a statement. `cursors` has the rows of `pg_cursors`.
@@ -290,8 +303,9 @@ impl TransactionBlock {
             session: self.state.clone(),
             settings: self.settings.clone(),
             txn,
-            transaction_start: self.current.start_time(),
-            statement_start: atoll_model::clock::now(),
+            transaction_start: self.transaction_start(),
+            statement_start: self.statement_start(),
+            execution_start: atoll_model::clock::now(),
             settings_version: 0,
             routine_depth: 0,
             savepoints: self.current.savepoints(),
@@ -305,7 +319,7 @@ impl TransactionBlock {
         self.options = Some(options);
         // AND CHAIN keeps the modes of the previous transaction, but not its local settings.
         let options = self.options();
-        self.current.begin_block(|| self.state.begin(options));
+        self.current.begin_block(self.received_at, || self.state.begin(options));
     }
 
     /// Applies `transaction_timeout` to the current or next transaction.
@@ -326,6 +340,8 @@ impl TransactionBlock {
             Ok(false)
         };
         self.options = None;
+        // The next transaction starts after this one, even in the same query string or procedure.
+        self.received_at = None;
         if let Some(before) = self.settings_at_begin.take()
             && !matches!(committed, Ok(true))
         {

@@ -7,7 +7,7 @@ use crate::stats::StatsSlot;
 use atoll_model::{Catalog, Error, Result, SiteId, SqlType, Value};
 use atoll_ports::session::Prepared;
 use atoll_query::access::Identity;
-use atoll_query::row::RowPlan;
+use atoll_query::row::{LiteralSettings, RowPlan};
 use atoll_sql::syntax::tree::Statement;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock, Weak};
@@ -87,6 +87,11 @@ impl Bound {
     /// Returns the plan if the statement is a query or a change.
     pub(super) fn dml_plan(&self) -> Option<&Arc<RowPlan>> {
         self.plan.as_ref().filter(|_| self.syntax.is_dml())
+    }
+
+    /// Returns the settings that the values of the statement's literals depend on.
+    pub(super) fn literals(&self) -> Option<&LiteralSettings> {
+        self.plan.as_ref()?.literals.as_ref()
     }
 
     pub(super) fn is_valid_for(&self, catalog: &Arc<Catalog>, identity: &Identity) -> bool {

@@ -21,6 +21,7 @@ pub(super) fn lookup(
     let (session_ttl, catalog) = (block.settings().cache_ttl(), plan.definitions.catalog());
     if session_ttl.map_or(catalog.cache_ttls().is_empty(), |ttl| ttl.is_zero())
         || plan.writes_or_locks()
+        || plan.earlier_literals().is_some()
         || txn.options().isolation != Isolation::ReadCommitted
         // With site-level read consistency, a committed write may not be visible at every site yet.
         || txn.options().read_consistency == ReadConsistency::Site

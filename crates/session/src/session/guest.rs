@@ -99,6 +99,7 @@ impl CallHost {
             txn,
             transaction_start: call.transaction_start,
             statement_start: call.statement_start,
+            execution_start: call.statement_start,
             settings_version: 0,
             routine_depth: 0,
             savepoints: 0,

@@ -38,7 +38,7 @@ use crate::shared::EngineShared;
 use crate::statement::{SessionState, StatementContext, interrupted};
 use crate::stats::{CallPlan, ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone};
+use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone, clock};
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
 use atoll_ports::interrupt::interruptible;
@@ -157,7 +157,7 @@ impl SqlSession {
     /// Waits until the tables of a plan can be read. Leaves no new transaction open, so the statement can still retry.
     async fn wait_for_tables(&mut self, sql: &Arc<str>, plan: &RowPlan) -> Result<()> {
         let SqlSession { state, block, .. } = self;
-        block.activity.set_active(sql, block.settings(), block.current.start_time());
+        block.activity.set_active(sql, block.settings(), block.transaction_start());
         block.start_timer();
         let (is_first, timeout) = (block.current.txn().is_none(), block.settings().statement_timeout());
         let txn = block.transaction()?;
@@ -285,14 +285,22 @@ impl Session for SqlSession {
         if self.block.has_stale_catalog() {
             result = Box::pin(self.prepare_in_snapshot(result, statement, param_types)).await;
         }
-        result.inspect_err(|_| self.reject())
+        let prepared = result.inspect_err(|_| self.reject())?;
+        if self.block.current.txn().is_none()
+            && let Some(now) = Portal::new(&prepared, &[])?.bound.literals().and_then(|literals| literals.now)
+        {
+            // The transaction must start at the time that `'now'` stands for.
+            self.block.received_at = Some(now);
+        }
+        Ok(prepared)
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let (portal, started_at) = (Portal::new(prepared, &params)?, Instant::now());
         let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
-        block.activity.set_active(&prepared.sql, block.settings(), block.current.start_time());
+        block.received_at.get_or_insert_with(clock::now);
+        block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start());
         block.replay = None;
         // A rollback does not undo a routine's FETCH from a cursor WITH HOLD.
         let is_alone = block.current.txn().is_none() && cursors.is_empty();
@@ -305,6 +313,7 @@ impl Session for SqlSession {
         // The statistics need the role and the plan with which a query or a change has run.
         let rebound = runner.rebound.filter(|_| portal.bound.dml_plan().is_some());
         let portal = Portal { bound: rebound.as_deref().unwrap_or(portal.bound), ..portal };
+        self.block.received_at = self.block.received_at.filter(|_| self.block.is_implicit);
         if result.is_err() && portal.bound.dml_plan().is_none() {
             self.record_failure();
         }
@@ -345,6 +354,7 @@ impl Session for SqlSession {
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
         self.block.is_implicit = false;
+        self.block.received_at = None;
         if self.block.current.is_explicit() {
             self.block.start_timer()
         } else {

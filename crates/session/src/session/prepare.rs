@@ -1,7 +1,9 @@
 //! Statement preparation. A statement is bound once for all sessions that can share its plan, and rebound if the
 //! catalog or the session's identity changes.
 //!
-//! Invariant: a client that has received a result description gets those columns or an error.
+//! Invariants:
+//! - A client that has received a result description gets those columns or an error.
+//! - The literals of a prepared statement keep their values, whatever the settings and the time are later.
 
 use super::block::TransactionBlock;
 use super::bound::{Bound, Portal, Syntax, foreign_statement};
@@ -15,7 +17,7 @@ use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
 use atoll_ports::session::{ParameterType, Parsed, Prepared, ResultColumn, TypeCodec};
 use atoll_query::datums;
 use atoll_query::read::ExplainOptions;
-use atoll_query::row::{BindOptions, RowPlan};
+use atoll_query::row::{BindOptions, LiteralSettings, RowPlan};
 use atoll_sql::algebra::RowIds;
 use atoll_sql::bind::procedural;
 use atoll_sql::syntax::redact_error;
@@ -107,11 +109,13 @@ impl<'a> Preparer<'a> {
         if matches!(statement, Statement::Execute(_)) {
             return Ok(target);
         }
-        let Bound { syntax, plan, .. } = Portal::new(&target, &[])?.bound;
+        let bound = Portal::new(&target, &[])?.bound;
+        let Bound { syntax, plan, .. } = bound;
         let declared = &plan.as_ref().ok_or_else(foreign_statement)?.declared_types;
         let statement = execute::substitute(statement.clone(), &syntax.statement)?;
         let syntax = Arc::new(Syntax { statement, text: syntax.text.clone() });
-        self.bind(outer.prepared.sql.clone(), syntax, declared).map_err(Error::without_position)
+        self.bind_with_literals(outer.prepared.sql.clone(), syntax, declared, bound.literals())
+            .map_err(Error::without_position)
     }
 
     /// Rebinds a statement after the catalog or the session's identity has changed.
@@ -129,8 +133,9 @@ impl<'a> Preparer<'a> {
         };
         let declared: Vec<_> = prepared.param_types.iter().enumerate().map(declare).collect();
         // The tree may stem from another client's query string.
-        let rebound =
-            self.bind(prepared.sql.clone(), bound.syntax.clone(), &declared).map_err(Error::without_position)?;
+        let rebound = self
+            .bind_with_literals(prepared.sql.clone(), bound.syntax.clone(), &declared, bound.literals())
+            .map_err(Error::without_position)?;
         let type_of = |column: &ResultColumn| column.codec.as_ref().map_or(column.ty.pg_oid(), |codec| codec.oid());
         let describe = |column: &ResultColumn| (column.name.clone(), type_of(column));
         if !prepared.columns.iter().map(describe).eq(rebound.columns.iter().map(describe)) {
@@ -144,15 +149,29 @@ impl<'a> Preparer<'a> {
     }
 
     fn bind(&self, sql: Arc<str>, syntax: Arc<Syntax>, declared: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
+        self.bind_with_literals(sql, syntax, declared, None)
+    }
+
+    /// Binds a statement. `literals` comes from the plan with which it was prepared, if it is bound again.
+    fn bind_with_literals(
+        &self,
+        sql: Arc<str>,
+        syntax: Arc<Syntax>,
+        declared: &[Option<ParameterType>],
+        literals: Option<&LiteralSettings>,
+    ) -> Result<Arc<Prepared>> {
         let plans = &self.block.shared().plans;
+        let earlier = literals.filter(|literals| !literals.are_current(&self.block.identity().zone));
         // An entry retains the whole query string.
         let is_cacheable = syntax.is_dml() && syntax.text.len() <= MAX_STATEMENT_BYTES;
-        let key = if is_cacheable { self.key(&sql, declared) } else { None };
+        let key = if is_cacheable { self.key(&sql, declared).map(|key| key.with_literals(earlier)) } else { None };
         if let Some(prepared) = key.as_ref().and_then(|key| plans.get(key)) {
             return Ok(prepared);
         }
         let execute = execute::find(&syntax.statement);
-        let plan = if execute.is_some() { None } else { self.plan(&syntax, declared)? };
+        let plan = if execute.is_some() { None } else { self.plan(&syntax, declared, earlier)? };
+        // A plan that has read the clock is of no use to later statements with the same text.
+        let key = key.filter(|_| plan.as_ref().and_then(|plan| plan.earlier_literals()) == earlier);
         // The arguments of EXECUTE are bound here only for the types of their parameters.
         let parameterized = match execute {
             Some(execute) if sql.contains('$') => Some(self.bind_arguments(execute, &syntax.text, declared)?.1),
@@ -177,10 +196,20 @@ impl<'a> Preparer<'a> {
         Ok(prepared)
     }
 
-    fn plan(&self, syntax: &Syntax, declared_types: &[Option<ParameterType>]) -> Result<Option<Arc<RowPlan>>> {
+    fn plan(
+        &self,
+        syntax: &Syntax,
+        declared_types: &[Option<ParameterType>],
+        earlier: Option<&LiteralSettings>,
+    ) -> Result<Option<Arc<RowPlan>>> {
+        let literals = Some(LiteralSettings {
+            zone: earlier.map_or(&self.block.identity().zone, |earlier| &earlier.zone).clone(),
+            now: earlier.and_then(|earlier| earlier.now).or_else(|| Some(self.block.transaction_start())),
+        });
         let is_job = self.block.state.process_id < 0;
         let built_ins_only = is_job || matches!(syntax.statement, Statement::ShowCreate(_));
-        let options = BindOptions { text: &syntax.text, declared_types, built_ins_only, ..BindOptions::default() };
+        let options =
+            BindOptions { text: &syntax.text, declared_types, built_ins_only, literals, ..BindOptions::default() };
         let (definitions, identity) = (|| self.block.shared().definitions(&self.catalog), self.block.identity());
         let plan = match (&syntax.statement, utility::dml_of(&syntax.statement)?) {
             (Statement::DeclareCursor(_), Some(dml)) => {

@@ -265,8 +265,13 @@ impl Runner<'_> {
     ) -> Result<Execution> {
         let parameters = self.parameters(portal, plan)?;
         if plan.is_point() && !(plan.writes() && self.block.state.nesting.records_writes()) {
-            let (cluster, transaction_start) = (&*self.block.shared().cluster, self.block.current.start_time());
-            return row::run_point(plan, PointContext { txn: &**txn, cluster, transaction_start }, &parameters).await;
+            let point = PointContext {
+                txn: &**txn,
+                cluster: &*self.block.shared().cluster,
+                transaction_start: self.block.transaction_start(),
+                statement_start: self.block.statement_start(),
+            };
+            return row::run_point(plan, point, &parameters).await;
         }
         let cx = self.context(txn);
         Box::pin(cx.execute(plan, parameters)).await
@@ -287,7 +292,7 @@ impl Runner<'_> {
     }
 
     fn parameters(&self, portal: Portal<'_>, plan: &RowPlan) -> Result<Vec<Datum>> {
-        plan.parameters(portal.values, portal.types, self.block.current.start_time())
+        plan.parameters(portal.values, portal.types, self.block.transaction_start())
     }
 
     fn context(&self, txn: &Arc<dyn Transaction>) -> StatementContext {

@@ -9,7 +9,7 @@ use crate::commands::large_load;
 use crate::shared::MAX_STATEMENT_BYTES;
 use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
-use atoll_model::{CompleteError, Result, Value, clock};
+use atoll_model::{CompleteError, Result, Value};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutcome, CallOutput, CallStatement};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
@@ -59,6 +59,10 @@ pub(super) fn choose(block: &TransactionBlock, txn: &dyn Transaction, portal: Po
         Forecast::of_block(&catalog, identity, code)?
     } else {
         let plan = portal.bound.plan.as_ref().filter(|plan| !plan.needs_own_node())?;
+        // The host reads the literals of the text again.
+        if plan.earlier_literals().is_some() {
+            return None;
+        }
         let may_write = !txn.options().read_only && (plan.writes_or_locks() || plan.algebra.procedure.is_some());
         shared.forecasts.get(&catalog, identity, plan.objects(), may_write)?
     };
@@ -88,8 +92,8 @@ pub(super) async fn run(
         settings: block.settings().for_call(),
         process_id: state.process_id,
         addresses: *state.addresses.lock(),
-        transaction_start: block.current.start_time(),
-        statement_start: clock::now(),
+        transaction_start: block.transaction_start(),
+        statement_start: block.statement_start(),
         sequences: state.sequences.lock().clone(),
     };
     if statement.settings.values.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()

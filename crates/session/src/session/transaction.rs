@@ -27,10 +27,10 @@ struct OpenTransaction {
 }
 
 impl OpenTransaction {
-    fn new(txn: Arc<dyn Transaction>) -> Self {
+    fn new(txn: Arc<dyn Transaction>, started_at: Option<i64>) -> Self {
         OpenTransaction {
             txn,
-            started_at: clock::now(),
+            started_at: started_at.unwrap_or_else(clock::now),
             explicit: false,
             failed: false,
             used: false,
@@ -55,15 +55,16 @@ struct Savepoint {
 }
 
 impl CurrentTransaction {
-    /// Returns the open transaction, or starts an implicit one with `begin`.
+    /// Returns the open transaction, or starts an implicit one with `begin`. `started_at` defaults to now.
     ///
     /// # Errors
     /// `InFailedTransaction`.
     pub(super) fn get_or_begin(
         &mut self,
+        started_at: Option<i64>,
         begin: impl FnOnce() -> Arc<dyn Transaction>,
     ) -> Result<&Arc<dyn Transaction>> {
-        let open = self.0.get_or_insert_with(|| OpenTransaction::new(begin()));
+        let open = self.0.get_or_insert_with(|| OpenTransaction::new(begin(), started_at));
         if open.failed {
             return Err(failed());
         }
@@ -116,8 +117,8 @@ impl CurrentTransaction {
     }
 
     /// Opens a transaction block, or converts an implicit transaction into one.
-    pub(super) fn begin_block(&mut self, begin: impl FnOnce() -> Arc<dyn Transaction>) {
-        self.0.get_or_insert_with(|| OpenTransaction::new(begin())).explicit = true;
+    pub(super) fn begin_block(&mut self, started_at: Option<i64>, begin: impl FnOnce() -> Arc<dyn Transaction>) {
+        self.0.get_or_insert_with(|| OpenTransaction::new(begin(), started_at)).explicit = true;
     }
 
     /// Marks the transaction as failed. Without savepoints it cannot recover, so it is rolled back immediately to

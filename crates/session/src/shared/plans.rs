@@ -6,6 +6,7 @@
 use atoll_model::Catalog;
 use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_query::access::Identity;
+use atoll_query::row::LiteralSettings;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -19,6 +20,15 @@ pub(crate) struct PlanKey {
     identity: Identity,
     sql: Arc<str>,
     declared_types: Vec<Option<ParameterType>>,
+    /// Present for a prepared statement whose literals were read with other settings than those of `identity`.
+    literals: Option<LiteralSettings>,
+}
+
+impl PlanKey {
+    /// Returns the key for the same statement with literals that were read earlier.
+    pub(crate) fn with_literals(self, literals: Option<&LiteralSettings>) -> Self {
+        PlanKey { literals: literals.cloned(), ..self }
+    }
 }
 
 /// The cache of bound statements.
@@ -80,6 +90,7 @@ impl PlanCache {
             identity: identity.clone(),
             sql: sql.clone(),
             declared_types: declared.to_vec(),
+            literals: None,
         })
     }
 

@@ -121,6 +121,7 @@ impl StatementContext {
             interrupt: Interrupt::new(self.view.session.canceller.clone(), settings.statement_timeout())
                 .with_poll_deadline(self.view.session.poll_deadline.clone()),
             started_at: self.view.statement_start,
+            execution_start: self.view.execution_start,
             allows_batches: settings.allows_batches(),
             external: self.shared.external.clone(),
             has_portable_results: false,

@@ -35,8 +35,10 @@ pub(crate) struct SessionView {
     pub(crate) txn: Arc<dyn Transaction>,
     /// The transaction's start time, in microseconds since the Unix epoch.
     pub(crate) transaction_start: i64,
-    /// The start time of the client's statement, in the same unit.
+    /// The time at which the client's statement or query string arrived, in the same unit.
     pub(crate) statement_start: i64,
+    /// The time at which the client's statement began to run.
+    pub(crate) execution_start: i64,
     /// The version of the pending settings that `settings` includes.
     pub(crate) settings_version: u64,
     /// The number of routines within which the statement runs.

@@ -29,6 +29,7 @@ pub use expressions::variables::{Variables, variable_field};
 pub use lenient::converts_integer_parameter;
 pub use row_expression::{RowUsage, row_expression};
 pub use rules::Rules;
+pub use typing::literal::LiteralDependency;
 
 use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};
@@ -131,6 +132,12 @@ pub trait Schema {
     /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those
     /// of the statement.
     fn definition_settings(&self) -> Option<&Settings>;
+
+    /// Reports what a literal in the statement's own text depends on. Returns true if the caller keeps the plan only
+    /// for executions to which the value still applies.
+    fn fix_literal(&self, _dependency: LiteralDependency) -> bool {
+        false
+    }
 
     /// Returns the functions beyond PostgreSQL's. With them, the binder also applies its lenient rules for types and
     /// names. With `None`, it accepts only what PostgreSQL accepts.

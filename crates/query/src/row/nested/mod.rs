@@ -126,9 +126,7 @@ pub fn run_nested<'a>(
 
 async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>) -> Result<Outcome> {
     if plan.is_point() && plan.writes() && !cx.nesting.records_writes() {
-        let transaction_start = cx.session.transaction_start();
-        let point = PointContext { txn: &*cx.txn, cluster: &*cx.cluster, transaction_start };
-        let count = match run_point(plan, point, parameters).await? {
+        let count = match run_point(plan, PointContext::of(cx), parameters).await? {
             Execution::Done { rows: Some(count), .. } => count,
             _ => 0,
         };

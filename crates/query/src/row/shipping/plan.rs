@@ -98,7 +98,8 @@ impl Shipment {
             tables.push(ShippedTable { table, is_locked });
             fragments.push(fragment);
         }
-        let environment = WireEnvironment::new(&StatementEnvironment::detached(plan.settings.clone()))?;
+        let environment =
+            WireEnvironment::new(&StatementEnvironment::detached(plan.settings.clone(), atoll_model::clock::now()))?;
         let mut encoded = Vec::new();
         write_item(&(plan_format(), Header { environment, fragments, target }), &mut encoded)?;
         encoded.append(&mut body);

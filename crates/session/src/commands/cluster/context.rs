@@ -49,6 +49,7 @@ impl ClusterContext<'_> {
             routines,
             transaction_start: now,
             statement_start: now,
+            execution_start: now,
             settings_version: 0,
             routine_depth: 0,
             savepoints: 0,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only a literal or a parameter has the type `unknown`. Converting it gives it a type and adds no node.
 
-use super::{domain, type_name};
+use super::{domain, literal, type_name};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
 use crate::bind::binder::{Binder, error_at, located};
 use crate::bind::calls::{call, user_operators};
@@ -140,19 +140,6 @@ pub(crate) fn names_object(ty: TypeId) -> bool {
     ty.info().category == Category::NUMERIC && ty.info().name.starts_with("reg")
 }
 
-/// Returns true if the value of a literal depends on the current time. It is then read again by each execution.
-fn is_relative_time(text: &str, ty: TypeId) -> bool {
-    let has_word = |word| text.split(|c: char| !c.is_ascii_alphabetic()).any(|part| part.eq_ignore_ascii_case(word));
-    match ty {
-        // The offset of a zone depends on the date.
-        TypeId::TIMETZ => true,
-        TypeId::DATE | TypeId::TIME | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ => {
-            ["now", "today", "tomorrow", "yesterday"].into_iter().any(has_word)
-        }
-        _ => false,
-    }
-}
-
 /// Gives an untyped literal or parameter the type `target`.
 fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
     type_name::check_supported(target)?;
@@ -187,14 +174,9 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             if ty.id == TypeId::INTERVAL {
                 ty = target.clone();
             }
-            let value = Datum::parse(text, &ty, b.settings)?;
+            let value = literal::bind(b, text, &ty)?;
             annotations::literal(b, expr.position, &ty);
-            if ty.any(&|part| is_relative_time(text, part.id)) {
-                let text = Expr::constant(text.clone(), TypeId::TEXT);
-                ExprKind::Convert(Conversion::ViaText, Box::new(text))
-            } else {
-                ExprKind::Constant(value)
-            }
+            value
         }
         ExprKind::Constant(_) => ExprKind::Constant(Datum::Null),
         ExprKind::Parameter(index) => match b.parameters.infer(*index, &ty) {

@@ -3,4 +3,5 @@
 pub(super) mod coerce;
 pub(super) mod collation;
 pub(super) mod domain;
+pub(super) mod literal;
 pub(super) mod type_name;

@@ -10,6 +10,7 @@ mod object_names;
 mod routines;
 mod slt;
 mod stale_state;
+mod statement_times;
 mod text_formats;
 mod triggers;
 mod user_types;
