@@ -4,6 +4,7 @@
 
 use super::convert::{Writer, key_text, to_jsonb};
 use super::validate::UniqueKeys;
+use crate::catalog::TypeId;
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};
 use crate::types::json::Member;
@@ -130,7 +131,14 @@ impl Accumulator for JsonbObject {
     }
 }
 
-/// Skips the rows whose value is NULL.
+fn is_json_null(value: &Datum) -> bool {
+    match value {
+        Datum::Json(text) => text.trim() == "null",
+        other => matches!(other, Datum::Jsonb(Jsonb::Null)),
+    }
+}
+
+/// Skips the rows whose value is NULL. A `jsonb` object also omits the members whose value is JSON's `null`.
 #[derive(Default)]
 struct Strict<T> {
     inner: T,
@@ -143,6 +151,7 @@ impl<T: Accumulator> Accumulator for Strict<T> {
         self.empty = Some(match call.arguments {
             [Datum::Null] => "[]",
             [_, Datum::Null] => key(call).map(|_| "{  }")?,
+            [_, value] if call.result_type.id == TypeId::JSONB && is_json_null(value) => key(call).map(|_| "{}")?,
             _ => return self.inner.add(call),
         });
         Ok(())

@@ -7,7 +7,7 @@ mod path;
 pub(crate) mod table;
 
 use super::expr;
-use crate::algebra::{Expr, ExprKind};
+use crate::algebra::{Expr, ExprKind, FunctionCall};
 use crate::bind::annotations;
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::calls::call;
@@ -15,7 +15,7 @@ use crate::bind::typing::{coerce, type_name};
 use crate::catalog::{CastContext, Category, TypeId};
 use crate::syntax::build;
 use crate::syntax::tree::{self, JsonClauses, JsonFunction as F, JsonShape, Position};
-use crate::types::Type;
+use crate::types::{Datum, Jsonb, Type};
 use arguments::{decoded, flag, formatted, invoke, is_json};
 use atoll_model::{Error, ErrorKind, Result};
 
@@ -70,8 +70,23 @@ pub(crate) fn bind(
         _ => TypeId::JSON,
     };
     annotations::newer_sql(b);
+    let ty = returning.unwrap_or_else(|| default.into());
+    if ty.id == TypeId::JSONB && clauses.has_pairs && clauses.absent_on_null == Some(true) {
+        for value in arguments.iter_mut().skip(1).step_by(2).filter(|value| is_json(&value.ty)) {
+            *value = without_json_null(b, std::mem::take(value))?;
+        }
+    }
     let value = construct(b, function, syntax, clauses, arguments)?;
-    output(b, value, &returning.unwrap_or_else(|| default.into()), syntax.name.position)
+    output(b, value, &ty, syntax.name.position)
+}
+
+/// Replaces JSON's `null` with NULL. ABSENT ON NULL omits both from a `jsonb` object, but not from any other result.
+fn without_json_null(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
+    let position = value.position;
+    let value = coerce::explicitly(b, value, &TypeId::JSONB.into(), position)?;
+    let null = Expr::constant(Datum::Jsonb(Jsonb::Null), TypeId::JSONB);
+    let equality = FunctionCall::new(call::built_in("jsonb_eq", &[TypeId::JSONB; 2])?, vec![value, null]);
+    Ok(Expr::new(ExprKind::NullIf(equality), TypeId::JSONB, position))
 }
 
 fn invalid_call(syntax: &tree::FunctionCall) -> Error {
