@@ -95,6 +95,7 @@ pub fn to_jsonb(value: &Datum, settings: &Settings) -> Result<Jsonb> {
             let fields = record.row_type().fields.iter().zip(record.values());
             grow(|| jsonb_object(fields.map(|(field, value)| (field.name.as_str(), value)), settings))
         }
+        Datum::Numeric(number) if number.is_finite() => Ok(Jsonb::Number(number.clone())),
         _ if is_number(value) => Numeric::parse(&scalar_text(value, settings)).map(Jsonb::Number),
         _ => {
             let text = scalar_text(value, settings);

@@ -266,7 +266,7 @@ impl Jsonb {
         match self {
             Jsonb::Null | Jsonb::Bool(true) => 4,
             Jsonb::Bool(false) => 5,
-            Jsonb::Number(number) => number_size(number),
+            Jsonb::Number(number) => number.text_size(),
             Jsonb::String(text) => quoted_size(text),
             Jsonb::Array(elements) => elements.size,
             Jsonb::Object(members) => members.size,
@@ -280,13 +280,6 @@ impl Jsonb {
             _ => 0,
         }
     }
-}
-
-fn number_size(number: &Numeric) -> usize {
-    let Some(mantissa) = number.to_scaled(number.scale()) else { return number.to_string().len() };
-    let digits = mantissa.unsigned_abs().checked_ilog10().map_or(1, |log| log as usize + 1);
-    let scale = usize::from(number.scale());
-    usize::from(mantissa < 0) + digits.max(scale + 1) + usize::from(scale > 0)
 }
 
 fn read_value(value: JsonbRef<'_>, is_lazy: bool) -> Result<Jsonb> {

@@ -4,6 +4,7 @@
 //! binary format and the scale of inexact results.
 
 use super::decimal::{Decimal, POWERS_OF_TEN};
+use std::cmp::Ordering;
 
 /// The number of significant digits that an inexact result should have.
 const SIGNIFICANT_DIGITS: i32 = 16;
@@ -18,6 +19,7 @@ pub(super) const MAX_SCALE: i32 = 16_383;
 pub(super) struct Digits<'a> {
     /// The mantissa, without leading zeros. Zero is `0`.
     pub(super) text: &'a str,
+    /// The value is `text / 10^scale`. If `text` omits trailing zeros, this is less than the displayed scale.
     pub(super) scale: i32,
 }
 
@@ -39,6 +41,11 @@ impl<'a> Digits<'a> {
     /// Returns the power of ten of the last digit that is not zero, or 1 for zero.
     pub(super) fn last_exponent(self) -> i32 {
         self.exponent() + 1 - self.significant().len() as i32
+    }
+
+    /// Compares two numbers, of which both or neither are zero.
+    pub(super) fn compare(self, other: Digits<'_>) -> Ordering {
+        self.exponent().cmp(&other.exponent()).then_with(|| self.significant().cmp(other.significant()))
     }
 
     pub(super) fn min_scale(self) -> i32 {
@@ -80,6 +87,10 @@ pub(super) struct Head {
 }
 
 impl Head {
+    pub(super) fn with_scale(self, scale: i32) -> Head {
+        Head { scale, ..self }
+    }
+
     /// Returns the head of `magnitude / 10^scale` without printing its digits.
     #[inline]
     pub(super) fn new(magnitude: u64, scale: i32) -> Head {

@@ -6,6 +6,7 @@
 mod binary;
 mod decimal;
 mod digits;
+mod magnitude;
 pub(crate) mod math;
 mod modifier;
 mod small;
@@ -21,13 +22,17 @@ use super::float::{self, division_by_zero};
 use atoll_model::{Error, ErrorKind, Result};
 use decimal::{Decimal, power_of_ten};
 use digits::{Digits, Head, MAX_SCALE, quotient_scale};
+use magnitude::Magnitude;
 use num_bigint::{BigInt, Sign};
-use num_traits::{Signed, ToPrimitive};
+use num_traits::ToPrimitive;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// The maximum number of digits before the decimal point.
 const MAX_INTEGER_DIGITS: i32 = 131_072;
+
+/// The number of digits in the longest mantissa that is stored inline.
+const MAX_INLINE_DIGITS: i32 = 39;
 
 /// A value of type `numeric`. `==` also compares the scale, so use [`Numeric::compare`] for SQL's equality.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -43,7 +48,8 @@ enum Repr {
         scale: u16,
     },
     Heap {
-        mantissa: Arc<BigInt>,
+        negative: bool,
+        magnitude: Arc<Magnitude>,
         scale: u16,
     },
     Infinity {
@@ -53,10 +59,10 @@ enum Repr {
 }
 
 impl Numeric {
-    /// Returns the number of bytes that the digits occupy outside the value itself.
+    /// Returns the number of bytes that the mantissa occupies outside the value itself, once it is used in arithmetic.
     pub(crate) fn heap_size(&self) -> usize {
         match &self.0 {
-            Repr::Heap { mantissa, .. } => (mantissa.bits() / 8) as usize,
+            Repr::Heap { magnitude, .. } => (magnitude.estimated_bits() / 8) as usize,
             _ => 0,
         }
     }
@@ -96,7 +102,8 @@ impl Numeric {
     pub fn to_scaled(&self, scale: u16) -> Option<i128> {
         let scaled = self.rescale(i32::from(scale), Rounding::Truncate);
         let mantissa = match &scaled.0 {
-            Repr::Heap { mantissa, .. } => mantissa.to_i128()?,
+            Repr::Heap { magnitude, .. } if magnitude.estimated_bits() > 128 => return None,
+            Repr::Heap { .. } => scaled.decimal()?.mantissa.to_i128()?,
             _ => scaled.inline_parts()?.0,
         };
         (scaled.scale() == scale && (scale >= self.scale() || scaled.compare(self).is_eq())).then_some(mantissa)
@@ -164,8 +171,19 @@ impl Numeric {
         if let Some(order) = self.if_small(other, SmallNumeric::compare) {
             return order;
         }
-        float::compare(self.class(), other.class())
-            .then_with(|| self.decimal().zip(other.decimal()).map_or(Ordering::Equal, |(a, b)| a.compare(&b)))
+        float::compare(self.class(), other.class()).then_with(|| self.compare_within_class(other))
+    }
+
+    fn compare_within_class(&self, other: &Numeric) -> Ordering {
+        let has_only_digits =
+            |value: &Numeric| matches!(&value.0, Repr::Heap { magnitude, .. } if !magnitude.has_integer());
+        // Aligning the scales would compute a large power of ten.
+        let has_distant_scale = i32::from(self.scale().abs_diff(other.scale())) > MAX_INLINE_DIGITS;
+        if !has_only_digits(self) && !has_only_digits(other) && !has_distant_scale {
+            return self.decimal().zip(other.decimal()).map_or(Ordering::Equal, |(a, b)| a.compare(&b));
+        }
+        let order = self.with_digits(|a| other.with_digits(|b| a.compare(b)));
+        if self.is_negative() { order.reverse() } else { order }
     }
 
     /// Returns the sum.
@@ -219,7 +237,10 @@ impl Numeric {
         if let Some((mantissa, _)) = self.inline_parts() {
             return Numeric::from_scaled(-mantissa, self.scale());
         }
-        self.decimal().map_or_else(|| Numeric::from_class(-self.class()), |value| Numeric::pack(value.negate()))
+        match self.0.clone() {
+            Repr::Heap { negative, magnitude, scale } => Numeric(Repr::Heap { negative: !negative, magnitude, scale }),
+            _ => Numeric::from_class(-self.class()),
+        }
     }
 
     /// Returns the absolute value.
@@ -252,10 +273,12 @@ impl Numeric {
 
     /// Returns the value, or 22003 if it has too many digits before the decimal point.
     pub(crate) fn checked(self) -> Result<Numeric> {
-        if let Repr::Heap { mantissa, scale } = &self.0 {
+        if let Repr::Heap { magnitude, scale, .. } = &self.0 {
             let limit = MAX_INTEGER_DIGITS + i32::from(*scale);
             // A digit takes more than 3.32 bits, so only values near the limit need the exact comparison.
-            if mantissa.bits() > limit as u64 * 332 / 100 && mantissa.magnitude() >= power_of_ten(limit).magnitude() {
+            if magnitude.estimated_bits() > limit as u64 * 332 / 100
+                && magnitude.integer() >= power_of_ten(limit).magnitude()
+            {
                 return Err(overflow());
             }
         }
@@ -284,12 +307,19 @@ impl Numeric {
     fn pack(value: Decimal) -> Numeric {
         let Decimal { mantissa, scale } = if value.scale > MAX_SCALE { value.round(MAX_SCALE) } else { value };
         let inline = mantissa.to_i128().and_then(|small| Numeric::inline(small, scale));
-        inline.unwrap_or_else(|| Numeric(Repr::Heap { mantissa: Arc::new(mantissa), scale: scale as u16 }))
+        inline.unwrap_or_else(|| {
+            let (sign, integer) = mantissa.into_parts();
+            let magnitude = Arc::new(Magnitude::from_integer(integer));
+            Numeric(Repr::Heap { negative: sign == Sign::Minus, magnitude, scale: scale as u16 })
+        })
     }
 
     fn decimal(&self) -> Option<Decimal> {
         match &self.0 {
-            Repr::Heap { mantissa, scale } => Some(Decimal::new(BigInt::clone(mantissa), i32::from(*scale))),
+            Repr::Heap { negative, magnitude, scale } => {
+                let sign = if *negative { Sign::Minus } else { Sign::Plus };
+                Some(Decimal::new(BigInt::from_biguint(sign, magnitude.integer().clone()), i32::from(*scale)))
+            }
             _ => self.inline_parts().map(|(mantissa, scale)| Decimal::new(mantissa, scale)),
         }
     }
@@ -297,8 +327,8 @@ impl Numeric {
     /// Calls `read` with the digits of the value, or with those of zero if it is not finite.
     fn with_digits<T>(&self, read: impl FnOnce(Digits<'_>) -> T) -> T {
         let scale = i32::from(self.scale());
-        if let Repr::Heap { mantissa, .. } = &self.0 {
-            return read(Digits { text: &mantissa.magnitude().to_string(), scale });
+        if let Repr::Heap { magnitude, .. } = &self.0 {
+            return read(magnitude.digits(scale));
         }
         let magnitude = self.inline_parts().map_or(0, |(mantissa, _)| mantissa.unsigned_abs());
         read(Digits { text: itoa::Buffer::new().format(magnitude), scale })
@@ -311,7 +341,7 @@ impl Numeric {
         {
             return Head::new(magnitude, scale);
         }
-        self.with_digits(|digits| digits.head())
+        self.with_digits(|digits| digits.head()).with_scale(self.scale().into())
     }
 
     /// Returns -1, 0 or 1 for a finite value, and otherwise the same special value. NaN and the infinities follow the
@@ -320,7 +350,7 @@ impl Numeric {
         match &self.0 {
             Repr::Inline { high: 0, low: 0, .. } => 0.0,
             Repr::Inline { high, .. } if *high < 0 => -1.0,
-            Repr::Heap { mantissa, .. } if mantissa.is_negative() => -1.0,
+            Repr::Heap { negative: true, .. } => -1.0,
             Repr::Inline { .. } | Repr::Heap { .. } => 1.0,
             Repr::Infinity { negative: true } => f64::NEG_INFINITY,
             Repr::Infinity { negative: false } => f64::INFINITY,
@@ -361,6 +391,15 @@ impl Numeric {
 
     fn rescale(&self, scale: i32, rounding: Rounding) -> Numeric {
         let scale = scale.clamp(-MAX_INTEGER_DIGITS - 1, MAX_SCALE);
+        if scale == i32::from(self.scale()) {
+            return self.clone();
+        }
+        if let Some((mantissa, own_scale)) = self.inline_parts()
+            && own_scale > scale.max(0) + MAX_INLINE_DIGITS
+        {
+            // Of a value below a tenth of the last digit, only the sign matters.
+            return Numeric::from_scaled(mantissa.signum(), scale.max(0) as u16 + 1).rescale(scale, rounding);
+        }
         self.small()
             .and_then(|small| small.rescale(scale, rounding))
             .map(Numeric::from)
@@ -430,6 +469,11 @@ fn assemble(negative: bool, digits: impl Iterator<Item = u8> + Clone, exponent: 
     if length <= 38 {
         let magnitude = digits.fold(0, |sum: i128, digit| sum * 10 + i128::from(digit)) * 10i128.pow(padding as u32);
         return Ok(Numeric::from_scaled(if negative { -magnitude } else { magnitude }, scale as u16));
+    }
+    if length > i64::from(MAX_INLINE_DIGITS) {
+        let digits: String = digits.map(|digit| char::from(b'0' + digit)).collect();
+        let magnitude = Arc::new(Magnitude::from_digits(&digits, padding as i32));
+        return Ok(Numeric(Repr::Heap { negative, magnitude, scale: scale as u16 }));
     }
     let sign = if negative { Sign::Minus } else { Sign::Plus };
     let mantissa = BigInt::from_radix_be(sign, &digits.collect::<Vec<u8>>(), 10).ok_or_else(overflow)?;

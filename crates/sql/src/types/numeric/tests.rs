@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use super::statistics::SumOfSquares;
-use super::{Numeric, math};
+use super::{Numeric, Repr, math};
 use crate::types::binary_reader::Reader;
 use atoll_model::Result;
 use proptest::prelude::*;
@@ -49,6 +49,50 @@ fn computed_heads_match_the_digits() {
 }
 
 #[test]
+fn parsed_and_computed_long_numbers_behave_alike() {
+    let texts =
+        ["1e38", "2e38", "-1e39", "12e60", "-12e60", "1200e58", "1.5e40", "121e59", "9.99e-3", "-7e-90", "0e-90", "0"];
+    let long = ["1234567890123456789012345678901234567890.1200", "-0.00123456789012345678901234567890123456789000"];
+    let all = || texts.into_iter().chain(long);
+    let computed = |text: &str| Numeric::pack(number(text).decimal().unwrap());
+    for text in all() {
+        assert_eq!(number(text), computed(text));
+        assert_eq!(number(text).to_string(), computed(text).to_string());
+        assert_eq!(number(text).text_size(), number(text).to_string().len(), "{text}");
+        for other in all() {
+            let expected = number(text).decimal().unwrap().compare(&number(other).decimal().unwrap());
+            assert_eq!(number(text).compare(&number(other)), expected, "{text} {other}");
+            assert_eq!(number(text).compare(&computed(other)), expected, "{text} {other}");
+        }
+    }
+    for text in long {
+        assert_eq!(number(text).to_string(), text);
+    }
+}
+
+#[test]
+fn long_runs_of_zeros_are_printed() {
+    let zeros = "0".repeat(100);
+    for text in [format!("-0.{zeros}12"), format!("12{zeros}.00"), format!("0.{zeros}5{zeros}"), format!("0.{zeros}")] {
+        assert_eq!(number(&text).to_string(), text);
+    }
+}
+
+#[test]
+fn long_input_is_not_converted_without_arithmetic() {
+    let value = number("9e130000");
+    let mut binary = Vec::new();
+    value.encode(&mut binary);
+    let decoded = Numeric::decode(&binary).unwrap();
+    assert_eq!(key(&value), key(&decoded));
+    assert!(value.negate().compare(&decoded).is_lt() && value.compare(&Numeric::ONE).is_gt());
+    assert_eq!(value.round(0).unwrap().to_string().len(), value.text_size());
+    for value in [value, decoded] {
+        assert!(matches!(&value.0, Repr::Heap { magnitude, .. } if !magnitude.has_integer()));
+    }
+}
+
+#[test]
 fn values_are_compact() {
     assert!(size_of::<Numeric>() <= 24 && align_of::<Numeric>() <= 8);
 }
@@ -70,6 +114,7 @@ fn results_match_postgres() {
         ("/", "123456789", "-7.0", "-17636684.142857142857"),
         ("/", "0", "7", "0.00000000000000000000"),
         ("/", "1", "0", "22012"),
+        ("round", "-99e-900", "2", "0.00"),
         ("/", "1", "inf", "0"),
         ("%", "-7.5", "2", "-1.5"),
         ("%", "7", "inf", "7"),

@@ -3,6 +3,7 @@
 //! Invariant: parsing the output restores both the value and its scale.
 
 use super::decimal::Decimal;
+use super::digits::Digits;
 use super::{Numeric, Repr, assemble, overflow};
 use crate::types::float;
 use atoll_model::Result;
@@ -14,6 +15,9 @@ const EXPONENT_LIMIT: i64 = (1 << 30) - 1;
 
 /// The length up to which the digits of a text fit in an `i64`.
 const MAX_SHORT_LENGTH: usize = 18;
+
+/// The length from which a run of zeros is copied. Appending thousands of them one by one is slow.
+const MIN_COPIED_ZEROS: i64 = 64;
 
 /// The powers of ten that an `f64` represents exactly.
 static EXACT_POWERS_OF_TEN: [f64; 23] = [
@@ -76,6 +80,17 @@ pub(super) fn scientific(value: Decimal, decimals: i32) -> String {
     format!("{out}e{exponent:+03}")
 }
 
+fn write_finite(negative: bool, digits: Digits<'_>, decimals: i64, out: &mut String) {
+    let trailing_zeros = decimals - i64::from(digits.scale);
+    let leading_zeros = i64::from(digits.scale) - digits.text.len() as i64;
+    if leading_zeros.max(trailing_zeros) < MIN_COPIED_ZEROS {
+        return write_decimal(negative, digits.text, digits.scale.into(), decimals, out);
+    }
+    let zeros = |count: i64| "0".repeat(count.max(0) as usize);
+    let padded = zeros(leading_zeros) + digits.text + zeros(trailing_zeros).as_str();
+    write_decimal(negative, &padded, decimals, decimals, out);
+}
+
 impl Numeric {
     /// Casts from `double precision`, which keeps 15 significant digits. Every float is in range.
     pub fn from_f64(value: f64) -> Result<Numeric> {
@@ -97,12 +112,18 @@ impl Numeric {
 
     /// Appends the text format.
     pub fn write(&self, out: &mut String) {
-        let scale = i64::from(self.scale());
         match self.0 {
             Repr::NaN => out.push_str("NaN"),
             Repr::Infinity { negative } => out.push_str(if negative { "-Infinity" } else { "Infinity" }),
-            _ => self.with_digits(|digits| write_decimal(self.is_negative(), digits.text, scale, scale, out)),
+            _ => self.with_digits(|digits| write_finite(self.is_negative(), digits, self.scale().into(), out)),
         }
+    }
+
+    /// Returns the length of the text format of a finite number.
+    pub(crate) fn text_size(&self) -> usize {
+        let integer_digits = self.with_digits(|digits| digits.exponent().max(0)) as usize + 1;
+        let scale = usize::from(self.scale());
+        usize::from(self.is_negative()) + integer_digits + usize::from(scale > 0) + scale
     }
 
     /// Returns the absolute value of a finite number in scientific notation, with the given number of decimals.
