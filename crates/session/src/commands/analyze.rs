@@ -7,13 +7,13 @@ use crate::ddl;
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::statement::SessionState;
-use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable};
+use atoll_model::{Catalog, Error, ErrorKind, NamedObject, RelationId, Result, Securable};
 use atoll_ports::counters;
 use atoll_ports::progress::Command;
 use atoll_ports::session::Notice;
 use atoll_query::access::Identity;
 use atoll_query::system::Relations;
-use atoll_sql::syntax::tree::{Maintenance, OptionValue};
+use atoll_sql::syntax::tree::{Maintenance, Name, OptionValue};
 use std::sync::Arc;
 
 /// The state of the session that runs the statement.
@@ -81,12 +81,20 @@ impl Analyzer<'_> {
         let definitions = self.shared.definitions(catalog);
         let binder = ddl::Binder::new(&definitions, self.identity, "");
         let mut tables = vec![];
-        for (name, _) in &arguments.tables {
+        for (name, columns) in &arguments.tables {
             let schema = name.qualifiers.last().map_or("pg_catalog", |schema| schema.as_str());
             if definitions.system_oid(schema, &name.name).is_none() {
                 let name = binder.relation_name(name)?;
                 let object = catalog.names().get(&name).ok_or_else(|| ddl::undefined_table(&name))?;
                 if let NamedObject::Table(id) | NamedObject::Fragment(id) = object {
+                    // All columns are analyzed together.
+                    let is_missing = |column: &&Name| {
+                        catalog.tables().get(id).is_some_and(|table| table.position_of(column).is_none())
+                    };
+                    if let Some(column) = columns.iter().find(is_missing) {
+                        let message = format!("column \"{column}\" of relation \"{name}\" does not exist");
+                        return Err(Error::new(ErrorKind::UndefinedColumn, message));
+                    }
                     tables.push(*id);
                 }
             }

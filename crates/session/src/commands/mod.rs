@@ -56,7 +56,12 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
     concurrent::warn_in_block(cx, statement);
     let bound = match statement {
         // A refresh never blocks readers, with or without CONCURRENTLY.
-        Statement::RefreshMaterializedView { name, with_data, concurrently: _ } => {
+        Statement::RefreshMaterializedView { name, with_data, concurrently } => {
+            // No refresh blocks readers.
+            if *concurrently && !*with_data {
+                let message = "REFRESH options CONCURRENTLY and WITH NO DATA cannot be used together";
+                return Err(Error::new(ErrorKind::Syntax, message));
+            }
             return materialized::refresh(cx, name, *with_data).await;
         }
         Statement::Changefeed(name, action) => return Box::pin(changefeed::run(cx, name, action, text)).await,

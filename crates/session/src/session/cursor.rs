@@ -56,8 +56,13 @@ impl Cursors {
         parameters: Vec<Datum>,
         reads_all: bool,
     ) -> Result<()> {
-        // Every cursor is insensitive.
-        let DeclareCursor { ref name, binary, scroll, hold, insensitive: _, query: _ } = *declare;
+        let DeclareCursor { ref name, binary, scroll, hold, insensitive, query: _ } = *declare;
+        // Every cursor without a locking clause is insensitive.
+        if insensitive == Some(true) && !declare.query.locking.is_empty() {
+            let message = "DECLARE INSENSITIVE CURSOR ... FOR UPDATE is not valid";
+            return Err(Error::new(ErrorKind::InvalidCursorDefinition, message)
+                .detail("Insensitive cursors must be READ ONLY."));
+        }
         if scroll == Some(true) && plan.writes_or_locks() && !plan.has_effects {
             return Err(Error::unsupported("DECLARE SCROLL CURSOR ... FOR UPDATE is not supported")
                 .detail("Scrollable cursors must be READ ONLY."));

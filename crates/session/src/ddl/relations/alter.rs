@@ -14,7 +14,7 @@ use crate::ddl::table_parts::{rebuild, typed};
 use crate::ddl::{Binder, BoundDdl, object, rules};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectId, Result, Table, TableChange};
 use atoll_sql::syntax::tree::{
-    AlterTable, ColumnAction, ConstraintKind, ObjectKind, ObjectName, Phrase, TableAction, TableToggle,
+    AlterTable, ColumnAction, ConstraintKind, DetachMode, ObjectKind, ObjectName, Phrase, TableAction, TableToggle,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,8 +90,9 @@ pub(crate) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
         _ => object::resolve(binder, *kind, &ObjectName::Plain(target.name.clone()))?,
     };
     object::check_owner(binder, &object)?;
-    if let Some(parent) = PartitionedTable::of(binder.catalog, &object).filter(|_| target.only) {
-        actions.iter().try_for_each(|action| parent.check_only_action(action))?;
+    if let Some(parent) = PartitionedTable::of(binder.catalog, &object) {
+        actions.iter().try_for_each(|action| parent.check_new_constraints(action))?;
+        actions.iter().filter(|_| target.only).try_for_each(|action| parent.check_only_action(action))?;
     }
     let table = object.root().and_then(|id| binder.catalog.tables().get(&id));
     if let Some((table, change)) = table.zip(actions.iter().find_map(column_change)) {
@@ -239,7 +240,10 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
             alter_constraint::set_deferral(table, name, *attributes, bound)
         }
         TableAction::AttachPartition(partition) => partition::attach(binder, table, None, partition, bound),
-        TableAction::DetachPartition { name, mode: _ } => partition::detach(binder, table, None, name, bound),
+        TableAction::DetachPartition { name, mode } => {
+            check_detach_mode(*mode, &name.name)?;
+            partition::detach(binder, table, None, name, bound)
+        }
         TableAction::OfType(name) => typed::set_type(binder, table, Some(name), bound),
         TableAction::Toggle(TableToggle::NotOf) => typed::set_type(binder, table, None, bound),
         TableAction::Toggle(toggle @ (TableToggle::SetLogged | TableToggle::SetUnlogged)) => {
@@ -273,7 +277,8 @@ fn alter_fragment(
         TableAction::AttachPartition(partition) => {
             partition::attach(binder, table, table.fragments.position_of(fragment), partition, bound)
         }
-        TableAction::DetachPartition { name, mode: _ } => {
+        TableAction::DetachPartition { name, mode } => {
+            check_detach_mode(*mode, &name.name)?;
             partition::detach(binder, table, table.fragments.position_of(fragment), name, bound)
         }
         // A dump repeats the defaults of a table for each partition.
@@ -282,6 +287,17 @@ fn alter_fragment(
             Ok(())
         }
         _ => Err(Error::unsupported("cannot alter a fragment separately from its table")),
+    }
+}
+
+/// DETACH is atomic, also with CONCURRENTLY, so FINALIZE never has anything to complete.
+fn check_detach_mode(mode: Option<DetachMode>, partition: &str) -> Result<()> {
+    match mode {
+        None | Some(DetachMode::Concurrently) => Ok(()),
+        Some(DetachMode::Finalize) => {
+            let message = format!("cannot complete detaching partition \"{partition}\"");
+            Err(Error::new(ErrorKind::NotInPrerequisiteState, message).detail("There's no pending concurrent detach."))
+        }
     }
 }
 

@@ -39,9 +39,8 @@ pub(crate) fn create_table(
     for (constraint, _) in constraints(&create.elements).filter(|_| create.partition_of.is_none()) {
         index_constraint::warn_of_immediate_primary_key(constraint, &mut bound);
     }
-    let mut keys = create.partition_by.iter().flat_map(|partition_by| &partition_by.keys);
-    if keys.any(|key| key.collation.as_ref().is_some_and(|c| !matches!(c.name.as_str(), "C" | "POSIX" | "default"))) {
-        bound.warning("01000", "COLLATE has no effect: partition keys are compared with the collation C".into());
+    if let Some(clause) = &create.partition_by {
+        partition_key::check_collations(binder, clause, &mut bound)?;
     }
     Ok(bound)
 }
@@ -87,6 +86,14 @@ fn define(
         None => add_columns(binder, &mut table, create)?,
     }
     store_object_names(binder, &mut table, create, &options, conversions)?;
+    // With options of its own, PARTITION BY HASH only distributes a table.
+    if create
+        .partition_by
+        .as_ref()
+        .is_some_and(|by| by.strategy != PartitionStrategy::Hash || create.options.is_empty())
+    {
+        super::only::reject_no_inherit(constraints(&create.elements).map(|(constraint, _)| constraint), name.as_str())?;
+    }
     let no_inherit = add_constraints(binder, &mut table, &create.elements)?;
     if create.partition_by.is_none() && !binder.has_older_nodes {
         properties.no_inherit = no_inherit;

@@ -1,4 +1,4 @@
-//! Checks ONLY in TRUNCATE and ALTER TABLE. It matters only for a partitioned table.
+//! Checks ONLY and NO INHERIT in DDL. They matter only for a partitioned table.
 //!
 //! Invariant: partitions share the definition of their table. An action with ONLY is therefore rejected if PostgreSQL
 //! would leave the partitions out, except for the defaults and keys that `pg_dump` goes on to add to each of them.
@@ -6,7 +6,7 @@
 use super::not_null;
 use crate::ddl::clauses::validation;
 use atoll_model::{Catalog, Error, ErrorKind, ObjectId, Result, Table};
-use atoll_sql::syntax::tree::{ColumnAction, ConstraintKind, ObjectAction, TableAction, TriggerSelection};
+use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintKind, ObjectAction, TableAction, TriggerSelection};
 
 const HINT: &str = "Do not specify the ONLY keyword.";
 
@@ -70,6 +70,15 @@ impl<'a> PartitionedTable<'a> {
             TableAction::SetTrigger { triggers, .. } if self.selects_row_trigger(triggers) => {
                 self.unsupported("enable or disable a row trigger")
             }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the constraints that an action of ALTER TABLE adds.
+    pub(crate) fn check_new_constraints(&self, action: &TableAction) -> Result<()> {
+        match action {
+            TableAction::AddConstraint(constraint) => reject_no_inherit([&**constraint], self.name()),
+            TableAction::AddColumn { column, .. } => reject_no_inherit(&column.constraints, self.name()),
             _ => Ok(()),
         }
     }
@@ -142,6 +151,18 @@ impl<'a> PartitionedTable<'a> {
             .detail("Partitions share the definition of their table.")
             .hint(HINT))
     }
+}
+
+/// Rejects NO INHERIT on a partitioned table, where such a constraint would apply to no row.
+pub(super) fn reject_no_inherit<'c>(constraints: impl IntoIterator<Item = &'c Constraint>, table: &str) -> Result<()> {
+    let Some(constraint) = constraints.into_iter().find(|constraint| constraint.attributes.no_inherit) else {
+        return Ok(());
+    };
+    if !matches!(constraint.kind, ConstraintKind::Check(_)) {
+        return Err(Error::unsupported("not-null constraints on partitioned tables cannot be NO INHERIT"));
+    }
+    let message = format!("cannot add NO INHERIT constraint to partitioned table \"{table}\"");
+    Err(Error::new(ErrorKind::InvalidTableDefinition, message))
 }
 
 fn invalid(message: &str) -> Error {

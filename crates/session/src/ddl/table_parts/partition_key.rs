@@ -1,16 +1,20 @@
-//! Binds the expressions in PARTITION BY.
+//! Binds the expressions and collations in PARTITION BY.
 //!
 //! Invariant: each expression becomes a hidden generated column, so the layers below see only keys that are columns.
 
 use super::rebuild;
-use crate::ddl::Binder;
-use crate::ddl::clauses::{generated, types};
-use atoll_model::{Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, Table, choose_name};
+use crate::ddl::clauses::{collation, generated, types};
+use crate::ddl::{Binder, BoundDdl};
+use atoll_model::{
+    CollationRef, Column, Error, ErrorKind, NewColumn, NewTable, RelationId, Result, Table, choose_name,
+};
 use atoll_query::schema;
 use atoll_sql::algebra::{self, ColumnDefault};
 use atoll_sql::bind::RowUsage;
+use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{Expr, ExprKind, PartitionBy};
+use atoll_sql::syntax::tree::{Expr, ExprKind, PartitionBy, PartitionStrategy};
+use atoll_sql::types::Collation;
 
 /// Replaces the expressions of a clause with hidden columns. Appends those that the table lacks to `added`.
 pub(super) fn resolve(
@@ -31,6 +35,33 @@ pub(crate) fn resolve_new(binder: &Binder<'_>, new: &mut NewTable, clause: &Part
     let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
     let table = Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect());
     resolve(binder, &table, clause, &mut new.columns)
+}
+
+/// Rejects a COLLATE clause that would choose another partition than a bytewise comparison does.
+pub(crate) fn check_collations(binder: &Binder<'_>, clause: &PartitionBy, bound: &mut BoundDdl) -> Result<()> {
+    for name in clause.keys.iter().filter_map(|key| key.collation.as_ref()) {
+        let rules = match collation::resolve(binder, Some(name), TypeId::TEXT) {
+            Ok(None) if !collation::has_icu_default(binder) => continue,
+            Ok(Some(CollationRef::BuiltIn(own))) if Collation::named(&own).is_some_and(|own| own.locale.is_none()) => {
+                continue;
+            }
+            Ok(Some(CollationRef::Defined(id))) => binder.catalog.collations().get(&id),
+            // The locales of the operating system have no definition, and are deterministic.
+            _ => None,
+        };
+        if rules.is_some_and(|rules| !rules.icu) {
+            continue;
+        }
+        if clause.strategy == PartitionStrategy::Range || rules.is_some_and(|rules| !rules.deterministic) {
+            return Err(Error::unsupported(format!(
+                "collation \"{}\" is not supported in this partition key",
+                name.name
+            ))
+            .detail("Partition keys are compared with the collation C."));
+        }
+        bound.warning("01000", "COLLATE has no effect: partition keys are compared with the collation C".into());
+    }
+    Ok(())
 }
 
 /// Returns the definition of an existing hidden column.

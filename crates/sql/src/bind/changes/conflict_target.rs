@@ -2,10 +2,12 @@
 //!
 //! Invariant: a partial index is inferred only if the target's condition implies its predicate.
 
-use crate::algebra::{ColumnId, ComputedIndex, Expr, Prover, Table, UniqueKey};
+use crate::algebra::{ColumnId, ComputedIndex, Expr, ExprKind, Prover, Table, UniqueKey};
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::clause::{self, Clause};
+use crate::bind::typing::collation;
 use crate::syntax::tree::{self, ConflictAction, ConflictTarget, IndexElement, Position};
+use crate::types::{Collation, Datum};
 use atoll_model::{Error, ErrorKind, Result};
 
 /// Returns positions in [`Table::unique_keys`]. `row` has the columns of the stored row, which must be in scope.
@@ -48,29 +50,69 @@ fn named(b: &mut Binder<'_>, table: &Table, row: &[ColumnId], name: &str) -> Res
         let message = format!("constraint \"{name}\" for table \"{}\" does not exist", table.name);
         Error::new(ErrorKind::UndefinedObject, message)
     })?;
-    for expr in key_exprs(table, &table.unique_keys[found]) {
+    for Key { expr, .. } in keys_of(table, &table.unique_keys[found]) {
         expr.for_each_column(&mut |column| drop(b.read(row[column.index()], Position::default())));
     }
     Ok(found)
 }
 
-fn target(b: &mut Binder<'_>, element: &IndexElement, position: Position) -> Result<Expr> {
+/// A key that the index must have. Its operator class is not needed, because those of a type agree on equality.
+struct Target {
+    expr: Expr,
+    collation: Option<Collation>,
+}
+
+impl Target {
+    /// Returns true if an index key finds the same strings equal as the target's collation does.
+    fn accepts_collation(&self, key: &Key<'_>) -> bool {
+        let Some(collation) = &self.collation else { return true };
+        let required = collation.locale.clone().filter(|_| !collation.deterministic).map(Datum::from);
+        let mut actual = None;
+        if let Some(collation_key) = key.collation_key {
+            collation_key.any(&mut |part| match &part.kind {
+                ExprKind::Call(call) if call.function.name == "collation_key" => {
+                    actual = call.arguments[1].as_constant().cloned();
+                    true
+                }
+                _ => false,
+            });
+        }
+        actual == required
+    }
+}
+
+/// A key of a unique index.
+struct Key<'t> {
+    expr: Expr,
+    /// See [`ComputedKey::collation_key`](crate::algebra::ComputedKey::collation_key).
+    collation_key: Option<&'t Expr>,
+}
+
+fn target(b: &mut Binder<'_>, element: &IndexElement, position: Position) -> Result<Target> {
     if element.descending.is_some() || element.nulls_first.is_some() {
         let message = "ASC/DESC and NULLS FIRST/LAST are not allowed in ON CONFLICT clause";
         return Err(error_at(position, ErrorKind::InvalidColumnReference, message));
     }
-    clause::bind_in(b, Clause::IndexKey, &element.expr)
+    let (syntax, name) = match (&element.expr.kind, &element.collation) {
+        (tree::ExprKind::Collate { operand, collation }, None) => (&**operand, Some(&**collation)),
+        (_, name) => (&element.expr, name.as_ref()),
+    };
+    let expr = clause::bind_in(b, Clause::IndexKey, syntax)?;
+    let collation = name.map(|name| collation::resolve(b.schema, name, expr.ty.id)).transpose()?;
+    Ok(Target { expr, collation })
 }
 
-fn inferred(table: &Table, prover: Prover<'_>, targets: &[Expr], filter: Option<&Expr>) -> Result<Vec<usize>> {
+fn inferred(table: &Table, prover: Prover<'_>, targets: &[Target], filter: Option<&Expr>) -> Result<Vec<usize>> {
     let is_eligible = |index: &ComputedIndex| {
         !index.is_exclusion
             && index.predicate.as_ref().is_none_or(|own| index.has_all_rows || prover.implies(filter.as_slice(), own))
     };
+    let is_same =
+        |key: &Key<'_>, target: &Target| prover.is_same(&key.expr, &target.expr) && target.accepts_collation(key);
     let matches = |key: &UniqueKey| {
-        let exprs = key_exprs(table, key);
-        exprs.iter().all(|expr| targets.iter().any(|target| prover.is_same(expr, target)))
-            && targets.iter().all(|target| exprs.iter().any(|expr| prover.is_same(expr, target)))
+        let parts = keys_of(table, key);
+        parts.iter().all(|part| targets.iter().any(|target| is_same(part, target)))
+            && targets.iter().all(|target| parts.iter().any(|part| is_same(part, target)))
             && table.computed.index(&key.name).is_none_or(is_eligible)
     };
     let matching: Vec<usize> = (0..table.unique_keys.len()).filter(|at| matches(&table.unique_keys[*at])).collect();
@@ -81,11 +123,10 @@ fn inferred(table: &Table, prover: Prover<'_>, targets: &[Expr], filter: Option<
     Ok(matching)
 }
 
-fn key_exprs(table: &Table, key: &UniqueKey) -> Vec<Expr> {
-    match table.computed.index(&key.name) {
-        Some(index) => index.keys.iter().map(|key| key.expr.clone()).collect(),
-        None => {
-            key.columns.iter().map(|at| Expr::column(ColumnId(*at as u32), table.columns[*at].ty.clone())).collect()
-        }
-    }
+fn keys_of<'t>(table: &'t Table, key: &UniqueKey) -> Vec<Key<'t>> {
+    let Some(index) = table.computed.index(&key.name) else {
+        let column = |at: &usize| Expr::column(ColumnId(*at as u32), table.columns[*at].ty.clone());
+        return key.columns.iter().map(|at| Key { expr: column(at), collation_key: None }).collect();
+    };
+    index.keys.iter().map(|key| Key { expr: key.expr.clone(), collation_key: key.collation_key.as_ref() }).collect()
 }
