@@ -476,6 +476,10 @@ impl Schema for CatalogSchema<'_> {
         Some(&DEFINITION_SETTINGS)
     }
 
+    fn quotes_all_identifiers(&self) -> bool {
+        self.caller.is_some_and(|caller| caller.identity.quotes_all_identifiers)
+    }
+
     fn fix_literal(&self, dependency: LiteralDependency) -> bool {
         let Some(so_far) = &self.literal_dependency else { return false };
         so_far.set(so_far.get().max(dependency));

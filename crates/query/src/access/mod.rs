@@ -71,6 +71,8 @@ pub struct Identity {
     pub row_security: bool,
     /// True if `session_replication_role` is `replica`.
     pub is_replica: bool,
+    /// The setting `quote_all_identifiers`.
+    pub quotes_all_identifiers: bool,
     /// The session's time zone.
     pub zone: Zone,
     /// The database that the session is connected to.
@@ -90,6 +92,7 @@ impl Identity {
             current_user: user,
             row_security: true,
             is_replica: false,
+            quotes_all_identifiers: false,
             zone: Zone::UTC,
             database: DatabaseId::DEFAULT,
             search_path: DEFAULT_SEARCH_PATH.into(),

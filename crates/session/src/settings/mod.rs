@@ -236,6 +236,7 @@ impl Settings {
             }
             self.identity.row_security = self.values["row_security"] == "on";
             self.identity.is_replica = self.values["session_replication_role"] == "replica";
+            self.identity.quotes_all_identifiers = self.values["quote_all_identifiers"] == "on";
             self.changed.push(name);
             self.parsed = ParsedSettings::of(&self.values);
         }

@@ -133,6 +133,11 @@ pub trait Schema {
     /// of the statement.
     fn definition_settings(&self) -> Option<&Settings>;
 
+    /// Returns the setting `quote_all_identifiers`.
+    fn quotes_all_identifiers(&self) -> bool {
+        false
+    }
+
     /// Reports what a literal in the statement's own text depends on. Returns true if the caller keeps the plan only
     /// for executions to which the value still applies.
     fn fix_literal(&self, _dependency: LiteralDependency) -> bool {

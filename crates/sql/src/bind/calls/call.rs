@@ -9,7 +9,7 @@ use crate::bind::changes::returning;
 use crate::bind::expressions::{constructor, expr, indirection, json};
 use crate::bind::typing::coerce::{self, Path};
 use crate::bind::typing::type_name;
-use crate::bind::{annotations, lenient};
+use crate::bind::{annotations, lenient, rules};
 use crate::catalog::{self, CastContext, CastMethod, Category, Function, FunctionKind, TypeId};
 use crate::functions;
 use crate::syntax::tree::{self, Name, Position, QualifiedName};
@@ -194,10 +194,26 @@ pub(super) fn bind_candidate(
     let result = overload::convert_arguments(b, &mut arguments, &candidate.declared, function.result, position)?;
     let result = output_row(function, &arguments).unwrap_or(result);
     let mut call = arrange(b, candidate, arguments, syntax)?;
+    if b.schema.quotes_all_identifiers() {
+        quote_all_identifiers(b, &mut call)?;
+    }
     if b.schema.is_routine(function) {
         call.routine = Some(routine::of_built_in(b, &call, candidate, &result)?);
     }
     finish(b, syntax, call, result)
+}
+
+/// Makes `quote_ident` and `format` quote every identifier. Stored values, such as generated columns, never do.
+fn quote_all_identifiers(b: &Binder<'_>, call: &mut FunctionCall) -> Result<()> {
+    let name = match call.function.implementation {
+        _ if b.view.is_none() && rules::is_in_definition(b) => return Ok(()),
+        "quote_ident" => "quote_ident_always",
+        "text_format" => "format_quoting_always",
+        _ => return Ok(()),
+    };
+    call.function = built_in(name, &call.function.arguments)?;
+    call.code = functions::lookup(call.function);
+    Ok(())
 }
 
 /// Binds the clauses of a call whose function and arguments are final.

@@ -18,16 +18,20 @@ const PERCENT_HINT: &str = "For a single \"%\" use \"%%\".";
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
-        "text_format" | "text_format_nv" (template: Option<&str>) => format_call(call, template)?;
+        "text_format" | "text_format_nv" (template: Option<&str>) => format_call(call, template, quote_identifier)?;
+        "text_format_quoting_always" (template: Option<&str>) => format_call(call, template, super::quote::quote_always)?;
     }
 }
 
-fn format_call(call: &Call<'_>, template: Option<&str>) -> Result<Option<String>> {
+/// The conversion of `%I`.
+type QuoteIdentifier = fn(&str) -> Cow<'_, str>;
+
+fn format_call(call: &Call<'_>, template: Option<&str>, quote: QuoteIdentifier) -> Result<Option<String>> {
     let values = call.variadic_arguments(1).unwrap_or_default();
-    template.map(|template| format_values(template, values, call.settings())).transpose()
+    template.map(|template| format_values(template, values, call.settings(), quote)).transpose()
 }
 
-fn format_values(mut template: &str, values: &[Datum], settings: &Settings) -> Result<String> {
+fn format_values(mut template: &str, values: &[Datum], settings: &Settings, quote: QuoteIdentifier) -> Result<String> {
     let mut arguments = Arguments { values, last: 0 };
     let mut out = String::new();
     while let Some((plain, rest)) = template.split_once('%') {
@@ -36,7 +40,7 @@ fn format_values(mut template: &str, values: &[Datum], settings: &Settings) -> R
         if eat(&mut template, '%') {
             append(&mut out, "%")?;
         } else {
-            Specifier::parse(&mut template)?.write(&mut arguments, settings, &mut out)?;
+            Specifier::parse(&mut template)?.write(&mut arguments, settings, quote, &mut out)?;
         }
     }
     append(&mut out, template)?;
@@ -98,12 +102,18 @@ impl Specifier {
         Ok(Specifier { position, align_left, width, conversion })
     }
 
-    fn write(&self, arguments: &mut Arguments<'_>, settings: &Settings, out: &mut String) -> Result<()> {
+    fn write(
+        &self,
+        arguments: &mut Arguments<'_>,
+        settings: &Settings,
+        quote: QuoteIdentifier,
+        out: &mut String,
+    ) -> Result<()> {
         let width = match self.width {
             Width::Fixed(width) => width,
             Width::Argument(position) => width_from(arguments.take(position)?, settings)?,
         };
-        let text = self.convert(arguments.take(self.position)?, settings)?;
+        let text = self.convert(arguments.take(self.position)?, settings, quote)?;
         let spaces = non_negative(width.checked_abs().ok_or_else(out_of_range)?).saturating_sub(text.chars().count());
         check_value_size(out.len() + text.len() + spaces)?;
         let (before, after) = if self.align_left || width < 0 { (0, spaces) } else { (spaces, 0) };
@@ -113,13 +123,13 @@ impl Specifier {
         Ok(())
     }
 
-    fn convert<'a>(&self, value: &'a Datum, settings: &Settings) -> Result<Cow<'a, str>> {
+    fn convert<'a>(&self, value: &'a Datum, settings: &Settings, quote: QuoteIdentifier) -> Result<Cow<'a, str>> {
         let text = output(value, settings);
         match (self.conversion, value.is_null()) {
             ('I', true) => {
                 Err(Error::new(ErrorKind::NullValueNotAllowed, "null values cannot be formatted as an SQL identifier"))
             }
-            ('I', false) => Ok(Cow::Owned(quote_identifier(&text).into_owned())),
+            ('I', false) => Ok(Cow::Owned(quote(&text).into_owned())),
             ('L', true) => Ok(Cow::Borrowed("NULL")),
             ('L', false) => Ok(Cow::Owned(quote_literal(&text))),
             _ => Ok(text),
@@ -184,7 +194,7 @@ mod tests {
 
     fn formatted(template: &str) -> String {
         let values = [Datum::Int4(1), Datum::Int8(-3), Datum::from("a'B"), Datum::Null, Datum::Bool(true)];
-        outcome(format_values(template, &values, &Settings::default()))
+        outcome(format_values(template, &values, &Settings::default(), quote_identifier))
     }
 
     #[test]

@@ -8,14 +8,21 @@ use crate::functions::registry::{Registry, scalar_functions};
 use crate::syntax::{quote_identifier, quote_literal};
 use crate::types::{Datum, Settings};
 use atoll_model::{Error, Result, check_value_size};
+use std::borrow::Cow;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "quote_ident" (name: &str) => checked(quote_identifier(name).into_owned())?;
+        "quote_ident_always" (name: &str) => checked(quote_always(name).into_owned())?;
         "quote_literal" | "quote_literal(anyelement)" (value: &Datum) => literal(value, call.settings())?;
         "quote_nullable" | "quote_nullable(anyelement)" (value: &Datum) => literal(value, call.settings())?;
         "parse_ident" (text: &str, strict: bool) => text_array(parse_qualified_name(text, strict)?)?;
     }
+}
+
+/// Quotes an identifier as `quote_all_identifiers` requires.
+pub(super) fn quote_always(name: &str) -> Cow<'_, str> {
+    Cow::Owned(format!("\"{}\"", name.replace('"', "\"\"")))
 }
 
 fn checked(text: String) -> Result<String> {
