@@ -2,3 +2,4 @@
 
 mod invariants;
 mod layering;
+mod unread_syntax;
