@@ -8,7 +8,7 @@ use atoll_model::text::{self, Inet};
 use atoll_model::{Error, ErrorKind, OutputFormats, Result, SqlType, Zone};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Datum, Numeric, Settings};
+use atoll_sql::types::{Datum, Numeric, Settings, result_text};
 use std::convert::Infallible;
 
 /// The wire format of a value.
@@ -39,7 +39,7 @@ pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Ve
             text::write_numeric(v, scale, digits, out);
         }
         Cell::Text(v) => {
-            out.extend_from_slice(v.as_bytes());
+            out.extend_from_slice(result_text::displayed(v).as_bytes());
             if let SqlType::Char(n) = ty {
                 text::pad(v, *n, out);
             }
@@ -50,7 +50,16 @@ pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Ve
         Cell::Timestamp(v) if matches!(ty, SqlType::TimestampTz(_)) => text::write_timestamptz(v, zone, out),
         Cell::Timestamp(v) => text::write_timestamp(v, zone, out),
         Cell::Interval(v) => text::write_interval(v, out),
-        Cell::List(items) => write_text_list(item_type(ty), items, zone, out),
+        Cell::List(items) => write_text_list(item_type(ty), items, zone, write_text, out),
+    }
+}
+
+/// Like [`write_text`], but prefers the text from which the binary format can be derived.
+fn write_exact_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
+    match cell {
+        Cell::Text(v) => write_text(ty, Cell::Text(result_text::exact(v)), zone, out),
+        Cell::List(items) => write_text_list(item_type(ty), items, zone, write_exact_text, out),
+        _ => write_text(ty, cell, zone, out),
     }
 }
 
@@ -63,21 +72,27 @@ fn reformat(ty: &SqlType, cell: Cell<'_>, formats: OutputFormats) -> Option<Stri
         Cell::Float8(v) => Datum::from(v),
         Cell::Bytes(v) => Datum::from(v),
         Cell::Interval(v) => interval(&v.to_string())?,
-        Cell::Text(v) if *ty == SqlType::Interval => interval(v)?,
+        Cell::Text(v) if *ty == SqlType::Interval => interval(result_text::exact(v))?,
         _ => return None,
     };
     Some(value.to_text(&settings()))
 }
 
-fn write_text_list(item: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u8>) {
+fn write_text_list(
+    item: &SqlType,
+    items: List<'_>,
+    zone: &Zone,
+    write_item: fn(&SqlType, Cell<'_>, &Zone, &mut Vec<u8>),
+    out: &mut Vec<u8>,
+) {
     let mut scratch = Vec::new();
     let Ok(()) = text::write_list(items.iter(), out, |cell, out: &mut Vec<u8>| {
         match cell {
             Cell::Null => out.extend_from_slice(b"NULL"),
-            Cell::List(inner) => write_text_list(item_type(item), inner, zone, out),
+            Cell::List(inner) => write_text_list(item_type(item), inner, zone, write_item, out),
             cell => {
                 scratch.clear();
-                write_text(item, cell, zone, &mut scratch);
+                write_item(item, cell, zone, &mut scratch);
                 text::write_quoted_element(&scratch, out);
             }
         }
@@ -125,7 +140,7 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
         }
         (SqlType::Interval, Cell::Interval(v)) => v.encode(out),
         (SqlType::Interval, Cell::Text(v)) if zone.formats() == OutputFormats::DEFAULT => {
-            text::parse_interval(v)?.encode(out);
+            text::parse_interval(result_text::exact(v))?.encode(out);
         }
         (SqlType::Uuid, Cell::Text(v)) => {
             out.extend_from_slice(&text::uuid_bytes(v).ok_or_else(|| mismatch(ty, cell))?);
@@ -139,7 +154,7 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
             write_text(ty, cell, &Zone::UTC, out);
         }
         (SqlType::Array(_), Cell::List(items)) => write_binary_array(ty, items, zone, out)?,
-        (_, Cell::Text(v)) => write_binary_from_text(ty.pg_oid(), v, zone, out)?,
+        (_, Cell::Text(v)) => write_binary_from_text(ty.pg_oid(), result_text::exact(v), zone, out)?,
         _ => return Err(mismatch(ty, cell)),
     }
     Ok(())
@@ -305,7 +320,7 @@ pub(crate) fn write_field(
         }
         (Format::Binary, Some(codec)) => {
             let mut text = Vec::new();
-            write_text(&column.ty, cell, zone, &mut text);
+            write_exact_text(&column.ty, cell, &Zone::UTC, &mut text);
             codec.write_binary(&String::from_utf8_lossy(&text), zone, out)
         }
         (Format::Binary, ..) => write_binary(&column.ty, cell, zone, out),

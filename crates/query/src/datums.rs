@@ -12,7 +12,8 @@ use atoll_model::datetime::XmlInput;
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, TypeRef, UNCONSTRAINED_SCALE, Value, text};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{
-    Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
+    Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, result_text,
+    unpadded,
 };
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
 use datafusion::arrow::datatypes::{
@@ -374,10 +375,11 @@ pub(crate) fn stored_to_result(value: Value, from: &SqlType, to: &SqlType, setti
     }
 }
 
-/// Converts a value for a result column of type `ty`.
+/// Converts a value for a result column of type `ty`. Text in the result must be read through [`result_text`].
 pub fn to_result(value: &Datum, ty: &SqlType, settings: &Settings) -> Result<Value> {
-    let as_text =
-        |value: &Datum| if value.is_null() { Ok(Value::Null) } else { value.try_to_text(settings).map(Value::Text) };
+    let as_text = |value: &Datum| {
+        if value.is_null() { Ok(Value::Null) } else { result_text::print(value, settings).map(Value::Text) }
+    };
     match (value, ty) {
         (Datum::Array(array), SqlType::Array(element)) if array.dimensions().iter().all(|range| range.lower == 1) => {
             let mut values = match array.elements().iter().map(|value| plain_value(value, element)).collect() {

@@ -8,6 +8,7 @@ use crate::encode::write_text;
 use crate::params::{self, MAX_DIMENSIONS};
 use atoll_model::text;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
+use atoll_sql::types::result_text;
 use serde_json::value::RawValue;
 
 /// Writes a value as JSON, formatting timestamps in `zone`.
@@ -24,7 +25,7 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
         Cell::Text(v) if matches!(ty, SqlType::Numeric(_)) && v.ends_with(|c: char| c.is_ascii_digit()) => {
             out.extend_from_slice(v.as_bytes());
         }
-        Cell::Text(v) => write_string(v, out),
+        Cell::Text(v) => write_string(result_text::displayed(v), out),
         Cell::Timestamp(_) => {
             let mut formatted = Vec::new();
             write_text(ty, cell, zone, &mut formatted);

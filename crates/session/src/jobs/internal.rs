@@ -9,6 +9,7 @@ use atoll_ports::session::{Execution, ParameterType, Prepared, Session as _};
 use atoll_query::rows;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, Expr, Query, SortDirection, SortKey, Statement};
+use atoll_sql::types::result_text;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
@@ -78,7 +79,7 @@ pub(super) async fn execute(
     prepared: &Arc<Prepared>,
     values: Vec<Value>,
 ) -> Result<StatementOutput> {
-    let rows = match session.execute(prepared, values).await? {
+    let mut rows = match session.execute(prepared, values).await? {
         Execution::Done { rows, .. } => return Ok(StatementOutput { rows: vec![], count: rows.unwrap_or_default() }),
         Execution::Rows { rows, .. } => rows,
         Execution::Batches { columns, mut stream, .. } => {
@@ -91,5 +92,15 @@ pub(super) async fn execute(
         }
         _ => return Err(Error::internal("internal statement has an unexpected result")),
     };
+    rows.iter_mut().flatten().for_each(keep_exact_text);
     Ok(StatementOutput { count: rows.len() as u64, rows })
+}
+
+/// Drops the text that is meant for display, because a job may pass a result on as a parameter.
+fn keep_exact_text(value: &mut Value) {
+    match value {
+        Value::Text(text) if result_text::is_pair(text) => *text = result_text::exact(text).to_owned(),
+        Value::Array(elements) => elements.iter_mut().for_each(keep_exact_text),
+        _ => {}
+    }
 }

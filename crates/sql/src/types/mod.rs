@@ -28,6 +28,7 @@ pub mod numeric;
 mod order;
 mod range;
 mod record;
+pub mod result_text;
 mod sql_type;
 mod text_format;
 mod user_type;

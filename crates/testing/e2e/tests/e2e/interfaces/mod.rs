@@ -1,5 +1,6 @@
 //! Tests of the wire protocol, COPY, HTTP, and the clients that use them.
 
+mod binary_results;
 mod client_signals;
 pub(crate) mod clients;
 mod copy_files;
