@@ -1,5 +1,6 @@
 //! Simulation tests for the log of a replica group with 3 to 7 members. Drivers pause and crash, requests are lost or
-//! delayed, members crash, lose data or diverge, logs expire, and the configuration changes.
+//! delayed, members crash, lose data or diverge, logs expire, and the configuration changes. In a second campaign,
+//! power failures also tear writes, and members lose writes that they have acknowledged.
 //!
 //! Checked at every step:
 //! - A committed batch never changes and is in every log that is adopted later.
@@ -30,8 +31,14 @@ fn faults(seed: u64) -> Faults {
         expiries: up_to(50),
         new_drivers: 1 + up_to(15),
         config_changes: up_to(600),
-        bug: InjectedBug::None,
+        ..Faults::default()
     }
+}
+
+/// Like [`faults`], with members that become unsure.
+fn faults_with_tails(seed: u64) -> Faults {
+    let mut rng = Rng::new(seed ^ 0x7a11);
+    Faults { lost_tails: 1 + rng.below(20), power_failures: rng.below(4), ..faults(seed) }
 }
 
 #[test]
@@ -65,9 +72,31 @@ fn survives_all_faults() -> Result<(), String> {
     Ok(())
 }
 
+#[test]
+fn survives_lost_and_torn_tails() -> Result<(), String> {
+    let test = "survives_lost_and_torn_tails";
+    let campaign = Campaign { package: "atoll-protocol", target: "--test group", test, regressions: "", seconds: 3 };
+    let run = |Run { seed, trace }: Run| {
+        let mut simulation = GroupSimulation::new(seed, faults_with_tails(seed), trace == Trace::Printed);
+        simulation.run_with_faults()?;
+        simulation.converge()
+    };
+    let ExplorationResult { total, runs, is_replay } = explore(campaign, |total: &Counts| total.runs >= 1000, run)?;
+    let event_counts = [total.committed, total.lost_tails, total.adopted_from_all, total.admitted];
+    assert!(
+        is_replay || event_counts.iter().all(|count| *count >= runs / 4),
+        "too little activity in {runs} runs: {total:?}"
+    );
+    let stopped = total.needs_operator + total.quorum_lost;
+    assert!(is_replay || stopped <= runs / 4, "too many groups need an operator in {runs} runs: {total:?}");
+    Ok(())
+}
+
 /// Asserts that some run detects the injected bug with the `expected` message. This verifies that the checks can fail.
 #[track_caller]
 fn assert_detected(bug: InjectedBug, expected: &str) {
+    let needs_tails = matches!(bug, InjectedBug::UnsureCounted | InjectedBug::LostPromiseIgnored);
+    let faults = |seed| if needs_tails { faults_with_tails(seed) } else { faults(seed) };
     let detects_bug = |seed: &u64| {
         let outcome = GroupSimulation::new(*seed, Faults { bug, ..faults(*seed) }, false).run_with_faults();
         outcome.is_err_and(|message| message.contains(expected))
@@ -116,4 +145,14 @@ fn detects_config_change_without_joint_phase() {
 #[test]
 fn detects_accepting_an_older_epoch() {
     assert_detected(InjectedBug::OlderEpochAccepted, "breaks its promise");
+}
+
+#[test]
+fn detects_counting_an_unsure_member() {
+    assert_detected(InjectedBug::UnsureCounted, LOST_BATCH_MESSAGE);
+}
+
+#[test]
+fn detects_ignoring_a_lost_promise() {
+    assert_detected(InjectedBug::LostPromiseIgnored, "breaks its promise");
 }

@@ -8,6 +8,8 @@
 //! Invariants:
 //! - Only batches of the current epoch are committed by counting acknowledgements, and only voters count.
 //!   Checked in `advance`. Tests: `group_commit.txt`, `group_rebuild.txt`.
+//! - A member is admitted only once it has every batch that was in the log when it was aligned.
+//!   Checked in `handle_response`. Test: `group_unsure.txt`.
 //! - A member never trims batches that it still needs. It also retains the batches that lagging members need, until
 //!   those batches expire. Test: `group_trimming.txt`.
 //! - A failed request is always followed by a *seal*, in which the member promises to reject older epochs and reports
@@ -45,7 +47,7 @@ pub enum Request {
     },
     /// Drop the batches up to this one.
     Trim(Index),
-    /// Become a voter.
+    /// Become a voter, and stop being unsure.
     Admit,
     /// Become blank (without a complete copy of the rows), copy the rows of a donor member as of one of its
     /// checkpoints, start an empty log at that checkpoint, store the history, and become a learner.
@@ -97,8 +99,8 @@ enum Stage {
     /// A request failed, and the member has not been sealed again.
     Failed,
     Sealed(MemberLog),
-    /// The member's log is a prefix of the driver's. A learner becomes a voter once it has stored the batch
-    /// `admission`, because it then has every batch that it may have acknowledged earlier.
+    /// The member's log is a prefix of the driver's. A learner or an unsure member becomes a voter once it has stored
+    /// the batch `admission`, because it then has every batch that it may have acknowledged earlier.
     Aligned {
         admission: Index,
     },
@@ -122,9 +124,14 @@ impl Progress {
         self.stage == Stage::Rebuilding
     }
 
-    /// Returns true if the member was sealed as a non-voter and has not started to catch up.
+    /// Returns true if the member was sealed as blank or as a learner, and has not started to catch up.
     pub fn lacks_data(&self) -> bool {
-        self.role != MemberRole::Voter && matches!(self.stage, Stage::Sealed(_))
+        !self.role.is_voter_or_unsure() && matches!(self.stage, Stage::Sealed(_))
+    }
+
+    /// Returns true if the member was sealed as unsure, and has neither failed nor been admitted since.
+    pub fn is_unsure(&self) -> bool {
+        self.role.is_unsure() && matches!(self.stage, Stage::Sealed(_) | Stage::Aligned { .. })
     }
 
     /// Returns true if, by its last known state, the member would count toward a new driver's seal quorum.
@@ -245,7 +252,8 @@ impl Driver {
 
     /// Returns true if the driver must be replaced. That is the case if a later driver has started. It is also the case
     /// if the member whose log was adopted failed before that log was committed, and enough other members are available
-    /// for a new driver. Without enough members, the driver waits for the failed one.
+    /// for a new driver. Without enough members, the driver waits for the failed one, and ends if that member returns
+    /// unsure and without the log.
     pub fn is_terminated(&self) -> bool {
         self.is_terminated
     }
@@ -306,7 +314,7 @@ impl Driver {
     }
 
     fn next_request_for_aligned(&self, progress: &Progress, admission: Index, log: &AdoptedLog) -> Option<Request> {
-        if progress.role == MemberRole::Learner && progress.matched >= admission {
+        if progress.role != MemberRole::Voter && progress.matched >= admission {
             return Some(Request::Admit);
         }
         let append =
@@ -330,6 +338,7 @@ impl Driver {
             (Request::Seal, MemberResponse::Sealed(member_log)) => {
                 (progress.role, progress.trimmed, progress.matched) = (member_log.role, member_log.trimmed, 0);
                 progress.checkpoint = progress.checkpoint.min(member_log.last).max(member_log.trimmed);
+                self.is_terminated |= self.log.as_ref().is_some_and(|log| log.is_lost_by(member, &member_log));
                 progress.stage = Stage::Sealed(member_log);
             }
             // This also applies to a member that is scheduled for a rebuild. Only a seal prevents the failed request
@@ -339,7 +348,7 @@ impl Driver {
             (Request::Align { .. } | Request::Append { .. } | Request::Trim(_) | Request::Admit, _)
                 if progress.is_rebuilding() => {}
             (Request::Align { keep, .. }, MemberResponse::Done) => {
-                let admission = self.log.as_ref().map_or(0, |log| log.last.max(log.first_in_epoch));
+                let admission = self.log.as_ref().map_or(0, |log| log.admission(progress.role));
                 (progress.matched, progress.stage) = (*keep, Stage::Aligned { admission });
             }
             (Request::Append { first, last }, MemberResponse::Appended(stored)) => {
@@ -347,7 +356,11 @@ impl Driver {
                 progress.matched = stored;
             }
             (Request::Trim(through), MemberResponse::Done) => progress.trimmed = *through,
-            (Request::Admit, MemberResponse::Done) => progress.role = MemberRole::Voter,
+            (Request::Admit, MemberResponse::Done) => {
+                let is_behind = matches!(progress.stage, Stage::Aligned { admission } if progress.matched < admission);
+                invariant!(!is_behind, "member {member} has caught up before it votes: {progress:?}");
+                progress.role = MemberRole::Voter;
+            }
             (Request::Rebuild(_), MemberResponse::Done) => {
                 (progress.stage, progress.diverged) = (Stage::Unsealed, false)
             }
@@ -451,7 +464,8 @@ impl Driver {
         while let Some(member) = self.members.keys().copied().find(|member| self.should_rebuild(*member)) {
             self.members.entry(member).and_modify(Progress::start_rebuild);
         }
-        let source_is_lost = self.members.get(&adopted_from).is_some_and(|progress| !progress.is_sealed_voter());
+        let source = self.members.get(&adopted_from);
+        let source_is_lost = source.is_some_and(|progress| !progress.is_sealed_voter() && !progress.is_unsure());
         self.is_terminated |= self.committed() == 0 && source_is_lost && self.can_seal_without(adopted_from);
     }
 
@@ -484,16 +498,18 @@ impl Driver {
     fn should_rebuild(&self, member: SiteId) -> bool {
         let Some(progress) = self.members.get(&member) else { return false };
         let needs_unavailable_batches = self.needs_unavailable_batches(progress);
-        if progress.role != MemberRole::Voter {
+        if !progress.role.is_voter_or_unsure() {
             return needs_unavailable_batches || (progress.diverged && progress.follows());
         }
         if needs_unavailable_batches {
             let will_commit = |other: &Progress| {
                 other.stage != Stage::Failed
-                    && (other.role != MemberRole::Voter || !self.needs_unavailable_batches(other))
+                    && (!other.role.is_voter_or_unsure() || !self.needs_unavailable_batches(other))
             };
             let has_donor = self.members.values().any(|other| self.can_commit(other));
-            return self.can_seal_without(member) || (has_donor && !self.is_quorum(will_commit));
+            // Unsure members are part of no seal quorum, so two of them could wait for each other forever.
+            let is_spare = progress.role.is_unsure() && self.committed() > 0;
+            return self.can_seal_without(member) || (has_donor && (is_spare || !self.is_quorum(will_commit)));
         }
         let can_commit = |other| other != member && self.members.get(&other).is_some_and(|p| self.can_commit(p));
         // Before the first commit, the member may hold the only copy of the adopted log.
@@ -517,19 +533,25 @@ impl Driver {
             .all(|config| config.count(|other| other != member && self.is_sealed_voter(other)) >= config.seal_quorum())
     }
 
-    /// Returns the latest log among a quorum of sealed voters.
+    /// Returns the latest log of the sealed members, if they include a quorum of voters, or are all the members.
     fn adopt(&self) -> Option<AdoptedLog> {
         let sealed = self.config.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
-            Stage::Sealed(log) if log.role == MemberRole::Voter => Some((*member, log)),
+            Stage::Sealed(log) if log.role.is_voter_or_unsure() => Some((*member, log)),
             _ => None,
         });
-        let has_survivor = sealed.clone().any(|(member, _)| Some(member) == self.recovery_source);
-        if !has_survivor && sealed.clone().count() < self.config.seal_quorum() {
+        let rank = |log: &MemberLog| (log.position(), log.role == MemberRole::Voter, std::cmp::Reverse(log.trimmed));
+        let (adopted_from, log) = sealed.clone().max_by_key(|(_, log)| rank(log))?;
+        let voters = sealed.clone().filter(|(_, log)| log.role == MemberRole::Voter);
+        let has_survivor = voters.clone().any(|(member, _)| Some(member) == self.recovery_source);
+        let has_quorum = voters.count() >= self.config.seal_quorum();
+        // A batch that is lost and in no other log may have been committed, if more than t disks are damaged.
+        let has_all = sealed.clone().count() == self.config.members.len()
+            && sealed.clone().all(|(_, other)| other.role.last_lost() <= log.last);
+        if !has_survivor && !has_quorum && !has_all {
             return None;
         }
-        // The history must cover the oldest batch that any sealed voter still has.
-        let trimmed = sealed.clone().map(|(_, log)| log.trimmed).min()?;
-        let (adopted_from, log) = sealed.max_by_key(|(_, log)| (log.position(), std::cmp::Reverse(log.trimmed)))?;
+        // The history must cover the oldest batch that any of these members still has.
+        let trimmed = sealed.map(|(_, log)| log.trimmed).min()?;
         let history = log.history.continued(trimmed, log.last, self.epoch);
         Some(AdoptedLog { history, adopted_from, first_in_epoch: log.last + 1, last: log.last, committed: 0 })
     }
@@ -566,6 +588,20 @@ impl Driver {
 }
 
 impl AdoptedLog {
+    /// Returns the batch that a member which is aligned now must store before it votes.
+    fn admission(&self, role: MemberRole) -> Index {
+        // If all members are unsure, no voter exists that could start the first batch of this epoch.
+        if role.is_unsure() { self.last } else { self.last.max(self.first_in_epoch) }
+    }
+
+    /// Returns true if a member had the only known copy of this log, and has lost its end.
+    fn is_lost_by(&self, member: SiteId, member_log: &MemberLog) -> bool {
+        member == self.adopted_from
+            && self.committed == 0
+            && member_log.role.is_unsure()
+            && self.common_prefix_end(member_log).is_none_or(|end| end + 1 < self.first_in_epoch)
+    }
+
     /// Returns the last index at which a member's log matches this one, or `None` if the member cannot resume from
     /// there.
     fn common_prefix_end(&self, member_log: &MemberLog) -> Option<Index> {

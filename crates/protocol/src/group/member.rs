@@ -15,6 +15,29 @@ pub enum MemberRole {
     Learner,
     /// The member counts toward quorums.
     Voter,
+    /// The member was a voter, but may have lost its latest writes. It counts toward no quorum until it is admitted
+    /// again. This role is reported, but never stored.
+    Unsure {
+        /// The last batch that the member is known to have lost, or 0.
+        last_lost: Index,
+    },
+}
+
+impl MemberRole {
+    /// Returns true for [`MemberRole::Unsure`].
+    pub fn is_unsure(self) -> bool {
+        matches!(self, MemberRole::Unsure { .. })
+    }
+
+    /// Returns true if the member has every batch that it acknowledged, unless its disk has damaged the last ones.
+    pub fn is_voter_or_unsure(self) -> bool {
+        self == MemberRole::Voter || self.is_unsure()
+    }
+
+    /// Returns the last batch that an unsure member is known to have lost, or 0.
+    pub fn last_lost(self) -> Index {
+        if let MemberRole::Unsure { last_lost } = self { last_lost } else { 0 }
+    }
 }
 
 /// The state of a member's log, as reported in response to a seal (the promise to reject older epochs).

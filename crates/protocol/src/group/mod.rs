@@ -9,7 +9,7 @@
 //! | step of a new [`Driver`] | [`Request`] |
 //! |---|---|
 //! | members promise to reject older epochs | `Seal` |
-//! | the driver adopts the latest log among n − t sealed voters | |
+//! | the driver adopts the latest log among n − t sealed voters, or among all members | |
 //! | each member drops the batches that are not in that log | `Align` |
 //! | each member receives its missing batches, then new ones | `Append` |
 //! | t + 1 voters store the first batch of the new epoch, which also commits all earlier batches | |
@@ -24,20 +24,41 @@
 //! - Two logs that have a batch with the same index and epoch are identical up to that batch.
 //!   Test: `group::survives_all_faults`.
 //!
+//! # Unsure members
+//!
+//! A member cannot always tell a write that a power failure has torn from an acknowledged one that its disk has damaged
+//! (Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage*, 2018). It then returns to an earlier
+//! state, and reports that it is [unsure](MemberRole::Unsure). Any number of members may be unsure, but at most t have
+//! really lost something. No committed batch is lost:
+//!
+//! - **A voter has every committed batch that it has acknowledged.** An unsure member is admitted only once it has the
+//!   driver's whole log. That log has the batches that this driver proposed, and those that earlier ones committed.
+//! - **n − t voters** include one of the t + 1 members that acknowledged a batch. Unsure members do not count.
+//! - **All n members** include all of those t + 1, and at least one of them still has the batch. A blank member or a
+//!   learner is already one failure, so this rule does not apply if there is one. Nor does it if a member is known to
+//!   have lost a batch that no log has.
+//! - **A lost promise is never broken.** The member rejects all requests until it is sealed again, and a driver uses
+//!   that seal only if no later driver has started (assumption 5). The new promise therefore implies the lost ones.
+//!
 //! # Assumptions
 //!
 //! 1. No two drivers have the same epoch, and a later driver has a greater one.
 //! 2. A member executes a request atomically and responds when the result is durable. An abandoned request is executed
 //!    before the next `Seal` or never.
-//! 3. A member that loses data loses all of it, including its promises, so no earlier driver may be active while it is
-//!    rebuilt. The caller reports a member that lost only part of its data as blank.
+//! 3. A member that loses all its data also loses its promises, so no earlier driver may be active while it is rebuilt.
+//!    The caller reports a member that lost part of its data as blank, unless the member is unsure.
 //! 4. An earlier driver never stores a configuration after a later driver has read it.
+//! 5. After the seal of an unsure member or a learner, the caller confirms that no later driver has started. Otherwise
+//!    it reports the seal as failed.
 //!
 //! # Limitations
 //!
 //! A voter that is being rebuilt counts as one of the t tolerated failures. If the driver cannot commit without a voter
 //! that needs trimmed batches, it rebuilds that voter even though t others are unreachable. If the driver stops during
 //! that rebuild, the next driver must wait for the unreachable members.
+//!
+//! An unsure member that needs trimmed batches is rebuilt once the driver has committed, even if too few members are
+//! sure. If the driver stops before enough are, the next one needs an operator.
 
 mod driver;
 mod history;

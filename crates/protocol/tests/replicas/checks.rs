@@ -3,7 +3,7 @@
 //! Invariant: the [`Oracle`] derives logs from the members and from proposals, never from a driver's history.
 
 use super::member::{Member, SentRequest};
-use super::{GroupSimulation, SITES, site};
+use super::{GroupSimulation, InjectedBug, SITES, site};
 use atoll_protocol::group::{Epoch, Index, MemberResponse, MemberRole, Progress, QuorumConfig, Request};
 use std::collections::BTreeMap;
 
@@ -78,8 +78,15 @@ fn lost_batch_message(committer: Epoch, adopter: Epoch) -> String {
 impl GroupSimulation {
     pub(super) fn execute_request(&mut self, member: usize, sent: &SentRequest) -> Result<MemberResponse, String> {
         let response = self.members[member].execute(sent, self.faults.bug);
+        let may_have_lost_promise = self.members[member].is_unsure && sent.epoch < self.epoch;
         let promise = &mut self.oracle.promises[member];
         match response {
+            MemberResponse::Sealed(_) if may_have_lost_promise => {
+                *promise = sent.epoch.max(*promise);
+                // The driver finds that a later one has started.
+                let is_used = self.faults.bug == InjectedBug::LostPromiseIgnored;
+                return Ok(if is_used { response } else { MemberResponse::Failed });
+            }
             MemberResponse::Sealed(_) => *promise = sent.epoch.max(*promise),
             MemberResponse::Failed | MemberResponse::Fenced => return Ok(response),
             MemberResponse::Appended(_) | MemberResponse::Done => {}
@@ -89,8 +96,13 @@ impl GroupSimulation {
         Ok(response)
     }
 
-    /// Returns true if the member is a voter and no rebuild of it is pending.
+    /// Returns true if the member is a voter that is sure, and no rebuild of it is pending.
     pub(super) fn is_stable_voter(&self, member: usize) -> bool {
+        self.stays_voter(member) && !self.members[member].is_unsure
+    }
+
+    /// Returns true if the member is a voter or unsure, and no rebuild of it is pending.
+    pub(super) fn stays_voter(&self, member: usize) -> bool {
         let other = &self.members[member];
         let mut unfenced = self.runtimes.iter().filter(|runtime| runtime.driver.epoch() >= other.promised);
         other.role == MemberRole::Voter
@@ -125,6 +137,13 @@ impl GroupSimulation {
         Ok(())
     }
 
+    /// Records that a driver has decided to rebuild an unsure member, which it may do without a seal quorum.
+    pub(super) fn record_unsure_rebuild(&mut self, driver_index: usize) {
+        let can_seal = |config| GroupSimulation::can_seal(config, |member| self.is_stable_voter(member));
+        let keeps_quorum = can_seal(&self.stored_config) && can_seal(&self.runtimes[driver_index].target_config);
+        self.lost_seal_quorum |= !keeps_quorum;
+    }
+
     /// Returns a description of why the group has not converged yet, or `None` if it has.
     pub(super) fn convergence_failure(&self, committed_before: usize) -> Option<String> {
         let driver = &self.runtimes.last()?.driver;
@@ -137,7 +156,7 @@ impl GroupSimulation {
         }
         (0..SITES).filter(|id| self.stored_config.members.contains(&site(*id))).find_map(|id| {
             let member = &self.members[id];
-            if member.role != MemberRole::Voter || member.diverged || member.log != *committed {
+            if member.role != MemberRole::Voter || member.is_unsure || member.diverged || member.log != *committed {
                 return Some(format!("member {id} is not a healthy voter with the complete log"));
             }
             (member.trimmed < member.last()).then(|| format!("member {id} does not trim"))

@@ -17,6 +17,18 @@ pub(crate) struct SentRequest {
     pub(crate) batches: Vec<Epoch>,
 }
 
+/// The number of its latest writes that a member can lose.
+const MAX_LOST_WRITES: usize = 6;
+
+/// What a member had stored before one of its writes.
+#[derive(Clone, Debug)]
+struct EarlierState {
+    role: MemberRole,
+    promised: Epoch,
+    history: History,
+    log: Vec<Epoch>,
+}
+
 #[derive(Default, Debug)]
 pub(crate) struct Member {
     pub(crate) role: MemberRole,
@@ -32,6 +44,13 @@ pub(crate) struct Member {
     pub(crate) delayed: Vec<SentRequest>,
     /// The number of batches at the end of the log that are not on disk.
     unflushed: usize,
+    /// True if the member may have lost writes since it was last admitted.
+    pub(crate) is_unsure: bool,
+    /// True if it really has.
+    pub(crate) is_damaged: bool,
+    /// True if the member has become unsure since its last seal.
+    pub(crate) needs_seal: bool,
+    earlier: Vec<EarlierState>,
 }
 
 impl Member {
@@ -51,6 +70,35 @@ impl Member {
         self.unflushed = 0;
     }
 
+    /// Crashes the member during a write that it has not acknowledged.
+    pub(crate) fn tear_write(&mut self) {
+        self.crash();
+        self.is_unsure = true;
+        self.needs_seal = true;
+    }
+
+    /// Crashes the member, and undoes up to `count` acknowledged writes. Its rows keep the batches that it has applied.
+    pub(crate) fn lose_writes(&mut self, count: usize) {
+        self.tear_write();
+        let applied = self.log[..self.checkpoint as usize].to_vec();
+        for _ in 0..count {
+            let Some(state) = self.earlier.pop_if(|state| state.log.starts_with(&applied)) else { return };
+            self.role = state.role;
+            self.promised = state.promised;
+            self.history = state.history;
+            self.log = state.log;
+            self.is_damaged = true;
+        }
+    }
+
+    fn remember_state(&mut self) {
+        if self.earlier.len() == MAX_LOST_WRITES {
+            self.earlier.remove(0);
+        }
+        let history = self.history.clone();
+        self.earlier.push(EarlierState { role: self.role, promised: self.promised, history, log: self.log.clone() });
+    }
+
     /// Discards the member's data, as the first step of a `Rebuild`.
     pub(crate) fn clear(&mut self) {
         *self = Member { promised: self.promised, delayed: std::mem::take(&mut self.delayed), ..Member::default() };
@@ -61,10 +109,11 @@ impl Member {
         if sent.epoch < self.promised && (is_seal || bug != InjectedBug::OlderEpochAccepted) {
             return MemberResponse::Fenced;
         }
-        if sent.epoch > self.promised && !is_seal {
+        if (sent.epoch > self.promised || self.needs_seal) && !is_seal {
             return MemberResponse::Failed;
         }
         self.unflushed = 0;
+        self.remember_state();
         match &sent.request {
             Request::Seal => return self.seal(sent.epoch, bug),
             Request::Align { keep, history } => {
@@ -78,7 +127,11 @@ impl Member {
                 return MemberResponse::Appended(self.last());
             }
             Request::Trim(through) => self.trimmed = *through,
-            Request::Admit => self.role = MemberRole::Voter,
+            Request::Admit => {
+                self.role = MemberRole::Voter;
+                self.is_unsure = false;
+                self.is_damaged = false;
+            }
             Request::Rebuild(history) => {
                 self.clear();
                 (self.log, self.history, self.role) = (sent.batches.clone(), history.clone(), MemberRole::Learner);
@@ -90,10 +143,14 @@ impl Member {
 
     fn seal(&mut self, epoch: Epoch, bug: InjectedBug) -> MemberResponse {
         self.promised = epoch;
+        self.needs_seal = false;
         self.delayed.retain(|sent| sent.epoch != epoch);
         let role = match (bug, self.role) {
             (InjectedBug::BlankCounted, MemberRole::Blank) | (InjectedBug::LearnerCounted, MemberRole::Learner) => {
                 MemberRole::Voter
+            }
+            (_, MemberRole::Voter) if self.is_unsure && bug != InjectedBug::UnsureCounted => {
+                MemberRole::Unsure { last_lost: 0 }
             }
             (_, role) => role,
         };

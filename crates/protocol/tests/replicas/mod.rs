@@ -31,6 +31,10 @@ pub(crate) struct Faults {
     pub(crate) cuts: usize,
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
+    /// Probability that a member loses its latest acknowledged writes.
+    pub(crate) lost_tails: usize,
+    /// Probability of a power failure, which tears a write on any number of members.
+    pub(crate) power_failures: usize,
     pub(crate) divergences: usize,
     pub(crate) expiries: usize,
     /// Probability of starting a new driver.
@@ -58,6 +62,10 @@ pub(crate) enum InjectedBug {
     /// The new configuration is stored as soon as the old one has committed a batch.
     NoJointPhase,
     OlderEpochAccepted,
+    /// A member that may have lost its latest writes reports that it is a voter.
+    UnsureCounted,
+    /// A driver uses the seal of an unsure member although a later driver has started.
+    LostPromiseIgnored,
 }
 
 /// Statistics of simulation runs.
@@ -68,6 +76,11 @@ pub(crate) struct Counts {
     pub(crate) fenced: u64,
     pub(crate) trimmed: u64,
     pub(crate) wiped: u64,
+    pub(crate) lost_tails: u64,
+    /// Logs that were adopted without a quorum of voters.
+    pub(crate) adopted_from_all: u64,
+    /// Runs that ended with both unsure and incomplete members, and too few voters.
+    pub(crate) needs_operator: u64,
     pub(crate) diverged: u64,
     /// Voters that were scheduled for a rebuild.
     pub(crate) voters_rebuilt: u64,
@@ -95,6 +108,9 @@ impl std::ops::AddAssign for Counts {
         self.fenced += other.fenced;
         self.trimmed += other.trimmed;
         self.wiped += other.wiped;
+        self.lost_tails += other.lost_tails;
+        self.adopted_from_all += other.adopted_from_all;
+        self.needs_operator += other.needs_operator;
         self.diverged += other.diverged;
         self.voters_rebuilt += other.voters_rebuilt;
         self.admitted += other.admitted;
@@ -181,6 +197,9 @@ impl GroupSimulation {
             GroupSimulation::can_seal(&self.stored_config, |member| self.members[member].role == MemberRole::Voter);
         if self.lost_seal_quorum && !has_voters {
             return Ok(Counts { quorum_lost: 1, ..self.counts });
+        }
+        if self.needs_operator() {
+            return Ok(Counts { needs_operator: 1, ..self.counts });
         }
         self.trace(|| format!("{:#?}\n{:?}", self.runtimes.last().map(|runtime| &runtime.driver), self.members));
         Err(problem)
@@ -283,6 +302,7 @@ impl GroupSimulation {
         if self.rng.chance(wipes) && self.can_lose(member) {
             self.wipe(member);
         }
+        self.damage_tails(member);
         if self.rng.chance(divergences) && self.can_lose(member) && !self.members.iter().any(|member| member.diverged) {
             self.trace(|| format!("member {member} diverges"));
             self.members[member].diverged = true;
@@ -297,6 +317,44 @@ impl GroupSimulation {
             self.execute_request(member, &delayed_request)?;
         }
         Ok(())
+    }
+
+    fn damage_tails(&mut self, member: usize) {
+        let Faults { lost_tails, power_failures, .. } = self.faults;
+        if lost_tails > 0 && self.rng.chance(lost_tails) && self.can_damage(member) {
+            let count = 1 + self.rng.below(6);
+            self.trace(|| format!("member {member} loses up to {count} writes"));
+            self.counts.lost_tails += 1;
+            self.members[member].lose_writes(count);
+        }
+        if power_failures > 0 && self.rng.chance(power_failures) && self.has_only_voters() {
+            for member in 0..SITES {
+                if self.rng.chance(700) {
+                    self.trace(|| format!("member {member} tears a write"));
+                    self.members[member].tear_write();
+                }
+            }
+        }
+    }
+
+    /// Returns true if at most t members are damaged after this one is. Any number of them may be unsure.
+    fn can_damage(&self, member: usize) -> bool {
+        let is_intact = |other: usize| other != member && self.stays_voter(other) && !self.members[other].is_damaged;
+        self.members[member].role != MemberRole::Blank
+            && GroupSimulation::can_seal(&self.stored_config, is_intact)
+            && GroupSimulation::can_seal(&self.target_config, is_intact)
+    }
+
+    fn has_only_voters(&self) -> bool {
+        self.stored_config.members.iter().all(|member| self.members[member.0 as usize].role == MemberRole::Voter)
+    }
+
+    /// Returns true if neither enough voters nor all members can start a driver, because some members are unsure.
+    fn needs_operator(&self) -> bool {
+        let is_sure = |member: usize| self.members[member].role == MemberRole::Voter && !self.members[member].is_unsure;
+        !self.has_only_voters()
+            && !GroupSimulation::can_seal(&self.stored_config, is_sure)
+            && self.stored_config.members.iter().any(|member| self.members[member.0 as usize].is_unsure)
     }
 
     /// Returns true if both configurations tolerate the loss of this member.

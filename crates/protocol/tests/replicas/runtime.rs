@@ -114,7 +114,10 @@ impl GroupSimulation {
     /// Returns true if the driver can read from the member.
     fn can_read(&self, driver_index: usize, member: usize) -> bool {
         let (runtime, target) = (&self.runtimes[driver_index], &self.members[member]);
-        !runtime.links[member].is_cut && !target.is_down && target.promised == runtime.driver.epoch()
+        !runtime.links[member].is_cut
+            && !target.is_down
+            && !target.needs_seal
+            && target.promised == runtime.driver.epoch()
     }
 
     fn read_batch(&self, driver_index: usize, index: Index) -> Option<Epoch> {
@@ -149,7 +152,8 @@ impl GroupSimulation {
             self.members[member].delayed.push(sent);
             return Ok(Hop::ResponseInFlight(request, MemberResponse::Failed));
         }
-        let is_rebuild = matches!(request, Request::Rebuild(_)) && self.members[member].promised == sent.epoch;
+        let is_sealed = self.members[member].promised == sent.epoch && !self.members[member].needs_seal;
+        let is_rebuild = matches!(request, Request::Rebuild(_)) && is_sealed;
         if is_rebuild && self.rng.chance(3 * self.faults.loss) {
             self.members[member].clear();
             return Ok(Hop::ResponseInFlight(request, MemberResponse::Failed));
@@ -195,17 +199,23 @@ impl GroupSimulation {
         let epoch = runtime.driver.epoch();
         if !had_adopted && let Some(from) = runtime.driver.adopted_from() {
             self.oracle.record_adoption(epoch, runtime.links[from.0 as usize].sealed_log.clone())?;
+            let is_voter = |member: usize| runtime.progress_matches(member, Progress::is_sealed_voter);
+            self.counts.adopted_from_all += u64::from(!GroupSimulation::can_seal(runtime.driver.config(), is_voter));
         }
         self.oracle.record_commit(epoch, runtime.committed(self.faults.bug))?;
         let started_rebuilding =
             |member: usize| !was_rebuilding[member] && runtime.progress_matches(member, Progress::is_rebuilding);
-        let voter =
-            (0..SITES).find(|member| self.members[*member].role == MemberRole::Voter && started_rebuilding(*member));
+        let is_voter =
+            |member: usize| self.members[member].role == MemberRole::Voter && !self.members[member].is_unsure;
+        let voter = (0..SITES).find(|member| is_voter(*member) && started_rebuilding(*member));
+        let rebuilds_unsure = (0..SITES).any(|member| self.members[member].is_unsure && started_rebuilding(member));
         // The response to an `Admit` may still be in flight.
         let is_admitting = |member: usize| !was_voter[member] && !matches!(runtime.links[member].hop, Hop::Idle);
-        voter
-            .map(is_admitting)
-            .map_or(Ok(()), |has_outdated_role| self.check_voter_rebuild(driver_index, has_outdated_role))
+        let has_outdated_role = voter.map(is_admitting);
+        if rebuilds_unsure {
+            self.record_unsure_rebuild(driver_index);
+        }
+        has_outdated_role.map_or(Ok(()), |has_outdated_role| self.check_voter_rebuild(driver_index, has_outdated_role))
     }
 
     pub(super) fn propose(&mut self, driver_index: usize) -> Result<(), String> {

@@ -5,6 +5,7 @@
 //! - `1,2 done` makes members respond to their last request.
 //! - `1 voter 1 1 2` makes member 1 respond to a `Seal` request as a voter, and lists the epoch of each batch in its
 //!   log. In `1 voter 1 1 | 2`, the first two batches are trimmed.
+//! - `1 unsure 1 1` is the response of an unsure member. In `1 lost 3 unsure 1 1`, it is known to have had batch 3.
 //!
 //! Each member without a request in flight gets its next request immediately.
 
@@ -113,6 +114,10 @@ fn parse_response(request: &Request, words: &[&str]) -> Result<MemberResponse, S
         (_, ["fenced"]) => Ok(MemberResponse::Fenced),
         (Request::Seal, ["voter", batches @ ..]) => sealed_response(MemberRole::Voter, batches),
         (Request::Seal, ["learner", batches @ ..]) => sealed_response(MemberRole::Learner, batches),
+        (Request::Seal, ["unsure", batches @ ..]) => sealed_response(MemberRole::Unsure { last_lost: 0 }, batches),
+        (Request::Seal, ["lost", last_lost, "unsure", batches @ ..]) => {
+            sealed_response(MemberRole::Unsure { last_lost: parse(Some(last_lost))? }, batches)
+        }
         (Request::Seal, ["blank"]) => sealed_response(MemberRole::Blank, &[]),
         (Request::Append { first, last }, ["has", index]) => match parse(Some(index))? {
             index if (*first..=*last).contains(&index) => Ok(MemberResponse::Appended(index)),
