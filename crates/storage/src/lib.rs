@@ -6,12 +6,14 @@
 //! stores the logs of replica groups.
 
 pub mod columns;
+mod end_record;
 mod error;
 pub mod kv;
 pub mod log;
 pub mod rows;
 pub mod segments;
 
+pub use end_record::EndRecord;
 pub use kv::{
     FragmentSize, Isolation, LockMode, LockWait, SegmentOptions, Slice, Space, Store, StoreOptions, StoredValue, Txn,
     TxnOptions, View,

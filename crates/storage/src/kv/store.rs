@@ -268,6 +268,11 @@ impl Store {
         &self.shared.dir
     }
 
+    /// Returns the record that has the file name `name` in the data directory.
+    pub fn end_record(&self, name: &str) -> crate::end_record::EndRecord {
+        crate::end_record::EndRecord::new(self.shared.dir.join(name))
+    }
+
     pub(crate) fn options(&self) -> &StoreOptions {
         &self.shared.options
     }

@@ -1,9 +1,9 @@
 //! Reads and writes the node log's files.
 //!
-//! Invariant: a frame is flushed before anything is written after it. A valid header therefore proves that all earlier
-//! frames were durable. Test: `damage_to_any_acknowledged_byte_is_an_error`.
+//! Invariant: a frame is flushed before the next one is written. A valid header therefore proves that all earlier
+//! frames were durable. Test: `damage_to_any_acknowledged_byte_is_detected`.
 
-use super::format::{Frame, MAGIC};
+use super::format::{FRAME_HEADER_BYTES, Frame, MAGIC, end_marker};
 use super::index::Location;
 use crate::error::io_error;
 use atoll_model::{Error, ErrorKind, Result};
@@ -59,7 +59,8 @@ impl ActiveFile {
     pub(super) fn create(dir: &Path, number: u64, first: &mut Frame) -> Result<ActiveFile, WriteFailure> {
         let (temporary, path) = (dir.join(NEW_FILE), file_path(dir, number));
         let salt = RandomState::new().hash_one(number);
-        let contents = [&MAGIC[..], &salt.to_le_bytes()[..], first.finish(number, salt)].concat();
+        let marker = end_marker(number + 1, salt);
+        let contents = [&MAGIC[..], &salt.to_le_bytes()[..], first.finish(number, salt), &marker[..]].concat();
         let write_temporary = || -> io::Result<(File, File)> {
             if number == 1 {
                 fs::create_dir_all(dir)?;
@@ -75,12 +76,13 @@ impl ActiveFile {
         fs::rename(&temporary, &path)
             .and_then(|()| directory.sync_all())
             .map_err(|e| WriteFailure::Unknown(io_error("creating", &path, &e)))?;
-        let position = Position { file: number, salt, offset: contents.len() as u64, frame: number + 1 };
+        let offset = (contents.len() - marker.len()) as u64;
+        let position = Position { file: number, salt, offset, frame: number + 1 };
         Ok(ActiveFile { file, path, position, allocated: position.offset })
     }
 
-    /// Opens the newest file and discards everything after `position`. It also flushes the rest, which a killed process
-    /// may have left in the page cache.
+    /// Opens the newest file and replaces everything after `position` with an end marker. It also flushes the rest,
+    /// which a killed process may have left in the page cache.
     pub(super) fn reopen(dir: &Path, position: Position) -> Result<ActiveFile> {
         let path = file_path(dir, position.file);
         let open = || -> io::Result<ActiveFile> {
@@ -88,22 +90,26 @@ impl ActiveFile {
             let mut active = ActiveFile { file, path: path.clone(), position, allocated: 0 };
             active.truncate()?;
             File::open(dir)?.sync_all()?;
-            active.mark_end();
             Ok(active)
         };
         open().map_err(|e| io_error("opening", &path, &e))
     }
 
-    /// Writes and flushes a frame.
+    /// Writes and flushes a frame and an end marker.
     pub(super) fn append(&mut self, frame: &mut Frame) -> Result<(), WriteFailure> {
-        let bytes = frame.finish(self.position.frame, self.position.salt);
-        if let Err(e) = self.file.write_all_at(bytes, self.position.offset) {
+        let length = frame.finish(self.position.frame, self.position.salt).len();
+        // With a single write, a killed process rarely leaves the frame without its marker.
+        frame.0.extend(end_marker(self.position.frame + 1, self.position.salt));
+        let written = self.file.write_all_at(&frame.0, self.position.offset);
+        frame.0.truncate(length);
+        if let Err(e) = written {
             let error = io_error("writing", &self.path, &e);
             let is_undone = error.kind() == ErrorKind::DiskFull && self.truncate().is_ok();
             return Err(if is_undone { WriteFailure::Unchanged(error) } else { WriteFailure::Unknown(error) });
         }
-        let end = self.position.offset + bytes.len() as u64;
-        if end > self.allocated && bytes.len() as u64 <= MAX_PREALLOCATED_FRAME {
+        let next_offset = self.position.offset + length as u64;
+        let end = next_offset + FRAME_HEADER_BYTES as u64;
+        if end > self.allocated && length as u64 <= MAX_PREALLOCATED_FRAME {
             let zeros = end.clamp(MIN_PREALLOCATION, MAX_PREALLOCATION);
             self.allocated = end + zeros;
             // The log also works without preallocation.
@@ -112,20 +118,16 @@ impl ActiveFile {
             });
         }
         flush(&self.file).map_err(|e| WriteFailure::Unknown(io_error("flushing", &self.path, &e)))?;
-        self.position = Position { offset: end, frame: self.position.frame + 1, ..self.position };
+        self.position = Position { offset: next_offset, frame: self.position.frame + 1, ..self.position };
         Ok(())
     }
 
-    /// Writes an end marker, so that damage to the last frame is not mistaken for a torn write.
-    pub(super) fn mark_end(&self) {
-        // The log is also valid without the marker, so it needs neither a flush nor an error check.
-        let Position { salt, offset, frame, .. } = self.position;
-        let _ = self.file.write_all_at(Frame::new().finish(frame, salt), offset);
-    }
-
     fn truncate(&mut self) -> io::Result<()> {
-        self.allocated = self.position.offset;
-        self.file.set_len(self.position.offset)?;
+        let Position { salt, offset, frame, .. } = self.position;
+        // The marker may not fit on a full disk. The log is also valid without it.
+        let is_marked = self.file.write_all_at(&end_marker(frame, salt), offset).is_ok();
+        self.allocated = if is_marked { offset + FRAME_HEADER_BYTES as u64 } else { offset };
+        self.file.set_len(self.allocated)?;
         flush(&self.file)
     }
 }

@@ -4,8 +4,11 @@
 //! files. A frame's header has four little-endian `u64`s: its number, the length and checksum of its payload, and a
 //! checksum of these three. The salt seeds that checksum, so stored rows cannot imitate a header.
 //!
-//! A payload is a sequence of [`Record`]s in `postcard` format. A file's first frame has the states of all logs. Any
-//! later empty frame is an *end marker*, which the next frame overwrites.
+//! A payload is a sequence of [`Record`]s in `postcard` format. A file's first frame has the states of all logs.
+//!
+//! The last frame is followed by an *end marker*, which the next frame overwrites. It is the header of an empty frame,
+//! with the complement of the salt. It must not be a valid header, because it is flushed together with its frame, and
+//! so does not prove that the frame was durable.
 //!
 //! Invariant: no input makes a decoder panic. Test: `arbitrary_payloads_are_read_or_rejected`.
 
@@ -82,6 +85,39 @@ impl Frame {
         self.0[24..FRAME_HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
         &self.0
     }
+}
+
+/// What follows the last valid frame of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Tail {
+    Marker,
+    /// The end marker of release 0.4.0.
+    EmptyFrame,
+    /// Nothing, or only zeros.
+    Zeros,
+    Invalid,
+}
+
+impl Tail {
+    /// Classifies the rest of a file, where the frame `next_frame` would start.
+    pub(super) fn of(bytes: &[u8], next_frame: u64, salt: u64) -> Tail {
+        if bytes.starts_with(&end_marker(next_frame, salt)) {
+            Tail::Marker
+        } else if read_payload(bytes, next_frame, salt).is_some_and(<[u8]>::is_empty) {
+            Tail::EmptyFrame
+        } else if bytes.iter().all(|byte| *byte == 0) {
+            Tail::Zeros
+        } else {
+            Tail::Invalid
+        }
+    }
+}
+
+/// Returns the marker for the place of the frame `next_frame`.
+pub(super) fn end_marker(next_frame: u64, salt: u64) -> Vec<u8> {
+    let mut marker = Frame::new();
+    marker.finish(next_frame, !salt);
+    marker.0
 }
 
 /// Returns the salt of a file.

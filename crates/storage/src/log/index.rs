@@ -96,6 +96,11 @@ impl LogIndex {
         self.logs.get(&id).map(|log| log.state.clone())
     }
 
+    /// Returns each log with its last batch.
+    pub(super) fn last_batches(&self) -> impl Iterator<Item = (LogId, u64)> {
+        self.logs.iter().map(|(id, log)| (*id, log.state.last))
+    }
+
     /// Returns the first frame for a new file. It has all states, so only batches keep an older file in use.
     pub(super) fn first_frame(&self) -> Frame {
         let mut frame = Frame::new();

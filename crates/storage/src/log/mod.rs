@@ -8,6 +8,7 @@
 //! - Writes take effect in the order of their submission, even if their callers are cancelled.
 //!   Test: `waiting_writes_share_a_round_and_see_each_other`.
 
+mod end;
 mod file;
 mod format;
 mod index;
@@ -16,6 +17,7 @@ mod recovery;
 mod tests;
 mod writer;
 
+pub use self::end::Unsure;
 pub use self::format::{LogId, StoredLog};
 pub use self::writer::LogChange;
 pub(crate) use self::writer::LogOptions;
@@ -54,8 +56,14 @@ pub struct NodeLog {
 impl NodeLog {
     /// Opens the log in `dir`. A missing directory is an empty log.
     pub(crate) fn open(dir: PathBuf, options: LogOptions) -> Result<NodeLog> {
-        let (index, active) = recovery::recover(&dir)?;
-        let shared = Arc::new(Shared { dir, options, index: Mutex::new(index), write_error: OnceLock::new() });
+        let recovery::Recovered { index, marks, active } = recovery::recover(&dir)?;
+        let shared = Arc::new(Shared {
+            dir,
+            options,
+            index: Mutex::new(index),
+            marks: Mutex::new(marks),
+            write_error: OnceLock::new(),
+        });
         let writer = WriterThread::NotStarted(Box::new(Writer::new(shared.clone(), active)));
         Ok(NodeLog { shared, writer: Mutex::new(writer), submitted: AtomicU64::new(0) })
     }
@@ -63,6 +71,11 @@ impl NodeLog {
     /// Returns the durable state of a member's log, if it exists.
     pub fn state(&self, id: LogId) -> Option<StoredLog> {
         self.shared.index.lock().state(id)
+    }
+
+    /// Returns the mark of a member's log that may have lost acknowledged writes. [`LogChange::Confirm`] clears it.
+    pub fn unsure(&self, id: LogId) -> Option<Unsure> {
+        self.shared.marks.lock().get(&id).copied()
     }
 
     /// Durably changes a member's log, and returns its new state. The write is submitted before this method returns.

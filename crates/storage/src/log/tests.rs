@@ -1,20 +1,41 @@
 //! Tests of the node log against a model, with torn writes and damaged files.
 
 use super::file::{NEW_FILE, file_path};
-use super::format::{FRAME_HEADER_BYTES, Frame};
+use super::format::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Frame, read_frame_number, read_salt};
 use super::*;
 use crate::log::index::LogIndex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const A: LogId = LogId { group: 1, member: 7 };
 const B: LogId = LogId { group: 2, member: 7 };
+
+/// The directory of a log, in a temporary data directory.
+struct LogDir {
+    _data: tempfile::TempDir,
+    path: PathBuf,
+}
+
+impl LogDir {
+    fn new() -> std::io::Result<LogDir> {
+        let data = tempfile::tempdir()?;
+        Ok(LogDir { path: data.path().join(DIRECTORY), _data: data })
+    }
+
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn record(&self) -> PathBuf {
+        self.path.with_extension("end")
+    }
+}
 
 fn open(dir: &Path, file_bytes: u64) -> Result<NodeLog> {
     NodeLog::open(dir.into(), LogOptions { file_bytes, disk_reserve: 0 })
@@ -77,7 +98,7 @@ fn random_change(rng: &mut StdRng, model: &mut Option<(StoredLog, Vec<Bytes>)>) 
 #[tokio::test]
 async fn random_changes_match_a_model() -> TestResult {
     for seed in 0..4 {
-        let (dir, mut rng) = (tempfile::tempdir()?, StdRng::seed_from_u64(seed));
+        let (dir, mut rng) = (LogDir::new()?, StdRng::seed_from_u64(seed));
         let (mut log, mut models) = (open(dir.path(), 1000)?, BTreeMap::new());
         for step in 0..100 {
             let mut writes = vec![];
@@ -96,6 +117,7 @@ async fn random_changes_match_a_model() -> TestResult {
             }
             for (id, model) in &models {
                 assert_eq!(log.state(*id).zip(Some(batches(&log, *id)?)), *model, "seed {seed}, step {step}");
+                assert_eq!(log.unsure(*id), None);
             }
         }
     }
@@ -104,7 +126,7 @@ async fn random_changes_match_a_model() -> TestResult {
 
 #[tokio::test]
 async fn waiting_writes_share_a_round_and_see_each_other() -> TestResult {
-    let dir = tempfile::tempdir()?;
+    let dir = LogDir::new()?;
     let log = open(dir.path(), 1 << 20)?;
     let (resume, paused) = mpsc::channel::<()>();
     drop(log.write(A, move |_| paused.recv().map(|()| set(4, 4)).map_err(|_| closed_error())));
@@ -120,7 +142,7 @@ async fn waiting_writes_share_a_round_and_see_each_other() -> TestResult {
     log.close();
     assert_eq!(error_kind(write(&log, A, [append(1, 1)]).await), Some(ErrorKind::AdminShutdown));
     assert!(fs::metadata(file_path(dir.path(), 1))?.len() < 20_000, "preallocation starts small");
-    let next_frame = recovery::recover(dir.path())?.1.map(|active| active.position.frame);
+    let next_frame = recovery::recover(dir.path())?.active.map(|active| active.position.frame);
     assert_eq!(next_frame, Some(3), "the file has its first frame and one round");
     Ok(())
 }
@@ -128,15 +150,17 @@ async fn waiting_writes_share_a_round_and_see_each_other() -> TestResult {
 #[tokio::test]
 async fn power_loss_keeps_all_or_none_of_the_last_round() -> TestResult {
     const SECTOR: usize = 64;
-    let dir = tempfile::tempdir()?;
+    let dir = LogDir::new()?;
     let path = file_path(dir.path(), 1);
     write(&open(dir.path(), 1 << 20)?, A, [set(0, 0), append(1, 50)]).await?;
     let (before, log) = (fs::read(&path)?, open(dir.path(), 1 << 20)?);
     let start = log.disk_bytes() as usize;
+    let record = fs::read(dir.record())?;
     // Stored data that contains a later frame of another file does not count as one.
     let foreign = Bytes::copy_from_slice(Frame::new().finish(9, 0));
     write(&log, A, [LogChange::Append(vec![foreign, Bytes::from(vec![2_u8; 150])])]).await?;
-    let after = fs::read(&path)?[..log.disk_bytes() as usize].to_vec();
+    let end = log.disk_bytes() as usize;
+    let after = fs::read(&path)?[..end + FRAME_HEADER_BYTES].to_vec();
     drop(log);
 
     let first_sector = start / SECTOR;
@@ -147,31 +171,47 @@ async fn power_loss_keeps_all_or_none_of_the_last_round() -> TestResult {
     let subsets = (0..1_u32 << (after.len().div_ceil(SECTOR) - first_sector)).map(with_sectors);
     for torn in subsets.chain((start..after.len()).step_by(7).map(|end| after[..end].to_vec())) {
         fs::write(&path, &torn)?;
+        fs::write(dir.record(), &record)?;
         write(&open(dir.path(), 1 << 20)?, A, [append(3, 1)]).await?;
-        let lengths: Vec<usize> = batches(&open(dir.path(), 1 << 20)?, A)?.iter().map(Bytes::len).collect();
-        assert_eq!(lengths, if torn == after { vec![50, FRAME_HEADER_BYTES, 150, 1] } else { vec![50, 1] });
+        let log = open(dir.path(), 1 << 20)?;
+        let lengths: Vec<usize> = batches(&log, A)?.iter().map(Bytes::len).collect();
+        let has_frame = torn.starts_with(&after[..end]);
+        assert_eq!(lengths, if has_frame { vec![50, FRAME_HEADER_BYTES, 150, 1] } else { vec![50, 1] });
+        let has_marker = torn == after || torn.starts_with(&before[..start + FRAME_HEADER_BYTES]);
+        assert_eq!(log.unsure(A), (!has_marker).then_some(Unsure { last_lost: 0 }));
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn damage_to_any_acknowledged_byte_is_an_error() -> TestResult {
-    let dir = tempfile::tempdir()?;
+async fn damage_to_any_acknowledged_byte_is_detected() -> TestResult {
+    let dir = LogDir::new()?;
     let log = open(dir.path(), 200)?;
-    write(&log, A, [set(0, 0), append(1, 100), append(2, 20), append(3, 20)]).await?;
+    write(&log, A, [set(0, 0), append(1, 100), append(2, 20)]).await?;
+    let before_last_frame = log.disk_bytes();
+    write(&log, A, [append(3, 20)]).await?;
     log.close();
+    let record = fs::read(dir.record())?;
     let first_size = log.shared.index.lock().oldest_file().ok_or("the log has one file")?.1.total;
-    for (number, size) in file::list(dir.path())?.into_iter().zip([first_size, log.disk_bytes() - first_size]) {
-        let (path, size) = (file_path(dir.path(), number), size as usize);
-        let intact = fs::read(&path)?[..size + FRAME_HEADER_BYTES].to_vec();
-        for offset in 0..size {
+    let files = file::list(dir.path())?;
+    for (number, range) in files.into_iter().zip([0..first_size, first_size..log.disk_bytes()]) {
+        let path = file_path(dir.path(), number);
+        let intact = fs::read(&path)?[..(range.end - range.start) as usize + FRAME_HEADER_BYTES].to_vec();
+        for (offset, position) in range.enumerate() {
             let mut damaged = intact.clone();
             damaged[offset] ^= 1 << (offset % 8);
             fs::write(&path, &damaged)?;
+            if position >= before_last_frame {
+                assert_eq!(open(dir.path(), 200)?.unsure(A), Some(Unsure { last_lost: 3 }), "damage at {offset}");
+                fs::write(dir.record(), &record)?;
+                fs::write(&path, &damaged)?;
+                continue;
+            }
             let error = open(dir.path(), 200).err().ok_or_else(|| format!("damage at {offset} was not detected"))?;
             assert_eq!(error.kind(), ErrorKind::DataCorrupted);
             assert!(error.message().contains(&path.display().to_string()), "{error}");
             assert_eq!(fs::read(&path)?, damaged);
+            assert_eq!(fs::read(dir.record())?, record);
         }
         assert_eq!(error_kind(batches(&log, A)), Some(ErrorKind::DataCorrupted), "an open log detects it too");
         fs::write(&path, intact)?;
@@ -179,9 +219,90 @@ async fn damage_to_any_acknowledged_byte_is_an_error() -> TestResult {
     Ok(())
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Loss {
+    Zeroed,
+    Truncated,
+    RolledBack,
+    Deleted,
+}
+
+#[tokio::test]
+async fn lost_tail_leaves_logs_unsure_until_they_are_confirmed() -> TestResult {
+    // After a power failure, the record is older than the log.
+    let cases = [
+        (Loss::Zeroed, false),
+        (Loss::Zeroed, true),
+        (Loss::Truncated, false),
+        (Loss::Truncated, true),
+        (Loss::RolledBack, false),
+        (Loss::Deleted, false),
+    ];
+    for (loss, is_record_older) in cases {
+        let dir = LogDir::new()?;
+        let log = open(dir.path(), if matches!(loss, Loss::Deleted) { 200 } else { 1 << 20 })?;
+        write(&log, B, [set(0, 0)]).await?;
+        write(&log, A, [set(0, 0), append(1, 200)]).await?;
+        let end = log.disk_bytes() as usize;
+        let older_file = fs::read(file_path(dir.path(), 1))?;
+        let older_record = fs::read(dir.record())?;
+        write(&log, A, [append(2, 20), append(3, 20)]).await?;
+        drop(log);
+
+        let newest = file_path(dir.path(), *file::list(dir.path())?.last().ok_or("the log has no file")?);
+        match loss {
+            Loss::Zeroed => fs::write(&newest, [&older_file[..end], &[0; 1000][..]].concat())?,
+            Loss::Truncated => fs::write(&newest, &older_file[..end])?,
+            Loss::RolledBack => fs::write(&newest, &older_file)?,
+            Loss::Deleted => fs::remove_file(&newest)?,
+        }
+        if is_record_older {
+            fs::write(dir.record(), older_record)?;
+        }
+        // The first opening truncates the evidence.
+        write(&open(dir.path(), 1 << 20)?, A, [append(4, 20)]).await?;
+        let log = open(dir.path(), 1 << 20)?;
+        assert_eq!(log.unsure(A), Some(Unsure { last_lost: if is_record_older { 0 } else { 3 } }), "{loss:?}");
+        write(&log, A, [LogChange::Confirm]).await?;
+        drop(log);
+        let log = open(dir.path(), 1 << 20)?;
+        assert_eq!([log.unsure(A), log.unsure(B)], [None, Some(Unsure { last_lost: 0 })], "{loss:?}");
+        write(&log, B, [LogChange::Remove, set(0, 0)]).await?;
+        assert_eq!(log.unsure(B), None);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_without_its_record_is_sure_only_if_the_last_release_wrote_it() -> TestResult {
+    let dir = LogDir::new()?;
+    let path = file_path(dir.path(), 1);
+    let log = open(dir.path(), 1 << 20)?;
+    write(&log, A, [set(0, 0), append(1, 50)]).await?;
+    let end = log.disk_bytes() as usize;
+    drop(log);
+    let written = fs::read(&path)?;
+    let salt = read_salt(&written).ok_or("the file has no header")?;
+    assert_eq!(read_frame_number(&written[FILE_HEADER_BYTES..], salt), Some(1));
+    assert_eq!(read_frame_number(&written[end..], salt), None, "the last release must take a marker for a torn write");
+
+    let when_idle = Frame::new().finish(4, salt).to_vec();
+    for (tail, is_sure) in [(&when_idle[..], true), (&[0; 100][..], true), (&[7][..], false), (&written[end..], false)]
+    {
+        fs::write(&path, [&written[..end], tail].concat())?;
+        fs::remove_file(dir.record())?;
+        for _ in 0..2 {
+            let log = open(dir.path(), 1 << 20)?;
+            assert_eq!(log.unsure(A).is_none(), is_sure);
+            assert_eq!(batches(&log, A)?.len(), 1);
+        }
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn missing_file_is_an_error_but_unfinished_file_is_not() -> TestResult {
-    let dir = tempfile::tempdir()?;
+    let dir = LogDir::new()?;
     write(&open(dir.path(), 200)?, A, [set(0, 0), append(1, 200), append(2, 200), append(3, 200)]).await?;
     let unfinished = dir.path().join(NEW_FILE);
     for number in &file::list(dir.path())?[..2] {
@@ -200,7 +321,7 @@ async fn missing_file_is_an_error_but_unfinished_file_is_not() -> TestResult {
 
 #[tokio::test]
 async fn untrimmed_log_does_not_pin_the_garbage_of_others() -> TestResult {
-    let dir = tempfile::tempdir()?;
+    let dir = LogDir::new()?;
     let log = open(dir.path(), 10_000)?;
     write(&log, A, [set(0, 0)]).await?;
     for byte in 0..60 {
@@ -220,7 +341,7 @@ async fn untrimmed_log_does_not_pin_the_garbage_of_others() -> TestResult {
 
 #[tokio::test]
 async fn full_disk_rejects_appends_but_allows_trimming() -> TestResult {
-    let dir = tempfile::tempdir()?;
+    let dir = LogDir::new()?;
     write(&open(dir.path(), 1 << 20)?, A, [set(0, 0), append(1, 10)]).await?;
     let log = NodeLog::open(dir.path().into(), LogOptions::new(u64::MAX))?;
     assert_eq!(error_kind(write(&log, A, [append(2, 10)]).await), Some(ErrorKind::DiskFull));
@@ -231,7 +352,7 @@ async fn full_disk_rejects_appends_but_allows_trimming() -> TestResult {
 
 #[tokio::test]
 async fn only_failure_with_unknown_effect_disables_writes() -> TestResult {
-    let dir = tempfile::tempdir()?;
+    let dir = LogDir::new()?;
     // Each round starts a file, so the third file starts with frame 5.
     let log = open(dir.path(), 1)?;
     write(&log, A, [set(0, 0)]).await?;

@@ -6,9 +6,11 @@
 //! Invariant: a log that is not trimmed keeps only about twice its own size on disk.
 //! Test: `untrimmed_log_does_not_pin_the_garbage_of_others`.
 
+use super::end::{self, Marks, RecordedEnd};
 use super::file::{self, ActiveFile, WriteFailure};
 use super::format::{FILE_HEADER_BYTES, Frame, LogId, StoredLog};
 use super::index::LogIndex;
+use crate::end_record::EndRecord;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -24,8 +26,6 @@ use tokio::sync::oneshot;
 const MAX_ROUND_BYTES: usize = 8 << 20;
 /// The bytes of old batches that a round copies. It copies more after a larger round, in order to keep up.
 const MIN_COPY_BYTES: usize = 256 << 10;
-/// The idle time after which the end marker is written.
-const END_MARKER_DELAY: Duration = Duration::from_millis(100);
 /// The pause in reclaiming space after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The interval between checks of free disk space.
@@ -42,6 +42,8 @@ pub enum LogChange {
     Set(StoredLog),
     /// Removes the log.
     Remove,
+    /// Clears the log's [`Unsure`](super::Unsure) mark.
+    Confirm,
 }
 
 /// The sizes of a node log.
@@ -65,6 +67,8 @@ pub(super) struct Shared {
     pub(super) options: LogOptions,
     /// It is never locked during I/O.
     pub(super) index: Mutex<LogIndex>,
+    /// Like the index, it is never locked during I/O.
+    pub(super) marks: Mutex<Marks>,
     pub(super) write_error: OnceLock<Error>,
 }
 
@@ -94,13 +98,15 @@ struct Round {
     frame: Frame,
     /// The states after the accepted writes.
     states: BTreeMap<LogId, Option<StoredLog>>,
+    /// The logs that lose their marks once the frame is durable.
+    confirmed: Vec<LogId>,
 }
 
 /// The state that the thread owns.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     active: Option<ActiveFile>,
-    needs_end_marker: bool,
+    end_record: EndRecord,
     /// The bytes that the requests of the last round wrote.
     last_round_bytes: usize,
     /// A file that has left the index but may still exist.
@@ -114,9 +120,9 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, active: Option<ActiveFile>) -> Writer {
         Writer {
+            end_record: end::record(&shared.dir),
             shared,
             active,
-            needs_end_marker: false,
             last_round_bytes: 0,
             obsolete_file: None,
             reclaim_at: Instant::now(),
@@ -141,16 +147,10 @@ impl Writer {
         while self.shared.write_error.get().is_none() {
             let reclaimable = self.reclaimable_file();
             let reclaim_in = reclaimable.map(|_| self.reclaim_at.saturating_duration_since(Instant::now()));
-            let received = match reclaim_in.into_iter().chain(self.needs_end_marker.then_some(END_MARKER_DELAY)).min() {
+            let received = match reclaim_in {
                 Some(timeout) => requests.recv_timeout(timeout),
                 None => requests.recv().map_err(RecvTimeoutError::from),
             };
-            if received.is_err()
-                && std::mem::take(&mut self.needs_end_marker)
-                && let Some(active) = &self.active
-            {
-                active.mark_end();
-            }
             if matches!(received, Err(RecvTimeoutError::Disconnected)) {
                 return;
             }
@@ -192,7 +192,8 @@ impl Writer {
 
     fn round(&mut self, frame: Frame, requests: impl Iterator<Item = Request>) {
         let copied_bytes = frame.payload().len();
-        let (mut round, mut replies) = (Round { frame, states: BTreeMap::new() }, vec![]);
+        let mut round = Round { frame, states: BTreeMap::new(), confirmed: vec![] };
+        let mut replies = vec![];
         for Request { id, decide, reply } in requests {
             replies.push((reply, self.accept(&mut round, id, decide)));
             self.last_round_bytes = round.frame.payload().len() - copied_bytes;
@@ -213,6 +214,9 @@ impl Writer {
                 error
             }
         });
+        if written.is_ok() {
+            self.clear_marks(&round.confirmed);
+        }
         for (reply, outcome) in replies {
             // The receiver is gone if the caller was cancelled.
             let _ = reply.send(written.clone().and(outcome));
@@ -243,8 +247,10 @@ impl Writer {
             LogChange::Remove => {
                 if state.take().is_some() {
                     round.frame.push_state(id, None);
+                    round.confirmed.push(id);
                 }
             }
+            LogChange::Confirm => round.confirmed.push(id),
         }
         Ok(state.clone())
     }
@@ -275,9 +281,9 @@ impl Writer {
         }
         let active = self.active.as_mut().expect("a file was just started if there was none");
         let position = active.position;
-        self.needs_end_marker = true;
         active.append(frame)?;
         self.publish(position.file, position.offset, frame);
+        self.record_end(false);
         Ok(())
     }
 
@@ -286,7 +292,29 @@ impl Writer {
         let mut frame = self.shared.index.lock().first_frame();
         self.active = Some(ActiveFile::create(&self.shared.dir, number, &mut frame)?);
         self.publish(number, FILE_HEADER_BYTES as u64, &frame);
+        // The previous file still has its end marker, so only the record shows that this one exists.
+        self.record_end(true);
         Ok(())
+    }
+
+    fn clear_marks(&mut self, logs: &[LogId]) {
+        let mut has_changed = false;
+        for id in logs {
+            has_changed |= self.shared.marks.lock().remove(id).is_some();
+        }
+        if has_changed {
+            self.record_end(true);
+        }
+    }
+
+    /// Records the frames so far, which are durable. After an error, the record is older or invalid. Both are safe.
+    fn record_end(&mut self, is_durable: bool) {
+        let Some(active) = &self.active else { return };
+        let marks = self.shared.marks.lock().clone();
+        let end = RecordedEnd::new(active.position.frame, &self.shared.index.lock(), marks);
+        if let Err(error) = end.write(&mut self.end_record, is_durable) {
+            tracing::debug!(%error, "could not record the end of the node log");
+        }
     }
 
     fn publish(&self, file: u64, offset: u64, frame: &Frame) {
