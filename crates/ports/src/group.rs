@@ -9,7 +9,7 @@ mod votes;
 pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 pub use log::{
     Applied, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PIECE_BYTES, PhysicalRequest,
-    PhysicalResponse, TRANSFER_BYTES,
+    PhysicalResponse, TRANSFER_BYTES, UNSURE_BIT,
 };
 pub use votes::{ResolveRequest, ResolveResponse, VoteRequest};
 

@@ -25,6 +25,10 @@ pub const PIECE_BYTES: usize = 1 << 20;
 /// The number of bytes of batches that are read or appended at a time, unless a single batch is larger.
 pub const TRANSFER_BYTES: usize = 4 << 20;
 
+/// The bit that is set in [`LogState::restore_count`] while a member is *unsure*: its log may have lost acknowledged
+/// writes. A driver of release 0.4.0 therefore takes such a member for a stale one, and rebuilds it.
+pub const UNSURE_BIT: u64 = 1 << 63;
+
 /// A member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberId {
@@ -67,7 +71,7 @@ pub struct LogState {
     pub last: u64,
     /// The position in the store, if it has one. It is read after `trimmed` and before `last`.
     pub applied: Option<Applied>,
-    /// The store's [restore count](super::RESTORE_COUNT).
+    /// The store's [restore count](super::RESTORE_COUNT), and the [`UNSURE_BIT`].
     pub restore_count: u64,
     /// True if the fragment with the group's ID has any key. Only needed until release 0.5.0.
     pub has_table: bool,
@@ -91,6 +95,8 @@ pub enum LogRequest {
     Seal(Fence),
     /// Runs a command if the fence is that of the last seal, and returns `Done`.
     Fenced(Fence, LogCommand),
+    /// Returns `LastLost`. Send it only to a member that has reported the [`UNSURE_BIT`], and so knows this request.
+    LastLost,
 }
 
 /// A request that needs a seal. Its effect is durable when it returns, unless stated otherwise.
@@ -143,6 +149,8 @@ pub enum LogCommand {
     },
     /// Deletes the keys of the fragment with the group's ID, and nothing else. Only needed until release 0.5.0.
     DropTable,
+    /// Clears the [`UNSURE_BIT`]. Send it only to a member that has reported that bit.
+    Confirm,
 }
 
 /// The response to a [`LogRequest`].
@@ -154,6 +162,8 @@ pub enum LogResponse {
     Batches(Vec<Blob>),
     /// The position that new snapshots see, or the default if there is none.
     Done(Applied),
+    /// The last batch that the member is known to have lost, or 0.
+    LastLost(u64),
 }
 
 /// A request to a branch on a member. See [`Branch::physical`](crate::site::Branch::physical).

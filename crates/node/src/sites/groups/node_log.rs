@@ -5,6 +5,8 @@
 //! Invariants:
 //! - A member whose log does not continue its rows is stale. It is reported with the position of its rows.
 //!   Test: `log_that_does_not_continue_the_rows_is_stale`.
+//! - A voter whose log may have lost its end is reported as unsure until it is made a voter again.
+//!   Test: `voter_with_a_marked_log_is_unsure`.
 //! - A member's log table is dropped only after the node log has taken its place.
 //!   Test: `switch_to_the_node_log_survives_crash_at_any_step`.
 
@@ -16,13 +18,14 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, FragmentId, Result};
 use atoll_ports::group::{
     Applied, Blob, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PhysicalRequest, PhysicalResponse,
+    UNSURE_BIT,
 };
 use atoll_ports::site::{Branch, Site};
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberRole};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// What the driver stores beside a member's batches.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,11 +46,20 @@ pub(super) struct NodeLog {
     session: AtomicU64,
     /// The member's metadata in that session.
     metadata: Mutex<Metadata>,
+    /// True if the member was unsure at the last seal.
+    is_unsure: AtomicBool,
 }
 
 impl NodeLog {
     pub(super) fn new(site: Arc<dyn Site>, id: MemberId, table: Arc<MemberStore>) -> NodeLog {
-        NodeLog { site, id, table, session: AtomicU64::new(0), metadata: Mutex::default() }
+        NodeLog {
+            site,
+            id,
+            table,
+            session: AtomicU64::new(0),
+            metadata: Mutex::default(),
+            is_unsure: AtomicBool::new(false),
+        }
     }
 
     /// Runs a command in the session of the last seal, and returns the member's position.
@@ -110,7 +122,28 @@ impl NodeLog {
     async fn begin_session(&self, epoch: Epoch) -> Result<LogState> {
         let session = rand::random::<u64>();
         self.session.store(session, Ordering::Relaxed);
-        self.state(LogRequest::Seal(Fence { epoch, session })).await
+        let state = self.state(LogRequest::Seal(Fence { epoch, session })).await?;
+        self.is_unsure.store(is_unsure(&state), Ordering::Relaxed);
+        Ok(state)
+    }
+
+    /// Combines the states of the member's log and store with what it is known to have lost.
+    async fn interpret(&self, state: &LogState) -> Result<Inspection> {
+        if !is_unsure(state) {
+            return interpret(state, 0);
+        }
+        match self.site.member_log(self.id.group, LogRequest::LastLost).await? {
+            LogResponse::LastLost(last_lost) => interpret(state, last_lost),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Clears the mark of a member that was unsure.
+    async fn confirm(&self, epoch: Epoch) -> Result<()> {
+        if self.is_unsure.load(Ordering::Relaxed) {
+            self.execute(epoch, LogCommand::Confirm).await?;
+        }
+        Ok(())
     }
 
     async fn update(&self, epoch: Epoch, metadata: Metadata, keep: Option<Index>) -> Result<AppliedPosition> {
@@ -167,14 +200,14 @@ impl LogStore for NodeLog {
     async fn inspect(&self) -> Result<Inspection> {
         let state = self.state(LogRequest::Inspect).await?;
         if !self.needs_conversion(&state).await? {
-            return interpret(&state);
+            return self.interpret(&state).await;
         }
         let found = self.table.inspect().await?;
         Ok(Inspection { epoch: found.epoch.max(state.epoch), ..found })
     }
 
     async fn create(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
-        let restore_count = Some(self.begin_session(epoch).await?.restore_count);
+        let restore_count = Some(restore_count_of(&self.begin_session(epoch).await?));
         let metadata = Metadata { role, history: History::default(), restore_count };
         match role {
             MemberRole::Blank => self.update(epoch, metadata, None).await.map(drop),
@@ -185,15 +218,16 @@ impl LogStore for NodeLog {
     async fn seal(&self, epoch: Epoch) -> Result<(MemberLog, bool)> {
         let mut state = self.begin_session(epoch).await?;
         if self.needs_conversion(&state).await? {
-            self.convert(epoch, state.restore_count).await?;
+            self.convert(epoch, restore_count_of(&state)).await?;
             state = self.begin_session(epoch).await?;
         }
         if state.has_table {
             self.execute(epoch, LogCommand::DropTable).await?;
         }
-        let Inspection { log, is_marked_stale, .. } = interpret(&state)?;
-        let restore_count = (!is_marked_stale).then_some(state.restore_count);
-        *self.metadata.lock() = Metadata { role: log.role, history: log.history.clone(), restore_count };
+        let Inspection { log, is_marked_stale, .. } = self.interpret(&state).await?;
+        let restore_count = (!is_marked_stale).then_some(restore_count_of(&state));
+        let role = if log.role.is_unsure() { MemberRole::Voter } else { log.role };
+        *self.metadata.lock() = Metadata { role, history: log.history.clone(), restore_count };
         Ok((log, is_marked_stale))
     }
 
@@ -213,21 +247,24 @@ impl LogStore for NodeLog {
 
     async fn set_role(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
         self.update(epoch, Metadata { role, ..self.metadata() }, None).await?;
-        if role == MemberRole::Blank {
-            self.execute(epoch, LogCommand::Invalidate).await?;
+        match role {
+            MemberRole::Blank => self.execute(epoch, LogCommand::Invalidate).await.map(drop),
+            MemberRole::Voter => self.confirm(epoch).await,
+            MemberRole::Learner | MemberRole::Unsure { .. } => Ok(()),
         }
-        Ok(())
     }
 
     async fn promote(&self, epoch: Epoch) -> Result<()> {
         let state = self.state(LogRequest::Inspect).await?;
-        let found = interpret(&state)?;
-        let (history, restore_count) = (found.log.history.clone(), Some(state.restore_count));
-        let metadata = Metadata { role: MemberRole::Voter, history, restore_count };
+        let found = self.interpret(&state).await?;
+        let restore_count = Some(restore_count_of(&state));
+        let metadata = Metadata { role: MemberRole::Voter, history: found.log.history.clone(), restore_count };
         if found.log.trimmed == found.log.last || found.applied.index > found.log.last {
-            return self.restart(epoch, without_log(&found), vec![], metadata).await;
+            self.restart(epoch, without_log(&found), vec![], metadata).await?;
+        } else {
+            self.update(epoch, metadata, None).await?;
         }
-        self.update(epoch, metadata, None).await.map(drop)
+        self.confirm(epoch).await
     }
 
     async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
@@ -262,14 +299,22 @@ fn has_state(state: &LogState) -> bool {
     !state.metadata.0.is_empty() || state.applied.is_some_and(|applied| applied.index > 0)
 }
 
+fn is_unsure(state: &LogState) -> bool {
+    state.restore_count & UNSURE_BIT != 0
+}
+
+fn restore_count_of(state: &LogState) -> u64 {
+    state.restore_count & !UNSURE_BIT
+}
+
 /// Returns the position of a member's rows, for a log that starts after it.
 fn without_log(found: &Inspection) -> Applied {
     let index = found.applied.index;
     Applied { index, epoch: found.log.history.epoch_of(index).unwrap_or(0), checkpoint: index }
 }
 
-/// Combines the states of a member's log and store.
-fn interpret(state: &LogState) -> Result<Inspection> {
+/// Combines the states of a member's log and store. The rows may include the lost batches up to `last_lost`.
+fn interpret(state: &LogState, last_lost: Index) -> Result<Inspection> {
     let LogState { epoch, trimmed, last, .. } = *state;
     let stored = &state.metadata.0;
     let metadata = (!stored.is_empty()).then(|| entry::decode::<Metadata>(stored)).transpose()?;
@@ -279,12 +324,17 @@ fn interpret(state: &LogState) -> Result<Inspection> {
     };
     let continues_rows = |metadata: &Metadata| {
         trimmed <= checkpoint
-            && (index <= last || metadata.role == MemberRole::Learner)
+            && (index <= last.max(last_lost) || metadata.role == MemberRole::Learner)
             && metadata.history.epoch_of(index).is_none_or(|logged| logged == applied_epoch)
     };
     if let Some(Metadata { role, history, restore_count }) = metadata.filter(continues_rows) {
-        let (log, applied) = (MemberLog { role, history, trimmed, last }, AppliedPosition { index, checkpoint });
-        return Ok(Inspection { epoch, log, applied, is_marked_stale: restore_count != Some(state.restore_count) });
+        let role = if role == MemberRole::Voter && is_unsure(state) { MemberRole::Unsure { last_lost } } else { role };
+        return Ok(Inspection {
+            epoch,
+            log: MemberLog { role, history, trimmed, last },
+            applied: AppliedPosition { index, checkpoint },
+            is_marked_stale: restore_count != Some(restore_count_of(state)),
+        });
     }
     let history =
         if applied_epoch == 0 { History::default() } else { History::default().continued(0, 0, applied_epoch) };
@@ -313,18 +363,31 @@ mod tests {
     #[test]
     fn log_that_does_not_continue_the_rows_is_stale() -> Result<()> {
         let intact = state(MemberRole::Voter, 15, 30)?;
-        assert!(!interpret(&intact)?.is_marked_stale);
-        assert!(!interpret(&state(MemberRole::Learner, 15, 15)?)?.is_marked_stale, "the member was just rebuilt");
-        assert!(interpret(&LogState { restore_count: 1, ..intact.clone() })?.is_marked_stale);
-        assert_eq!(interpret(&LogState { applied: None, ..intact.clone() })?.log.role, MemberRole::Blank);
+        assert!(!interpret(&intact, 0)?.is_marked_stale);
+        assert!(!interpret(&state(MemberRole::Learner, 15, 15)?, 0)?.is_marked_stale, "the member was just rebuilt");
+        assert!(interpret(&LogState { restore_count: 1, ..intact.clone() }, 0)?.is_marked_stale);
+        assert_eq!(interpret(&LogState { applied: None, ..intact.clone() }, 0)?.log.role, MemberRole::Blank);
 
         let missing = LogState { applied: intact.applied, ..LogState::default() };
         let forked = LogState { applied: Some(Applied { index: 20, epoch: 6, checkpoint: 15 }), ..intact };
         let (older, newer) = (state(MemberRole::Voter, 5, 19)?, state(MemberRole::Voter, 16, 30)?);
         for (state, epoch) in [(missing, 5), (forked, 6), (older, 5), (newer, 5)] {
-            let found = interpret(&state)?;
+            let found = interpret(&state, 0)?;
             assert!(found.is_marked_stale && found.advancement() == (true, Some(epoch), 20), "{state:?}: {found:?}");
         }
+        Ok(())
+    }
+
+    #[test]
+    fn voter_with_a_marked_log_is_unsure() -> Result<()> {
+        let marked = |role, last| Ok::<_, Error>(LogState { restore_count: UNSURE_BIT, ..state(role, 15, last)? });
+        for (last, last_lost) in [(30, 0), (19, 20)] {
+            let found = interpret(&marked(MemberRole::Voter, last)?, last_lost)?;
+            assert_eq!(found.log.role, MemberRole::Unsure { last_lost });
+            assert!(!found.is_marked_stale);
+        }
+        assert!(interpret(&marked(MemberRole::Voter, 18)?, 19)?.is_marked_stale, "the rows are beyond the known loss");
+        assert_eq!(interpret(&marked(MemberRole::Learner, 30)?, 0)?.log.role, MemberRole::Learner);
         Ok(())
     }
 }

@@ -51,8 +51,10 @@ impl RollbackDetector {
 
     /// Returns true if a member with this log must be rebuilt before it can vote again.
     pub(super) fn is_stale(&self, member: SiteId, log: &MemberLog) -> bool {
-        let is_behind = self.watermarks.lock().get(&member).is_some_and(|watermark| log.position() < *watermark);
-        (is_behind && log.role == MemberRole::Voter) || self.is_discarded(member, log)
+        // An unsure member that knows what it has lost only has to catch up.
+        let lacks = |watermark: &Position| log.position() < *watermark && log.role.last_lost() < watermark.index;
+        let is_behind = self.watermarks.lock().get(&member).is_some_and(lacks);
+        (is_behind && log.role.is_voter_or_unsure()) || self.is_discarded(member, log)
     }
 
     /// Returns true if a member counts toward the quorum that opens the group.
@@ -95,6 +97,9 @@ mod tests {
         assert!(detector.is_stale(SiteId(1), &voter(4, 30)));
         assert!(!detector.is_stale(SiteId(1), &voter(5, 20)));
         assert!(!detector.is_stale(SiteId(2), &voter(4, 1)), "a member that only lags is not stale");
+        let unsure = |last_lost| MemberLog { role: MemberRole::Unsure { last_lost }, ..voter(5, 18) };
+        assert!(detector.is_stale(SiteId(1), &unsure(19)));
+        assert!(!detector.is_stale(SiteId(1), &unsure(20)));
     }
 
     #[test]

@@ -28,10 +28,21 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     if log.role == MemberRole::Blank {
         check_not_converted(driver, member).await?;
     }
+    if log.role.is_unsure() || log.role == MemberRole::Learner {
+        // The member may have lost its promise to a later driver. No such driver exists while this host has a lease.
+        driver.setup.confirm_lease().await?;
+    }
     // Save the watermarks first, because the state machine resets the member's acknowledged position when it receives
     // this log.
     driver.update_watermarks();
     if log.role == MemberRole::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
+        if log.role.is_unsure() {
+            tracing::info!(
+                group = driver.name(),
+                member = member.name,
+                "a member is unsure of its log, and must catch up"
+            );
+        }
         return Ok(log);
     }
     if !driver.with_state(|state| state.lacks_data(id)) {

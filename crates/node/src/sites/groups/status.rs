@@ -3,10 +3,15 @@
 use super::driver::{Driver, DriverState, MemberState};
 use super::leader::LeaderStatus;
 use super::setup::DriverSetup;
-use atoll_model::{Error, Site as Definition};
+use atoll_model::{Error, Result, Site as Definition};
 use atoll_ports::group::{GroupInfo, MemberInfo, Role};
 use atoll_protocol::group::Progress;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
+
+/// Interval at which a group that cannot start checks whether it has a new reason to log.
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the status of a group for which only the definition is available. `cause` explains why.
 pub(crate) fn unavailable_info(group: &Definition, cause: &Error) -> Option<GroupInfo> {
@@ -99,6 +104,7 @@ fn member_info(state: &DriverState, member_state: &MemberState, is_leader: bool)
         },
         problem: match &member_state.problem {
             _ if progress.lacks_data() => Some("its data is lost or stale, and it must be rebuilt".to_owned()),
+            _ if progress.is_unsure() => Some(format!("it {}, and must catch up", describe_unsure(&progress))),
             problem => problem.as_ref().or(member_state.damage.as_ref()).map(error_text),
         },
         stored: progress.matched,
@@ -110,24 +116,47 @@ fn member_info(state: &DriverState, member_state: &MemberState, is_leader: bool)
     }
 }
 
-/// Describes the members of a group that cannot start because some of them have lost data. Returns `None` for any other
-/// group.
+fn describe_unsure(progress: &Progress) -> &'static str {
+    if progress.role.last_lost() > 0 { "has lost the end of its log" } else { "may have lost the end of its log" }
+}
+
+/// Logs why a group waits for members that have lost data, until it has adopted a log.
+pub(super) async fn log_data_loss(driver: Arc<Driver>) -> Result<()> {
+    let mut logged = None;
+    while timeout(WAIT_REPORT_INTERVAL, driver.wait_until(|state| state.log.adopted_from())).await.is_err() {
+        let cause = driver.with_state(describe_data_loss);
+        if cause.is_some() && cause != logged {
+            tracing::warn!(group = driver.name(), cause = cause.as_deref(), "a replica group waits for its members");
+            logged = cause;
+        }
+    }
+    Ok(())
+}
+
+/// Describes the members of a group that cannot start because some of them have lost data, or may have. Returns `None`
+/// for any other group.
 pub(super) fn describe_data_loss(state: &DriverState) -> Option<String> {
     let quorum_config = state.log.config();
-    if state.log.adopted_from().is_some() || !quorum_config.members.iter().any(|member| state.lacks_data(*member)) {
+    let progress = || quorum_config.members.iter().filter_map(|member| state.log.progress(*member));
+    let has_lost_data = progress().any(Progress::lacks_data);
+    if state.log.adopted_from().is_some() || !(has_lost_data || progress().any(Progress::is_unsure)) {
         return None;
     }
     let describe = |member_state: &MemberState| {
         let condition = match state.log.progress(member_state.member.id()) {
             Some(progress) if progress.lacks_data() => "has lost data",
             Some(progress) if progress.is_sealed_voter() => "has its data",
+            Some(progress) if progress.is_unsure() => describe_unsure(progress),
             _ => "does not respond",
         };
         format!("member \"{}\" {condition}", member_state.member.name)
     };
     let members: Vec<String> =
         quorum_config.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
-    Some(format!("it needs {} members with intact data to open; {}", quorum_config.seal_quorum(), members.join(", ")))
+    let is_waiting = !has_lost_data && !progress().all(|member| member.is_sealed_voter() || member.is_unsure());
+    let alternative = if is_waiting { ", or all of its members" } else { "" };
+    let quorum = quorum_config.seal_quorum();
+    Some(format!("it needs {quorum} members with intact data to open{alternative}; {}", members.join(", ")))
 }
 
 /// Describes why the group has no quorum.

@@ -13,7 +13,7 @@ use super::roster::Watermarks;
 use super::setup::DriverSetup;
 use super::supervised::{LossRecovery, Resumption, SupervisedGroup};
 use super::{Roster, election, reconfigure, switch};
-use super::{drain, rebuild, roster_store, seal};
+use super::{drain, rebuild, roster_store, seal, status};
 use crate::cluster::term::Term;
 use atoll_model::{Error, Result, SiteId};
 use atoll_protocol::Backoff;
@@ -204,6 +204,7 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
     tasks.spawn(reconfigure::run(group.clone(), driver.clone(), former_members));
     tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
     tasks.spawn(driver.clone().log_idle_outcomes());
+    tasks.spawn(status::log_data_loss(driver.clone()));
     tasks.spawn(roster_store::persist_watermarks(group.clone(), driver.clone(), watermarks));
     let first_failure = async {
         while let Some(result) = tasks.join_next().await {

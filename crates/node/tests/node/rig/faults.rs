@@ -125,7 +125,7 @@ impl Site for FaultySite {
     }
 
     async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
-        if matches!(request, LogRequest::Inspect | LogRequest::Read { .. }) {
+        if matches!(request, LogRequest::Inspect | LogRequest::Read { .. } | LogRequest::LastLost) {
             return self.site.member_log(group, request).await;
         }
         self.faults.step(format!("before log {}", self.id())).await;

@@ -19,7 +19,9 @@ pub(super) use self::registry::Members;
 use super::member_keys::MemberKeys;
 use super::storage::SiteStorage;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::group::{Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES};
+use atoll_ports::group::{
+    Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES, UNSURE_BIT,
+};
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
@@ -72,6 +74,8 @@ impl Member {
 
     /// Blocks the calling thread.
     fn inspect(&self, storage: &SiteStorage) -> Result<LogState> {
+        // A member that is sure must be reported with the log that made it so.
+        let unsure_bit = self.store.log().unsure(self.id).map_or(0, |_| UNSURE_BIT);
         // The applier and appends may be running. In this order, the position lies between the two ends of the log.
         let released = self.progress.borrow().released;
         let trimmed = self.log().trimmed.max(released);
@@ -86,7 +90,7 @@ impl Member {
             trimmed: trimmed.min(log.last),
             last: log.last,
             applied: self.keys.applied(&txn)?,
-            restore_count: storage.restore_count(&txn)?.map_or(0, i64::unsigned_abs),
+            restore_count: storage.restore_count(&txn)?.map_or(0, i64::unsigned_abs) | unsure_bit,
             has_table: table.next().transpose()?.is_some(),
         })
     }
@@ -139,6 +143,7 @@ impl Member {
                 self.exclusively(fence, self.clone().restart(fence, applied, definitions, metadata)).await
             }
             LogCommand::DropTable => self.exclusively(fence, self.clone().drop_table()).await,
+            LogCommand::Confirm => self.write_log(fence, |_, _| Ok(LogChange::Confirm)).await,
         };
         outcome.map(|()| self.progress.borrow().position())
     }

@@ -53,6 +53,9 @@ impl Members {
                 self.inspect_member(member).await
             }
             LogRequest::Fenced(fence, command) => member.execute(fence, command).await.map(LogResponse::Done),
+            LogRequest::LastLost => {
+                Ok(LogResponse::LastLost(member.store.log().unsure(member.id).unwrap_or_default().last_lost))
+            }
         }
     }
 
