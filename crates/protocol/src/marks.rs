@@ -89,12 +89,21 @@ pub struct MarkTable {
     /// The history of this store. If the store is stale, this node's entry in `latest` is ahead of it.
     local: History,
     latest: Histories,
+    /// True if the store is known to have lost acknowledged writes. The evidence stays until the node rejoins.
+    #[serde(skip)]
+    is_incomplete: bool,
 }
 
 impl MarkTable {
     /// Creates the table for a store that has none yet.
     pub fn new(me: NodeId) -> MarkTable {
-        MarkTable { me, phase: Phase::default(), local: History::default(), latest: Histories::new() }
+        MarkTable {
+            me,
+            phase: Phase::default(),
+            local: History::default(),
+            latest: Histories::new(),
+            is_incomplete: false,
+        }
     }
 
     /// Returns the node that owns the store.
@@ -112,9 +121,15 @@ impl MarkTable {
         &self.latest
     }
 
-    /// True if the cluster has seen a later state of this store.
+    /// True if this store has had a later state.
     pub fn is_stale(&self) -> bool {
-        self.phase != Phase::Joining && self.latest.get(&self.me).is_some_and(|latest| !self.local.contains(latest))
+        let is_behind = self.latest.get(&self.me).is_some_and(|latest| !self.local.contains(latest));
+        self.phase != Phase::Joining && (is_behind || self.is_incomplete)
+    }
+
+    /// Makes the store stale, because it has lost writes that are too recent for any mark to show.
+    pub fn mark_incomplete(&mut self) {
+        self.is_incomplete = true;
     }
 
     /// Returns the number of this node's last incarnation, on any store.
@@ -162,12 +177,14 @@ impl MarkTable {
     /// Records that the node has no consensus state and is about to join.
     pub fn begin_joining(&mut self) {
         self.phase = Phase::Joining;
+        self.is_incomplete = false;
     }
 
     /// Records that the node joined at `index` of the cluster's log. The index makes the generation unique even if no
     /// running node has a record of the previous one.
     pub fn mark_joined(&mut self, index: u64) {
         self.phase = Phase::Rebuilding;
+        self.is_incomplete = false;
         self.local = History { generation: index.max(self.generation() + 1), incarnations: vec![] };
     }
 
@@ -230,6 +247,18 @@ mod tests {
         backup.merge(b.histories(), false)?;
         assert_eq!((verdict(&backup, &[B]), verdict(&backup, &[B, C])), (None, Some(StoreStatus::Stale)));
         Ok(())
+    }
+
+    #[test]
+    fn incomplete_store_is_stale_until_it_rejoins() {
+        let mut a = running(A);
+        a.mark_incomplete();
+        assert_eq!(verdict(&a, &[B]), None);
+        assert_eq!(verdict(&a, &[B, C]), Some(StoreStatus::Stale));
+        a.begin_joining();
+        a.mark_joined(5);
+        a.begin_incarnation(11, 1);
+        assert!(!a.is_stale());
     }
 
     #[test]

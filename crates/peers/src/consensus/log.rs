@@ -11,6 +11,7 @@
 //! ([`StoredIndex`]), because Raft itself does not wait for a snapshot that it has passed to the replica.
 
 use super::disk::Disk;
+use super::end::{End, RecordedEnd};
 use super::entry::{Batch, Command, LogId, StorageError, Types};
 use super::record;
 use atoll_model::{Error, ErrorKind, Result, invariant};
@@ -42,6 +43,7 @@ pub(super) struct Log {
     disk: Disk,
     space: Arc<Space>,
     bounds: Arc<Mutex<LogBounds>>,
+    pub(super) recorded_end: RecordedEnd,
     /// The indexes of the membership changes that this process has appended and not yet removed.
     membership_changes: Arc<Mutex<BTreeSet<u64>>>,
     is_corrupted: Arc<AtomicBool>,
@@ -145,6 +147,7 @@ impl Log {
     pub(super) fn open(disk: Disk) -> Result<Log> {
         let space = disk.store.space(SPACE)?;
         let log = Log {
+            recorded_end: RecordedEnd::new(&disk.store),
             disk,
             space,
             bounds: Arc::default(),
@@ -165,6 +168,15 @@ impl Log {
     /// Returns the ID of the last entry, whether or not it is committed.
     pub(super) fn last(&self) -> Option<LogId> {
         self.bounds.lock().last
+    }
+
+    /// Returns true if the store has lost a vote or entries that were acknowledged.
+    pub(super) fn has_lost_end(&self) -> Result<bool> {
+        Ok(self.recorded_end.is_ahead_of(self.end_at(self.last())?))
+    }
+
+    fn end_at(&self, last: Option<LogId>) -> Result<End> {
+        Ok(End { vote: self.read(VOTE, "stored vote")?, last })
     }
 
     /// Returns the index of the last membership change that this process has appended, or 0 if none remains. Unlike
@@ -231,6 +243,7 @@ impl Log {
         let stored = stored.collect::<Result<Vec<_>>>()?;
         let put = |txn: &Txn| stored.iter().try_for_each(|(key, entry)| txn.put(&self.space, key, entry));
         self.disk.commit(true, put).await?;
+        self.recorded_end.write(self.end_at(Some(last))?).await;
         let changes = entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         self.membership_changes.lock().extend(changes.map(|entry| entry.log_id.index));
         let bytes: usize = stored.iter().map(|(_, entry)| entry.len()).sum();
@@ -247,6 +260,7 @@ impl Log {
             Some(before) => self.entries(before..=before, 0)?.first().map(|entry| entry.log_id),
             None => bounds.purged,
         };
+        self.recorded_end.write_durably(self.end_at(last)?).await;
         let removed = |txn: &Txn| (index..bounds.next()).try_for_each(|index| txn.delete(&self.space, &key(index)));
         self.disk.commit(true, removed).await?;
         self.bounds.lock().last = last;
@@ -306,8 +320,10 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError> {
         let saved = async {
-            let vote = record::encode(vote)?;
-            self.disk.commit(true, |txn| txn.put(&self.space, VOTE, &vote)).await
+            let encoded = record::encode(vote)?;
+            self.disk.commit(true, |txn| txn.put(&self.space, VOTE, &encoded)).await?;
+            self.recorded_end.write_durably(End { vote: Some(*vote), last: self.last() }).await;
+            Ok::<(), Error>(())
         };
         saved.await.map_err(to_storage_error(ErrorSubject::Vote, ErrorVerb::Write))
     }

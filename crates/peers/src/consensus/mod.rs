@@ -10,6 +10,7 @@
 //! | `state` | the state, as a function of the commands in the log |
 //! | `entry` | the log entries and commands |
 //! | `log`, `replica`, `disk` | store the log and the applied state in the node's store |
+//! | `end` | detects that the store has lost the end of the log |
 //! | `stored` | reads or erases them before Raft starts |
 //! | `network`, `message` | the messages between replicas |
 //! | `peer` | sends requests to the leader, or handles them as the leader |
@@ -31,6 +32,7 @@
 
 mod commit;
 mod disk;
+mod end;
 mod entry;
 mod failover;
 mod invitation;
@@ -157,6 +159,7 @@ impl Consensus {
             changing_voters: Arc::default(),
         };
         peer.spawn_while_running(failover::run(peer.clone(), options.election.1));
+        peer.spawn_while_running(log.recorded_end.clone().keep_flushing());
         let leases = Leases::start(options.me, peer.clone(), log.clone());
         spawn_essential(maintenance::run(peer.clone(), log.clone()));
         let writes = WriteQueue::start(peer.clone());

@@ -18,6 +18,7 @@ use std::sync::Arc;
 pub struct StoredState {
     replica: Replica,
     members: Vec<Member>,
+    has_lost_end: bool,
 }
 
 /// The replicated values after all entries in a node's log. A follower may be the only survivor of the majority that
@@ -63,7 +64,13 @@ impl StoredState {
             Error::new(ErrorKind::DataCorrupted, format!("could not read the members of the cluster: {error}"))
         })?;
         let membership = StoredMembership::new(None, state.effective().membership().clone());
-        Ok(StoredState { replica, members: roles(&membership, None) })
+        Ok(StoredState { replica, members: roles(&membership, None), has_lost_end: log.has_lost_end()? })
+    }
+
+    /// Returns true if the store has lost a vote or entries that this node acknowledged.
+    pub fn has_lost_end(&self) -> bool {
+        // An erased state is behind the record of its predecessor.
+        self.has_lost_end && self.cluster().is_some()
     }
 
     /// Returns the cluster ID, if the node has joined a cluster.

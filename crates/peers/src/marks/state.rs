@@ -103,9 +103,16 @@ impl State {
     pub(super) fn new(me: NodeId, record: Option<Record>, stored: &StoredState) -> Result<State> {
         // The marks from a failed attempt to join do not apply to the next cluster.
         let record = record.filter(|record| stored.cluster().is_some() || record.rejoining.is_some());
-        let record = record.unwrap_or_else(|| Record { table: MarkTable::new(me), rejoining: None, is_founder: false });
+        let mut record =
+            record.unwrap_or_else(|| Record { table: MarkTable::new(me), rejoining: None, is_founder: false });
         if record.table.node() != me {
             return Err(errors::wrong_node(record.table.node(), me));
+        }
+        if stored.has_lost_end() {
+            tracing::error!(
+                "the journal of this node has lost acknowledged writes of the cluster's log, so it is stale"
+            );
+            record.table.mark_incomplete();
         }
         Ok(State {
             cluster: stored.cluster().or(record.rejoining.as_ref().map(|former| former.id)),
