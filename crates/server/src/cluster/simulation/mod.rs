@@ -14,6 +14,7 @@ mod node;
 mod prepared;
 mod recorder;
 mod scale;
+mod tails;
 mod transfers;
 
 use std::fmt::Debug;

@@ -6,3 +6,4 @@ mod cuts;
 mod damage;
 mod failover_times;
 mod faults;
+mod log_tails;
