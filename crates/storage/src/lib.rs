@@ -10,11 +10,14 @@ mod end_record;
 mod error;
 pub mod kv;
 pub mod log;
+mod paced_reader;
 pub mod rows;
 pub mod segments;
+mod verify;
 
 pub use end_record::EndRecord;
 pub use kv::{
     FragmentSize, Isolation, LockMode, LockWait, SegmentOptions, Slice, Space, Store, StoreOptions, StoredValue, Txn,
     TxnOptions, View,
 };
+pub use verify::{Losses, StoppedStore};

@@ -25,8 +25,10 @@ type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The on-disk state of a store whose process crashed.
 struct CrashedStore {
-    /// A copy of the store's directory without the journal.
+    /// A copy of the store's directory without the journal, from before the last commit was synced.
     dir_without_journal: TempDir,
+    /// The file `journal.end` after the last commit.
+    final_end: Vec<u8>,
     journal: Vec<u8>,
     /// The end offset of each commit in the journal.
     commit_end_offsets: Vec<usize>,
@@ -73,7 +75,11 @@ impl CrashedStore {
         let space = store.space("main")?;
         let journal = dir.path().join("lsm/0.jnl");
         let mut commit_end_offsets = vec![];
+        let dir_without_journal = tempfile::tempdir()?;
         for (n, rows) in commits.iter().enumerate() {
+            if n + 1 == commits.len() {
+                copy_dir(dir.path(), dir_without_journal.path(), is_journal)?;
+            }
             let txn = store.begin(TxnOptions { synchronous_commit: n < synced, ..TxnOptions::default() });
             for (key, value) in rows {
                 txn.put(&space, key, value)?;
@@ -81,9 +87,14 @@ impl CrashedStore {
             txn.commit().await?;
             commit_end_offsets.push(read_journal(&journal)?.len());
         }
-        let dir_without_journal = tempfile::tempdir()?;
-        copy_dir(dir.path(), dir_without_journal.path(), is_journal)?;
-        Ok(CrashedStore { dir_without_journal, journal: read_journal(&journal)?, commit_end_offsets, commits })
+        let final_end = fs::read(dir.path().join("journal.end"))?;
+        Ok(CrashedStore {
+            dir_without_journal,
+            final_end,
+            journal: read_journal(&journal)?,
+            commit_end_offsets,
+            commits,
+        })
     }
 
     /// Returns the byte range of a commit in the journal.
@@ -222,12 +233,8 @@ async fn rejects_corruption_before_complete_commits() -> TestResult {
         let mut cases = vec![];
         // Flip single bits in the commit header, row headers, values and commit trailer.
         let (head, tail) = (range.start..range.start + 60, range.end - 60..range.end);
-        // Skip the commit's sequence number, which no checksum covers.
-        for offset in head
-            .filter(|offset| !(5..13).contains(&(offset - range.start)))
-            .chain(tail)
-            .chain(range.clone().step_by(611))
-        {
+        // Nothing precedes the first commit, so a lower sequence number has no effect.
+        for offset in head.filter(|offset| !(5..13).contains(offset)).chain(tail).chain(range.clone().step_by(611)) {
             let mut journal = crashed.journal.clone();
             journal[offset] ^= 0x10;
             cases.push((format!("commit {commit}, bit flipped in byte {offset}"), journal));
@@ -248,6 +255,23 @@ async fn rejects_corruption_before_complete_commits() -> TestResult {
 }
 
 #[tokio::test]
+async fn rejects_damage_to_the_last_acknowledged_commit() -> TestResult {
+    let commits = ["1", "2", "3"].map(|name| large_commit(name, vec![7; 100]));
+    let crashed = CrashedStore::after_commits(commits.into(), usize::MAX).await?;
+    fs::write(crashed.dir_without_journal.path().join("journal.end"), &crashed.final_end)?;
+    assert_eq!(crashed.recover_with(&crashed.journal).await?, 3);
+    for offset in crashed.commit_range(2).chain([0]) {
+        let mut flipped = crashed.journal.clone();
+        flipped[offset] ^= 0x10;
+        for journal in [&flipped[..], &crashed.journal[..offset]] {
+            let outcome = crashed.recover_with(journal).await;
+            assert_eq!(outcome.map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted), "byte {offset}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn truncates_at_a_gap_among_unsynced_commits() -> TestResult {
     let commits = ["1", "2", "3", "4", "5"].map(|name| large_commit(name, vec![7; 100]));
     let crashed = CrashedStore::after_commits(commits.into(), 2).await?;
@@ -264,9 +288,10 @@ async fn truncates_at_a_gap_among_unsynced_commits() -> TestResult {
     Ok(())
 }
 
-/// A journal is synced before the next one is started, so the tail of an older journal cannot be torn.
+/// A journal is synced before the next one is started, so the tail of an older journal cannot be torn. It is deleted
+/// only when all of it is flushed.
 #[tokio::test]
-async fn rejects_corruption_at_end_of_older_journal() -> TestResult {
+async fn rejects_damaged_or_missing_journal_among_several() -> TestResult {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { memtable_bytes: 1 << 20, ..options() })?;
     // The rows of `few` are not flushed yet, which prevents deletion of the older journal.
@@ -285,14 +310,38 @@ async fn rejects_corruption_at_end_of_older_journal() -> TestResult {
         }
         assert!(n < 500, "no second journal");
     }
+    assert!(store.verify_files(&mut |_| true).is_empty());
     drop((many, few, store));
-    let mut journal = read_journal(&older)?;
-    // Corrupt the trailer of the last commit.
-    let offset = journal.len() - 2;
-    journal[offset] ^= 0x10;
-    fs::write(&older, &journal)?;
-    let error =
-        Store::open(dir.path(), options()).err().ok_or("the last commit of the older journal was silently lost")?;
-    assert_eq!(error.kind(), ErrorKind::DataCorrupted, "{error}");
+    let expect_damage = |path: &Path| {
+        let error = Store::open(dir.path(), options()).err().expect("commits should not be lost silently");
+        assert!(
+            error.kind() == ErrorKind::DataCorrupted && error.message().contains(&*path.to_string_lossy()),
+            "{error}"
+        );
+    };
+    let aside = dir.path().join("aside");
+    for journal in [&older, &newer] {
+        fs::rename(journal, &aside)?;
+        expect_damage(journal);
+        fs::write(journal, "")?;
+        expect_damage(journal);
+        fs::rename(&aside, journal)?;
+    }
+    let intact = fs::read(&older)?;
+    let mut commit_ends = (0..=intact.len()).rev().filter(|end| intact[..*end].ends_with(b"FJL\x03"));
+    let last_end = commit_ends.next().ok_or("the journal should have commits")?;
+    for end in [last_end - 2, commit_ends.next().ok_or("the journal should have several commits")?] {
+        fs::write(&older, &intact[..end])?;
+        expect_damage(&older);
+    }
+    fs::write(&older, &intact)?;
+
+    // Once its last rows are flushed, the engine deletes the journal, whatever the inventory still says.
+    let db = fjall::Database::builder(dir.path().join("lsm")).open()?;
+    while older.exists() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    drop(db);
+    Store::open(dir.path(), options())?;
     Ok(())
 }

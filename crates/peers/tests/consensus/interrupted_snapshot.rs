@@ -129,6 +129,8 @@ fn copy_with_journal(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
     let copy = tempfile::tempdir()?;
     copy_recursively(from, copy.path())?;
     fs::write(journal_path(copy.path()), bytes)?;
+    // These files would show that the lost commits had been synced.
+    ["INVENTORY", "journal.end"].iter().try_for_each(|name| fs::remove_file(copy.path().join(name)))?;
     Ok(copy)
 }
 

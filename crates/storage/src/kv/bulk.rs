@@ -20,13 +20,14 @@
 //! Test: `killed_loads_are_atomic`.
 
 use super::ingest::Ingestion;
+use super::journal::mark_load;
 use super::request::Request;
 use super::shared::Shared;
 use super::site_writes::SiteWriteSet;
 use super::space::keyspace_name;
 use super::writes::WriteSet;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -164,6 +165,12 @@ pub(crate) fn end(shared: &Shared, bulk_writes: &BulkWrites<'_>, batch: &mut Own
     for intent in &bulk_writes.intent_keys {
         batch.remove(&shared.metadata, intent.clone());
     }
+    // A batch must not write a key twice.
+    let parts = bulk_writes.ingestions.iter().flat_map(|ingestion| ingestion.parts());
+    let trees: BTreeMap<u32, &Keyspace> = parts.map(|part| (part.space.index, &part.space.keyspace)).collect();
+    for tree in trees.into_values() {
+        mark_load(&shared.db, &shared.metadata, tree, batch);
+    }
 }
 
 /// Undoes the bulk loads that were interrupted by a crash.
@@ -173,7 +180,7 @@ pub(crate) fn recover(db: &Database, metadata: &Keyspace) -> fjall::Result<()> {
         if let Some((timestamp, name, first, last)) = parse(&key, &value) {
             tracing::warn!(site = name, "undoing a load that was interrupted by a crash");
             let keyspace = db.keyspace(&keyspace_name(name), KeyspaceCreateOptions::default)?;
-            undo(db, &keyspace, timestamp, first, last)?;
+            undo(db, metadata, &keyspace, timestamp, first, last)?;
         }
         let mut batch = OwnedWriteBatch::with_capacity(db.clone(), 1).durability(Some(PersistMode::SyncAll));
         batch.remove(metadata, key);
@@ -189,7 +196,14 @@ fn parse<'a>(key: &'a [u8], value: &'a [u8]) -> Option<(u64, &'a str, &'a [u8], 
     Some((u64::from_be_bytes(timestamp.try_into().ok()?), std::str::from_utf8(name).ok()?, first, last))
 }
 
-fn undo(db: &Database, keyspace: &Keyspace, timestamp: u64, first: &[u8], last: &[u8]) -> fjall::Result<()> {
+fn undo(
+    db: &Database,
+    metadata: &Keyspace,
+    keyspace: &Keyspace,
+    timestamp: u64,
+    first: &[u8],
+    last: &[u8],
+) -> fjall::Result<()> {
     if first > last {
         return Ok(());
     }
@@ -200,6 +214,7 @@ fn undo(db: &Database, keyspace: &Keyspace, timestamp: u64, first: &[u8], last: 
         for key in to_delete.drain(..) {
             batch.remove(keyspace, key);
         }
+        mark_load(db, metadata, keyspace, &mut batch);
         batch.commit()
     };
     for entry in keyspace.range(first..=last) {

@@ -21,7 +21,6 @@
 use super::bulk::{self, DeferredLoads};
 use super::error::{lsm_error, panic_text};
 use super::ingest::wait_for_flushes;
-use super::journal::SyncState;
 use super::locks::{coordinator_changed, is_superseded};
 use super::oversized::OversizedCommits;
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
@@ -83,7 +82,6 @@ pub(crate) struct Committer {
     oversized: OversizedCommits,
     /// The time of the oldest commit that waits for the periodic sync.
     unsynced_since: Option<Instant>,
-    journal: SyncState,
     space_checked: Option<Instant>,
     /// The free disk space in bytes at the last check.
     space_left: u64,
@@ -102,7 +100,6 @@ impl Committer {
             loads: DeferredLoads::default(),
             oversized: OversizedCommits::default(),
             unsynced_since: None,
-            journal: SyncState::default(),
             space_checked: None,
             space_left: u64::MAX,
             scratch: Vec::new(),
@@ -262,10 +259,11 @@ impl Committer {
         invariant!(shared.write_error.get().is_none(), "nothing is published after a failed write");
         invariant!(self.clock <= self.lease, "published timestamps stay within the stored clock lease");
         let mut previous = shared.published.load().timestamp;
+        let is_synced = shared.journal.is_synced();
         for (timestamp, request) in &round.accepted {
             invariant!(previous < *timestamp, "commit timestamps increase, but {timestamp} follows {previous}");
             let is_asynchronous = request.durability != Durability::Immediate;
-            invariant!(is_asynchronous || self.journal.is_synced(), "a commit is durable before it is visible");
+            invariant!(is_asynchronous || is_synced, "a commit is durable before it is visible");
             previous = *timestamp;
         }
         shared.published.store(shared.snapshots.take(&shared.db, self.clock));
@@ -431,9 +429,7 @@ impl Committer {
         }
         // The LSM engine reports an earlier failure (`Poisoned`) before it writes anything. Other errors come from the
         // write itself.
-        self.journal
-            .commit(shared, batch, durable)
-            .map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
+        shared.journal.commit(batch, durable).map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if let Some(generation) = first_kept {
             shared.undo.release_before(generation);
         }
@@ -452,7 +448,7 @@ impl Committer {
         let (context, before) = (RecorderContext { db, metadata, undo, options }, shared.published.load_full());
         let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
             self.renew_lease(shared, &mut batch);
-            self.journal.commit(shared, batch, false)
+            shared.journal.commit(batch, false)
         });
         for (stamp, request) in &round.accepted {
             recorder.record(*stamp, &request.writes)?;
@@ -501,7 +497,7 @@ impl Committer {
             &mut intents,
         );
         self.renew_lease(shared, &mut intents);
-        self.journal.commit(shared, intents, true)?;
+        shared.journal.commit(intents, true)?;
         bulk::ingest(&large)?;
         bulk::end(shared, &large, batch);
         Ok(())
@@ -557,7 +553,7 @@ impl Committer {
         if shared.write_error.get().is_some() {
             return;
         }
-        if let Err(error) = self.journal.sync(shared) {
+        if let Err(error) = shared.journal.sync() {
             reject_writes(shared, lsm_error("syncing the journal in", &shared.dir, &error));
         }
     }
@@ -568,7 +564,7 @@ impl Committer {
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), 8).durability(Some(PersistMode::SyncAll));
         self.add_metadata(shared, &mut batch, self.clock);
         shared.tracker.save_all().add_to(&mut batch, &shared.metadata);
-        if let Err(error) = batch.commit() {
+        if let Err(error) = shared.journal.commit(batch, true) {
             reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
     }
@@ -606,10 +602,8 @@ fn fail(shared: &Shared, round: Vec<(u64, Request)>, nothing_committed: bool, er
         .hint("Restart Atoll, then check whether the changes were committed.")
         .indeterminate()
     };
-    reject_writes(
-        shared,
-        Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
-            .hint("Fix the cause and restart Atoll. Reads are not affected."),
-    );
+    let hint = cause.hint_text().unwrap_or("Fix the cause and restart Atoll. Reads are not affected.");
+    let message = format!("writes are disabled after an earlier write failure: {}", cause.message());
+    reject_writes(shared, Error::new(cause.kind(), message).hint(hint));
     round.into_iter().for_each(|(_, request)| request.respond(Err(client_error.clone())));
 }

@@ -124,7 +124,7 @@ impl Writer<'_> {
             // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
             let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
             batch.insert(records, piece_key(self.name, self.pieces), piece);
-            batch.commit()?;
+            self.shared.journal.commit(batch, false)?;
         }
         Entry { tag, number, key, payload }.write(&mut self.piece);
         Ok(())

@@ -16,6 +16,8 @@ use tokio::sync::oneshot;
 use super::compaction::Compactions;
 use super::damage::Damage;
 use super::error::lsm_error;
+use super::inventory::InventoryWriter;
+use super::journal::Journal;
 use super::locks::LockTable;
 use super::options::StoreOptions;
 use super::prepared::PreparedSummary;
@@ -36,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) metadata: Keyspace,
     /// Records of prepared transactions.
     pub(crate) records: Keyspace,
+    pub(super) journal: Journal,
+    pub(super) inventory: InventoryWriter,
     pub(crate) undo: UndoLog,
     pub(crate) dir: PathBuf,
     pub(crate) options: StoreOptions,

@@ -12,6 +12,13 @@ pub(crate) const CLOCK_KEY: &[u8] = b"clock";
 /// The metadata key of the latest epoch. A new epoch begins when the cluster's coordinator changes.
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 
+/// The names of the trees with the store's metadata and with the undo log.
+pub(super) const METADATA_TREE: &str = "atoll";
+pub(super) const UNDO_TREE: &str = "undo";
+
+/// The start of the name of a site's tree.
+pub(super) const SITE_PREFIX: &str = "site:";
+
 /// One embedded site's key space.
 pub struct Space {
     pub(crate) index: u32,
@@ -40,7 +47,7 @@ impl std::fmt::Debug for Space {
 
 /// Returns the name of a site's LSM keyspace.
 pub(crate) fn keyspace_name(space: &str) -> String {
-    format!("site:{space}")
+    format!("{SITE_PREFIX}{space}")
 }
 
 /// Returns the key prefix of a site's fragment size records.

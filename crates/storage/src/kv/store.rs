@@ -1,7 +1,8 @@
 //! The [`Store`]: one node's LSM database, with a single journal for all of its embedded sites.
 //!
-//! The data directory contains `LOCK` (held by the process that has it open), `FORMAT` (the layout version) and `lsm/`
-//! (the files of the LSM engine, fjall). Each site is an LSM keyspace. The keyspace `atoll` holds the store's metadata,
+//! The data directory contains `LOCK` (held by the process that has it open), `FORMAT` (the layout version), `lsm/`
+//! (the files of the LSM engine, fjall), and `INVENTORY` and `journal.end`, which state what `lsm/` must contain.
+//! Each site is an LSM keyspace. The keyspace `atoll` holds the store's metadata,
 //! `prepared` the records of prepared transactions, and `undo` the undo log. Members of replica groups add
 //! [`wal/`](crate::log).
 //!
@@ -18,8 +19,10 @@ use super::bulk;
 use super::commit::Committer;
 use super::compaction::Compactions;
 use super::error::{lsm_error, panic_text};
+use super::format;
 use super::free_space::FreeSpace;
-use super::journal;
+use super::inventory::InventoryWriter;
+use super::journal::Journal;
 use super::locks::{LockTable, coordinator_changed, is_superseded};
 use super::memtables;
 use super::options::StoreOptions;
@@ -31,15 +34,17 @@ use super::request::Task;
 use super::row_cache;
 use super::shared::Shared;
 use super::snapshots::Snapshots;
-use super::space::{CLOCK_KEY, EPOCH_KEY, Space};
+use super::space::{CLOCK_KEY, EPOCH_KEY, METADATA_TREE, Space, UNDO_TREE};
 use super::stats::{FragmentSize, Sizes};
+use super::survey::Survey;
 use super::tracking::{self, Tracker};
+use super::tree_files::LSM_DIRECTORY;
 use super::tree_options;
 use super::txn::{Txn, TxnOptions};
 use super::undo::{self, UndoLog};
 use super::view::View;
 use super::writes::WriteLimits;
-use crate::error::io_error;
+use crate::error::{DAMAGE_HINT, io_error};
 use crate::log::{self, LogOptions, NodeLog};
 use arc_swap::ArcSwap;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
@@ -55,10 +60,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-
-const FORMAT: &str = "atoll-storage 1\n";
-/// The format of a store whose replica groups may use the node log. Releases before 0.4.0 reject it.
-const NODE_LOG_FORMAT: &str = "atoll-storage 2\n";
 
 /// The number of retries, and the delay between them, when the data directory is locked.
 const LOCK_RETRIES: usize = 10;
@@ -81,23 +82,28 @@ impl Store {
     ///
     /// # Errors
     /// `CannotConnectNow` if another process has it open. `DataCorrupted`, `DiskFull` or `Io`, with the file or
-    /// directory.
+    /// directory. If a file is damaged, nothing is changed.
     pub fn open(dir: impl AsRef<Path>, options: StoreOptions) -> Result<Store> {
         let dir = dir.as_ref().to_path_buf();
         create_private(&dir).map_err(|e| io_error("creating data directory", &dir, &e))?;
         let lock = lock(&dir)?;
-        check_format(&dir)?;
+        let survey = Survey::before_opening(&dir)?;
         let log = NodeLog::open(dir.join(log::DIRECTORY), LogOptions::new(options.disk_reserve))?;
-        let lsm = dir.join("lsm");
-        journal::check(&lsm)?;
+        let lsm = dir.join(LSM_DIRECTORY);
+        record_holder(&lock, &dir)?;
+        survey.prepare_directory()?;
         let compactions = Compactions::new(options.workers);
         // A damaged file can trigger assertions in the LSM engine's recovery code.
         let (db, [metadata, records, versions]) =
             catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options, &compactions))).unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
-                    .hint("A file in this directory is damaged or missing. Restore the directory from a backup."))
+                    .hint(DAMAGE_HINT))
             })?;
+        let last_batch = survey.journals.last_batch;
+        let inventory = InventoryWriter::new(dir.clone(), survey.inventory);
+        let journal = Journal::new(db.clone(), metadata.clone(), last_batch);
+        inventory.open(&db, &journal);
         let (clock, epoch) = (read_u64(&metadata, CLOCK_KEY, &lsm)?, read_u64(&metadata, EPOCH_KEY, &lsm)?);
         bulk::recover(&db, &metadata).map_err(|e| lsm_error("undoing an unfinished load in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
@@ -109,6 +115,8 @@ impl Store {
             db,
             metadata,
             records,
+            journal,
+            inventory,
             undo: UndoLog::new(versions),
             tracker: Arc::new(Tracker::new(options.segments.log_bytes)),
             write_limits: WriteLimits::new(dir.clone(), &options),
@@ -171,10 +179,7 @@ impl Store {
     /// # Errors
     /// `Io`.
     pub fn raise_format(&self) -> Result<()> {
-        let path = self.shared.dir.join("FORMAT");
-        // The formats differ in one byte, so the write is atomic.
-        let overwrite = |mut file: File| file.write_all(NODE_LOG_FORMAT.as_bytes()).and_then(|()| file.sync_data());
-        File::options().write(true).open(&path).and_then(overwrite).map_err(|e| io_error("writing", &path, &e))
+        format::raise(&self.shared.dir)
     }
 
     /// Returns the key space of a site, creating it on first use.
@@ -348,6 +353,8 @@ impl Store {
         if let Some(shrink_cache) = self.shrink_cache.get() {
             shrink_cache(excess);
         }
+        // The engine reports no changes of its files, so the inventory relies on this periodic call.
+        self.shared.inventory.update(&self.shared.db, &self.shared.journal);
         if self.shared.undo.drop_obsolete_files()? {
             // Publish a snapshot without the files.
             self.shared.await_round()?;
@@ -409,6 +416,7 @@ impl Store {
         if let Some(thread) = self.committer.lock().take() {
             // The thread catches its own panics and records them as a write error.
             let _ = thread.join();
+            self.shared.inventory.close(&self.shared.db, &self.shared.journal);
         }
         match self.shared.write_error.get() {
             Some(error) if error.kind() != ErrorKind::AdminShutdown => Err(error.clone()),
@@ -495,11 +503,15 @@ fn lock(dir: &Path) -> Result<File> {
         }
         Err(fs::TryLockError::Error(e)) => return Err(io_error("locking", &path, &e)),
     }
-    file.set_len(0)
-        .and_then(|()| file.rewind())
-        .and_then(|()| write!(file, "{}", std::process::id()))
-        .map_err(|e| io_error("writing", &path, &e))?;
     Ok(file)
+}
+
+/// Writes the ID of this process to the lock file.
+fn record_holder(mut lock: &File, dir: &Path) -> Result<()> {
+    lock.set_len(0)
+        .and_then(|()| lock.rewind())
+        .and_then(|()| write!(lock, "{}", std::process::id()))
+        .map_err(|e| io_error("writing", &dir.join("LOCK"), &e))
 }
 
 /// Creates the data directory if necessary, accessible only to its owner, because it contains user data and password
@@ -518,36 +530,6 @@ fn create_private(dir: &Path) -> std::io::Result<()> {
         "data directory is readable by other users; restrict it with chmod 700"
     );
     Ok(())
-}
-
-fn check_format(dir: &Path) -> Result<()> {
-    let path = dir.join("FORMAT");
-    match fs::read_to_string(&path) {
-        Ok(contents) if contents == FORMAT || contents == NODE_LOG_FORMAT => Ok(()),
-        Ok(contents) if contents.starts_with("atoll-storage ") => Err(Error::new(
-            ErrorKind::NotSupported,
-            format!(
-                "{}: format {:?} is not supported by this version of Atoll (expected at most {NODE_LOG_FORMAT:?})",
-                path.display(),
-                contents
-            ),
-        )),
-        Ok(_) => Err(Error::new(ErrorKind::DataCorrupted, format!("{}: not an Atoll format file", path.display()))),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            if dir.join("lsm").exists() {
-                return Err(Error::new(
-                    ErrorKind::DataCorrupted,
-                    format!("{} is missing, although the directory holds data", path.display()),
-                ));
-            }
-            let mut file = File::create_new(&path).map_err(|e| io_error("creating", &path, &e))?;
-            file.write_all(FORMAT.as_bytes())
-                .and_then(|()| file.sync_all())
-                .and_then(|()| File::open(dir)?.sync_all())
-                .map_err(|e| io_error("writing", &path, &e))
-        }
-        Err(e) => Err(io_error("reading", &path, &e)),
-    }
 }
 
 /// Reads an integer from the metadata keyspace, or 0 if it is absent.
@@ -575,9 +557,9 @@ fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) 
         .with_compaction_filter_factories(compactions.filters())
         .open()
         .map_err(open_error)?;
-    let metadata = db.keyspace("atoll", || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;
+    let metadata = db.keyspace(METADATA_TREE, || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;
     let records = db.keyspace("prepared", || tree_options::for_new_tree(options.memtable_bytes)).map_err(open_error)?;
-    let undo = db.keyspace("undo", || tree_options::for_new_tree(options.memtable_bytes / 2)).map_err(open_error)?;
+    let undo = db.keyspace(UNDO_TREE, || tree_options::for_new_tree(options.memtable_bytes / 2)).map_err(open_error)?;
     compactions.register(&undo);
     Ok((db, [metadata, records, undo]))
 }

@@ -5,7 +5,7 @@
 
 use super::format::{FRAME_HEADER_BYTES, Frame, MAGIC, end_marker};
 use super::index::Location;
-use crate::error::io_error;
+use crate::error::{io_error, read_error};
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use std::fs::{self, File};
@@ -170,11 +170,11 @@ pub(super) fn read_batches(dir: &Path, locations: &[Location]) -> Result<Vec<Byt
     let mut batches = Vec::with_capacity(locations.len());
     for in_file in locations.chunk_by(|a, b| a.file == b.file) {
         let path = file_path(dir, in_file[0].file);
-        let file = File::open(&path).map_err(|e| io_error("opening", &path, &e))?;
+        let file = File::open(&path).map_err(|e| read_error(&path, &e))?;
         for adjacent in in_file.chunk_by(|a, b| (end(a)..end(a) + MAX_READ_GAP).contains(&b.offset)) {
             let start = adjacent[0].offset;
             let mut bytes = vec![0_u8; (end(&adjacent[adjacent.len() - 1]) - start) as usize];
-            file.read_exact_at(&mut bytes, start).map_err(|e| io_error("reading", &path, &e))?;
+            file.read_exact_at(&mut bytes, start).map_err(|e| read_error(&path, &e))?;
             let bytes = Bytes::from(bytes);
             for location in adjacent {
                 let batch = bytes.slice((location.offset - start) as usize..(end(location) - start) as usize);

@@ -139,6 +139,11 @@ impl LogIndex {
         self.files.first_key_value().filter(|_| self.files.len() > 1).map(|(file, usage)| (*file, *usage))
     }
 
+    /// Returns the number and the length of each file.
+    pub(super) fn files(&self) -> Vec<(u64, u64)> {
+        self.files.iter().map(|(file, usage)| (*file, usage.total)).collect()
+    }
+
     pub(super) fn has_file(&self, file: u64) -> bool {
         self.files.contains_key(&file)
     }

@@ -15,10 +15,12 @@ mod index;
 mod recovery;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod writer;
 
 pub use self::end::Unsure;
 pub use self::format::{LogId, StoredLog};
+pub(crate) use self::verify::{copy_readable, verify_stopped};
 pub use self::writer::LogChange;
 pub(crate) use self::writer::LogOptions;
 use self::writer::{Request, Shared, Writer};
@@ -138,6 +140,11 @@ impl NodeLog {
                 return batches;
             }
         }
+    }
+
+    /// Reads all files, and returns an error for each damaged one. Blocks the calling thread.
+    pub(crate) fn verify_files(&self, reader: &mut crate::paced_reader::PacedReader<'_>) -> Vec<Error> {
+        verify::verify_open(&self.shared, reader)
     }
 
     /// Returns the size of the files in bytes, without preallocated space.

@@ -12,9 +12,12 @@ use atoll_model::{Error, ErrorKind, Result};
 use parking_lot::RwLock;
 use std::collections::{HashMap, HashSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The directory of the files in a data directory.
+const DIRECTORY: &str = "segments";
 
 /// Patches get this fraction of the cache (1/4), and encoded blocks the rest.
 const PATCH_CACHE_DIVISOR: u64 = 4;
@@ -52,7 +55,7 @@ impl Directory {
         let (options, patch_bytes) = (store.options().segments, cache_bytes / PATCH_CACHE_DIVISOR);
         let directory = Directory {
             replicas: RwLock::default(),
-            path: store.dir().join("segments"),
+            path: store.dir().join(DIRECTORY),
             options,
             tracker: store.tracker().clone(),
             scheduler: Arc::new(Scheduler::new(options)),
@@ -82,15 +85,14 @@ impl Directory {
     }
 
     fn restore(&self, range: &Arc<TrackedRange>, descriptor: &[u8]) -> Result<()> {
-        let descriptor: Descriptor = postcard::from_bytes(descriptor)
-            .map_err(|error| Error::new(ErrorKind::DataCorrupted, format!("invalid segment descriptor: {error}")))?;
+        let descriptor = decode_descriptor(descriptor)?;
         let file = Segment::open(self.file_path(range), descriptor.checksum, &self.blocks)?;
         self.insert(TrackedSegment::new(file, range.clone(), descriptor));
         Ok(())
     }
 
     pub(super) fn file_path(&self, range: &TrackedRange) -> PathBuf {
-        self.path.join(format!("{}.seg", range.id))
+        self.path.join(file_name(range.id))
     }
 
     /// Adds a segment in place of those that it overlaps.
@@ -159,4 +161,25 @@ impl Directory {
     pub(super) fn all(&self) -> Vec<Arc<TrackedSegment>> {
         self.replicas.read().values().flatten().filter(|segment| segment.range.is_open()).cloned().collect()
     }
+}
+
+fn file_name(id: u64) -> String {
+    format!("{id}.seg")
+}
+
+fn decode_descriptor(bytes: &[u8]) -> Result<Descriptor> {
+    postcard::from_bytes(bytes)
+        .map_err(|error| Error::new(ErrorKind::DataCorrupted, format!("invalid segment descriptor: {error}")))
+}
+
+/// Verifies the file of a saved segment in the data directory `dir`. It may be missing, because a discarded segment
+/// loses its file before its record.
+pub(crate) fn verify_saved(dir: &Path, id: u64, descriptor: &[u8]) -> Result<()> {
+    let path = dir.join(DIRECTORY).join(file_name(id));
+    if !path.exists() {
+        return Ok(());
+    }
+    let checksum = decode_descriptor(descriptor)?.checksum;
+    let verified = Segment::open(path, checksum, &ColumnCache::new(0)).and_then(|segment| segment.verify());
+    verified.map_err(|error| error.hint("No rows are lost. The server discards the segment when it next reads it."))
 }

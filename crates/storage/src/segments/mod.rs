@@ -15,18 +15,19 @@ mod scan;
 mod schedule;
 mod segment;
 
+pub(crate) use directory::verify_saved;
 pub use replica::ReplicaRef;
 pub use scan::MergedScan;
 
 use crate::columns::{Filter, Statistics};
 use crate::kv::{Space, Store, Txn, TxnOptions, View};
 use crate::rows::ScanPlan;
-use atoll_model::{Result, Value};
+use atoll_model::{Error, Result, Value};
 use builder::Builder;
 use directory::Directory;
 use replica::Replica;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -156,6 +157,24 @@ impl Segments {
     /// `DataCorrupted` or `Io` if rows cannot be read.
     pub fn verify(&self, replica: ReplicaRef<'_>, txn: &Txn) -> Result<usize> {
         inspect::verify(&self.directory, &replica.into(), &txn.view(replica.space))
+    }
+
+    /// Reads all files from the disk, discards the damaged segments, and returns an error for each. `pace` gets the size
+    /// of each file that was read, and ends the work by returning false. Blocks the thread.
+    pub fn verify_files(&self, pace: &mut dyn FnMut(u64) -> bool) -> Vec<Error> {
+        let mut errors = Vec::new();
+        // A strong reference would keep the file of a replaced segment until the end.
+        let segments: Vec<_> = self.directory.all().iter().map(Arc::downgrade).collect();
+        for segment in segments.iter().filter_map(Weak::upgrade) {
+            if let Err(error) = segment.file.verify() {
+                self.directory.discard_damaged(&segment.range, &error);
+                errors.push(error);
+            }
+            if !pace(segment.file.file_bytes()) {
+                break;
+            }
+        }
+        errors
     }
 
     /// Lists all segments. Those of one replica are consecutive and in key order.

@@ -60,6 +60,24 @@ async fn a_write_by_an_older_release_discards_all_segments() -> TestResult {
 }
 
 #[tokio::test]
+async fn verification_of_files_finds_damaged_segments() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let paths = files(&Fixture::built(dir.path(), manual()).await?, dir.path());
+    let verify_stopped = || atoll_storage::StoppedStore::verify(dir.path()).map(|store| store.verify_segments());
+    assert!(verify_stopped()?.is_empty());
+    let mut bytes = fs::read(&paths[1])?;
+    bytes[10] ^= 1;
+    fs::write(&paths[1], bytes)?;
+    let found_stopped = verify_stopped()?;
+    let fixture = Fixture::open(dir.path(), manual())?;
+    for errors in [found_stopped, fixture.segments.verify_files(&mut |_| true)] {
+        assert!(matches!(&errors[..], [error] if error.message().contains(&*paths[1].to_string_lossy())), "{errors:?}");
+    }
+    assert_eq!(fixture.segments.list().len(), 3);
+    Ok(())
+}
+
+#[tokio::test]
 async fn damaged_and_missing_files_are_replaced() -> TestResult {
     let dir = tempfile::tempdir()?;
     let paths = files(&Fixture::built(dir.path(), manual()).await?, dir.path());

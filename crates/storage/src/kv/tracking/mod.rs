@@ -14,7 +14,7 @@ mod range;
 mod saved;
 
 pub(crate) use range::TrackedRange;
-pub(super) use saved::CLOCK_COPY_KEY;
+pub(super) use saved::{CLOCK_COPY_KEY, RECORD_PREFIX, decode_payload};
 
 use super::error::lsm_error;
 use super::keys::KeySpan;
@@ -25,7 +25,6 @@ use atoll_model::Result;
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;
 use range::Entry;
-use saved::RECORD_PREFIX;
 use std::path::Path;
 use std::sync::Arc;
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// The metadata key of the copy of the clock lease.
 pub(crate) const CLOCK_COPY_KEY: &[u8] = b"clock-tracked";
 
-pub(super) const RECORD_PREFIX: &[u8] = b"range:";
+pub(crate) const RECORD_PREFIX: &[u8] = b"range:";
 
 #[derive(Serialize, Deserialize)]
 struct Record<'a> {
@@ -49,6 +49,12 @@ pub(super) fn encode(entry: &Entry) -> Option<Vec<u8>> {
         keys: keys.iter().map(|key| &**key).collect(),
     };
     postcard::to_extend(&record, Vec::new()).ok()
+}
+
+/// Returns the ID and the payload of a record's range.
+pub(crate) fn decode_payload(bytes: &[u8]) -> Option<(u64, Vec<u8>)> {
+    let record: Record<'_> = postcard::from_bytes(bytes).ok()?;
+    Some((record.id, record.payload.to_vec()))
 }
 
 pub(super) fn decode(
