@@ -104,7 +104,7 @@ pub async fn read(store: &RepositoryStore, cluster: ClusterId, blob: &Blob) -> R
 }
 
 /// Passes `content` through, and ends it with `mismatch` unless it has the blob's digest.
-fn checked(content: ObjectBytes, blob: &Blob, mismatch: Error) -> ObjectBytes {
+pub fn checked(content: ObjectBytes, blob: &Blob, mismatch: Error) -> ObjectBytes {
     let state = (content, Context::new(&SHA256), blob.id.clone(), mismatch);
     let parts = stream::try_unfold(state, |(mut content, mut digest, id, mismatch)| async move {
         let Some(part) = content.try_next().await? else {

@@ -123,7 +123,7 @@ async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
     let first = async {
         database.objects(ObjectStoreRef::Blob(blob))?.read(&blob.object, 0..blob.bytes.min(1)).await.map(drop)
     };
-    matches!(first.await, Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::Io | ErrorKind::UndefinedObject))
+    matches!(first.await, Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::Io | ErrorKind::DataCorrupted | ErrorKind::UndefinedObject))
 }
 
 /// Downloads a blob.

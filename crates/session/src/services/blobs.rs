@@ -97,12 +97,14 @@ async fn find_missing_after(engine: &Arc<EngineShared>, after_id: String) -> Res
     let Some(last) = rows.last().map(|blob| blob.id.clone()) else { return Ok(None) };
     let mut findings = vec![];
     for blob in rows {
-        let (kind, detail) = match read_last_byte(engine, &blob).await {
+        let (kind, detail) = match read_for_verification(engine, &blob).await {
             Ok(()) => continue,
             Err(error) if error.kind() == ErrorKind::NoRow => {
                 (FindingKind::Missing, format!("object {} does not exist", blob.object))
             }
-            Err(error) if error.kind() == ErrorKind::Io => (FindingKind::Unreadable, error.to_string()),
+            Err(error) if matches!(error.kind(), ErrorKind::Io | ErrorKind::DataCorrupted) => {
+                (FindingKind::Unreadable, error.to_string())
+            }
             Err(error) => return Err(error),
         };
         let object = Some(format!("(id)=({})", blob.id));
@@ -125,10 +127,12 @@ async fn read_page(engine: &EngineShared, after_id: String) -> Result<Vec<Blob>>
     rows.into_iter().map(from_row).collect()
 }
 
-/// Reads the last byte of a blob, which shows that the object is complete.
-async fn read_last_byte(engine: &Arc<EngineShared>, blob: &Blob) -> Result<()> {
+/// Reads all of a blob in a local file. A bucket has its own checksums, so there the last byte suffices to show that the
+/// object is complete.
+async fn read_for_verification(engine: &Arc<EngineShared>, blob: &Blob) -> Result<()> {
     let store = engine.objects(ObjectStoreRef::Blob(blob))?;
-    store.read(&blob.object, blob.bytes.saturating_sub(1)..blob.bytes).await?.try_for_each(|_| async { Ok(()) }).await
+    let start = if blob.site.is_none() { 0 } else { blob.bytes.saturating_sub(1) };
+    store.read(&blob.object, start..blob.bytes).await?.try_for_each(|_| async { Ok(()) }).await
 }
 
 fn to_row(blob: &Blob) -> Row {

@@ -3,6 +3,7 @@
 //! Invariant: a cache entry that is keyed by a catalog's address keeps that catalog alive, so the address stays unique.
 
 mod activity;
+mod blob_file;
 pub(crate) mod forecast;
 mod monitor;
 mod plans;
@@ -119,7 +120,9 @@ secret_key '...').",
                 ))
             }
             ObjectStoreRef::Site(site) => services.objects(site),
-            ObjectStoreRef::Blob(Blob { site: None, .. }) => services.objects(None),
+            ObjectStoreRef::Blob(blob @ Blob { site: None, .. }) => {
+                Ok(Arc::new(blob_file::BlobFile::new(services.objects(None)?, blob.clone())))
+            }
             ObjectStoreRef::Blob(Blob { site: Some(name), .. }) => {
                 match object_site.filter(|site| site.name == *name) {
                     Some(site) => services.objects(Some(site)),
