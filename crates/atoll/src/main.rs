@@ -6,6 +6,7 @@
 mod backup;
 mod build_info;
 mod cert;
+mod check;
 mod demo;
 mod init;
 mod logging;
@@ -157,6 +158,11 @@ atoll restore /mnt/backups\n  \
 atoll restore vault --table orders --as old_orders --as-of '2027-01-05 14:30+00'\n\n\
 Exit codes: 0 success, 1 the restore failed, 2 usage or connection error.")]
     Restore(Box<atoll_tools::backup::RestoreArgs>),
+    /// Verify the files in the data directory of a stopped server
+    #[command(after_help = "Examples:\n  \
+        atoll check /var/lib/atoll\n\n\
+        Exit codes: 0 no damage, 1 a file is damaged or missing, 2 the directory could not be checked.")]
+    Check(check::CheckArgs),
     /// Write a backup from the surviving data directories of a cluster that has lost its majority
     #[command(after_help = "Examples:\n  \
         atoll salvage --data /var/lib/atoll --to /mnt/salvage\n  \
@@ -221,6 +227,7 @@ fn main() -> ExitCode {
             Command::Load(args) => load::run(*args).await,
             Command::Txn(args) => txn::run(*args).await,
             Command::Status(args) => status::run(*args).await,
+            Command::Check(args) => check::run(args).await,
             Command::Salvage(args) => salvage::run(*args).await,
             Command::Cert(args) => cert::run(&args),
             Command::Dump(args) => dump::run(*args).await,

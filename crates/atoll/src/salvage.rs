@@ -13,6 +13,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use tempfile::TempDir;
 
 /// The exit code for a backup with missing, damaged or outdated fragments.
 const EXIT_INCOMPLETE: u8 = 3;
@@ -33,11 +34,10 @@ pub struct SalvageArgs {
 }
 
 pub async fn run(args: SalvageArgs) -> ExitCode {
-    let SalvageReport { backup, incomplete_fragments } = match write_backup(&args).await {
+    let SalvageReport { backup, incomplete_fragments, is_complete } = match write_backup(&args).await {
         Ok(report) => report,
         Err(error) => {
-            term::eprint_error(error.message());
-            error.detail_text().into_iter().chain(error.hint_text()).for_each(term::eprint_line);
+            print_error(&error);
             return ExitCode::FAILURE;
         }
     };
@@ -49,17 +49,12 @@ pub async fn run(args: SalvageArgs) -> ExitCode {
         backup.tables,
         thousands(backup.rows)
     ));
-    if incomplete_fragments == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_INCOMPLETE) }
+    if is_complete { ExitCode::SUCCESS } else { ExitCode::from(EXIT_INCOMPLETE) }
 }
 
 async fn write_backup(args: &SalvageArgs) -> Result<SalvageReport> {
     let repository = args.location.open(&args.to).await?;
-    let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let scratch = tempfile::Builder::new()
-        .prefix("atoll-salvage-")
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(parent)
-        .map_err(|error| Error::new(ErrorKind::Io, format!("could not create a scratch directory: {error}")))?;
+    let scratch = create_scratch(args.scratch.clone())?;
     let (progress, mut display) = (Progress::default(), JobProgress::new("salvage"));
     let mut work = Box::pin(salvage(&args.data, scratch.path(), &repository, &progress));
     let mut interrupt = Box::pin(tokio::signal::ctrl_c());
@@ -73,4 +68,18 @@ async fn write_backup(args: &SalvageArgs) -> Result<SalvageReport> {
             }
         }
     }
+}
+
+/// Creates a private directory in `parent`, or else in the system's temporary directory.
+pub(crate) fn create_scratch(parent: Option<PathBuf>) -> Result<TempDir> {
+    tempfile::Builder::new()
+        .prefix("atoll-salvage-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent.unwrap_or_else(std::env::temp_dir))
+        .map_err(|error| Error::new(ErrorKind::Io, format!("could not create a scratch directory: {error}")))
+}
+
+pub(crate) fn print_error(error: &Error) {
+    term::eprint_error(error.message());
+    error.detail_text().into_iter().chain(error.hint_text()).for_each(term::eprint_line);
 }

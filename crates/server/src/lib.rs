@@ -8,6 +8,7 @@
 
 mod allocator;
 mod cgroups;
+pub mod check;
 mod clock;
 mod cluster;
 mod components;
@@ -16,6 +17,7 @@ mod cpu;
 mod directory;
 mod gauges;
 pub mod memory;
+mod offline;
 pub mod password;
 mod process;
 mod reclaim;

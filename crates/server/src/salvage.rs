@@ -1,28 +1,22 @@
 //! Writes a backup from the data directories of stopped nodes and from their external sites.
 //!
-//! Invariant: the directories are only read. Opening a store replays its journal, so each store is copied first.
+//! Invariant: whatever is left out of the backup is reported.
 
+use crate::offline::{self, ExternalSites};
 use atoll_adapters::services::Clients;
-use atoll_adapters::site::embedded::EmbeddedEngine;
-use atoll_backup::{BackupOptions, BackupSummary, Claims, Progress, RepositoryStore, blocking, create_backup};
+use atoll_backup::{BackupOptions, BackupSummary, Claims, Progress, RepositoryStore, blobs, blocking, create_backup};
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Error, ErrorKind, FragmentId, ParticipantId, Result, SiteId, SqlType, Table};
+use atoll_model::{BLOBS_TABLE, Blob, Error, ErrorKind, FragmentId, Result, SqlType, Table};
 use atoll_node::salvage::{Salvage, Survivor};
-use atoll_peers::consensus::NewestValues;
 use atoll_ports::backup::{BackupMoment, BackupSnapshot};
 use atoll_ports::services::Services as _;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::BranchOptions;
 use atoll_query::rows;
-use atoll_storage::{Store, StoreOptions};
+use atoll_storage::StoppedStore;
 use futures::StreamExt as _;
-use std::fs::{self, File, TryLockError};
-use std::io;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// The entries of a data directory that every store has.
-const STORE_ENTRIES: [&str; 2] = ["FORMAT", "lsm"];
 
 /// The result of [`salvage`].
 pub struct SalvageReport {
@@ -30,111 +24,122 @@ pub struct SalvageReport {
     pub backup: BackupSummary,
     /// The number of fragments that are missing, damaged or outdated.
     pub incomplete_fragments: usize,
+    /// False if there are such fragments, or if blobs or whole tables may be missing.
+    pub is_complete: bool,
 }
 
 /// Salvages `directories` into a repository. The stores are copied into the empty directory `scratch`.
 ///
 /// # Errors
-/// Fails if a directory is in use or cannot be opened, or if the backup cannot be written.
+/// Fails if a directory is in use, if none has a readable catalog, or if the backup cannot be written.
 pub async fn salvage(
     directories: &[PathBuf],
     scratch: &Path,
     repository: &RepositoryStore,
     progress: &Progress,
 ) -> Result<SalvageReport> {
-    let mut survivors = vec![];
-    progress.set_phase("copying the data directories");
-    for (number, directory) in directories.iter().enumerate() {
-        let (original, copy) = (directory.clone(), scratch.join(number.to_string()));
-        let store = blocking(move || open_copy(&original, &copy)).await?;
-        survivors.push(survivor(Arc::new(store)).await?);
+    progress.set_phase("verifying the data directories");
+    // They stay locked until the end, because the copies link to their files.
+    let mut originals = vec![];
+    for directory in directories {
+        let directory = directory.clone();
+        originals.push(Arc::new(blocking(move || StoppedStore::verify(&directory)).await?));
     }
+    let mut problems: Vec<String> = originals.iter().flat_map(|original| original.damage()).map(describe).collect();
+    progress.set_phase("copying the data directories");
+    let survivors = open_survivors(&originals, scratch, &mut problems).await?;
     progress.set_phase("checking the replicas");
-    let snapshot = Snapshot(Salvage::open(&survivors).await?);
+    let opened = Salvage::open(&survivors, |_, _| true).await;
+    let salvage = opened.map_err(|error| with_problems(error, &problems))?;
 
     // Only the node that began as a standalone server can have blobs in files.
     let files = directories.iter().map(|directory| directory.join("blobs")).find(|blobs| blobs.is_dir());
-    let (clients, catalog) = (Clients::new(files.unwrap_or_else(|| scratch.into())), snapshot.0.moment.catalog.clone());
+    let files = files.unwrap_or_else(|| scratch.into());
+    let damaged_blobs = offline::find_damaged_blobs(&salvage, &files).await?;
+    problems.extend(salvage.problems.iter().cloned());
+    problems.extend(damaged_blobs.iter().map(|(id, error)| format!("Blob {id} is left out: {error}.")));
+    let incomplete_fragments = salvage.incomplete_fragments;
+    let is_complete = incomplete_fragments == 0 && !salvage.has_damaged_catalog && damaged_blobs.is_empty();
+
+    let clients = Clients::new(files);
+    let catalog = salvage.moment.catalog.clone();
     let blobs =
         move |blob: &Blob| clients.objects(blob.site.as_deref().and_then(|name| catalog.services().named(name)));
-    let options = BackupOptions { full: true, salvage: Some(snapshot.0.problems.clone()), ..BackupOptions::default() };
-    Claims::read(repository, snapshot.0.moment.cluster)
+    let options = BackupOptions { full: true, salvage: Some(problems), ..BackupOptions::default() };
+    Claims::read(repository, salvage.moment.cluster)
         .await?
         .check_writer()
         .map_err(|e| e.hint("Use another location."))?;
+    let snapshot = Snapshot { salvage, damaged_blobs: Arc::new(damaged_blobs) };
     let backup = create_backup(repository, &snapshot, &blobs, options, progress).await?;
-    Ok(SalvageReport { backup, incomplete_fragments: snapshot.0.incomplete_fragments })
+    Ok(SalvageReport { backup, incomplete_fragments, is_complete })
 }
 
-fn open_copy(directory: &Path, copy: &Path) -> Result<Store> {
-    let name = directory.display();
-    if STORE_ENTRIES.iter().any(|entry| matches!(directory.join(entry).try_exists(), Ok(false))) {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("{name} is not a data directory of Atoll")));
-    }
-    // The lock keeps a server from starting during the copy.
-    let lock = File::open(directory.join("LOCK")).ok();
-    if lock.as_ref().is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock))) {
-        return Err(Error::new(ErrorKind::ObjectInUse, format!("data directory {name} is in use"))
-            .hint("Stop all nodes of the cluster first."));
-    }
-    let log = Some(atoll_storage::log::DIRECTORY).filter(|log| !matches!(directory.join(log).try_exists(), Ok(false)));
-    let mut entries = STORE_ENTRIES.into_iter().chain(log);
-    let copy_store = |()| entries.try_for_each(|entry| copy_tree(&directory.join(entry), &copy.join(entry)));
-    fs::create_dir(copy).and_then(copy_store).map_err(|error| {
-        Error::new(ErrorKind::Io, format!("could not copy {name} to {}: {error}", copy.display()))
-            .hint("The directory that --scratch names needs space for all data directories.")
-    })?;
-    Store::open(copy, StoreOptions::default()).map_err(|error| {
-        Error::new(error.kind(), format!("could not open the copy of {name}")).detail(error.message().to_owned())
-    })
-}
-
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    if !from.is_dir() {
-        return fs::copy(from, to).map(drop);
-    }
-    fs::create_dir(to)?;
-    fs::read_dir(from)?
-        .try_for_each(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name()))))
-}
-
-async fn survivor(store: Arc<Store>) -> Result<Survivor> {
-    let engine = EmbeddedEngine::new(store.clone(), ParticipantId(0), 0)?;
-    let node = atoll_peers::marks::owner_of(&store)?;
-    let NewestValues { position, values } = match (node, NewestValues::read(&store)?) {
-        (Some(_), Some(replicated)) => replicated,
-        (None, None) => {
-            let branch = engine.site(SiteId(1))?.begin(BranchOptions::default()).await?;
-            let values = branch.meta().map(|meta| meta.list(b"")).transpose()?;
-            NewestValues { position: (0, 0), values: values.into_iter().flatten().collect() }
+/// Opens copies of the stores, and leaves out those that are too damaged.
+async fn open_survivors(
+    originals: &[Arc<StoppedStore>],
+    scratch: &Path,
+    problems: &mut Vec<String>,
+) -> Result<Vec<Survivor>> {
+    let mut opened = vec![];
+    for (number, original) in originals.iter().enumerate() {
+        let name = original.dir().display();
+        match offline::open(original, &scratch.join(number.to_string()), ExternalSites::Used).await {
+            Ok(survivor) => opened.push(survivor),
+            Err(error) if error.kind() == ErrorKind::DataCorrupted => {
+                problems.push(format!("Data directory {name} is left out: {error}."));
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::DiskFull | ErrorKind::Io) => {
+                let hint = "The directory that --scratch names needs space for all data directories.";
+                return Err(error.context(format_args!("could not copy {name}")).hint(hint));
+            }
+            Err(error) => return Err(error.context(format_args!("could not open the copy of {name}"))),
         }
-        _ => {
-            let message = "a data directory belongs to a node that has not finished joining its cluster";
-            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
-        }
-    };
-    let leaderless = engine.clone();
-    let open_site = Box::new(move |site: &atoll_model::Site| atoll_adapters::site::open(&engine, site));
-    Ok(Survivor { node, position, values, open_site, leaderless })
+    }
+    if opened.is_empty() {
+        return Err(with_problems(Error::new(ErrorKind::DataCorrupted, "no data directory is readable"), problems));
+    }
+    Ok(opened)
 }
 
-struct Snapshot(Salvage);
+fn describe(damage: &Error) -> String {
+    format!("Only the readable parts of a data directory are used: {damage}.")
+}
+
+fn with_problems(error: Error, problems: &[String]) -> Error {
+    if problems.is_empty() { error } else { error.detail(problems.join("\n")) }
+}
+
+struct Snapshot {
+    salvage: Salvage,
+    /// The blobs whose rows are left out, by ID.
+    damaged_blobs: Arc<BTreeMap<String, Error>>,
+}
 
 #[dyn_async]
 impl BackupSnapshot for Snapshot {
     fn moment(&self) -> &BackupMoment {
-        &self.0.moment
+        &self.salvage.moment
     }
 
     fn estimated_rows(&self) -> u64 {
-        self.0.rows()
+        self.salvage.rows()
     }
 
     async fn scan(&self, table: &Arc<Table>, fragment: FragmentId) -> Result<BatchStream> {
         let schema = rows::schema_of(table.columns.iter().map(|column| (column.name.as_str(), &column.ty)));
         let types: Vec<SqlType> = table.columns.iter().map(|column| column.ty.clone()).collect();
-        let chunks = self.0.scan(table, fragment).await?;
-        Ok(chunks.map(move |chunk| rows::to_batch(&schema, &types, &chunk?)).boxed())
+        let chunks = self.salvage.scan(table, fragment).await?;
+        let is_blobs = self.moment().catalog.table(BLOBS_TABLE).is_some_and(|blobs| blobs.id == table.id);
+        let damaged_blobs = self.damaged_blobs.clone();
+        let batches = chunks.map(move |chunk| {
+            let mut chunk = chunk?;
+            if is_blobs {
+                chunk.retain(|row| !blobs::from_row(row).is_ok_and(|blob| damaged_blobs.contains_key(&blob.id)));
+            }
+            rows::to_batch(&schema, &types, &chunk)
+        });
+        Ok(batches.boxed())
     }
 
     async fn validate(&self) -> Result<()> {

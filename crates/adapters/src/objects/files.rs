@@ -48,7 +48,11 @@ impl Files {
         Files { root: directory.into(), is_sharded: false }
     }
 
-    fn path(&self, name: &str) -> Result<PathBuf> {
+    /// Returns the file of an object.
+    ///
+    /// # Errors
+    /// `NoRow` if the name is invalid.
+    pub fn path(&self, name: &str) -> Result<PathBuf> {
         if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
             return Err(Error::new(ErrorKind::NoRow, format!("\"{name}\" is not a valid object name")));
         }

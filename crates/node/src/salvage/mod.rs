@@ -29,6 +29,8 @@ pub struct Salvage {
     pub problems: Vec<String>,
     /// The number of fragments that are missing, damaged or outdated.
     pub incomplete_fragments: usize,
+    /// True if the catalog is from a damaged store, so that whole tables may be missing.
+    pub has_damaged_catalog: bool,
     chosen: BTreeMap<FragmentId, (Source, Survey)>,
 }
 
@@ -43,14 +45,20 @@ struct Survey {
     error: Option<Error>,
 }
 
+/// Returns true if a survivor's catalog is readable.
+pub fn has_catalog(survivor: &Survivor) -> bool {
+    Metadata::of(survivor).is_ok()
+}
+
 impl Salvage {
-    /// Chooses a replica for each fragment of the newest catalog.
+    /// Chooses a replica for each fragment of the tables in the newest catalog that `is_wanted` selects.
     ///
     /// # Errors
     /// Fails if the survivors have no catalog, or are not distinct nodes of one cluster.
-    pub async fn open(survivors: &[Survivor]) -> Result<Salvage> {
-        let metadata = Metadata::read(survivors)?;
-        let (catalog, mut problems) = (&metadata.catalog, vec![]);
+    pub async fn open(survivors: &[Survivor], is_wanted: fn(&Catalog, &Table) -> bool) -> Result<Salvage> {
+        let mut problems = vec![];
+        let metadata = Metadata::read(survivors, &mut problems)?;
+        let catalog = &metadata.catalog;
         let sources = Sources::open(survivors, &metadata, &mut problems).await;
         let moment = BackupMoment {
             cluster: metadata.cluster,
@@ -60,8 +68,16 @@ impl Salvage {
             log: None,
             pause: Duration::ZERO,
         };
-        let mut salvage = Salvage { moment, problems, incomplete_fragments: 0, chosen: BTreeMap::new() };
-        for table in catalog.tables().values().filter(|table| has_backed_up_rows(catalog, table)) {
+        let mut salvage = Salvage {
+            moment,
+            problems,
+            incomplete_fragments: 0,
+            has_damaged_catalog: metadata.is_damaged,
+            chosen: BTreeMap::new(),
+        };
+        for table in
+            catalog.tables().values().filter(|table| has_backed_up_rows(catalog, table) && is_wanted(catalog, table))
+        {
             for fragment in &table.fragments {
                 let candidates = sources.of(table, fragment, &mut salvage.problems).await;
                 salvage.choose(catalog, table, fragment, candidates).await;
@@ -87,13 +103,13 @@ impl Salvage {
         })
     }
 
-    /// Takes the first up-to-date candidate that is fully readable, or else the one with the most readable rows.
+    /// Takes the first candidate that is up to date and intact, or else the one with the most readable rows.
     async fn choose(&mut self, catalog: &Catalog, table: &Arc<Table>, fragment: &Fragment, candidates: Vec<Source>) {
         let mut best: Option<(Source, Survey)> = None;
         for source in candidates {
             let mut survey = Survey::default();
             survey.error = survey.read(&source, table).await.err();
-            let is_complete = survey.error.is_none() && !source.is_outdated;
+            let is_complete = survey.error.is_none() && !source.is_outdated && !source.is_damaged;
             if is_complete || best.as_ref().is_none_or(|(_, other)| survey.rows > other.rows) {
                 best = Some((source, survey));
             }
@@ -105,6 +121,9 @@ impl Salvage {
             None => Some("is missing: no replica of it remains".to_owned()),
             Some((source, Survey { rows, error, .. })) => match (catalog.sites().name_of(source.site.id()), error) {
                 (site, Some(error)) => Some(format!("has only {rows} rows from site \"{site}\": {}", error.message())),
+                (site, None) if source.is_damaged => Some(format!(
+                    "may lack rows or have outdated ones: its {rows} rows are from the damaged site \"{site}\""
+                )),
                 (site, None) => source.is_outdated.then(|| format!("has the outdated rows of site \"{site}\"")),
             },
         };

@@ -27,6 +27,8 @@ pub(super) struct Source {
     image: FragmentImage,
     /// True if the replica is known to lack committed rows.
     pub(super) is_outdated: bool,
+    /// True if the replica may have lost writes through damaged files.
+    pub(super) is_damaged: bool,
 }
 
 impl Source {
@@ -109,7 +111,8 @@ impl<'a> Sources<'a> {
     async fn read_decisions(&self, group: SiteId, member: SiteId, image: &MemberImage) -> Result<Vec<TransactionId>> {
         let Replica { fragment, table, .. } = decisions::replica(group);
         let Some(image) = image.fragments.get(&fragment) else { return Ok(vec![]) };
-        let source = Source { site: self.sites[&member].clone(), image: image.clone(), is_outdated: false };
+        let source =
+            Source { site: self.sites[&member].clone(), image: image.clone(), is_outdated: false, is_damaged: false };
         let chunks = source.scan(&table).await?;
         Ok(decisions::collect(chunks).await?.into_iter().map(|decision| decision.transaction).collect())
     }
@@ -158,11 +161,12 @@ impl<'a> Sources<'a> {
                 )),
             }
         }
-        members.sort_by_key(|(_, image)| Reverse(image.end));
+        members.sort_by_key(|(member, image)| (Reverse(image.end), self.is_damaged_member(*member)));
         if let Some((_, image)) = members.first() {
             problems.extend(image.uncommitted.iter().filter_map(|prepared| self.describe_undecided(name, prepared)));
             let voters = config.map_or(&ids, |config| &config.members);
-            let lost = voters.iter().filter(|id| members.iter().all(|(readable, _)| readable != *id)).count();
+            let is_unreadable = |id: SiteId| members.iter().all(|(readable, _)| *readable != id);
+            let lost = voters.iter().filter(|id| is_unreadable(**id) || self.is_damaged_member(**id)).count();
             if lost > config.map_or(0, |config| config.failures) {
                 let all = voters.len();
                 problems.push(format!(
@@ -171,6 +175,11 @@ impl<'a> Sources<'a> {
             }
         }
         members
+    }
+
+    /// Any damage counts, because a member's position and definitions decide what is read of each fragment.
+    fn is_damaged_member(&self, member: SiteId) -> bool {
+        self.hosts.get(&member).is_some_and(|host| host.has_damaged_log || host.has_damaged_store())
     }
 
     /// Returns the remaining replicas of a fragment, the most trustworthy first.
@@ -184,7 +193,8 @@ impl<'a> Sources<'a> {
                 let ((epoch, index), roster) = (found.end, self.metadata.rosters.get(&id));
                 let is_behind = found.end < members[0].1.end || roster.is_some_and(|r| r.is_ahead_of(epoch, index));
                 let is_outdated = is_outdated || is_behind;
-                sources.extend(image.map(|image| Source { site, image, is_outdated }));
+                let is_damaged = self.is_damaged_member(*member);
+                sources.extend(image.map(|image| Source { site, image, is_outdated, is_damaged }));
             }
             let Some(site) = self.sites.get(&id) else { continue };
             let replica = Replica { site: id, fragment: fragment.id, table: table.clone() };
@@ -200,7 +210,11 @@ impl<'a> Sources<'a> {
             };
             let is_outdated =
                 is_outdated || (table.leaderless().is_some() && self.hosts.get(&id).is_some_and(is_invalid));
-            sources.push(Source { site: site.clone(), image: FragmentImage::of(replica), is_outdated });
+            // The versions of a leaderless replica are not among the keys of its fragment.
+            let is_damaged = self.hosts.get(&id).is_some_and(|host| {
+                host.has_damaged_fragment(fragment.id) || (table.leaderless().is_some() && host.has_damaged_store())
+            });
+            sources.push(Source { site: site.clone(), image: FragmentImage::of(replica), is_outdated, is_damaged });
         }
         sources
     }
@@ -211,6 +225,10 @@ impl<'a> Sources<'a> {
         let source = Replica { site, ..target.clone() };
         if !fragment.replicas.contains(&site) && sender.progress(&source)?.0.role != ReplicaRole::StandIn {
             return Ok(());
+        }
+        // The receiver would take the sender's clock, and never ask another site for the writes that were lost.
+        if self.hosts[&site].has_damaged_store() && !self.hosts[&target.site].has_damaged_store() {
+            return Err(Error::new(ErrorKind::DataCorrupted, "its data directory is damaged"));
         }
         let request = TransferRequest::Since(receiver.progress(target)?.0.clock);
         let too_old = || Error::new(ErrorKind::NotInPrerequisiteState, "the replicas are too far apart to be merged");

@@ -1,6 +1,7 @@
 //! Tests of the command-line tools.
 
 mod bench;
+pub(crate) mod check;
 mod command_line;
 mod demo;
 mod dumps;

@@ -1,8 +1,11 @@
 //! Destroys a majority, and recovers with the commands in `docs/operate/data-loss.md`.
 
+use crate::commands::check::{check, flip_bit, largest_file};
 use atoll_e2e::cluster::{Cluster, SHARDED};
+use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, atoll_command};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
@@ -17,8 +20,13 @@ fn from_manual(start: &str, repository: &TempDir) -> String {
 
 /// Runs `atoll salvage`, and returns the repository, the exit code and the output.
 pub(crate) fn salvage(data: &Path) -> (TempDir, Option<i32>, String) {
+    salvage_all(&[data])
+}
+
+fn salvage_all(directories: &[&Path]) -> (TempDir, Option<i32>, String) {
+    let data = directories.iter().map(|data| data.to_string_lossy()).collect::<Vec<_>>().join(" --data ");
     let repository = TempDir::new().expect("should create a directory");
-    let line = from_manual("atoll salvage", &repository).replace("/var/lib/atoll", &data.to_string_lossy());
+    let line = from_manual("atoll salvage", &repository).replace("/var/lib/atoll", &data);
     let output = atoll_command().and_then(|mut command| command.args(line.split(' ').skip(1)).output());
     let output = output.expect("the command should start");
     (repository, output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
@@ -90,5 +98,76 @@ fn one_of_three_nodes_has_the_last_commit_over_all_groups() -> std::io::Result<(
     let client = &mut connect(&target);
     run(client, &from_manual("RESTORE", &repository));
     assert_eq!(rows(client, "SELECT n, count(*) FROM t GROUP BY n"), ["5,30"], "{output}");
+    Ok(())
+}
+
+/// Restores a salvaged backup into a new server, and runs a query there.
+fn query_restored(repository: &TempDir, query: &str) -> Vec<String> {
+    let target = Atoll::start();
+    let client = &mut connect(&target);
+    run(client, &from_manual("RESTORE", repository));
+    rows(client, query)
+}
+
+#[test]
+fn a_damaged_node_is_used_only_where_no_other_survives() -> std::io::Result<()> {
+    let mut cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(1));
+    run(client, &format!("CREATE TABLE t (id int PRIMARY KEY) {SHARDED}"));
+    // From now on, both survivors are part of every quorum.
+    cluster.stop(3)?;
+    run(client, "INSERT INTO t SELECT generate_series(1, 300)");
+    [2, 1].into_iter().for_each(|id| cluster.kill(id));
+    let intact = cluster.node(1).data();
+    assert_eq!(check(&intact)?, (Some(0), vec![]));
+
+    for word in ["wal/", ".jnl", "keyspaces/0/current"] {
+        let copy = cluster.copy_disk(2)?;
+        let file = largest_file(copy.path(), word)?;
+        flip_bit(&file)?;
+        let name = file.to_string_lossy();
+        let (code, lines) = check(copy.path())?;
+        assert!(code == Some(1) && matches!(&lines[..], [line] if line.contains(&*name)), "{lines:?}");
+
+        let (repository, _, output) = salvage_all(&[copy.path(), &intact]);
+        assert!(output.contains(&*name), "{output}");
+        assert_eq!(query_restored(&repository, "SELECT count(*) FROM t"), ["300"], "{output}");
+        let (_, code, output) = salvage(copy.path());
+        assert!(code == Some(3) && output.contains("of table \"t\""), "{word}: {output}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_readable_rows_of_the_only_copy_come_back() -> std::io::Result<()> {
+    let mut atoll = Atoll::start();
+    let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE loaded (id int PRIMARY KEY); CREATE TABLE small (id int PRIMARY KEY, note text)");
+    run(client, "INSERT INTO loaded SELECT generate_series(1, 25000)");
+    for id in 0..20 {
+        run(client, &format!("INSERT INTO small VALUES ({id}, 'note number {id}')"));
+    }
+    for content in ["intact", "will be damaged"] {
+        assert_eq!(request(atoll.http_address(), &["POST /blobs"], content.as_bytes())?.status, 201);
+    }
+    atoll.terminate()?;
+    let counts = "SELECT (SELECT count(*) BETWEEN 24000 AND 24999 FROM loaded), (SELECT count(*) FROM small), \
+        (SELECT count(*) FROM atoll.blobs)";
+
+    flip_bit(&largest_file(&atoll.data(), "tables/")?)?;
+    flip_bit(&largest_file(&atoll.data(), "blobs/")?)?;
+    let (repository, code, output) = salvage(&atoll.data());
+    assert!(code == Some(3) && output.contains("table \"loaded\"") && output.contains("is left out"), "{output}");
+    assert!(!output.contains("table \"small\""), "{output}");
+    assert_eq!(query_restored(&repository, counts), ["t,20,1"], "{output}");
+
+    let journal = largest_file(&atoll.data(), ".jnl")?;
+    let mut contents = fs::read(&journal)?;
+    let offset = contents.windows(13).position(|bytes| bytes == b"note number 7").expect("the row should be there");
+    contents[offset] ^= 1;
+    fs::write(&journal, contents)?;
+    let (repository, code, output) = salvage(&atoll.data());
+    assert!(code == Some(3) && output.contains("table \"small\"") && output.contains(".jnl"), "{output}");
+    assert_eq!(query_restored(&repository, counts), ["t,19,1"], "{output}");
     Ok(())
 }
