@@ -1,5 +1,6 @@
 //! Verifies the node log's files without changing them, and copies what is readable.
 
+use super::end::RecordedEnd;
 use super::file::{self, corruption_error, damage_error, file_path};
 use super::format::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, read_frame_number, read_payload, read_salt};
 use super::index::LogIndex;
@@ -42,15 +43,16 @@ impl LogFile {
         Ok(LogFile { number, bytes, valid_bytes, next_frame })
     }
 
-    /// Checks that only a torn write is invalid. `next_file` is the number of the following file, if there is one.
-    fn check(&self, dir: &Path, next_file: Option<u64>) -> Result<()> {
+    /// Checks that only a torn write is invalid. `next_file` is the number of the following file, if there is one. The
+    /// frames before `durable_before` are known to have been flushed.
+    fn check(&self, dir: &Path, next_file: Option<u64>, durable_before: u64) -> Result<()> {
         let path = file_path(dir, self.number);
         let salt = read_salt(&self.bytes).unwrap_or_default();
         let is_later_header = |header: &[u8]| read_frame_number(header, salt).is_some_and(|n| n > self.next_frame);
         if self.valid_bytes == 0 || self.bytes[self.valid_bytes..].windows(FRAME_HEADER_BYTES).any(is_later_header) {
             return Err(damage_error(&path, self.valid_bytes as u64));
         }
-        if next_file.is_some_and(|next| next != self.next_frame) {
+        if next_file.map_or(self.next_frame < durable_before, |next| next != self.next_frame) {
             return Err(corruption_error(format!(
                 "log file {} is damaged at offset {}, or file {} is missing",
                 path.display(),
@@ -86,11 +88,15 @@ pub(crate) fn verify_stopped(dir: &Path) -> Vec<Error> {
         Ok(numbers) => numbers,
         Err(error) => return vec![error],
     };
+    let durable_before = RecordedEnd::read(dir).map_or(0, |end| end.next_frame);
+    if numbers.is_empty() && durable_before > 1 {
+        return vec![corruption_error(format!("the log files in {} are missing", dir.display()))];
+    }
     let mut index = LogIndex::default();
     let mut errors = Vec::new();
     for (position, number) in numbers.iter().enumerate() {
         let file = LogFile::read(dir, *number, &mut index, &mut PacedReader::default());
-        errors.extend(file.and_then(|file| file.check(dir, numbers.get(position + 1).copied())).err());
+        errors.extend(file.and_then(|file| file.check(dir, numbers.get(position + 1).copied(), durable_before)).err());
     }
     if errors.is_empty() && !index.is_complete() {
         errors.push(corruption_error(format!("the oldest log file in {} is missing", dir.display())));

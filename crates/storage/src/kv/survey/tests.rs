@@ -570,6 +570,29 @@ async fn verification_names_each_damaged_file_of_an_open_store() -> TestResult {
 }
 
 #[tokio::test]
+async fn stopped_node_log_without_its_end_is_damaged() -> TestResult {
+    let fixture = Fixture::new(options())?;
+    let id = LogId { group: 1, member: 1 };
+    let path = Path::new("wal/00000000000000000001.wal");
+    fixture.store.log().write(id, |_| Ok(LogChange::Set(StoredLog::default()))).await?;
+    let earlier = fixture.files();
+    fixture.store.log().write(id, |_| Ok(LogChange::Append(vec![vec![7_u8; 500].into()]))).await?;
+    fixture.store.close()?;
+    let intact = fixture.files();
+    for (contents, is_damaged) in [(intact.get(path), false), (earlier.get(path), true), (None, true)] {
+        let mut files = intact.clone();
+        files.remove(path);
+        files.extend(contents.map(|contents| (path.to_owned(), contents.clone())));
+        let dir = write_files(&files)?;
+        let stopped = StoppedStore::verify(dir.path())?;
+        assert_eq!(stopped.damage().any(|error| is_damage_of(error, &dir.path().join("wal"))), is_damaged);
+        let scratch = tempfile::tempdir()?;
+        assert_eq!(stopped.copy_readable(&scratch.path().join("copy"), true)?.has_lost_batches, is_damaged);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn verification_of_a_busy_store_finds_nothing() -> TestResult {
     let fixture = Arc::new(Fixture::new(StoreOptions { memtable_bytes: 16 << 10, ..options() })?);
     let verify = || {
