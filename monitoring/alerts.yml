@@ -71,6 +71,17 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is hung, slow or nearly full"
           description: "Other nodes lead its replica groups. Its log gives the cause. Free some space or replace the disk (see docs/operate/disk-faults.md)."
+      - alert: AtollDamage
+        expr: max(atoll_damage{state!="repaired"}) > 0
+        for: 15m
+        annotations:
+          summary: "a file or a replica is damaged, and has not been repaired"
+          description: "SELECT * FROM atoll.damage shows what is damaged, and why it is not repaired (see docs/operate/disk-faults.md)."
+      - alert: AtollDamageRepaired
+        expr: max(atoll_damage{state="repaired"}) > 0
+        annotations:
+          summary: "a damaged file or replica has been repaired in the last day"
+          description: "SELECT * FROM atoll.damage names the node. Check its disk and memory."
       - alert: AtollErrors
         expr: sum by (instance, sqlstate) (rate(atoll_errors_total{sqlstate=~"(53|58|XX).*"}[5m])) > 0
         for: 5m

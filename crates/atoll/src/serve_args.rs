@@ -88,6 +88,9 @@ pub struct ServeArgs {
     /// Collect statistics for atoll.statements and atoll.history [default: true]
     #[arg(long, env = "ATOLL_STATISTICS", value_name = "BOOL")]
     statistics: Option<bool>,
+    /// Read all files and compare the replicas this often, or never if 0 [default: 168h]
+    #[arg(long, env = "ATOLL_SCRUB_INTERVAL", value_name = "TIME")]
+    scrub_interval: Option<Span>,
     /// Let running statements finish for this long when stopping [default: 10s]
     #[arg(long, env = "ATOLL_SHUTDOWN_GRACE", value_name = "TIME")]
     shutdown_grace: Option<Span>,
@@ -200,6 +203,7 @@ clients"
         set(&mut c.lock_timeout, self.lock_timeout);
         set(&mut c.synchronous_commit, self.synchronous_commit);
         set(&mut c.statistics, self.statistics);
+        set(&mut c.scrub_interval, self.scrub_interval);
         set(&mut c.shutdown_grace, self.shutdown_grace);
         set(&mut c.log.level, self.log_level);
         set(&mut c.log.format, self.log_format);

@@ -100,6 +100,16 @@ function* replicaFindings({ nodes, placement: { shortfalls } }) {
   };
 }
 
+/** @param {Views} views */
+function* damageFindings({ damage }) {
+  const outcomes = { damaged: 'is damaged', repairing: 'is being repaired', repaired: 'was damaged, and is repaired' };
+  for (const { node, site, fragment, state, detail: message } of damage) {
+    const store = node ? `The store of node ${node}` : 'The store';
+    const subject = fragment ? `Fragment ${fragment}${site ? ` on ${site}` : ''}` : store;
+    yield { level: state === 'damaged' ? 'bad' : 'warn', title: `${subject} ${outcomes[state]}`, message };
+  }
+}
+
 function* jobFindings({ moves, consumers, views, feeds, archives, jobs }) {
   for (const move of moves.filter((move) => move.state === 'failed')) {
     yield {
@@ -213,7 +223,9 @@ export function unreplicated(sites, replicas) {
 export function findings(views) {
   // A node without a majority cannot tell which of the others have failed.
   if (views.isCutOff) return [...diskFindings(views)];
-  const checks = [siteFindings, replicaFindings, diskFindings, jobFindings, backupFindings, transactionFindings];
+  const checks = [
+    siteFindings, replicaFindings, diskFindings, damageFindings, jobFindings, backupFindings, transactionFindings,
+  ];
   const all = checks.flatMap((find) => [...find(views)]);
   return all.sort((a, b) => a.level.localeCompare(b.level));
 }

@@ -43,6 +43,7 @@ mod row_lock;
 pub mod rows;
 mod scan;
 pub mod scram;
+pub mod scrub;
 pub mod services;
 pub mod session;
 pub mod shipping;

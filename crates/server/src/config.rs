@@ -53,6 +53,8 @@ pub struct ServeConfig {
     pub synchronous_commit: bool,
     /// True if statement statistics are collected for `atoll.statements` and `atoll.history`.
     pub statistics: bool,
+    /// The time between two scrubs of the same data. Zero turns the scrub off.
+    pub scrub_interval: Span,
     /// How long running statements may continue after SIGTERM.
     pub shutdown_grace: Span,
     /// Logging settings.
@@ -197,6 +199,7 @@ impl Default for ServeConfig {
             lock_timeout: Span::seconds(30),
             synchronous_commit: true,
             statistics: true,
+            scrub_interval: Span::seconds(7 * 24 * 3600),
             shutdown_grace: Span::seconds(10),
             log: LogConfig::default(),
             tls: TlsConfig::default(),

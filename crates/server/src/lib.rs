@@ -24,6 +24,7 @@ mod reclaim;
 mod reload;
 pub mod resources;
 pub mod salvage;
+mod scrub;
 pub mod systemd;
 pub mod text_file;
 pub mod units;

@@ -23,7 +23,7 @@ pub use crate::components::{StartError, front, initial_password, peer_tls, sites
 use crate::config::ServeConfig;
 use crate::gauges::{self, TransactionCounter};
 use crate::memory::MemorySizes;
-use crate::{cluster, password, process, resources};
+use crate::{cluster, password, process, resources, scrub};
 
 /// The participant ID of this process's embedded sites, which commit together as a single participant.
 const LOCAL_PARTICIPANT: ParticipantId = ParticipantId(0);
@@ -222,8 +222,11 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             let embedded = EmbeddedEngine::new(store.clone(), LOCAL_PARTICIPANT, columns.0)?;
             gauges::watch_segments(Arc::downgrade(&embedded));
             let directory = crate::directory::identity(&config.data);
+            let engine = Arc::downgrade(&embedded);
             let environment = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
             let node = Node::open(Box::new(environment)).await?;
+            let weak_node = Arc::downgrade(&node);
+            scrub::start(config, engine, move || weak_node.upgrade());
             let database =
                 atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
             let (first_password, front) = (initial_password(config)?, front(config)?);

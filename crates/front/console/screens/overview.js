@@ -21,6 +21,8 @@ const REMOTE = {
   // Other findings cover the jobs of single objects and archiving. A few failures are normal during a restart.
   jobs: `SELECT DISTINCT kind, last_error FROM atoll.jobs WHERE last_error IS NOT NULL
 AND (panics > 0 OR failures >= 20 AND object IS NULL AND kind <> 'archiving')`,
+  damage: `SELECT found_at, node, site, fragment, state, detail FROM atoll.damage
+WHERE state <> 'repaired' OR found_at > now() - interval '1 day' ORDER BY found_at DESC LIMIT 10`,
   inDoubt: 'SELECT site, gid, age_ms, decision FROM atoll.in_doubt',
 };
 
@@ -72,7 +74,7 @@ function NodeTable({ nodes, resources }) {
 function allClear({ sites, repositories }) {
   const latest = Math.max(...(repositories ?? []).map((repository) => Date.parse(repository.last_backup_at) || 0));
   const backups = repositories ? `The latest backup is from ${new Date(latest).toLocaleString()}.`
-    : 'Backups and background jobs were not checked, because only superusers can see them.';
+    : 'Backups, damage and background jobs were not checked, because only superusers can see them.';
   const message = `${formatCount(sites.length, 'site')}, none reported down.
     There are no lagging replicas, stuck consumers or in-doubt transactions. ${backups}`;
   return { level: 'good', title: repositories ? 'No problems found' : 'No problems that this role can see', message };

@@ -11,5 +11,6 @@ pub(crate) mod dropped_sites;
 pub(crate) mod job_store;
 pub(crate) mod purge;
 pub(crate) mod replicas;
+pub(crate) mod scrub;
 pub(crate) mod splits;
 pub(crate) mod verify;

@@ -15,6 +15,7 @@ use crate::background::cluster_coordinator::{CoordinatorService, end_previous_te
 use crate::background::damaged_node::DamagedNode;
 use crate::background::job_store::HomeJobStore;
 use crate::background::replicas::{self, ReplicaManager};
+use crate::background::scrub::Scrub;
 use crate::background::splits::SplitManager;
 use crate::background::{dropped_indexes, dropped_sites, purge};
 use crate::cluster::minority::MinorityState;
@@ -57,6 +58,7 @@ use atoll_ports::cluster::{
     Transaction,
 };
 use atoll_ports::monitor::Monitor;
+use atoll_ports::scrub::StoreFiles;
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::splits::Splitter;
@@ -287,6 +289,21 @@ impl Node {
         let branch = self.context.home.branch().await?;
         persist::compact_catalog(persist::meta(&*branch)?)?;
         branch.commit().await.map(drop)
+    }
+
+    /// Scrubs this node's share of the data, as far as it has not been scrubbed for `interval`. Stops when the term ends.
+    ///
+    /// # Errors
+    /// Any error from the home site, or that of a replica or file that cannot be checked now.
+    pub async fn scrub(&self, interval: Duration, files: &dyn StoreFiles) -> Result<()> {
+        if self.context.role.minority.is_some() {
+            return Ok(());
+        }
+        let scrub = Scrub { node: &self.context, replicas: &self.replicas, files, interval };
+        tokio::select! {
+            result = scrub.run_due() => result,
+            () = self.wait_for_term_end() => Ok(()),
+        }
     }
 
     /// Starts a job each time that this node becomes the coordinator, and cancels it when the node steps down.

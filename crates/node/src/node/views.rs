@@ -1,6 +1,7 @@
 //! The data behind the system views. Nodes that do not respond are omitted.
 
 use crate::background::replicas::{self, ReplicaManager};
+use crate::background::scrub;
 use crate::background::splits::SplitManager;
 use crate::cluster::term::NodeRequest;
 use crate::concurrency::deadlocks;
@@ -11,7 +12,9 @@ use atoll_ports::cluster::{ClusterViews, EndedTransaction, InDoubt, MoveInfo, No
 use atoll_ports::group::GroupInfo;
 use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use atoll_ports::repair::ResetInfo;
+use atoll_ports::scrub::{Damage, ScrubInfo};
 use atoll_protocol::reset::Reset;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -47,6 +50,17 @@ impl ClusterViews for Views {
             Some(term) => term.call_coordinator(&NodeRequest::Moves).await.unwrap_or_else(|_| self.local_moves()),
             None => self.local_moves(),
         }
+    }
+
+    async fn damage(&self) -> Vec<Damage> {
+        let mut findings = scrub::list_damage(&self.node).await.unwrap_or_default();
+        findings.extend(self.node.role.term.iter().flat_map(|term| scrub::list_resets(&term.links().resets())));
+        findings.sort_by_key(|damage| Reverse(damage.found_at));
+        findings
+    }
+
+    async fn scrubs(&self) -> Vec<ScrubInfo> {
+        scrub::list_scrubs(&self.node).await.unwrap_or_default()
     }
 
     async fn waits(&self) -> Vec<(NodeTransactionId, NodeTransactionId)> {
@@ -106,7 +120,7 @@ impl ClusterViews for Views {
         for transaction in &mut all {
             transaction.timestamp = transaction.timestamp.or_else(|| timestamps.get(&transaction.name).copied());
         }
-        all.sort_by_key(|transaction| std::cmp::Reverse(transaction.ended_at));
+        all.sort_by_key(|transaction| Reverse(transaction.ended_at));
         // Entries loaded from the store at the start of a term appear on several nodes.
         all.dedup_by(|a, b| a.name == b.name);
         all

@@ -4,15 +4,27 @@ pub(crate) mod misplaced;
 pub(crate) mod references;
 
 use arrow_array::RecordBatch;
-use atoll_model::{Error, IndexId, Result, Row, SqlType, Table, Value, text};
-use atoll_ports::digest::whole_rows;
+use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value, text};
+use atoll_ports::digest::{Digest, whole_rows};
 use atoll_ports::rows::value_at;
-use atoll_ports::site::{Branch, KeyRange, Replica, RowChange, ScanRequest};
+use atoll_ports::site::{Branch, Drift, KeyRange, Replica, RowChange, ScanRequest};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 use std::ops::Bound;
+
+/// Returns the digest of a whole replica.
+///
+/// # Errors
+/// `DatatypeMismatch` if the replica does not match its definition, or an index does not match its rows.
+pub(crate) async fn checked_digest(branch: &dyn Branch, replica: &Replica) -> Result<Digest> {
+    let savepoint = branch.savepoint();
+    if let Some(Drift { object, detail, .. }) = branch.drift(replica).await?.first() {
+        return Err(Error::new(ErrorKind::DatatypeMismatch, format!("{object}: {detail}")));
+    }
+    branch.digest(replica, &KeyRange::ALL).await.inspect_err(|_| branch.rollback_to(savepoint))
+}
 
 /// Converts a batch whose columns have the given types to rows.
 pub(crate) fn from_batch(batch: &RecordBatch, types: &[&SqlType]) -> Result<Vec<Row>> {

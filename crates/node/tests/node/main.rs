@@ -11,6 +11,7 @@ mod money;
 mod moves;
 mod private;
 mod rig;
+mod scrub;
 mod site_ddl;
 mod transactions;
 mod verify;

@@ -17,6 +17,7 @@ use crate::query::SiteQuery;
 use crate::repair::{Repair, ResetInfo};
 use crate::replica::{FragmentStatistics, Replica};
 use crate::scan::ScanAdvisor;
+use crate::scrub::{Damage, ScrubInfo};
 use crate::site::SiteTable;
 use crate::splits::Splitter;
 use crate::statistics::{SegmentUsage, TableStatistics};
@@ -305,6 +306,12 @@ pub trait ClusterViews: Send + Sync {
 
     /// Returns the transactions that are open, or decided but not yet applied on every site, for `atoll.transactions`.
     async fn transactions(&self) -> Vec<TransactionInfo>;
+
+    /// Returns the findings of the scrub and the resets of damaged nodes, newest first, for `atoll.damage`.
+    async fn damage(&self) -> Vec<Damage>;
+
+    /// Returns the last scrubs, for `atoll.scrubs`.
+    async fn scrubs(&self) -> Vec<ScrubInfo>;
 
     /// Returns the (waiter, holder) pairs of lock waits, for `atoll.waits`. Queries the other nodes and external
     /// databases.

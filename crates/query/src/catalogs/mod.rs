@@ -14,6 +14,7 @@ mod change_log;
 mod changefeeds;
 mod class;
 mod constraints;
+mod damage;
 mod declare;
 mod dependencies;
 mod fragments;
@@ -153,6 +154,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, subscriptions::states()),
         (ATOLL, subscriptions::atoll_views()),
         (PG_CATALOG, progress::tables()),
+        (ATOLL, damage::tables()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

@@ -187,6 +187,10 @@ async fn start_without_listeners(
         disk.probe().start_on_node(&store, config.data.clone())?;
     }
     let process = Arc::new(ThisNode { me, marks: marks.clone(), terms: OnceLock::new() });
+    if event_loop.is_some() {
+        let process = Arc::downgrade(&process);
+        crate::scrub::start(config, Arc::downgrade(&engine), move || Some(process.upgrade()?.current()?.node()));
+    }
     let (this_node, needs_password) = (Arc::downgrade(&process), config.password_file.is_some());
     let is_ready = move || this_node.upgrade().is_some_and(|node| node.is_set_up(needs_password));
     let bootstrap =

@@ -1,5 +1,5 @@
-//! Compares the members of a replica group, for `VERIFY` and before a table that already exists on the members is
-//! adopted.
+//! Compares the members of a replica group, for `VERIFY`, for the scrub, and before a table that already exists on the
+//! members is adopted.
 //!
 //! Invariants:
 //! - This module commits nothing. Test: `comparison_of_members_commits_nothing`.
@@ -9,7 +9,9 @@ use super::driver::{Driver, DriverState};
 use super::member::Member;
 use super::member_handle::MemberHandle;
 use super::rebuild::open_snapshot;
-use atoll_model::{Error, ErrorKind, Result, invariant};
+use super::site::GroupSite;
+use crate::rows::checked_digest;
+use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{Branch, Drift, KeyRange, Replica};
 use atoll_ports::verify::Finding;
@@ -69,6 +71,14 @@ async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, limit
     timeout(limit, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
 }
 
+/// Returns each member's digest of a replica, at the same log index.
+pub(crate) async fn member_digests(site: &GroupSite, replica: &Replica) -> Result<Vec<(SiteId, Result<Digest>)>> {
+    let leader = site.leader_after_drain().await?;
+    let snapshots = MemberSnapshots::take(&leader.handle).await;
+    let digests = snapshots.digests(replica).await;
+    Ok(snapshots.0.iter().map(|(member, _)| member.id()).zip(digests).collect())
+}
+
 /// Snapshots of all members at the same log index, with the leader first.
 pub(super) struct MemberSnapshots(Vec<MemberSnapshot>);
 
@@ -121,18 +131,17 @@ impl MemberSnapshots {
         MemberSnapshots(members.into_iter().zip(snapshots).collect())
     }
 
+    async fn digests(&self, replica: &Replica) -> Vec<Result<Digest>> {
+        let digest = async |(member, snapshot): &MemberSnapshot| {
+            checked_digest(&*snapshot.clone()?, &member.replica(replica)).await
+        };
+        join_all(self.0.iter().map(digest)).await
+    }
+
     /// Returns a finding for each member whose replica cannot be read or differs from the most common content among the
     /// members.
     pub(super) async fn differences(&self, replica: &Replica) -> Vec<Drift> {
-        let digest = async |(member, snapshot): &MemberSnapshot| {
-            let (member_replica, branch) = (member.replica(replica), snapshot.clone()?);
-            let (savepoint, drift) = (branch.savepoint(), branch.drift(&member_replica).await?);
-            if let Some(Drift { object, detail, .. }) = drift.first() {
-                return Err(Error::new(ErrorKind::DatatypeMismatch, format!("{object}: {detail}")));
-            }
-            branch.digest(&member_replica, &KeyRange::ALL).await.inspect_err(|_| branch.rollback_to(savepoint))
-        };
-        let digests: Vec<Result<Digest>> = join_all(self.0.iter().map(digest)).await;
+        let digests = self.digests(replica).await;
         let readable =
             || self.0.iter().zip(&digests).filter_map(|((member, _), digest)| Some((member, *digest.as_ref().ok()?)));
         let count_equal = |digest: Digest| readable().filter(|(_, other)| *other == digest).count();

@@ -108,7 +108,7 @@ mod votes;
 mod write_time;
 mod writer_pause;
 
-pub(crate) use check::is_uncompared;
+pub(crate) use check::{is_uncompared, member_digests};
 pub(crate) use completion::run_to_completion;
 pub(crate) use election::cannot_lead;
 pub(crate) use errors::{is_group_outage, is_leader_change, unavailable, unknown_outcome};
