@@ -4,6 +4,7 @@ mod broken_state;
 mod crash;
 mod cuts;
 mod damage;
+mod damaged_nodes;
 mod failover_times;
 mod faults;
 mod log_tails;
