@@ -1,9 +1,9 @@
 //! Operator commands for repairing damaged or lost replicas. Objects are identified by the names given in the
-//! statement. Also the records of the repairs that nodes make by themselves.
+//! statement.
 //!
 //! Invariant: these types are sent between nodes, so new variants must be added at the end.
 
-use atoll_model::{NodeId, RelationName};
+use atoll_model::RelationName;
 use serde::{Deserialize, Serialize};
 
 /// A repair command.
@@ -49,28 +49,4 @@ pub enum LossScope {
     Table(RelationName),
     /// All lost fragments with a replica on a site.
     Site(String),
-}
-
-/// The damage of one node's store, and the progress of its repair.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ResetInfo {
-    /// The damaged node.
-    pub node: NodeId,
-    /// The time at which the damage was reported, in microseconds since the Unix epoch.
-    pub detected_at: i64,
-    /// The time at which the state or the obstacle last changed.
-    pub changed_at: i64,
-    /// The error that showed the damage.
-    pub error: String,
-    /// `damaged`, `leaving`, `rebuilding`, `healed` or `removed`.
-    pub state: &'static str,
-    /// The reason why the node may not discard its store now.
-    pub obstacle: Option<String>,
-}
-
-impl ResetInfo {
-    /// Returns true until the node is healed or removed.
-    pub fn is_open(&self) -> bool {
-        !matches!(self.state, "healed" | "removed")
-    }
 }

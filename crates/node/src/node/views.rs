@@ -11,9 +11,7 @@ use atoll_model::{RelationId, Timestamp};
 use atoll_ports::cluster::{ClusterViews, EndedTransaction, InDoubt, MoveInfo, NodeTransactionId, TransactionInfo};
 use atoll_ports::group::GroupInfo;
 use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
-use atoll_ports::repair::ResetInfo;
 use atoll_ports::scrub::{Damage, ScrubInfo};
-use atoll_protocol::reset::Reset;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -80,19 +78,6 @@ impl ClusterViews for Views {
     async fn leaderless_replicas(&self) -> Vec<LeaderlessReplicaInfo> {
         let Some(replicator) = &self.node.replicator else { return vec![] };
         replicator.all_replicas().await
-    }
-
-    fn resets(&self) -> Vec<ResetInfo> {
-        let ledger = self.node.role.term.as_ref().map(|term| term.links().resets()).unwrap_or_default();
-        let to_info = |reset: &Reset| ResetInfo {
-            node: reset.node,
-            detected_at: reset.detected_at,
-            changed_at: reset.changed_at,
-            error: reset.error.clone(),
-            state: reset.state.name(),
-            obstacle: reset.obstacle.as_ref().map(ToString::to_string),
-        };
-        ledger.resets().iter().rev().map(to_info).collect()
     }
 
     async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate> {

@@ -14,7 +14,7 @@ use crate::group::{GroupElection, GroupInfo};
 use crate::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use crate::monitor::Monitor;
 use crate::query::SiteQuery;
-use crate::repair::{Repair, ResetInfo};
+use crate::repair::Repair;
 use crate::replica::{FragmentStatistics, Replica};
 use crate::scan::ScanAdvisor;
 use crate::scrub::{Damage, ScrubInfo};
@@ -297,9 +297,6 @@ pub trait ClusterViews: Send + Sync {
     /// Returns the replicas of leaderless tables, by fragment. Includes stand-ins, which store writes for a replica
     /// that is down.
     async fn leaderless_replicas(&self) -> Vec<LeaderlessReplicaInfo>;
-
-    /// Returns the current and recent repairs of damaged nodes, newest first. Empty on a standalone server.
-    fn resets(&self) -> Vec<ResetInfo>;
 
     /// Returns the writes to a leaderless table that conflict resolution has discarded.
     async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate>;
