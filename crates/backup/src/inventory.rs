@@ -1,6 +1,6 @@
 //! The backups in a repository, of which some may be *locked*: the key file lacks the key of their summary.
 //!
-//! After a change of the key, the earlier backups are locked for whoever has only the new one. Their names still show
+//! After a change of the key, the earlier backups are locked for a server with only the new one. Their names still show
 //! their order and their clusters.
 //!
 //! Invariant: a locked backup is passed over only in favor of a newer one.

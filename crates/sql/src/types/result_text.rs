@@ -4,7 +4,7 @@
 //! print an ambiguous date or zone abbreviation. The executor cannot avoid them for binary results alone, because a
 //! cursor holds its rows before the client chooses a format. Such a value therefore carries two texts.
 //!
-//! Invariant: whoever reads the text of a result calls [`displayed`] or [`exact`].
+//! Invariant: every reader of the text of a result calls [`displayed`] or [`exact`].
 
 use super::{Datum, IntervalStyle, Settings};
 use atoll_model::Result;
