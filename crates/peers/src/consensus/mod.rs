@@ -74,6 +74,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::transport::{RpcHandler, Transport};
+use atoll_protocol::reset::Ledger;
 use atoll_storage::Store;
 use bytes::Bytes;
 use disk::Disk;
@@ -109,7 +110,8 @@ pub struct Consensus {
     members: watch::Receiver<Vec<Member>>,
     /// The channel for an invitation from a cluster, while this node is waiting for one.
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
-    resets: resets::LedgerCache,
+    /// The decoded ledger of resets, and the applied index at which it was read.
+    resets: Mutex<(u64, Arc<Ledger>)>,
 }
 
 impl Consensus {

@@ -8,13 +8,9 @@ use crate::wire;
 use atoll_model::{Error, NodeId, Result, clock};
 use atoll_ports::cluster::Release;
 use atoll_protocol::reset::{Ledger, ResetState};
-use parking_lot::Mutex;
 use std::sync::Arc;
 
 const KEY: &[u8] = b"resets";
-
-/// The decoded ledger, and the applied index at which it was read.
-pub(super) type LedgerCache = Mutex<(u64, Arc<Ledger>)>;
 
 /// A change of the ledger in progress.
 pub struct LedgerChange {

@@ -9,7 +9,6 @@ use super::driver::{Driver, DriverState};
 use super::member::Member;
 use super::member_handle::MemberHandle;
 use super::rebuild::open_snapshot;
-use super::site::GroupSite;
 use crate::rows::checked_digest;
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
 use atoll_ports::digest::Digest;
@@ -71,14 +70,6 @@ async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, limit
     timeout(limit, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
 }
 
-/// Returns each member's digest of a replica, at the same log index.
-pub(crate) async fn member_digests(site: &GroupSite, replica: &Replica) -> Result<Vec<(SiteId, Result<Digest>)>> {
-    let leader = site.leader_after_drain().await?;
-    let snapshots = MemberSnapshots::take(&leader.handle).await;
-    let digests = snapshots.digests(replica).await;
-    Ok(snapshots.0.iter().map(|(member, _)| member.id()).zip(digests).collect())
-}
-
 /// Snapshots of all members at the same log index, with the leader first.
 pub(super) struct MemberSnapshots(Vec<MemberSnapshot>);
 
@@ -131,7 +122,12 @@ impl MemberSnapshots {
         MemberSnapshots(members.into_iter().zip(snapshots).collect())
     }
 
-    async fn digests(&self, replica: &Replica) -> Vec<Result<Digest>> {
+    /// Returns the members, in the order of [`MemberSnapshots::digests`].
+    pub(super) fn members(&self) -> impl Iterator<Item = SiteId> {
+        self.0.iter().map(|(member, _)| member.id())
+    }
+
+    pub(super) async fn digests(&self, replica: &Replica) -> Vec<Result<Digest>> {
         let digest = async |(member, snapshot): &MemberSnapshot| {
             checked_digest(&*snapshot.clone()?, &member.replica(replica)).await
         };

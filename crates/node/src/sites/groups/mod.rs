@@ -39,7 +39,7 @@
 //! - `drain`, `writer_pause`, `handover`: planned changes of leader or host, which let open transactions finish.
 //! - `follower`: this node's member, for reads that avoid the leader.
 //! - `row_limit`: rejects rows that a member could not store.
-//! - `validate`, `check`, `status`: checks on DDL, comparison of members, and data for the system views.
+//! - `validate`, `check`, `digests`, `status`: checks on DDL, comparison of members, and data for the system views.
 //!
 //! Invariants:
 //!
@@ -57,6 +57,7 @@ mod commit;
 mod completion;
 pub(crate) mod decisions;
 mod definitions;
+mod digests;
 mod drain;
 mod driver;
 mod driver_state;
@@ -108,8 +109,9 @@ mod votes;
 mod write_time;
 mod writer_pause;
 
-pub(crate) use check::{is_uncompared, member_digests};
+pub(crate) use check::is_uncompared;
 pub(crate) use completion::run_to_completion;
+pub(crate) use digests::member_digests;
 pub(crate) use election::cannot_lead;
 pub(crate) use errors::{is_group_outage, is_leader_change, unavailable, unknown_outcome};
 pub(crate) use follower::LocalMember;

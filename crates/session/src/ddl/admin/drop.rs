@@ -4,8 +4,8 @@
 //! rejected with 42809.
 
 use super::cascade;
+use crate::ddl::clauses::only::PartitionedTable;
 use crate::ddl::names::wrong_kind;
-use crate::ddl::relations::only::PartitionedTable;
 use crate::ddl::{Binder, BoundDdl, DdlStep, object, ownership, plain_name, table_name, undefined_table};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable, Tag};
 use atoll_sql::syntax::build;

@@ -3,8 +3,8 @@
 //! Invariant: stored SQL texts refer to the same objects afterwards, because they are rewritten in the same statement.
 
 use super::roles::role_name;
+use crate::ddl::clauses::only::PartitionedTable;
 use crate::ddl::names::wrong_kind;
-use crate::ddl::relations::only::PartitionedTable;
 use crate::ddl::table_parts::typed;
 use crate::ddl::{Binder, BoundDdl, object, ownership};
 use atoll_model::{

@@ -5,6 +5,8 @@ pub(super) mod collation;
 pub(super) mod expression;
 pub(super) mod generated;
 pub(super) mod leaderless;
+pub(super) mod not_null;
+pub(super) mod only;
 pub(super) mod options;
 pub(super) mod stored;
 pub(super) mod type_definition;

@@ -5,9 +5,10 @@
 
 use super::add_column;
 use super::column_type::{self, TypeChange};
-use super::only::PartitionedTable;
-use super::{alter_column, alter_constraint, alter_options, not_null, object_names, partition, partition_member};
+use super::{alter_column, alter_constraint, alter_options, object_names, partition, partition_member};
 use crate::ddl::admin::{cascade, rename};
+use crate::ddl::clauses::not_null;
+use crate::ddl::clauses::only::PartitionedTable;
 use crate::ddl::ownership;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{rebuild, typed};

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
-use super::{alter_column, alter_options, not_null, partition_member};
+use super::{alter_column, alter_options, partition_member};
+use crate::ddl::clauses::not_null;
 use crate::ddl::clauses::validation;
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::table_constraint::TableConstraint;

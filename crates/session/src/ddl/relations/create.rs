@@ -3,9 +3,9 @@
 //! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
-use super::{alter_constraint, not_null, object_names, topic, view};
+use super::{alter_constraint, object_names, topic, view};
 use crate::ddl::clauses::options::{self, TableOptions};
-use crate::ddl::clauses::{types, validation};
+use crate::ddl::clauses::{not_null, only, types, validation};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{
     column, constraint, fragment, index, index_constraint, like, partition_key, placement, typed,
@@ -92,7 +92,7 @@ fn define(
         .as_ref()
         .is_some_and(|by| by.strategy != PartitionStrategy::Hash || create.options.is_empty())
     {
-        super::only::reject_no_inherit(constraints(&create.elements).map(|(constraint, _)| constraint), name.as_str())?;
+        only::reject_no_inherit(constraints(&create.elements).map(|(constraint, _)| constraint), name.as_str())?;
     }
     let no_inherit = add_constraints(binder, &mut table, &create.elements)?;
     if create.partition_by.is_none() && !binder.has_older_nodes {

@@ -3,8 +3,7 @@
 //! Invariant: partitions share the definition of their table. An action with ONLY is therefore rejected if PostgreSQL
 //! would leave the partitions out, except for the defaults and keys that `pg_dump` goes on to add to each of them.
 
-use super::not_null;
-use crate::ddl::clauses::validation;
+use super::{not_null, validation};
 use atoll_model::{Catalog, Error, ErrorKind, ObjectId, Result, Table};
 use atoll_sql::syntax::tree::{ColumnAction, Constraint, ConstraintKind, ObjectAction, TableAction, TriggerSelection};
 
@@ -154,7 +153,7 @@ impl<'a> PartitionedTable<'a> {
 }
 
 /// Rejects NO INHERIT on a partitioned table, where such a constraint would apply to no row.
-pub(super) fn reject_no_inherit<'c>(constraints: impl IntoIterator<Item = &'c Constraint>, table: &str) -> Result<()> {
+pub(crate) fn reject_no_inherit<'c>(constraints: impl IntoIterator<Item = &'c Constraint>, table: &str) -> Result<()> {
     let Some(constraint) = constraints.into_iter().find(|constraint| constraint.attributes.no_inherit) else {
         return Ok(());
     };

@@ -9,13 +9,13 @@ use atoll_model::{NewTable, Result, Table, TableChange};
 use atoll_sql::syntax::tree::{Constraint, ConstraintKind};
 
 /// Returns the column whose NOT NULL constraint has this name.
-pub(super) fn column_of<'t>(table: &'t Table, name: &str) -> Option<&'t str> {
+pub(crate) fn column_of<'t>(table: &'t Table, name: &str) -> Option<&'t str> {
     let column = table.columns.iter().find(|column| column.not_null_name.as_deref() == Some(name))?;
     (!table.has_constraint(name)).then_some(column.name.as_str())
 }
 
 /// Returns the change that records the name of a NOT NULL constraint. Release 0.3.0 ignores such names.
-pub(super) fn naming(binder: &Binder<'_>, syntax: &Constraint, column: Option<&str>) -> Option<TableChange> {
+pub(crate) fn naming(binder: &Binder<'_>, syntax: &Constraint, column: Option<&str>) -> Option<TableChange> {
     let name = syntax.name.as_ref().filter(|_| !binder.has_older_nodes)?;
     let column = match &syntax.kind {
         ConstraintKind::NotNull => column?,
@@ -26,7 +26,7 @@ pub(super) fn naming(binder: &Binder<'_>, syntax: &Constraint, column: Option<&s
 }
 
 /// Applies `NOT NULL name` to a new table.
-pub(super) fn declare(table: &mut NewTable, name: &str) -> Result<()> {
+pub(crate) fn declare(table: &mut NewTable, name: &str) -> Result<()> {
     let Some(column) = table.columns.iter_mut().find(|column| column.name == name) else {
         return Err(undefined_column(name, &table.name));
     };
