@@ -10,7 +10,9 @@ use super::format;
 use super::journal_file::{Batch, JournalFile, MAX_NUMBER, journal_path, list_journals};
 use super::space::{SITE_PREFIX, UNDO_TREE};
 use super::survey::{ENGINE_VERSION, ENGINE_VERSION_FILE, Survey, Tree};
-use super::tree_files::{LSM_DIRECTORY, Manifest, TableFile, list_manifests, list_tables, manifest_path, tree_path};
+use super::tree_files::{
+    LSM_DIRECTORY, Manifest, TableFile, list_manifests, list_tables, manifest_path, raise_version, tree_path,
+};
 use crate::error::io_error;
 use crate::paced_reader::PacedReader;
 use atoll_model::Result;
@@ -21,6 +23,7 @@ use lsm_tree::table::block::decoder::ParsedItem as _;
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::{Block, DataBlock};
 use lsm_tree::{AbstractTree as _, AnyTree, InternalValue, SeqNo, SequenceNumberCounter};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::ops::RangeInclusive;
@@ -49,21 +52,27 @@ pub(crate) fn copy_readable(survey: &Survey, to: &Path, skips_batches: bool) -> 
         fs::write(copy.join(ENGINE_VERSION_FILE), ENGINE_VERSION)?;
         // The batches after a torn one were not durable.
         let is_damaged = !survey.journals.errors.is_empty();
-        copy_journals(&original, &copy, skips_batches && is_damaged)?;
+        let min_versions = copy_journals(&original, &copy, skips_batches && is_damaged)?;
         let mut lost = Vec::from_iter(is_damaged.then_some(ALL_FRAGMENTS));
         for (id, tree) in &survey.trees {
             lost.extend(copy_tree(tree, &tree_path(&original, *id), &tree_path(&copy, *id))?);
+            // A rebuilt tree counts its versions anew, and would appear to lack the loads that the journal records.
+            if let Some(version) = min_versions.get(id) {
+                raise_version(&tree_path(&copy, *id), *version)?;
+            }
         }
         Ok(lost)
     };
     write_copy().map_err(|e| io_error("writing", &copy, &e))
 }
 
-fn copy_journals(original: &Path, copy: &Path, skips_batches: bool) -> io::Result<()> {
+/// Returns the least version that the copied marks of loads require of each tree.
+fn copy_journals(original: &Path, copy: &Path, skips_batches: bool) -> io::Result<BTreeMap<u64, u64>> {
     let mut writer = JournalWriter {
         file: BufWriter::new(File::create_new(journal_path(copy, 0))?),
         written: None,
         pending: None,
+        min_versions: BTreeMap::new(),
         error: None,
     };
     // The survey already has the errors of the original files.
@@ -83,7 +92,8 @@ fn copy_journals(original: &Path, copy: &Path, skips_batches: bool) -> io::Resul
     }
     writer.write_pending();
     writer.error.map_or(Ok(()), Err)?;
-    writer.file.flush()
+    writer.file.flush()?;
+    Ok(writer.min_versions)
 }
 
 /// Writes the batches whose numbers are in order.
@@ -93,6 +103,7 @@ struct JournalWriter {
     written: Option<u64>,
     /// The next batch with its number. Only its successor can show that the number is too high.
     pending: Option<(u64, Vec<u8>)>,
+    min_versions: BTreeMap<u64, u64>,
     error: Option<io::Error>,
 }
 
@@ -103,6 +114,7 @@ impl JournalWriter {
         }
         if batch.follows(self.written) {
             self.pending = Some((batch.number, batch.bytes.to_vec()));
+            self.min_versions.extend(batch.load_marks().map(|mark| (mark.tree, mark.version)));
         }
     }
 

@@ -128,6 +128,19 @@ impl Manifest {
     }
 }
 
+/// Renumbers the current manifest of a closed tree, if its version is below `min_version`.
+pub(super) fn raise_version(tree: &Path, min_version: u64) -> io::Result<()> {
+    let current = tree.join(CURRENT_VERSION_FILE);
+    let mut contents = fs::read(&current)?;
+    let (version, _) = parse_current(&contents).ok_or(io::ErrorKind::InvalidData)?;
+    if version >= min_version {
+        return Ok(());
+    }
+    fs::rename(manifest_path(tree, version), manifest_path(tree, min_version))?;
+    contents[..size_of::<u64>()].copy_from_slice(&min_version.to_le_bytes());
+    fs::write(current, contents)
+}
+
 /// Returns the version and the checksum in a file `current`.
 fn parse_current(mut rest: &[u8]) -> Option<(u64, u128)> {
     let version = u64::from_le_bytes(take(&mut rest)?);
