@@ -151,7 +151,8 @@ impl Collector {
             return;
         }
         let mappings = json!({"properties": {"labels": {"properties": labels}}});
-        let (index, mut url) = (self.url.path().trim_end_matches("/_bulk"), self.url.clone());
+        let index = self.url.path().trim_end_matches("/_bulk");
+        let mut url = self.url.clone();
         url.set_path(&format!("{index}/_mapping"));
         let response = self.request("PUT", &url, JSON, mappings.to_string()).await;
         if response.is_ok_and(|response| response.status == StatusCode::NOT_FOUND) {

@@ -129,7 +129,8 @@ fn cells(listed: ListedBackup) -> [String; 6] {
 async fn verify(args: &RepositoryArgs, id: Option<&str>, all: bool) -> Result<String> {
     let store = args.connect().await?;
     let backups = backups_to_verify(&store, id, all).await?;
-    let (progress, mut display) = (Progress::default(), JobProgress::new("verify"));
+    let progress = Progress::default();
+    let mut display = JobProgress::new("verify");
     let mut check = Box::pin(verify_backups(&store, backups, &progress));
     let line = |Verified { backup, objects }| {
         format!("{} is intact: {} objects, {} rows\n", backup.id, thousands(objects), thousands(backup.rows))

@@ -88,7 +88,8 @@ struct Init<'a> {
 impl Init<'_> {
     /// Repeats [`Init::step`] until it has an outcome. Returns the last error on timeout.
     async fn finish(&mut self, wait: Duration) -> Result<Outcome> {
-        let (started_at, mut reported) = (Instant::now(), String::new());
+        let started_at = Instant::now();
+        let mut reported = String::new();
         loop {
             if let Some(result) = self.step().await.transpose() {
                 let timed_out = self

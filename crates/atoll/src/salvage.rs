@@ -55,7 +55,8 @@ pub async fn run(args: SalvageArgs) -> ExitCode {
 async fn write_backup(args: &SalvageArgs) -> Result<SalvageReport> {
     let repository = args.location.open(&args.to).await?;
     let scratch = create_scratch(args.scratch.clone())?;
-    let (progress, mut display) = (Progress::default(), JobProgress::new("salvage"));
+    let progress = Progress::default();
+    let mut display = JobProgress::new("salvage");
     let mut work = Box::pin(salvage(&args.data, scratch.path(), &repository, &progress));
     let mut interrupt = Box::pin(tokio::signal::ctrl_c());
     loop {

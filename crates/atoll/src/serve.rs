@@ -117,7 +117,8 @@ async fn serve(config: &ServeConfig, fatal: &FatalLog) -> Next {
 
 /// Logs that the server is ready, once a node has joined its cluster. Returns only if it cannot join.
 async fn announce(server: &mut RunningServer, config: &ServeConfig) -> StartError {
-    let (sql, http) = (server.sql_addr(), Addresses::from(server.http_addrs()));
+    let sql = server.sql_addr();
+    let http = Addresses::from(server.http_addrs());
     if server.is_waiting() {
         tracing::info!(%sql, %http, "listening");
     }

@@ -64,7 +64,8 @@ pub(crate) fn name(cluster: ClusterId, object: &str) -> String {
 /// # Errors
 /// `DataCorrupted` if the original is missing or damaged, or any error from either store.
 pub async fn copy(store: &RepositoryStore, cluster: ClusterId, blob: &Blob, sources: &BlobStores) -> Result<u64> {
-    let (name, last_byte) = (name(cluster, &blob.object), blob.bytes.saturating_sub(1)..blob.bytes);
+    let name = name(cluster, &blob.object);
+    let last_byte = blob.bytes.saturating_sub(1)..blob.bytes;
     let probe = async { store.objects().read(&name, last_byte).await?.try_next().await };
     if probe.await.is_ok() { Ok(0) } else { write(store, cluster, blob, sources).await }
 }
@@ -93,11 +94,14 @@ pub async fn read(store: &RepositoryStore, cluster: ClusterId, blob: &Blob) -> R
     if blob.bytes == 0 {
         return Ok(stream::empty().boxed());
     }
-    let (store, name, bytes) = (store.clone(), name(cluster, &blob.object), blob.bytes);
+    let store = store.clone();
+    let name = name(cluster, &blob.object);
+    let bytes = blob.bytes;
     let mismatch = store.damaged(&name, "its checksum does not match");
     let opened = store.objects().read(&name, 0..bytes).await;
     let content = stream::iter([opened]).try_flatten().or_else(move |error| {
-        let (store, name) = (store.clone(), name.clone());
+        let store = store.clone();
+        let name = name.clone();
         async move { Err(store.diagnose(&name, bytes, error).await) }
     });
     Ok(checked(content.boxed(), blob, mismatch))

@@ -53,9 +53,11 @@ impl ChunkEncoder {
         }
         let mut complete = vec![];
         for row in 0..batch.num_rows() {
-            let (mut memory, mut hash) = (size_of::<Row>() as u64, 0);
+            let mut memory = size_of::<Row>() as u64;
+            let mut hash = 0;
             for (column, array) in self.columns.iter_mut().zip(batch.columns()) {
-                let (value, start) = (value_at(array, row, &column.ty)?, column.bytes.len());
+                let value = value_at(array, row, &column.ty)?;
+                let start = column.bytes.len();
                 values::write(&value, &mut column.bytes);
                 memory += value.size() as u64;
                 if column.is_key {

@@ -44,7 +44,8 @@ pub struct BackupOptions {
 /// # Errors
 /// Any error from the store.
 pub async fn last_attempt(store: &RepositoryStore, cluster: ClusterId) -> Result<Option<String>> {
-    let (mut entries, mut last) = (store.list(&data_prefix(cluster)), None);
+    let mut entries = store.list(&data_prefix(cluster));
+    let mut last = None;
     while let Some(entry) = entries.try_next().await? {
         let id = split_data_name(&entry.name).map(|(id, _)| id).filter(|id| time_of_id(id).is_some());
         last = last.max(id.map(str::to_owned));
@@ -85,7 +86,8 @@ pub async fn create_backup(
     let reusable = if options.full { HashMap::new() } else { reusable_objects(store, cluster).await? };
     let prefix = format!("{}{id}_", data_prefix(cluster));
     let uploader = Arc::new(Uploader { store: store.clone(), prefix, reusable });
-    let (uploads, chunks) = (JoinSet::new(), BTreeMap::new());
+    let uploads = JoinSet::new();
+    let chunks = BTreeMap::new();
     let mut writer =
         BackupWriter { store, snapshot, options, progress, uploader, uploads, chunks, bytes: 0, written_bytes: 0 };
     let result = Box::pin(writer.write(id, blobs)).await;
@@ -116,7 +118,8 @@ async fn has_new_key(store: &RepositoryStore, cluster: ClusterId) -> Result<bool
 
 /// Returns the names of the objects that a backup may reuse, by fingerprint.
 async fn reusable_objects(store: &RepositoryStore, cluster: ClusterId) -> Result<HashMap<String, String>> {
-    let (mut newest, mut listed) = (String::new(), HashSet::new());
+    let mut newest = String::new();
+    let mut listed = HashSet::new();
     for (id, bytes) in store.summary_sizes().await?.into_iter().rev() {
         // An unreadable backup must not prevent the next one.
         match store.summary(&id, bytes).await {
@@ -127,7 +130,8 @@ async fn reusable_objects(store: &RepositoryStore, cluster: ClusterId) -> Result
         newest = id;
         break;
     }
-    let (mut entries, mut reusable) = (store.list(&data_prefix(cluster)), HashMap::new());
+    let mut entries = store.list(&data_prefix(cluster));
+    let mut reusable = HashMap::new();
     while let Some(entry) = entries.try_next().await? {
         if let Some((id, fingerprint)) = split_data_name(&entry.name)
             && (id > newest.as_str() || listed.contains(&entry.name))
@@ -149,7 +153,8 @@ struct Uploader {
 impl Uploader {
     async fn upload(&self, encode: impl FnOnce() -> Result<Vec<u8>> + Send + 'static) -> Result<ObjectRef> {
         let (sha256, content) = blocking(move || encode().map(|content| (sha256(&content), content))).await?;
-        let (bytes, fingerprint) = (content.len() as u64, self.store.fingerprint(&sha256));
+        let bytes = content.len() as u64;
+        let fingerprint = self.store.fingerprint(&sha256);
         // Without the comparison, a damaged object would spread to all later backups.
         if let Some(name) = self.reusable.get(&fingerprint)
             && self.store.read(name, bytes).await.is_ok_and(|stored| stored == content)
@@ -245,7 +250,8 @@ impl BackupWriter<'_> {
 
     async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId, pacer: &mut Pacer) -> Result<()> {
         let mut batches = self.snapshot.scan(table, fragment).await?;
-        let (mut encoder, mut next) = (ChunkEncoder::new(table), batches.try_next().await?);
+        let mut encoder = ChunkEncoder::new(table);
+        let mut next = batches.try_next().await?;
         while let Some(batch) = next {
             let started_at = Instant::now();
             let encode = blocking(move || Ok((encoder.push(&batch)?, encoder)));
@@ -264,7 +270,8 @@ impl BackupWriter<'_> {
 
     async fn start_upload(&mut self, table: RelationId, fragment: FragmentId, chunk: EncodedChunk) -> Result<()> {
         self.await_uploads(CONCURRENT_UPLOADS - 1).await?;
-        let (uploader, key) = (self.uploader.clone(), (table, self.chunks.len() + self.uploads.len()));
+        let uploader = self.uploader.clone();
+        let key = (table, self.chunks.len() + self.uploads.len());
         let EncodedChunk { rows, payload } = chunk;
         self.uploads.spawn(async move {
             let object = uploader.upload(move || envelope::compress(&payload)).await?;
@@ -292,7 +299,9 @@ impl BackupWriter<'_> {
     }
 
     async fn write_blobs(&mut self, manifest: &Manifest, sources: &BlobStores) -> Result<()> {
-        let (store, cluster, full) = (self.store, self.snapshot.moment().cluster, self.options.full);
+        let store = self.store;
+        let cluster = self.snapshot.moment().cluster;
+        let full = self.options.full;
         let mut unreadable = 0_u64;
         for (table, chunk) in blobs::chunks(manifest) {
             self.progress.set_phase("copying blobs");

@@ -51,7 +51,10 @@ impl Unit {
     }
 
     fn push(&mut self, table: &Arc<Table>, (before, after): (Option<Row>, Option<Row>), is_snapshot: bool) {
-        let (catalog, table, stamp, number) = (self.catalog.clone(), table.clone(), self.stamp, self.count);
+        let catalog = self.catalog.clone();
+        let table = table.clone();
+        let stamp = self.stamp;
+        let number = self.count;
         self.pending.push_back(ChangeEvent { catalog, table, stamp, number, before, after, is_snapshot });
         self.count += 1;
     }
@@ -87,7 +90,9 @@ impl FeedReader {
     /// # Errors
     /// `NotInPrerequisiteState` at a gap or if the log has expired, or the repository's error.
     pub async fn next_batch(&mut self, archived: Stamp) -> Result<Vec<ChangeEvent>> {
-        let (mut events, mut bytes, mut transactions) = (vec![], 0, 0);
+        let mut events = vec![];
+        let mut bytes = 0;
+        let mut transactions = 0;
         while bytes < MAX_BATCH_BYTES {
             if let Some(event) = self.unit.pending.pop_front() {
                 if event.number >= self.position.offset {
@@ -147,7 +152,8 @@ impl FeedReader {
 
     async fn open_snapshot(&mut self, backup: &str, truncates: bool) -> Result<()> {
         let mut manifest = self.store.manifest(&self.store.find(Some(backup)).await.map_err(suggest_restart)?).await?;
-        let (catalog, chunks) = (Arc::new(manifest.catalog), self.chunks.insert(VecDeque::new()));
+        let catalog = Arc::new(manifest.catalog);
+        let chunks = self.chunks.insert(VecDeque::new());
         self.unit = Unit::new(catalog.clone(), self.position.after.stamp);
         let tables: Vec<_> = self.unit.table_ids(self.feed).iter().filter_map(|id| catalog.tables().get(id)).collect();
         for table in tables {

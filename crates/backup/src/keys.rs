@@ -103,7 +103,8 @@ impl KeyFile {
 }
 
 fn read_keys(path: &Path) -> Result<Vec<Arc<Key>>, String> {
-    let (mut text, mut keys) = (String::new(), vec![]);
+    let mut text = String::new();
+    let mut keys = vec![];
     let file = File::open(path).map_err(|error| error.to_string())?;
     if file.take(MAX_FILE_BYTES as u64 + 1).read_to_string(&mut text).map_err(|e| e.to_string())? > MAX_FILE_BYTES {
         return Err(format!("it is larger than {MAX_FILE_BYTES} bytes"));

@@ -160,7 +160,8 @@ impl RepositoryStore {
 
     /// Returns the size of each summary, by the ID of its backup.
     pub(crate) async fn summary_sizes(&self) -> Result<BTreeMap<String, u64>> {
-        let (mut entries, mut sizes) = (self.list(SUMMARIES), BTreeMap::new());
+        let mut entries = self.list(SUMMARIES);
+        let mut sizes = BTreeMap::new();
         while let Some(entry) = entries.try_next().await? {
             if let Some(id) = entry.name.strip_prefix(SUMMARIES).filter(|id| time_of_id(id).is_some()) {
                 sizes.insert(id.to_owned(), entry.bytes);
@@ -184,7 +185,9 @@ impl RepositoryStore {
 
     /// Reads the rows of a chunk. `table` is the definition in the manifest's catalog.
     pub async fn rows(&self, table: &Arc<Table>, chunk: &Chunk) -> Result<Vec<Row>> {
-        let (object, table, count) = (self.get(&chunk.object).await?, table.clone(), chunk.rows);
+        let object = self.get(&chunk.object).await?;
+        let table = table.clone();
+        let count = chunk.rows;
         self.decode(&chunk.object.name, move || chunk::decode(&table, count, &object)).await
     }
 

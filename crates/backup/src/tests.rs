@@ -24,7 +24,8 @@ const PADDING: &[u8] = &[7; 100_000];
 fn table() -> Table {
     let columns = vec![Column::new(ColumnId(1), "k", SqlType::Int4), Column::new(ColumnId(2), "v", SqlType::Bytea)];
     let (name, adopted, joining, stale_replicas, lost) = Default::default();
-    let (id, replicas) = (FragmentId(20_001), vec![SiteId(1)]);
+    let id = FragmentId(20_001);
+    let replicas = vec![SiteId(1)];
     let bounds = FragmentBounds::Hash { modulus: 1, remainder: 0 };
     let fragment = Fragment { id, name, bounds, replicas, adopted, joining, stale_replicas, lost, original_id: None };
     Table { key: vec![ColumnId(1)], fragments: vec![fragment].into(), ..Table::new(TABLE, "t".into(), columns) }
@@ -168,7 +169,9 @@ fn newer_format_is_not_reported_as_damage() -> Result<()> {
 
 #[test]
 fn mutated_chunks_are_decoded_or_rejected() -> Result<()> {
-    let (table, mut random, mut accepted) = (table(), StdRng::seed_from_u64(2), 0);
+    let table = table();
+    let mut random = StdRng::seed_from_u64(2);
+    let mut accepted = 0;
     for _ in 0..2000 {
         let mut payload = [3, 5, 3, b'a', b'b', 0];
         payload[random.random_range(0..6_usize)] = random.random();

@@ -90,7 +90,8 @@ fn read_bytes(length: u128, input: &mut &[u8]) -> Option<Vec<u8>> {
 }
 
 fn read_number(input: &mut &[u8]) -> Option<u128> {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let byte = *input.split_off_first()?;
         number |= u128::from(byte & 0x7f).checked_shl(shift)?;

@@ -132,7 +132,9 @@ impl Verifier<'_> {
     /// Checks the segments after a stamp, their catalogs and their blobs. Returns the number of segments.
     async fn check_log(&mut self, archive: &LogArchive, after: Stamp, cluster: ClusterId) -> Result<u64> {
         let (mut reader, segments) = archive.read_until_lost(after).await?;
-        let (mut checked_catalog, mut blob_table, mut pending) = (None, None, vec![]);
+        let mut checked_catalog = None;
+        let mut blob_table = None;
+        let mut pending = vec![];
         while let Some(event) = reader.next().await? {
             match event {
                 LogEvent::Begin { catalog, .. } if checked_catalog != Some(catalog) => {
@@ -167,7 +169,8 @@ impl Verifier<'_> {
     }
 
     async fn check_blobs(&mut self, backup: &BackupSummary, manifest: &Manifest) -> Result<()> {
-        let (store, mut chunks) = (self.store, blobs::chunks(manifest));
+        let store = self.store;
+        let mut chunks = blobs::chunks(manifest);
         chunks.retain(|(table, chunk)| self.is_intact(table.id, chunk));
         for (table, chunk) in chunks {
             let blobs = blobs::in_chunk(store, table, chunk).await?;

@@ -70,14 +70,16 @@ fn time_program(command: &mut Command, server: &Server) -> Result<f64, BenchErro
 
 async fn compare(bin: &Path, scale: f64, table: &mut Table) -> Result<(), BenchError> {
     let directory = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
-    let (dump, url) = (directory.path().join("dump"), quote_literal(&directory.path().to_string_lossy()));
+    let dump = directory.path().join("dump");
+    let url = quote_literal(&directory.path().to_string_lossy());
 
     let mut server = Server::postgres(Some(bin), &[]).await?;
     tpch::load(&server, scale).await?;
     let pg_dump = time_program(Command::new(bin.join("pg_dump")).args(["-Fc", "-f"]).arg(&dump), &server)?;
     server = Server::postgres(Some(bin), &[]).await?;
     let pg_restore = time_program(Command::new(bin.join("pg_restore")).arg(&dump), &server)?;
-    let (expected, dump_mib) = (value(&server, CHECKSUM, 0).await?, dump.metadata()?.len() >> 20);
+    let expected = value(&server, CHECKSUM, 0).await?;
+    let dump_mib = dump.metadata()?.len() >> 20;
 
     server = Server::atoll().await?;
     tpch::load(&server, scale).await?;
@@ -101,14 +103,16 @@ async fn compare(bin: &Path, scale: f64, table: &mut Table) -> Result<(), BenchE
 /// Measures TPC-B without a repository, with the change log, and with the log while backups run.
 async fn workload(options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
-    let (plain, logged) = (Server::atoll().await?, Server::atoll().await?);
+    let plain = Server::atoll().await?;
+    let logged = Server::atoll().await?;
     for server in [&plain, &logged] {
         pgbench::fill(server, Layout::default(), options.scale).await?;
     }
     let url = quote_literal(&directory.path().to_string_lossy());
     value(&logged, &format!("CREATE REPOSITORY vault OPTIONS (url {url}, log 'on')"), 0).await?;
     wait_until(&logged, "SELECT count(*) > 0 FROM atoll.backups WHERE restorable_until IS NOT NULL").await?;
-    let (mut off, mut on) = (vec![], vec![]);
+    let mut off = vec![];
+    let mut on = vec![];
     for round in 1..=options.rounds {
         term::eprint_line(format_args!("pgbench with the change log: round {round} of {}", options.rounds));
         for (server, results) in [(&plain, &mut off), (&logged, &mut on)] {
@@ -119,7 +123,8 @@ async fn workload(options: &Options<'_>) -> Result<Table, BenchError> {
         wait_until(&logged, &format!("SELECT archived_until >= '{now}' FROM atoll.change_log")).await?;
     }
     let handle = Server::unmanaged(logged.name, logged.target.clone(), logged.port);
-    let (bin, seconds) = (options.bin.to_owned(), options.seconds);
+    let bin = options.bin.to_owned();
+    let seconds = options.seconds;
     let running = tokio::task::spawn_blocking(move || pgbench::run_pgbench(&handle, &bin, TPC_B.1, seconds));
     while !running.is_finished() {
         value(&logged, "BACKUP TO vault", 0).await?;
@@ -128,7 +133,8 @@ async fn workload(options: &Options<'_>) -> Result<Table, BenchError> {
     let results = [("log off", median(&off)), ("log on", median(&on)), ("log on, continuous backups", during)];
     let mut table = Table::throughputs(format!("{}, scale {}", TPC_B.0, options.scale), "change log", &results);
     let pauses = "SELECT count(*), round(max(pause_ms)::numeric, 1) FROM atoll.backups";
-    let (count, longest) = (value(&logged, pauses, 0).await?, value(&logged, pauses, 1).await?);
+    let count = value(&logged, pauses, 0).await?;
+    let longest = value(&logged, pauses, 1).await?;
     table.note(format!("The longest pause of commits in {count} backups was {longest} ms."));
     Ok(table)
 }

@@ -39,7 +39,8 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
         pgbench::vacuum_and_checkpoint(server).await?;
     }
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let (port, url) = (listener.local_addr()?.port(), postgres.url(postgres.database()));
+    let port = listener.local_addr()?.port();
+    let url = postgres.url(postgres.database());
     // The thread ends with the process. If the service fails, the requests to it fail.
     std::thread::spawn(move || {
         tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(run_baseline_service(listener, &url)).is_ok())
@@ -52,7 +53,8 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
         let mut micros = [vec![], vec![], vec![]];
         for variant in (0..micros.len()).cycle().take(micros.len() * options.rounds as usize) {
             let mut http = Http::connect(if variant == 2 { port } else { atoll.http_port }).await?;
-            let (started_at, mut requests) = (Instant::now(), 0u32);
+            let started_at = Instant::now();
+            let mut requests = 0u32;
             while started_at.elapsed() < Duration::from_secs(options.seconds.into()) {
                 let n = requests % 1000;
                 match variant {
@@ -85,7 +87,8 @@ async fn measure_event_latencies(atoll: &Server) -> Result<Vec<f64>, BenchError>
     let application = "CREATE TOPIC posted (id int); CREATE ENDPOINT POST '/posts' AS INSERT INTO posted VALUES (:id);
         CREATE CONSUMER posted ON posted AS INSERT INTO posts SELECT id, 0, 'Hello World!' FROM posted";
     atoll.target.connect().await?.query(application).await?;
-    let (mut http, mut latencies) = (Http::connect(atoll.http_port).await?, vec![]);
+    let mut http = Http::connect(atoll.http_port).await?;
+    let mut latencies = vec![];
     for id in 10_000..10_000 + EVENTS {
         let started_at = Instant::now();
         http.post("/posts", &json!({"id": id})).await?;
@@ -100,9 +103,11 @@ async fn measure_event_latencies(atoll: &Server) -> Result<Vec<f64>, BenchError>
 async fn run_baseline_service(listener: std::net::TcpListener, url: &str) -> Result<(), Box<dyn std::error::Error>> {
     let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
-    let (client, mut router) = (Arc::new(client), axum::Router::new());
+    let client = Arc::new(client);
+    let mut router = axum::Router::new();
     for (query_index, (_, query)) in QUERIES.iter().enumerate() {
-        let (client, statement) = (client.clone(), client.prepare(query).await?);
+        let client = client.clone();
+        let statement = client.prepare(query).await?;
         let handler = move |Path(n): Path<i32>| async move {
             let rows = client.query(&statement, &[&n]).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
             let posts = rows.iter().map(|row| json!({"id": row.get::<_, i32>(0), "content": row.get::<_, &str>(1)}));

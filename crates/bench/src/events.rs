@@ -28,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the benchmark.
 pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, BenchError> {
-    let (mut seconds, mut latencies) = ([vec![], vec![]], vec![]);
+    let mut seconds = [vec![], vec![]];
+    let mut latencies = vec![];
     for round in 0..rounds {
         term::eprint_line(format_args!("events: round {} of {rounds}", round + 1));
         let mut client = atoll.target.connect().await?;

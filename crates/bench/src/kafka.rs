@@ -50,21 +50,24 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", kafka.bootstrap_servers());
     fill(&config)?;
-    let (atoll, postgres) =
-        (Server::atoll().await?, Server::postgres(Some(options.bin), &["max_prepared_transactions=16"]).await?);
-    let (mut atoll_client, mut postgres_client) = (atoll.target.connect().await?, postgres.target.connect().await?);
+    let atoll = Server::atoll().await?;
+    let postgres = Server::postgres(Some(options.bin), &["max_prepared_transactions=16"]).await?;
+    let mut atoll_client = atoll.target.connect().await?;
+    let mut postgres_client = postgres.target.connect().await?;
     atoll_client
         .query(&format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()))
         .await?;
     atoll_client.query(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url("postgres"))).await?;
     atoll_client.query("CREATE TOPIC posts (n bigint, author text, content text) TABLESPACE bus").await?;
-    let (mut seconds, mut cpu_seconds) = ([vec![], vec![]], [vec![], vec![]]);
+    let mut seconds = [vec![], vec![]];
+    let mut cpu_seconds = [vec![], vec![]];
     for round in 0..options.rounds {
         term::eprint_line(format_args!("kafka: round {} of {}", round + 1, options.rounds));
         for (variant, process) in [atoll.process(), Some(std::process::id())].into_iter().enumerate() {
             postgres_client.query("CHECKPOINT").await?;
             let client = if variant == 0 { &mut atoll_client } else { &mut postgres_client };
-            let (started_at, cpu_used) = (Instant::now(), process_cpu_seconds(process));
+            let started_at = Instant::now();
+            let cpu_used = process_cpu_seconds(process);
             if variant == 0 {
                 consume_with_atoll(client).await?
             } else {
@@ -125,7 +128,8 @@ async fn consume_by_hand(config: &ClientConfig, client: &mut Client) -> Result<(
     let mut partitions = TopicPartitionList::new();
     (0..PARTITIONS).try_for_each(|partition| partitions.add_partition_offset("posts", partition, Offset::Offset(0)))?;
     consumer.assign(&partitions)?;
-    let (mut offsets, mut lines) = ([0; PARTITIONS as usize], String::new());
+    let mut offsets = [0; PARTITIONS as usize];
+    let mut lines = String::new();
     for _ in 0..EVENTS / BATCH_SIZE {
         lines.clear();
         for message in consumer.iter().take(BATCH_SIZE as usize) {

@@ -97,10 +97,12 @@ pub async fn wait_for_default_groups(nodes: &[Server]) -> Result<(), BenchError>
 }
 
 async fn start_nodes(memory: u64, replication: &str) -> Result<Vec<Server>, BenchError> {
-    let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
+    let mut nodes = vec![];
+    let first = format!("127.0.0.1:{}", free_port()?);
     let share = (memory / NODE_SITES.len() as u64).to_string();
     for id in 1..=NODE_SITES.len() {
-        let (number, own_address) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
+        let number = id.to_string();
+        let own_address = format!("127.0.0.1:{}", free_port()?);
         let address_flags: &[&str] = if id == 1 { &[&first] } else { &[&own_address, "--join", &first] };
         let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
         nodes

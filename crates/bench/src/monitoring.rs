@@ -72,7 +72,8 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
 }
 
 async fn poll_metrics_and_console(port: u16, seconds: u32) -> Result<(), BenchError> {
-    let (mut http, mut clock) = (Http::connect(port).await?, tokio::time::interval(Duration::from_secs(1)));
+    let mut http = Http::connect(port).await?;
+    let mut clock = tokio::time::interval(Duration::from_secs(1));
     for second in 0..seconds {
         clock.tick().await;
         http.get("/metrics").await?;

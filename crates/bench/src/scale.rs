@@ -44,10 +44,12 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
 
 /// Starts a cluster with the default table `accounts`, and one more table in the default group of each node.
 async fn start(size: usize, memory: u64) -> Result<Vec<Server>, BenchError> {
-    let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
+    let mut nodes = vec![];
+    let first = format!("127.0.0.1:{}", free_port()?);
     let share = (memory / size as u64).to_string();
     for id in 1..=size {
-        let (number, address) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
+        let number = id.to_string();
+        let address = format!("127.0.0.1:{}", free_port()?);
         let address_flags: &[&str] = if id == 1 { &[&first] } else { &[&address, "--join", &first] };
         let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
         nodes.push(Server::atoll_with(&[flags, address_flags].concat()).await?);
@@ -83,13 +85,15 @@ async fn measure(nodes: &[Server], duration: Duration) -> Result<[String; 5], Be
     let imbalance = ratio(used.iter().copied().fold(0.0, f64::max), used.iter().sum::<f64>() / size as f64);
 
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let (started, before) = (Instant::now(), requests(nodes).await?);
+    let started = Instant::now();
+    let before = requests(nodes).await?;
     tokio::time::sleep(duration).await;
     let seconds = started.elapsed().as_secs_f64();
     let idle_rate = (requests(nodes).await? - before) / seconds;
 
     let per_transaction = async |template: &str| {
-        let (started, before) = (Instant::now(), requests(nodes).await?);
+        let started = Instant::now();
+        let before = requests(nodes).await?;
         let transactions = run_clients(nodes, duration, &|node, _| {
             let table = |offset: usize| format!("t{}", (node + offset) % size);
             template.replace("$a", &table(1)).replace("$b", &table(2)).replace("$id", &node.to_string())
@@ -112,7 +116,8 @@ async fn run_clients(
 ) -> Result<usize, BenchError> {
     let end = Instant::now() + duration;
     let clients = nodes.iter().enumerate().map(|(index, node)| async move {
-        let (mut client, mut rounds) = (node.target.connect().await?, 0);
+        let mut client = node.target.connect().await?;
+        let mut rounds = 0;
         while Instant::now() < end {
             client.query(&sql(index, rounds)).await?;
             rounds += 1;

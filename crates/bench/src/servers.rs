@@ -116,7 +116,8 @@ impl Server {
     /// Starts Atoll in a directory that outlives it, or else in a temporary one.
     pub async fn atoll_in(directory: Option<&Path>, flags: &[&str]) -> Result<Self, ServerError> {
         let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
-        let (port, http_port) = (free_port()?, free_port()?);
+        let port = free_port()?;
+        let http_port = free_port()?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .arg("serve")
@@ -147,7 +148,8 @@ impl Server {
     /// Starts a streaming standby of a PostgreSQL server.
     pub async fn postgres_standby(bin: Option<&Path>, primary: &Server) -> Result<Self, ServerError> {
         // The slot makes the primary keep the WAL that a lagging standby needs.
-        let (port, slot) = (primary.port.to_string(), format!("--slot=standby_{}", rand::random::<u64>()));
+        let port = primary.port.to_string();
+        let slot = format!("--slot=standby_{}", rand::random::<u64>());
         let arguments = ["-h", "127.0.0.1", "-p", &port, "-R", "--checkpoint=fast", "--create-slot", &slot];
         Self::start_postgres(None, bin, &[], "pg_basebackup", &arguments).await
     }

@@ -31,7 +31,8 @@ pub async fn measure(servers: [&Server; 2], sites: [&Server; 2], options: &Optio
     let directory = tempfile::TempDir::with_prefix("atoll-bench-tpcb-")?;
     let script = directory.path().join("tpcb.sql");
     std::fs::write(&script, STANDARD_SCRIPT)?;
-    let (script, scale) = (script.to_string_lossy(), options.scale.to_string());
+    let script = script.to_string_lossy();
+    let scale = options.scale.to_string();
     let (_, default_arguments) = TPC_B;
     let standard_arguments = [default_arguments, &["-s", &scale, "-f", &script]].concat();
 

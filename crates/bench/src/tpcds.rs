@@ -26,7 +26,8 @@ pub fn workload(python: &Path, scale: f64) -> Result<Workload, BenchError> {
 
 fn data(mut generator: DuckDb, scale: f64) -> Result<Data, BenchError> {
     generator.query(&format!("CALL dsdgen(sf = {scale}, keys = true)"))?;
-    let (mut data, directory) = (Data::default(), tempfile::tempdir()?);
+    let mut data = Data::default();
+    let directory = tempfile::tempdir()?;
     for (table, definition) in pairs(&mut generator, "SELECT table_name, sql FROM duckdb_tables()")? {
         let path = directory.path().join(&table);
         let target = quote_literal(&path.to_string_lossy());

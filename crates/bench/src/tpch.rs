@@ -93,7 +93,8 @@ fn update(scale: f64, rows: u32) -> String {
     let orders = (0..rows).map(|_| rand::random_range(1..=(ORDERS_PER_SCALE * scale).max(1.0) as u64));
     // The generator uses 8 of every 32 keys.
     let keys: Vec<String> = orders.map(|order| (order / 8 * 32 + order % 8).to_string()).collect();
-    let (comment, keys) = (rand::random::<u64>(), keys.join(", "));
+    let comment = rand::random::<u64>();
+    let keys = keys.join(", ");
     format!("UPDATE lineitem SET l_comment = '{comment}' WHERE l_orderkey IN ({keys}) AND l_linenumber = 1")
 }
 

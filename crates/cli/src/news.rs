@@ -119,7 +119,8 @@ impl Table {
 
 fn write_user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     let beijing = random.chance(60);
-    let (given, family) = (random.pick(&GIVEN), random.pick(&FAMILY));
+    let given = random.pick(&GIVEN);
+    let family = random.pick(&FAMILY);
     writeln!(
         out,
         "u{n},{given} {family},{},u{n}@example.org,+86 10 {:08},dept{},grade{},{},{},role{},{};{},{},{}",
@@ -139,7 +140,9 @@ fn write_user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result
 
 fn write_article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     let science = random.chance(45);
-    let (verb, topic, place) = (random.pick(&VERBS), random.pick(&TOPICS), random.pick(&PLACES));
+    let verb = random.pick(&VERBS);
+    let topic = random.pick(&TOPICS);
+    let place = random.pick(&PLACES);
     let author = random.pick(&FAMILY);
     writeln!(
         out,
@@ -179,7 +182,8 @@ fn flag(on: bool) -> char {
 
 /// Formats the time `days` days and `seconds` seconds after `FIRST_DAY` as `YYYY-MM-DD HH:MM:SS`.
 fn timestamp(seconds: u64, days: i64) -> String {
-    let (day, second) = (FIRST_DAY + days + (seconds / SECONDS_PER_DAY) as i64, seconds % SECONDS_PER_DAY);
+    let day = FIRST_DAY + days + (seconds / SECONDS_PER_DAY) as i64;
+    let second = seconds % SECONDS_PER_DAY;
     let (year, month, date) = civil_from_days(day);
     format!("{year}-{month:02}-{date:02} {:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }

@@ -171,7 +171,8 @@ where
     /// # Errors
     /// 22023 for an invalid clock.
     pub async fn follow(&mut self, clock: &str) -> Result<(), Error> {
-        let (mut attempts, own_clock) = (self.attempts(), self.clock.clone());
+        let mut attempts = self.attempts();
+        let own_clock = self.clock.clone();
         self.clock = loop {
             let node_index = self.nodes.choose(&[], true);
             match self.with_node(node_index, async |connection| connection.add_clocks([&own_clock, clock]).await).await
@@ -205,7 +206,9 @@ where
         loop {
             let node_index = self.nodes.choose(&owners, read_only && self.options.balances_reads);
             let settings = Settings { read_only, request_id: request_id.clone(), clock: self.clock.clone() };
-            let (mut is_sent, mut final_settings, mut is_forwarded) = (false, None, false);
+            let mut is_sent = false;
+            let mut final_settings = None;
+            let mut is_forwarded = false;
             let attempt = async |connection: &mut Connection| {
                 let statement = connection.prepare(sql).await?;
                 is_sent = true;

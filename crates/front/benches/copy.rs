@@ -50,7 +50,8 @@ fn measure(name: &str, format: CopyFormat, types: &[SqlType], line: impl Fn(usiz
         rows += batch.num_rows();
     }
     let seconds = started.elapsed().as_secs_f64();
-    let (rate, bytes) = (rows as f64 / seconds / 1e6, text.len() as f64 / seconds / 1e6);
+    let rate = rows as f64 / seconds / 1e6;
+    let bytes = text.len() as f64 / seconds / 1e6;
     eprintln!("{name:32} {rate:6.2} M rows/s {bytes:7.1} MB/s");
 }
 

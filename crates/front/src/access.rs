@@ -119,7 +119,8 @@ impl DatabaseAccess {
     /// The reason why the database is unavailable, after the timeout or immediately for a long outage. `AdminShutdown`
     /// during shutdown.
     pub(crate) async fn wait_for_database(&self) -> Result<Arc<dyn Database>> {
-        let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
+        let mut database = self.database.clone();
+        let mut password_pending = self.password_pending.clone();
         let deadline = Instant::now() + self.wait_timeout;
         let refusal = loop {
             let error = match self.availability() {

@@ -239,7 +239,8 @@ impl Column {
             }
             Column::List(a, items) => {
                 // Arrow guarantees that offsets are non-negative and ascending.
-                let (start, end) = (a.value_offsets()[row] as usize, a.value_offsets()[row + 1] as usize);
+                let start = a.value_offsets()[row] as usize;
+                let end = a.value_offsets()[row + 1] as usize;
                 Cell::List(List::Slice { column: items, start, len: end - start })
             }
         }

@@ -207,7 +207,8 @@ fn exact_text(ty: &SqlType, exact: &ExactType, bytes: &[u8]) -> Result<String> {
         ExactType::Array(item) => {
             let mut fields = Fields { ty, rest: bytes };
             let dimensions = fields.array_dimensions()?;
-            let (mut elements, mut budget) = (Vec::new(), TextBudget::default());
+            let mut elements = Vec::new();
+            let mut budget = TextBudget::default();
             while !fields.rest.is_empty() {
                 elements.push(budget.admit(fields.element(item)?)?);
             }
@@ -240,7 +241,8 @@ impl<'a> Fields<'a> {
     fn array_dimensions(&mut self) -> Result<Vec<(i32, i32)>> {
         let count = usize::try_from(self.i32()?).ok().filter(|count| *count <= MAX_DIMENSIONS);
         let count = count.ok_or_else(|| invalid_binary(self.ty))?;
-        let (_has_nulls, _element_type) = (self.i32()?, self.i32()?);
+        let _has_nulls = self.i32()?;
+        let _element_type = self.i32()?;
         let mut dimensions = Vec::with_capacity(count);
         for _ in 0..count {
             let length = self.i32()?;

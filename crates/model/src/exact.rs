@@ -35,7 +35,8 @@ impl ExactValue {
 
     /// Compares with another exact value, or with a value of the base type.
     pub(crate) fn compare(&self, other: &Value) -> Option<Ordering> {
-        let (mut own_key, mut other_key) = (Vec::new(), Vec::new());
+        let mut own_key = Vec::new();
+        let mut other_key = Vec::new();
         let appended = match (&self.ty, other) {
             (_, Value::Exact(other)) if **other == *self => return Some(Ordering::Equal),
             (_, Value::Exact(other)) if self.has_kind_of(other) => other.append_key(&mut other_key),

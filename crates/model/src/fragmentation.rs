@@ -237,7 +237,8 @@ fn feed_value(value: &Value, feed: &mut impl FnMut(&[u8])) {
         Value::Float4(f) => feed_float(f64::from(*f), feed),
         Value::Float8(f) => feed_float(*f, feed),
         Value::Numeric(unscaled, scale) => {
-            let (mut n, mut s) = (*unscaled, *scale);
+            let mut n = *unscaled;
+            let mut s = *scale;
             while n != 0 && n % 10 == 0 {
                 n /= 10;
                 s -= 1;

@@ -44,9 +44,11 @@ fn document_lists_every_error_kind() -> TestResult {
 
 #[test]
 fn codes_and_sqlstates_are_well_formed_and_unique() {
-    let (mut codes, mut states) = (BTreeMap::new(), BTreeMap::new());
+    let mut codes = BTreeMap::new();
+    let mut states = BTreeMap::new();
     for kind in ErrorKind::ALL {
-        let (code, state) = (kind.code(), kind.sqlstate());
+        let code = kind.code();
+        let state = kind.sqlstate();
         assert!(code.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{code}");
         assert!(state.len() == 5 && state.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit()), "{state}");
         assert!(!kind.meaning().is_empty(), "{code} has no description");

@@ -30,7 +30,8 @@ struct Clock {
 
 impl Clock {
     fn new() -> Clock {
-        let (timer_start, running_start) = (tokio::time::Instant::now(), std::time::Instant::now());
+        let timer_start = tokio::time::Instant::now();
+        let running_start = std::time::Instant::now();
         Clock { timer_start, running_start, total_start: Clock::read() }
     }
 

@@ -347,7 +347,9 @@ pub fn synchronize(committed: impl FnOnce() -> Arc<Catalog>) -> Arc<Catalog> {
     let mut entries = ENTRIES.lock();
     empty_buffers(&mut entries);
     // Read the catalog under the lock, so that it is no older than that of the previous call.
-    let (catalog, now, mut previous) = (committed(), clock::now(), std::mem::take(&mut *entries));
+    let catalog = committed();
+    let now = clock::now();
+    let mut previous = std::mem::take(&mut *entries);
     let mut subjects: Vec<Subject> = catalog.databases().keys().copied().map(Subject::Database).collect();
     for table in catalog.tables().values() {
         subjects.push(Subject::Table(table.id));
@@ -390,7 +392,8 @@ pub fn report(committed: impl FnOnce() -> Arc<Catalog>) -> CounterReport {
 
 /// Resets one object, or a database with all its objects. `catalog` must have just been returned by [`synchronize`].
 pub fn reset(catalog: &Catalog, target: Subject) {
-    let (now, mut entries) = (Some(clock::now()), ENTRIES.lock());
+    let now = Some(clock::now());
+    let mut entries = ENTRIES.lock();
     if matches!(target, Subject::Subscription(_)) {
         entries.entry(target).or_default();
     }
@@ -411,7 +414,8 @@ mod tests {
 
     #[test]
     fn a_transaction_keeps_only_nonzero_counts_and_adds_them_to_its_database() {
-        let (table, key) = (Subject::Table(RelationId(1)), Subject::Index(RelationId(1), None));
+        let table = Subject::Table(RelationId(1));
+        let key = Subject::Index(RelationId(1), None);
         let counters = TransactionCounters::default();
         counters.add_scans(key, 1, 1);
         counters.add_scans(table, 0, 10);

@@ -102,7 +102,8 @@ pub fn whole_rows(replica: &Replica, range: &KeyRange) -> ScanRequest {
 /// Any error from the scan.
 pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Digest> {
     let types: Vec<&SqlType> = replica.table.columns.iter().map(|column| &column.ty).collect();
-    let (mut digest, mut canonical) = (Digest::default(), vec![]);
+    let mut digest = Digest::default();
+    let mut canonical = vec![];
     while let Some(batch) = batches.try_next().await? {
         for row in 0..batch.num_rows() {
             let cells = types.iter().zip(batch.columns());

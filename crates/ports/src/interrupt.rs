@@ -24,12 +24,14 @@ pub async fn interruptible<T>(
     mut work: Pin<&mut impl Future<Output = Result<T>>>,
     interrupt: impl Future<Output = Error>,
 ) -> Result<T> {
-    let (mut interrupt, mut is_protected) = (pin!(interrupt), false);
+    let mut interrupt = pin!(interrupt);
+    let mut is_protected = false;
     poll_fn(|cx| {
         if !is_protected && let Poll::Ready(error) = interrupt.as_mut().poll(cx) {
             return Poll::Ready(Err(error));
         }
-        let (was_protected, is_caller_protected) = (is_protected, IS_PROTECTED.replace(false));
+        let was_protected = is_protected;
+        let is_caller_protected = IS_PROTECTED.replace(false);
         let result = work.as_mut().poll(cx);
         is_protected = IS_PROTECTED.get();
         IS_PROTECTED.set(is_caller_protected || is_protected);

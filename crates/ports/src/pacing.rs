@@ -43,7 +43,8 @@ impl Budget {
     /// Schedules a step that has just ended, and an equal pause, after those of other jobs. Returns the time until the
     /// end of that pause, up to `limit`.
     fn spend(&self, worked: Duration, limit: Duration) -> Duration {
-        let (mut spent_until, now) = (self.spent_until.lock(), Instant::now());
+        let mut spent_until = self.spent_until.lock();
+        let now = Instant::now();
         let queued = spent_until.map_or(Duration::ZERO, |until| (until + worked).saturating_duration_since(now));
         let pause = (queued + worked).min(limit);
         *spent_until = Option::max(*spent_until, Some(now + pause));

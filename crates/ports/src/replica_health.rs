@@ -28,7 +28,8 @@ pub struct ReplicaHealth<'a> {
 impl<'a> ReplicaHealth<'a> {
     /// Combines the status of the replica groups with what this node knows about the other sites.
     pub fn new(cluster: &dyn Cluster, catalog: &'a Catalog, groups: &[GroupInfo]) -> Self {
-        let (nodes, sites) = (cluster.nodes(), cluster.sites());
+        let nodes = cluster.nodes();
+        let sites = cluster.sites();
         let is_up = |site: &Site| match nodes.iter().find(|info| Some(info.node) == site.node()) {
             Some(info) => info.state == NodeInfo::ALIVE,
             None => !sites.is_down(site.id),

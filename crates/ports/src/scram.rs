@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn new_verifiers_use_distinct_salts() {
-        let (a, b) = (verifier("pw").expect("random"), verifier("pw").expect("random"));
+        let a = verifier("pw").expect("random");
+        let b = verifier("pw").expect("random");
         assert_ne!(a, b);
         assert!(Verifier::parse(&a).expect("the verifier should parse").accepts("pw"));
     }

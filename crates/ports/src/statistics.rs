@@ -60,7 +60,8 @@ impl TableStatistics {
         let mut sample = vec![];
         for part in samples {
             let share = part.rows as f64 / known_rows.max(1) as f64;
-            let (quota, mut bytes) = ((share * MAX_SAMPLE_ROWS as f64).round() as usize, 0);
+            let quota = (share * MAX_SAMPLE_ROWS as f64).round() as usize;
+            let mut bytes = 0;
             sample.extend(part.sample.into_iter().take(quota).take_while(|row| {
                 bytes += row_bytes(row);
                 bytes as f64 <= share * MAX_SAMPLE_BYTES as f64
@@ -99,7 +100,8 @@ fn count_distinct<'a>(sketches: impl Iterator<Item = &'a Vec<u8>>) -> f64 {
     if union.is_empty() {
         return 0.0;
     }
-    let (size, unused) = (union.len() as f64, union.iter().filter(|register| **register == 0).count() as f64);
+    let size = union.len() as f64;
+    let unused = union.iter().filter(|register| **register == 0).count() as f64;
     let sum: f64 = union.iter().map(|register| 0.5f64.powi(i32::from(*register))).sum();
     let estimate = 0.7213 / (1.0 + 1.079 / size) * size * size / sum;
     // Linear counting is more accurate for small sets.
@@ -140,7 +142,8 @@ mod tests {
 
     /// Returns a fragment with a unique column and a column of seven values.
     fn fragment(keys: Range<u64>) -> ReplicaSample {
-        let (rows, sample) = (keys.end - keys.start, vec![vec![Value::Bool(keys.start == 0)]; 1024]);
+        let rows = keys.end - keys.start;
+        let sample = vec![vec![Value::Bool(keys.start == 0)]; 1024];
         ReplicaSample { rows, examined_rows: rows, sketches: vec![sketch(keys), sketch(0..7)], sample }
     }
 

@@ -116,7 +116,8 @@ impl JobHandle {
         let failing_jobs = gauge!("atoll_jobs_failing", "kind" => id.kind.clone());
         let status = JobStatus { id, failures: 0, panics: 0, error: None };
         let state = JobState { status, name: None, failing_since: None, has_warned: false, failing_jobs };
-        let (state, mut jobs) = (Arc::new(Mutex::new(state)), JOBS.lock());
+        let state = Arc::new(Mutex::new(state));
+        let mut jobs = JOBS.lock();
         jobs.retain(|job| job.strong_count() > 0);
         jobs.push(Arc::downgrade(&state));
         JobHandle(state)
@@ -131,7 +132,8 @@ impl JobHandle {
     pub fn record_success(&self) {
         let mut state = self.0.lock();
         if state.has_warned {
-            let (job, object) = (state.status.id.kind.as_str(), state.name.as_deref());
+            let job = state.status.id.kind.as_str();
+            let object = state.name.as_deref();
             tracing::info!(job, object, "background job has recovered");
         }
         state.clear_error();
@@ -148,7 +150,8 @@ impl JobHandle {
         let is_lasting = state.failing_since.get_or_insert_with(Instant::now).elapsed() >= WARNING_DELAY;
         let previous = state.status.error.replace(error.to_string());
         let is_new = previous != state.status.error;
-        let (job, object) = (state.status.id.kind.as_str(), state.name.as_deref());
+        let job = state.status.id.kind.as_str();
+        let object = state.name.as_deref();
         if is_lasting && (is_new || !state.has_warned) {
             tracing::warn!(job, object, %error, "background job keeps failing; retrying");
             state.has_warned = true;
@@ -179,7 +182,8 @@ impl JobHandle {
         let delay = self.record_failure(&error);
         let mut state = self.0.lock();
         state.status.panics = state.status.panics.saturating_add(1);
-        let (job, object) = (state.status.id.kind.as_str(), state.name.as_deref());
+        let job = state.status.id.kind.as_str();
+        let object = state.name.as_deref();
         counter!("atoll_job_panics_total", "kind" => job.to_owned()).increment(1);
         tracing::error!(job, object, %error, "restarting a background job");
         delay
@@ -224,7 +228,8 @@ async fn restart_on_panic(id: JobId, mut start: StartJob) {
     let job = JobHandle::register(id);
     loop {
         let attempt = async {
-            let (failures, mut running) = (job.failures(), start(JobHandle(job.0.clone())));
+            let failures = job.failures();
+            let mut running = start(JobHandle(job.0.clone()));
             if timeout(RECOVERY_TIME, &mut running).await.is_err() {
                 if job.failures() == failures {
                     job.record_success();
@@ -289,7 +294,8 @@ mod tests {
 
     #[test]
     fn the_retry_delay_doubles_until_a_success() {
-        let (job, error) = (JobHandle::register("retried".into()), Error::internal("broken"));
+        let job = JobHandle::register("retried".into());
+        let error = Error::internal("broken");
         let delays: Vec<u128> = (0..100).map(|_| job.record_failure(&error).as_millis()).collect();
         assert_eq!([delays[0], delays[1], delays[6], delays[7], delays[99]], [50, 100, 3200, 5000, 5000]);
         job.record_success();

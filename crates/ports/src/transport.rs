@@ -315,7 +315,8 @@ impl RpcStream {
     /// Creates both ends of a stream within this process.
     pub fn pair() -> (RpcStream, RpcStream) {
         let channel = || mpsc::channel::<Result<Bytes, Error>>(STREAM_BUFFER_MESSAGES);
-        let ((first_sender, second_receiver), (second_sender, first_receiver)) = (channel(), channel());
+        let (first_sender, second_receiver) = channel();
+        let (second_sender, first_receiver) = channel();
         (RpcStream::new(first_sender, first_receiver), RpcStream::new(second_sender, second_receiver))
     }
 }

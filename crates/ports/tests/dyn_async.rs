@@ -49,7 +49,8 @@ fn methods_borrow_coerce_and_return_early() {
 
 #[test]
 fn the_future_owns_unused_arguments_until_it_is_dropped() {
-    let (service, argument) = (Arc::new(Example), Arc::new(()));
+    let service = Arc::new(Example);
+    let argument = Arc::new(());
     let counts = || (Arc::strong_count(&service), Arc::strong_count(&argument));
     let mut future = service.clone().hold(argument.clone(), argument.clone(), (1, argument.clone()));
     assert_eq!(counts(), (2, 4));

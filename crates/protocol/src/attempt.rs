@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn sends_one_request_for_each_timeout_and_delay() {
-        let (timeout, delay) = (Duration::from_millis(10), Duration::from_millis(5));
+        let timeout = Duration::from_millis(10);
+        let delay = Duration::from_millis(5);
         let retry = Backoff { initial_delay: delay, max_delay: delay };
         let mut attempt = Attempt::sent(Time(0), timeout);
         attempt.record_failure(Time(1), retry);

@@ -187,9 +187,12 @@ mod tests {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 (state >> 33) as usize % limit
             };
-            let (mut members, mut last_number) = ([1, 2, 3].map(|n| incarnation(n, n.into())), 3);
-            let (mut views, mut releases) = (vec![(members, last_number)], vec![None]);
-            let (mut assignments, mut serving) = (Assignments::default(), BTreeSet::<(u32, Incarnation)>::new());
+            let mut members = [1, 2, 3].map(|n| incarnation(n, n.into()));
+            let mut last_number = 3;
+            let mut views = vec![(members, last_number)];
+            let mut releases = vec![None];
+            let mut assignments = Assignments::default();
+            let mut serving = BTreeSet::<(u32, Incarnation)>::new();
             for _ in 0..200 {
                 match below(6) {
                     0 => {

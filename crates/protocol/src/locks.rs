@@ -407,7 +407,8 @@ mod tests {
 
     #[test]
     fn caches_lock_until_another_node_requests_it() {
-        let (mut server, mut a) = (LockServer::default(), LockCache::default());
+        let mut server = LockServer::default();
+        let mut a = LockCache::default();
         assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::MustRequest);
         assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::Pending);
         assert_eq!(server.request(A, 't', Mode::Shared), [(A, LockNotification::Granted('t', Mode::Shared, 0))]);
@@ -437,7 +438,8 @@ mod tests {
 
     #[test]
     fn eviction_bounds_the_cache_and_the_server() {
-        let (mut server, mut cache) = (LockServer::default(), LockCache::default());
+        let mut server = LockServer::default();
+        let mut cache = LockCache::default();
         for resource in 0..100_u32 {
             for (_, grant) in server.request(A, resource, Mode::Shared) {
                 cache.handle_notification(grant);
@@ -506,8 +508,8 @@ mod tests {
 
     impl Simulation {
         fn new(seed: u64, nodes: usize) -> Simulation {
-            let (to_nodes, to_server) =
-                ((0..nodes).map(|_| VecDeque::new()).collect(), (0..nodes).map(|_| VecDeque::new()).collect());
+            let to_nodes = (0..nodes).map(|_| VecDeque::new()).collect();
+            let to_server = (0..nodes).map(|_| VecDeque::new()).collect();
             let nodes = (0..nodes).map(|_| Default::default()).collect();
             Simulation {
                 rng: Rng::new(seed),
@@ -543,7 +545,8 @@ mod tests {
             let node = &mut self.nodes[node_index];
             match self.rng.below(5) {
                 0 if may_start_requests && node.waiting.len() < 4 => {
-                    let (lock, mode) = (self.rng.below(2) as u8, [Mode::Shared, Mode::Exclusive][self.rng.below(2)]);
+                    let lock = self.rng.below(2) as u8;
+                    let mode = [Mode::Shared, Mode::Exclusive][self.rng.below(2)];
                     let (acquired, request) = node.try_lock(lock, mode);
                     if !acquired {
                         node.cache.add_waiter(lock, mode);

@@ -238,7 +238,8 @@ mod tests {
 
     #[test]
     fn a_current_store_needs_one_witness_and_a_stale_store_needs_two() -> Result<(), Conflict> {
-        let (mut a, mut b) = (running(A), running(B));
+        let mut a = running(A);
+        let mut b = running(B);
         let mut backup = a.clone();
         a.tick();
         b.merge(a.histories(), true)?;
@@ -263,7 +264,8 @@ mod tests {
 
     #[test]
     fn store_without_marks_is_current_unless_a_peer_has_its_history() -> Result<(), Conflict> {
-        let (mut legacy, mut b) = (MarkTable::new(A), running(B));
+        let mut legacy = MarkTable::new(A);
+        let mut b = running(B);
         legacy.merge(b.histories(), false)?;
         assert!(!legacy.is_stale());
         b.merge(running(A).histories(), true)?;
@@ -274,7 +276,9 @@ mod tests {
 
     #[test]
     fn stale_store_that_ran_conflicts_regardless_of_duration() -> Result<(), Conflict> {
-        let (mut a, mut b, mut c) = (running(A), running(B), running(C));
+        let mut a = running(A);
+        let mut b = running(B);
+        let mut c = running(C);
         let mut backup = a.clone();
         a.begin_incarnation(11, 7);
         b.merge(a.histories(), true)?;
@@ -292,7 +296,8 @@ mod tests {
 
     #[test]
     fn a_new_generation_supersedes_marks_that_arrive_late() -> Result<(), Conflict> {
-        let (mut a, mut b) = (running(A), running(B));
+        let mut a = running(A);
+        let mut b = running(B);
         a.tick();
         b.merge(a.histories(), true)?;
         let mut blank = MarkTable::new(A);
@@ -323,7 +328,8 @@ mod tests {
 
     #[test]
     fn witness_older_than_retained_history_reports_no_conflict() -> Result<(), Conflict> {
-        let (mut a, mut b) = (running(A), running(B));
+        let mut a = running(A);
+        let mut b = running(B);
         b.merge(a.histories(), true)?;
         (11..100).for_each(|number| a.begin_incarnation(number, u64::from(number)));
         assert_eq!(a.local.incarnations.len(), MAX_INCARNATIONS);

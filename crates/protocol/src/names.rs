@@ -45,7 +45,8 @@ mod tests {
         let names = ParticipantNames::new(|participant| panic!("participant {participant} was named"));
         let coordinator = Incarnation { node: NodeId(1), number: 1 };
         let id = TransactionId { cluster: ClusterId(1), coordinator, sequence: 1 };
-        let (ids, decision_storage) = ([1, 2].map(ParticipantId), DecisionStorage::Unsupported);
+        let ids = [1, 2].map(ParticipantId);
+        let decision_storage = DecisionStorage::Unsupported;
         let writers =
             ids.map(|id| Participant { id, access: BranchAccess::Wrote, can_prepare: true, decision_storage });
         let (mut commit, _) =

@@ -60,7 +60,8 @@ pub struct Options {
 impl Options {
     /// Creates options with the default timeouts.
     pub fn new(cluster: ClusterId, me: Incarnation) -> Self {
-        let (timeout, sweep_interval) = (Duration::from_secs(30), Duration::from_secs(60));
+        let timeout = Duration::from_secs(30);
+        let sweep_interval = Duration::from_secs(60);
         Options { cluster, me, first_live_incarnation: 0, timeout, sweep_interval, retry: Backoff::default() }
     }
 }
@@ -483,7 +484,8 @@ impl Recovery {
         if !ok {
             *outcome = RoundOutcome::Failed;
         }
-        let (done, outcome) = (remaining.is_empty(), *outcome);
+        let done = remaining.is_empty();
+        let outcome = *outcome;
         if ok {
             site.branches.retain(|(branch, _)| *branch != gid);
         }
@@ -593,12 +595,15 @@ mod tests {
 
     #[test]
     fn inherits_only_the_branches_of_dead_incarnations() {
-        let (now, cluster, p) = (Time(0), ClusterId(1), ParticipantId(4));
+        let now = Time(0);
+        let cluster = ClusterId(1);
+        let p = ParticipantId(4);
         let run = |number: u16| Incarnation { node: NodeId(number), number: number.into() };
         let id = |number| TransactionId { cluster, coordinator: run(number), sequence: 1 };
         let decision = |number| Decision { transaction: id(number), prepared: vec![p], ledger: None, timestamp: None };
         let (mut recovery, _) = Recovery::begin(now, Options::new(cluster, run(1)), [p], vec![]);
-        let (live, log) = ([run(1), run(3)].into(), vec![decision(2), decision(3), decision(5)]);
+        let live = [run(1), run(3)].into();
+        let log = vec![decision(2), decision(3), decision(5)];
         recovery.step(now, Input::Inherit { up_to: 4, live, log });
 
         let verdicts = [2, 3, 4, 5].map(|number| recovery.verdict(&id(number).branch(p, None), |_| false));
@@ -611,7 +616,9 @@ mod tests {
 
     #[test]
     fn resolves_many_branches_in_batches() {
-        let (now, cluster, p) = (Time(0), ClusterId(1), ParticipantId(4));
+        let now = Time(0);
+        let cluster = ClusterId(1);
+        let p = ParticipantId(4);
         let number = |number| Incarnation { node: NodeId(1), number };
         let (mut recovery, effects) = Recovery::begin(now, Options::new(cluster, number(2)), [p], vec![]);
         assert_eq!(effects, [Effect::List { participant: p, round: 1 }]);
@@ -620,7 +627,8 @@ mod tests {
         let mut prepared: BTreeSet<Gid> = (0..100).map(branch).collect();
         for (round, batch_size) in [(1, 64), (2, 36)] {
             let in_doubt = prepared.iter().copied().collect();
-            let (recorded, active) = (vec![], BTreeSet::new());
+            let recorded = vec![];
+            let active = BTreeSet::new();
             let listed = Input::Listed { participant: p, round, in_doubt, recorded, active };
             let actions = recovery.step(now, listed);
             assert_eq!(actions.len(), batch_size);

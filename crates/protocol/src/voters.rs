@@ -50,7 +50,8 @@ pub fn next_voters(members: &[Candidate]) -> Option<BTreeSet<NodeId>> {
     let worst = voters().filter(|voter| !voter.is_pinned).max_by_key(|v| (v.health, zone_votes(v), v.node));
 
     let mut next: BTreeSet<NodeId> = voters().map(|voter| voter.node).collect();
-    let (count, limit) = (next.len(), voter_limit(members));
+    let count = next.len();
+    let limit = voter_limit(members);
     let is_lost = |voter: &Candidate| voter.health == Health::Lost;
     match (best, worst) {
         (Some(best), _) if count < limit => next.insert(best.node),

@@ -173,7 +173,8 @@ fn departed_nodes_do_not_count_toward_the_limit() {
         }
         seed.claim(NodeId(node)).is_some()
     };
-    let (mut seed, limit) = (start(0), MAX_MEMBERS as u16);
+    let mut seed = start(0);
+    let limit = MAX_MEMBERS as u16;
     assert!((1..=limit).all(|node| joins(&mut seed, node)));
     assert!(!joins(&mut seed, limit + 1));
     seed.step(Time(0), Input::Remove(NodeId(7)));

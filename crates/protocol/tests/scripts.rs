@@ -66,7 +66,8 @@ fn run_script(name: &str, text: &str) -> Result<String, String> {
 
 /// Writes the first difference between the expected and actual text to `out`, with context.
 fn write_first_difference(path: &Path, expected: &str, actual: &str, out: &mut String) -> std::fmt::Result {
-    let (expected, actual): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), actual.lines().collect());
+    let expected: Vec<&str> = expected.lines().collect();
+    let actual: Vec<&str> = actual.lines().collect();
     let common_lines = expected.iter().zip(&actual).take_while(|(w, p)| w == p).count();
     writeln!(out, "{}:{}", path.display(), common_lines + 1)?;
     for line in &expected[common_lines.saturating_sub(4)..common_lines] {

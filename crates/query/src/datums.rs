@@ -80,7 +80,8 @@ pub fn stored_type(ty: &Type) -> Option<SqlType> {
         SqlType::Timestamp(_) => SqlType::Timestamp(digits),
         SqlType::TimestampTz(_) => SqlType::TimestampTz(digits),
         SqlType::Numeric(_) => SqlType::Numeric(declared.and_then(|packed| {
-            let (precision, scale) = (u8::try_from(packed >> 16).ok()?, u8::try_from(packed & 0xffff).ok()?);
+            let precision = u8::try_from(packed >> 16).ok()?;
+            let scale = u8::try_from(packed & 0xffff).ok()?;
             (precision <= MAX_PRECISION && scale <= precision).then_some((precision, scale.cast_signed()))
         })),
         other => other,
@@ -162,7 +163,8 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
             collect_column(array.as_string::<i32>().iter().map(parse))?
         }
         SqlType::Exact(_) | SqlType::Jsonb => {
-            let (ty, settings) = (type_of(ty)?, Settings::default());
+            let ty = type_of(ty)?;
+            let settings = Settings::default();
             let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Datum::parse(text, &ty, &settings));
             collect_column(array.as_string::<i32>().iter().map(parse))?
         }

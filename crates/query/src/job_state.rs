@@ -47,7 +47,8 @@ pub async fn lock<R: Record>(txn: &dyn Transaction, id: RelationId) -> Result<R>
 /// As [`read`].
 pub async fn write<R: Record>(txn: &dyn Transaction, id: RelationId, record: &R) -> Result<()> {
     let text = serde_json::to_string(record).map_err(|error| Error::internal(error.to_string()))?;
-    let (fragment, new) = (fragment::<R>(txn, id)?, vec![Value::Int4(R::KEY), Value::Text(text)]);
+    let fragment = fragment::<R>(txn, id)?;
+    let new = vec![Value::Int4(R::KEY), Value::Text(text)];
     let change = match lock_row(txn, &fragment, R::KEY).await? {
         Some(old) => RowChange::Update { old, new },
         None => RowChange::Insert(new),

@@ -47,7 +47,8 @@ impl ObjectNames {
 
     /// Replaces a value, or each element of an array, with the object whose ID `find` returns for it.
     fn resolve(&self, value: &Datum, ty: &Type, find: fn(&Reader<'_>, TypeId, &Datum) -> Result<u32>) -> Result<Datum> {
-        let (reader, alias) = (Reader::new(&*self.definitions, self.path.clone()), ty.id.element().unwrap_or(ty.id));
+        let reader = Reader::new(&*self.definitions, self.path.clone());
+        let alias = ty.id.element().unwrap_or(ty.id);
         let named = |value: &Datum| match value {
             Datum::Null => Ok(Datum::Null),
             _ => find(&reader, alias, value).map(|oid| lookup::named(&reader, alias, oid)),

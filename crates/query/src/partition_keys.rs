@@ -24,7 +24,8 @@ pub(crate) struct PartitionKeys {
 
 impl PartitionKeys {
     pub fn new(table: &Table, bound: &algebra::Table) -> Self {
-        let (visible, key) = (datums::visible_positions(table), table.fragmentation_positions());
+        let visible = datums::visible_positions(table);
+        let key = table.fragmentation_positions();
         let mut read: BTreeSet<usize> = (0..visible.len()).filter(|index| key.contains(&visible[*index])).collect();
         let expressions = bound.computed.partition_keys.clone();
         expressions.iter().for_each(|(_, expr)| expr.for_each_column(&mut |column| read.extend([column.index()])));

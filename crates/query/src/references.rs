@@ -123,7 +123,8 @@ pub fn rewrite(before: &Definitions, after: &Catalog, renamed: &ObjectId) -> Res
     if affected.is_empty() {
         return Ok(None);
     }
-    let (target, mut replacements) = (Definitions::new(Arc::new(after.clone())), vec![]);
+    let target = Definitions::new(Arc::new(after.clone()));
+    let mut replacements = vec![];
     for (object, old) in &affected {
         let translate = |index: usize, text: &str| {
             let stored = StoredText::new(before, object, index, text).ok()?;
@@ -175,7 +176,8 @@ pub fn check_new_column(before: &Definitions, after: &Definitions, table: Relati
 /// # Errors
 /// 2BP01 if casts cannot preserve the meaning of a text.
 pub fn keep_resolutions(before: &Definitions, after: Catalog, routine: &ObjectId) -> Result<Option<CatalogCommand>> {
-    let (after, mut replacements) = (Definitions::new(Arc::new(after)), vec![]);
+    let after = Definitions::new(Arc::new(after));
+    let mut replacements = vec![];
     for (object, old) in candidates(after.catalog(), routine).into_iter().filter(|(own, _)| own != routine) {
         let mut new: Vec<String> = old.iter().map(|text| (*text).clone()).collect();
         for (index, text) in new.iter_mut().enumerate() {

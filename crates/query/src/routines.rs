@@ -93,7 +93,9 @@ fn program(context: Context<'_>, routine: &Routine, text: &str) -> Result<Code> 
         _ if routine.result.id == TypeId::VOID => Returns::Void,
         _ => Returns::Value,
     };
-    let (name, parameters, returns_set) = (routine.name.as_str(), routine.parameters.len(), routine.returns_set);
+    let name = routine.name.as_str();
+    let parameters = routine.parameters.len();
+    let returns_set = routine.returns_set;
     let program = plpgsql::parse(text, &Header { name, variables: &names, parameters, returns, returns_set })?;
     let mut collations = vec![routine.collation.clone(); names.len()];
     for variable in &program.variables[names.len()..] {
@@ -184,7 +186,9 @@ pub fn returns_fields(routine: &Routine, columns: Option<&RowType>) -> Result<bo
     let fields = result.row.as_ref().map_or(columns, |row| &row.fields);
     for (index, (column, field)) in columns.iter().zip(fields).enumerate() {
         if !procedural::is_assignable(&column.ty, &field.ty) {
-            let (actual, expected, number) = (column.ty.name(), field.ty.name(), index + 1);
+            let actual = column.ty.name();
+            let expected = field.ty.name();
+            let number = index + 1;
             return mismatch(&format!("Final statement returns {actual} instead of {expected} at column {number}."));
         }
     }

@@ -103,7 +103,8 @@ fn key_of(address: &Datum) -> Option<Vec<Datum>> {
 
 /// Returns the values that the restrictions on `ctid` allow in the key columns, as far as they are known.
 pub(crate) fn key_domains(table: &Table, restrictions: &[(usize, Restriction)]) -> Vec<(ColumnId, Domain)> {
-    let (mut first, mut last) = (0, u64::MAX);
+    let mut first = 0;
+    let mut last = u64::MAX;
     for (_, restriction) in restrictions.iter().filter(|(column, _)| *column == ROW_ADDRESS) {
         match restriction {
             Restriction::OneOf(addresses) => return listed_keys(table, addresses),

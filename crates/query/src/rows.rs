@@ -51,7 +51,8 @@ pub(crate) fn from_columns<'a>(
 fn push_column(array: &ArrayRef, ty: &SqlType, first: usize, rows: &mut [Row]) -> Result<()> {
     macro_rules! push {
         ($typed:expr, $convert:expr) => {{
-            let (typed, convert) = ($typed, $convert);
+            let typed = $typed;
+            let convert = $convert;
             for (row, index) in rows.iter_mut().zip(first..) {
                 row.push(if typed.is_null(index) { Value::Null } else { convert(typed.value(index)) });
             }

@@ -83,10 +83,12 @@ fn callee(catalog: &Catalog, function: SupportFunction, type_of: &dyn Fn(TypeRef
 
 /// Returns the operators and casts of a database. DDL has checked that their types can be resolved without any view.
 pub(crate) fn user_operators(catalog: &Catalog, database: DatabaseId) -> UserOperators {
-    let (mut all, type_of) = (UserOperators::default(), |ty| user_types::resolve(catalog, ty));
+    let mut all = UserOperators::default();
+    let type_of = |ty| user_types::resolve(catalog, ty);
     let defined = catalog.routines().values().filter(|own| !own.kind.is_callable());
     for own in defined.filter(|own| catalog.schemas().database_of(own.name.schema()) == database) {
-        let (oid, types) = (own.id.0, own.inputs().map(|input| type_of(input.ty)).collect::<Result<Vec<_>>>());
+        let oid = own.id.0;
+        let types = own.inputs().map(|input| type_of(input.ty)).collect::<Result<Vec<_>>>();
         match (&own.body, types, own.implementation().map(|function| callee(catalog, function, &type_of)).transpose()) {
             (RoutineBody::Cast(_, usage), Ok(types), Ok(function)) => {
                 let context = match usage {
@@ -97,7 +99,8 @@ pub(crate) fn user_operators(catalog: &Catalog, database: DatabaseId) -> UserOpe
                 all.casts.push(UserCast { oid, types: (types[0].oid(), types[1].oid()), context, function });
             }
             (_, Ok(operands), Ok(Some(function))) => {
-                let (schema, symbol) = (catalog.schemas().name_of(own.name.schema()).into(), own.name.as_str().into());
+                let schema = catalog.schemas().name_of(own.name.schema()).into();
+                let symbol = own.name.as_str().into();
                 all.operators.push(UserOperator { oid, schema, symbol, operands, function });
             }
             _ => {}

@@ -26,7 +26,8 @@ fn ticks(micros: i64) -> u64 {
 }
 
 fn of_ticks(ticks: u64, random: u128) -> Uuid {
-    let (millis, fraction) = (u128::from(ticks >> FRACTION_BITS), u128::from(ticks & ((1 << FRACTION_BITS) - 1)));
+    let millis = u128::from(ticks >> FRACTION_BITS);
+    let fraction = u128::from(ticks & ((1 << FRACTION_BITS) - 1));
     Uuid::from_u128((millis << TIME_SHIFT) | VERSION | (fraction << 64) | random)
 }
 

@@ -29,7 +29,8 @@ fn in_hierarchy(root: &Path, controller: &str, mount: &str, cgroups: &str) -> Op
     })?;
     // In a container, the mount may show only a subtree of the hierarchy.
     let mut fields = location.split(' ').skip(3);
-    let (subtree, mount_point) = (fields.next()?, root.join(fields.next()?.trim_start_matches('/')));
+    let subtree = fields.next()?;
+    let mount_point = root.join(fields.next()?.trim_start_matches('/'));
     let directory = mount_point.join(Path::new(cgroup_path).strip_prefix(subtree).ok()?);
     Some(directory.ancestors().take_while(|group| group.starts_with(&mount_point)).map(Path::to_path_buf).collect())
 }

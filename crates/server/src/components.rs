@@ -134,7 +134,8 @@ pub fn peer_tls(config: &ServeConfig) -> Result<Option<PeerTls>, StartError> {
     let contents = [read(ca)?, read(cert)?, read(key)?];
     let tls = PeerTls::from_pem(&contents[0], &contents[1], &contents[2])?;
     if let Some(node) = config.node_id.map(NodeId) {
-        let (files, shared) = ([ca.clone(), cert.clone(), key.clone()], tls.clone());
+        let files = [ca.clone(), cert.clone(), key.clone()];
+        let shared = tls.clone();
         reload::watch("other nodes", files, contents, move |[ca, cert, key]| shared.reload(node, ca, cert, key));
     }
     Ok(Some(tls))

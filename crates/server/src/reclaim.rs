@@ -29,7 +29,8 @@ pub fn start(store: Weak<Store>, sizes: MemorySizes) {
 
 async fn run(store: Weak<Store>) {
     describe_gauge!("atoll_memory_reserved_bytes", Unit::Bytes, "Memory that counts against the node's budget");
-    let (mut memory, mut reserved) = (Reservation::default(), 0);
+    let mut memory = Reservation::default();
+    let mut reserved = 0;
     while let Some(store) = store.upgrade() {
         let trimmed = store.clone();
         let mut trimming = spawn_blocking(move || trimmed.trim_memory(free_unused()));

@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn binary_copy_data_passes_through() {
-        let (data, mut read) = (b"PGCOPY\n\xff\r\n\0".as_slice(), Vec::new());
+        let data = b"PGCOPY\n\xff\r\n\0".as_slice();
+        let mut read = Vec::new();
         reader(data).and_then(|mut input| input.read_to_end(&mut read)).expect("no validation");
         assert_eq!(read, data);
     }

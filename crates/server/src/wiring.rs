@@ -229,9 +229,11 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             scrub::start(config, engine, move || weak_node.upgrade());
             let database =
                 atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
-            let (first_password, front) = (initial_password(config)?, front(config)?);
+            let first_password = initial_password(config)?;
+            let front = front(config)?;
             let password_pending = password::set_in_background(database.clone(), first_password);
-            let (backend, disk) = (Backend::Standalone(node.clone()), Arc::new(DiskProbe::default()));
+            let backend = Backend::Standalone(node.clone());
+            let disk = Arc::new(DiskProbe::default());
             let open_transactions = backend.transaction_counter();
             // An idle server leaves its disk alone.
             disk.start(&store, config.data.clone(), move || open_transactions() > 0)?;

@@ -31,7 +31,8 @@ impl Jobs {
 
     /// Returns the metrics of the changefeeds in the catalog.
     pub(crate) fn changefeed_metrics(&self, catalog: &Catalog) -> Vec<FeedMetrics> {
-        let (jobs, all) = (supervisor::jobs(), self.changefeeds.lock());
+        let jobs = supervisor::jobs();
+        let all = self.changefeeds.lock();
         let metrics = |id: &RelationId| {
             let mut metrics = all.get(id)?.clone();
             metrics.is_failing |= JobId::of(JobId::CHANGEFEED, *id).error_in(&jobs).is_some();
@@ -59,7 +60,8 @@ impl ConsumerStats {
 
     /// Returns the metrics of the consumers in the catalog.
     pub(crate) fn snapshot(&self, catalog: &Catalog) -> Vec<ConsumerMetrics> {
-        let (jobs, all) = (supervisor::jobs(), self.0.lock());
+        let jobs = supervisor::jobs();
+        let all = self.0.lock();
         let metrics = |id: &RelationId| {
             let failing = JobId::of(JobId::CONSUMER, *id).error_in(&jobs).is_some();
             Some(ConsumerMetrics { failing, ..all.get(id)?.clone() })

@@ -18,7 +18,8 @@ async fn privileges_are_checked_per_session() -> TestResult {
              INSERT INTO t VALUES (1, 10), (2, 20);",
         )
         .await?;
-    let (mut ann, mut bob) = (fixture.session("ann").await?, fixture.session("bob").await?);
+    let mut ann = fixture.session("ann").await?;
+    let mut bob = fixture.session("bob").await?;
     // The same statement is bound separately for each of three sessions, and rejected for two of them, even though it
     // is a primary key lookup that takes the fast path.
     let keyed = "SELECT n FROM t WHERE id = 1";
@@ -134,7 +135,8 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
              INSERT INTO late VALUES (1, 1); ALTER TABLE late OWNER TO ann; GRANT SELECT ON late TO bob;",
         )
         .await?;
-    let (mut ann, mut bob) = (fixture.session("ann").await?, fixture.session("bob").await?);
+    let mut ann = fixture.session("ann").await?;
+    let mut bob = fixture.session("bob").await?;
     ann.run(
         "CREATE TABLE f (id int PRIMARY KEY, k text) PARTITION BY LIST (k);
          CREATE TABLE f_x PARTITION OF f FOR VALUES IN ('x'); INSERT INTO f VALUES (1, 'x')",
@@ -460,7 +462,8 @@ async fn predefined_roles_give_no_further_access() -> TestResult {
              CREATE CONSUMER c ON events AS INSERT INTO a SELECT n FROM events",
         )
         .await?;
-    let (mut ann, mut boss) = (fixture.session("ann").await?, fixture.session("boss").await?);
+    let mut ann = fixture.session("ann").await?;
+    let mut boss = fixture.session("boss").await?;
     ann.run("INSERT INTO a VALUES (1); SELECT * FROM a; SELECT * FROM events").await?;
     for sql in ["SELECT * FROM atoll.waiting_c", "DELETE FROM atoll.rejected_c", "TRUNCATE a", "CREATE SITE s"] {
         assert_eq!(ann.error_sqlstate(sql).await, "42501", "{sql}");

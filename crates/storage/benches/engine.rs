@@ -153,7 +153,9 @@ async fn commits(store: &Arc<Store>, space: &Arc<Space>, clients: u64, durable: 
     let started_at = Instant::now();
     let mut tasks = Vec::new();
     for client in 0..clients {
-        let (store, space, done) = (store.clone(), space.clone(), done.clone());
+        let store = store.clone();
+        let space = space.clone();
+        let done = done.clone();
         tasks.push(tokio::spawn(async move {
             let mut n = 0u64;
             while started_at.elapsed() < Duration::from_secs(2) {
@@ -176,14 +178,16 @@ async fn commits(store: &Arc<Store>, space: &Arc<Space>, clients: u64, durable: 
 
 async fn run(dir: &std::path::Path) -> Result<()> {
     let store = Arc::new(Store::open(dir, StoreOptions::default())?);
-    let (space, other) = (store.space("bench")?, store.space("commits")?);
+    let space = store.space("bench")?;
+    let other = store.space("commits")?;
     let quick = std::env::var_os("ATOLL_BENCH_LOAD").is_some();
     for clients in if quick { vec![] } else { vec![1, 8, 32] } {
         commits(&store, &other, clients, true).await?;
     }
     commits(&store, &other, 8, false).await?;
     writes(&store, &other).await?;
-    let (plain, indexed) = (Arc::new(TableCodec::new(table(1, false))?), Arc::new(TableCodec::new(table(2, true))?));
+    let plain = Arc::new(TableCodec::new(table(1, false))?);
+    let indexed = Arc::new(TableCodec::new(table(2, true))?);
     report("load, transactions of 50,000 rows", ROWS as u64, load(&store, &space, &plain, 1, CHUNK).await?);
     scans(&store, &space, &plain, 1, "just loaded")?;
     gets(&store, &space, &plain, 1, "just loaded")?;

@@ -244,7 +244,8 @@ async fn exact_keys_ignore_the_scale_but_rows_keep_it() -> TestResult {
     let columns = [(0, "k"), (1, "u")].map(|(id, name)| column(id, name, SqlType::Exact(ty.clone()), true));
     let codec = codec(table(columns.into(), &[0], vec![index(1, "t_u_key", &[1], true)]));
     let row = |texts: &[&str]| -> Row { texts.iter().map(|text| Value::exact(&ty, (*text).to_owned())).collect() };
-    let (old, new) = (row(&["1.0", "2.0"]), row(&["1.00", "2"]));
+    let old = row(&["1.0", "2.0"]);
+    let new = row(&["1.00", "2"]);
     let txn = store.begin(TxnOptions::default());
     let context = write_context(&txn, &space);
     codec.apply(context, &[Change::Insert(old.clone())]).await?;
@@ -396,7 +397,8 @@ async fn scans_for_equal_keys_follow_own_and_committed_changes() -> TestResult {
     for (change, after) in
         [(Change::Insert(row(1)), vec![1]), (Change::Insert(row(2)), vec![1, 2]), (Change::Delete(row(1)), vec![2])]
     {
-        let (old, writer) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+        let old = store.begin(TxnOptions::default());
+        let writer = store.begin(TxnOptions::default());
         t.apply(write_context(&writer, &space), &[change]).await?;
         check(&writer, &after);
         check(&old, &before);
@@ -450,8 +452,8 @@ async fn oversized_keys_are_rejected_and_not_found() -> TestResult {
 async fn indexes_are_built_from_the_newest_rows() -> TestResult {
     let (_dir, store, space) = store()?;
     let columns = || vec![column(0, "k", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
-    let (unindexed, unique) =
-        (codec(table(columns(), &[0], vec![])), codec(table(columns(), &[0], vec![index(1, "u", &[1], true)])));
+    let unindexed = codec(table(columns(), &[0], vec![]));
+    let unique = codec(table(columns(), &[0], vec![index(1, "u", &[1], true)]));
     let row = |k: i32, n: i32| vec![Value::Int4(k), Value::Int4(n)];
     let builder = store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
     assert_eq!(scan(&unindexed, &builder, &space, &full_scan_plan(2))?.len(), 0);
@@ -485,8 +487,8 @@ async fn spilling_index_build_is_sorted_and_finds_a_single_duplicate() -> TestRe
     let store = Store::open(dir.path(), options)?;
     let space = store.space("main")?;
     let columns = || vec![column(0, "k", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
-    let (unindexed, unique) =
-        (codec(table(columns(), &[0], vec![])), codec(table(columns(), &[0], vec![index(1, "u", &[1], true)])));
+    let unindexed = codec(table(columns(), &[0], vec![]));
+    let unique = codec(table(columns(), &[0], vec![index(1, "u", &[1], true)]));
     let insert = |k: i32| Change::Insert(vec![Value::Int4(k), Value::Int4(k * 7919 % ROWS)]);
     let txn = store.begin(TxnOptions::default());
     unindexed.apply(write_context(&txn, &space), &(0..ROWS).map(insert).collect::<Vec<_>>()).await?;
@@ -515,10 +517,8 @@ async fn locking_reports_changed_rows() -> TestResult {
     t.apply(write_context(&txn, &space), &[Change::Insert(row(1))]).await?;
     txn.commit().await?;
     let keys = [vec![Value::Int4(1)]];
-    let (read_committed, repeatable_read) = (
-        store.begin(TxnOptions::default()),
-        store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() }),
-    );
+    let read_committed = store.begin(TxnOptions::default());
+    let repeatable_read = store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
     let first = store.begin(TxnOptions::default());
     let locked = t.lock_rows(write_context(&first, &space), &keys, LockMode::Exclusive).await?;
     assert!(locked[0].locked && !locked[0].changed && locked[0].row == Some(row(1)));
@@ -567,7 +567,8 @@ proptest! {
             vec![Value::Int4(k.0), v.0.map_or(Value::Null, Value::Int4), Value::Int4(k.1), Value::Int4(v.1)]
         };
         for (operation, a, b, u, n) in steps {
-            let (key, new) = ((a, b), (u, n));
+            let key = (a, b);
+            let new = (u, n);
             let is_duplicate = u.is_some() && model.iter().any(|(k, (other, _))| *other == u && *k != key);
             let (change, fails) = match (operation, model.get(&key)) {
                 (0, None) => (Change::Insert(row(key, new)), is_duplicate),
@@ -623,7 +624,8 @@ async fn finds_indexes_that_do_not_match_their_rows() -> TestResult {
         let columns = vec![column(0, "id", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
         codec(table(columns, &[0], [index(1, "unique", &[1], true), index(2, "plain", &[1], false)][..count].to_vec()))
     };
-    let (complete, txn) = (with_indexes(2), store.begin(TxnOptions::default()));
+    let complete = with_indexes(2);
+    let txn = store.begin(TxnOptions::default());
     let row = |id| vec![Value::Int4(id), Value::Int4(id)];
     for (maintained, change, damaged) in [
         (2, Change::Insert(row(1)), ""),

@@ -232,7 +232,8 @@ async fn rejects_corruption_before_complete_commits() -> TestResult {
         let range = crashed.commit_range(commit);
         let mut cases = vec![];
         // Flip single bits in the commit header, row headers, values and commit trailer.
-        let (head, tail) = (range.start..range.start + 60, range.end - 60..range.end);
+        let head = range.start..range.start + 60;
+        let tail = range.end - 60..range.end;
         // Nothing precedes the first commit, so a lower sequence number has no effect.
         for offset in head.filter(|offset| !(5..13).contains(offset)).chain(tail).chain(range.clone().step_by(611)) {
             let mut journal = crashed.journal.clone();
@@ -295,9 +296,11 @@ async fn rejects_damaged_or_missing_journal_among_several() -> TestResult {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { memtable_bytes: 1 << 20, ..options() })?;
     // The rows of `few` are not flushed yet, which prevents deletion of the older journal.
-    let (many, few) = (store.space("many")?, store.space("few")?);
+    let many = store.space("many")?;
+    let few = store.space("few")?;
     let mut rng = StdRng::seed_from_u64(6);
-    let (older, newer) = (dir.path().join("lsm/0.jnl"), dir.path().join("lsm/1.jnl"));
+    let older = dir.path().join("lsm/0.jnl");
+    let newer = dir.path().join("lsm/1.jnl");
     let mut commits_since_rotation = 0;
     for n in 0u32.. {
         let txn = store.begin(TxnOptions::default());

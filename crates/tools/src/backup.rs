@@ -220,7 +220,8 @@ fn print(format: Format, result: QueryResult) -> io::Result<()> {
 
 /// Shows the progress of the user's newest running job of a kind.
 async fn watch(target: &Target, kind: &str) -> Result<(), ClientError> {
-    let (mut client, mut progress) = (target.connect().await?, JobProgress::new(kind));
+    let mut client = target.connect().await?;
+    let mut progress = JobProgress::new(kind);
     let query = format!(
         "SELECT phase, rows, total_rows, bytes FROM atoll.backup_jobs \
          WHERE kind = '{kind}' AND state = 'running' AND started_by = current_user ORDER BY id DESC LIMIT 1"

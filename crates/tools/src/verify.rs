@@ -105,8 +105,11 @@ fn statement(tables: &[String]) -> String {
 async fn verify(client: &mut Client, args: &VerifyArgs, out: &mut dyn Write) -> Result<VerifyExit, VerifyError> {
     let sql = statement(&args.tables);
     let style = Style { format: args.format, expanded: false, tuples_only: false, null: String::new() };
-    let (mut printer, mut kind): (Option<Printer<'_>>, Option<usize>) = (None, None);
-    let (mut findings, mut complete, mut rejected) = (0u64, false, false);
+    let mut printer: Option<Printer<'_>> = None;
+    let mut kind: Option<usize> = None;
+    let mut findings = 0u64;
+    let mut complete = false;
+    let mut rejected = false;
     client.send(&sql).await?;
     loop {
         match next_or_cancel(client).await? {

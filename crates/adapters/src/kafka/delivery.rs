@@ -113,7 +113,9 @@ async fn enqueue_group(
     topic: &str,
     records: &[NewRecord],
 ) -> (Vec<DeliveryFuture>, Option<KafkaError>) {
-    let (started, mut bytes, mut reports) = (Instant::now(), 0, vec![]);
+    let started = Instant::now();
+    let mut bytes = 0;
+    let mut reports = vec![];
     for record in records.iter().take(MAX_IN_FLIGHT) {
         bytes += record_bytes(record) + RECORD_OVERHEAD_BYTES;
         let must_fit_batch = mode == Mode::Gapless && !reports.is_empty();

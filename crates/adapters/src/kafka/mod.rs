@@ -73,7 +73,8 @@ impl Kafka {
     /// # Errors
     /// `InvalidParameterValue`, `NotSupported`.
     pub(crate) fn open(site: &Site) -> Result<Kafka> {
-        let (config, context) = (options::client_config(site)?, Context::new(&site.name));
+        let config = options::client_config(site)?;
+        let context = Context::new(&site.name);
         Ok(Kafka {
             producer: Mutex::new(producer(&config, &context, Mode::Shared)?),
             gapless_producers: Mutex::default(),
@@ -109,7 +110,9 @@ impl Kafka {
         topic: &str,
         request: fn(&Producer, &str) -> KafkaResult<T>,
     ) -> Result<T> {
-        let (producer, context, name) = (self.producer()?, self.context.clone(), topic.to_owned());
+        let producer = self.producer()?;
+        let context = self.context.clone();
+        let name = topic.to_owned();
         let task_producer = producer.clone();
         let result =
             blocking(move || request(&task_producer, &name).map_err(|error| context.convert_error(&name, &error)))
@@ -212,8 +215,10 @@ WITH (topic = '…').",
     }
 
     async fn read(&self, topic: &str, offsets: &[i64]) -> Result<Box<dyn Reader>> {
-        let (config, context) = (self.config.clone(), self.context.clone());
-        let (topic, offsets) = (topic.to_owned(), offsets.to_vec());
+        let config = self.config.clone();
+        let context = self.context.clone();
+        let topic = topic.to_owned();
+        let offsets = offsets.to_vec();
         Ok(Box::new(blocking(move || reader::TopicReader::open(config, &context, topic, offsets)).await?))
     }
 }

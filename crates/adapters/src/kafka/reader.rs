@@ -70,14 +70,17 @@ impl TopicReader {
 impl State {
     fn fetch(&mut self) -> KafkaResult<FetchedBatch> {
         self.failure.take().map_or(Ok(()), Err)?;
-        let (mut records, mut bytes, mut wait) = (vec![], 0, FIRST_RECORD_TIMEOUT);
+        let mut records = vec![];
+        let mut bytes = 0;
+        let mut wait = FIRST_RECORD_TIMEOUT;
         while records.len() < MAX_FETCH_RECORDS
             && bytes < MAX_FETCH_BYTES
             && let Some(event) = self.consumer.poll(std::mem::take(&mut wait))
         {
             match event {
                 Ok(message) => {
-                    let (key, value) = (message.key().map(<[u8]>::to_vec), message.payload().map(<[u8]>::to_vec));
+                    let key = message.key().map(<[u8]>::to_vec);
+                    let value = message.payload().map(<[u8]>::to_vec);
                     let time = message.timestamp().to_millis().unwrap_or_default().clamp(0, LAST_MILLISECOND) * 1000;
                     bytes += message.key_len() + message.payload_len();
                     records.push(Record { partition: message.partition(), offset: message.offset(), time, key, value });

@@ -237,7 +237,8 @@ impl<Q: Clone, A> Batcher<Q, A> {
         for poll in 1..=max_polls {
             tokio::task::yield_now().await;
             let is_full = self.state.lock().is_full();
-            let (mut expected, now) = (self.expected_callers.0.lock(), Instant::now());
+            let mut expected = self.expected_callers.0.lock();
+            let now = Instant::now();
             // Restart the timeout if a caller returned or more responses were sent.
             if expected.not_returned != not_returned {
                 (not_returned, last_progress) = (expected.not_returned, now);
@@ -253,7 +254,8 @@ impl<Q: Clone, A> Batcher<Q, A> {
     fn take_batch(&self, first: Q) -> (Vec<Q>, Vec<Waiter<Q, A>>) {
         let mut state = self.state.lock();
         let count = state.waiting.len().min(MAX_BATCH_SIZE - 1);
-        let (mut requests, mut others) = (Vec::with_capacity(count + 1), Vec::with_capacity(count));
+        let mut requests = Vec::with_capacity(count + 1);
+        let mut others = Vec::with_capacity(count);
         requests.push(first);
         for (request, other) in state.waiting.drain(..count).filter(|(_, other)| !other.sender.is_closed()) {
             requests.push(request);
@@ -340,14 +342,16 @@ mod tests {
 
     #[tokio::test]
     async fn single_request_runs_immediately() {
-        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(1));
+        let batcher = Batcher::default();
+        let semaphore = Semaphore::new(1);
         assert_eq!(batcher.submit(7, |requests| respond_with_batch_size(&semaphore, requests)).await, (7, 1));
         assert_eq!(batcher.state.lock().lanes_in_use, 0);
     }
 
     #[tokio::test]
     async fn queued_requests_share_one_batch() {
-        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(0));
+        let batcher = Batcher::default();
+        let semaphore = Semaphore::new(0);
         let mut pending: Vec<_> = (0..8)
             .map(|n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests))))
             .collect();
@@ -378,7 +382,9 @@ mod tests {
 
     #[test]
     fn backs_off_when_callers_do_not_return() {
-        let (mut expected, mut full_waits, mut now) = (ArrivalStats::default(), 0, Instant::now());
+        let mut expected = ArrivalStats::default();
+        let mut full_waits = 0;
+        let mut now = Instant::now();
         for _ in 0..640 {
             now += RETURN_WINDOW;
             expected.record_responses(now, 8);
@@ -411,7 +417,8 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_callers_do_not_block_others() {
-        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(0));
+        let batcher = Batcher::default();
+        let semaphore = Semaphore::new(0);
         let submit = |n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests)));
         let mut pending: Vec<_> = (0..6).map(submit).collect();
         start_first_batch(&mut pending[0]);
@@ -434,7 +441,8 @@ mod tests {
 
     #[test]
     fn lane_stays_on_its_event_loop_and_responses_reach_other_loops() {
-        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(0));
+        let batcher = Batcher::default();
+        let semaphore = Semaphore::new(0);
         let submit = |n| batcher.submit(n, |requests| respond_with_first_request(&semaphore, requests));
         let wait_for = |count| {
             while batcher.state.lock().waiting.len() < count {

@@ -68,7 +68,8 @@ pub(super) struct ChunkLimits {
 impl ChunkLimits {
     /// Splits `rows` into chunks within the limits. A row that exceeds the byte limit gets its own chunk.
     pub(super) fn chunks<T>(self, rows: &[T], size: impl Fn(&T) -> usize) -> Vec<&[T]> {
-        let (mut chunks, mut rest) = (vec![], rows);
+        let mut chunks = vec![];
+        let mut rest = rows;
         while !rest.is_empty() {
             let mut bytes = 0;
             let overflow_position = rest.iter().position(|row| {

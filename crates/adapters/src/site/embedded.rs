@@ -89,7 +89,8 @@ impl EmbeddedEngine {
         store.use_local_clock(participant == STANDALONE);
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(storage::stored_stale_mark(&store, &meta)?);
-        let (segments, mut pacer) = (Segments::open(store.clone(), column_cache), Pacer::unattended());
+        let segments = Segments::open(store.clone(), column_cache);
+        let mut pacer = Pacer::unattended();
         segments.set_pacer(move |worked| pacer.record_step(worked));
         let mut pacer = Pacer::unattended();
         store.set_compaction_pacer(move |worked| pacer.record_step(worked));
@@ -293,7 +294,8 @@ impl Site for EmbeddedSite {
     }
 
     async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {
-        let (space, mut pacer) = (self.engine.storage.space(self.id)?, Pacer::default());
+        let space = self.engine.storage.space(self.id)?;
+        let mut pacer = Pacer::default();
         let prefix = atoll_storage::rows::key_prefix(fragment.0, index.0);
         self.engine
             .storage
@@ -466,12 +468,14 @@ impl Branch for EmbeddedBranch {
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let (fragment, plan) = (replica.fragment.0, segments::scan_plan(request));
+        let fragment = replica.fragment.0;
+        let plan = segments::scan_plan(request);
         self.start_scan(replica, move |codec, view| Ok(stream::iter(codec.scan_view(&view, fragment, &plan)?).boxed()))
     }
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        let (fragment, plan) = (replica.fragment.0, segments::scan_plan(request));
+        let fragment = replica.fragment.0;
+        let plan = segments::scan_plan(request);
         self.start_scan(replica, move |codec, view| {
             let mut scan = codec.scan_rows(&view, fragment, &plan)?;
             let chunks = std::iter::from_fn(move || {

@@ -48,8 +48,8 @@ fn check_requirements(summary: &str, unmet: &[UnmetRequirement]) -> Result<()> {
     let join_parts = |part: fn(&UnmetRequirement) -> Option<&str>, separator: &str| {
         unmet.iter().filter_map(part).collect::<Vec<_>>().join(separator)
     };
-    let (statements, settings) =
-        (join_parts(|f| f.statements.as_deref(), "; "), join_parts(|f| f.setting.as_deref(), ", "));
+    let statements = join_parts(|f| f.statements.as_deref(), "; ");
+    let settings = join_parts(|f| f.setting.as_deref(), ", ");
     let mut hint = vec![];
     if !statements.is_empty() {
         hint.push(format!("Run at that server: {statements};"));

@@ -130,7 +130,8 @@ impl<C: Connector> Pool<C> {
             .runtime(Runtime::Tokio1)
             .build()
             .expect("the runtime that pool timeouts require is set");
-        let (down_error, last_probe) = (Mutex::default(), tokio::sync::Mutex::default());
+        let down_error = Mutex::default();
+        let last_probe = tokio::sync::Mutex::default();
         Arc::new_cyclic(|this| Pool { inner, connector, limits, site, down_error, last_probe, this: this.clone() })
     }
 

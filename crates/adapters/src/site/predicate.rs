@@ -91,7 +91,8 @@ impl<'a, D: Dialect> Condition<'a, D> {
                     .iter()
                     .map(|position| format!("{} IS NOT NULL AND ", self.dialect.equality_operand(*position)))
                     .collect();
-                let (lower, upper) = (self.compare_tuple(columns, from, false), self.compare_tuple(columns, to, true));
+                let lower = self.compare_tuple(columns, from, false);
+                let upper = self.compare_tuple(columns, to, true);
                 Some(format!("({not_null_checks}{lower} AND {upper})"))
             }
             FragmentBounds::Hash { .. }
@@ -114,8 +115,8 @@ impl<'a, D: Dialect> Condition<'a, D> {
             }
             RangeBound::Value(value) => {
                 let column = self.dialect.ordering_operand(*position);
-                let (strict_parameter, equal_parameter) =
-                    (self.parameter(*position, value), self.parameter(*position, value));
+                let strict_parameter = self.parameter(*position, value);
+                let equal_parameter = self.parameter(*position, value);
                 let rest = self.compare_tuple(&columns[1..], &bound[1..], is_upper);
                 let sign = if is_upper { "<" } else { ">" };
                 format!("({column} {sign} {strict_parameter} OR ({column} = {equal_parameter} AND {rest}))")
@@ -128,7 +129,8 @@ impl<'a, D: Dialect> Condition<'a, D> {
             Bound::Unbounded => vec![],
             Bound::Included(v) | Bound::Excluded(v) => v.clone(),
         };
-        let (lower, upper) = (values(&range.lower), values(&range.upper));
+        let lower = values(&range.lower);
+        let upper = values(&range.upper);
         let prefix_length = lower.iter().zip(&upper).take(positions.len()).take_while(|(a, b)| a.matches(b)).count();
         let mut parts: Vec<String> =
             (0..prefix_length).map(|position| self.equals(positions[position], &lower[position])).collect();

@@ -28,7 +28,8 @@ pub(super) struct RollbackGuard {
 
 impl PendingRollbacks {
     pub(super) fn begin(&self) -> RollbackGuard {
-        let ((done_sender, done_receiver), now) = (watch::channel(()), Instant::now());
+        let (done_sender, done_receiver) = watch::channel(());
+        let now = Instant::now();
         let mut pending = self.0.lock();
         pending.retain(|(deadline, done_receiver)| *deadline > now && done_receiver.has_changed().is_ok());
         pending.push((now + MAX_ROLLBACK_WAIT, done_receiver));
@@ -68,14 +69,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_rollback_delays_requests_only_until_deadline() {
-        let (rollbacks, start) = (PendingRollbacks::default(), Instant::now());
+        let rollbacks = PendingRollbacks::default();
+        let start = Instant::now();
         rollbacks.begin().hold_until(sleep(MAX_ROLLBACK_WAIT / 4));
         rollbacks.wait_before_locking(LockWait::Wait).await;
         assert_eq!(start.elapsed(), Duration::ZERO);
         rollbacks.wait_before_locking(LockWait::NoWait).await;
         assert_eq!(start.elapsed(), MAX_ROLLBACK_WAIT / 4);
 
-        let (_slow, start) = (rollbacks.begin(), Instant::now());
+        let _slow = rollbacks.begin();
+        let start = Instant::now();
         rollbacks.wait_before_locking(LockWait::SkipLocked).await;
         rollbacks.wait_before_locking(LockWait::SkipLocked).await;
         assert_eq!(start.elapsed(), MAX_ROLLBACK_WAIT);

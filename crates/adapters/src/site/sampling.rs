@@ -37,7 +37,9 @@ pub(super) async fn by_scan(site: &dyn Site, replica: &Replica, effort: SampleEf
     let mut batches =
         branch.scan(replica, ScanRequest { limit: Some(MAX_ROWS), ..whole_rows(replica, &KeyRange::ALL) })?;
     let slots: Vec<_> = replica.table.columns.iter().map(|column| (column.id.0, column.ty.clone())).collect();
-    let (mut statistics, mut payload, mut bytes) = (Statistics::default(), vec![], 0);
+    let mut statistics = Statistics::default();
+    let mut payload = vec![];
+    let mut bytes = 0;
     while bytes < MAX_BYTES
         && let Some(batch) = batches.try_next().await?
     {

@@ -70,7 +70,8 @@ impl Authority {
     /// `Io` if a file cannot be read or written. `ConfigurationFile` if only one of the two files exists or the key is
     /// invalid.
     pub fn load_or_create(directory: &Path, validity: Duration) -> Result<Authority> {
-        let (certificate, key) = (directory.join("ca.pem"), directory.join("ca-key.pem"));
+        let certificate = directory.join("ca.pem");
+        let key = directory.join("ca-key.pem");
         match (certificate.exists(), key.exists()) {
             (true, true) => Self::from_pem(read_file(&certificate)?, &read_file(&key)?),
             (false, false) => {
@@ -144,7 +145,8 @@ impl NodeCertificate {
     /// `Io` if a file cannot be written.
     pub fn save(&self, directory: &Path) -> Result<(PathBuf, PathBuf)> {
         let name = node_name(self.node);
-        let (certificate, key) = (directory.join(format!("{name}.pem")), directory.join(format!("{name}-key.pem")));
+        let certificate = directory.join(format!("{name}.pem"));
+        let key = directory.join(format!("{name}-key.pem"));
         write_private_file(&key, &self.key, IfExists::Replace)?;
         write_private_file(&certificate, &self.certificate, IfExists::Replace)?;
         Ok((certificate, key))

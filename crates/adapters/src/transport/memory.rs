@@ -140,7 +140,9 @@ impl Transport for MemoryTransport {
         let (caller_stream, client_side) = RpcStream::pair();
         let (handler_stream, server_side) = RpcStream::pair();
         let spawn_forwarder = |from, to, source_address: &str| {
-            let (network, local_address, other) = (self.network.clone(), self.address.clone(), address.to_owned());
+            let network = self.network.clone();
+            let local_address = self.address.clone();
+            let other = address.to_owned();
             let partition_error = RpcError::no_response(source_address, "the network was partitioned").error();
             tokio::spawn(async move {
                 tokio::select! {

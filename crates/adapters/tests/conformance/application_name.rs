@@ -20,7 +20,8 @@ async fn finds_marker_in_any_application_name() -> TestResult {
             let site = definition(SiteEngine::Postgres, 1, &url, &[]);
             open_database(&site, Some(Owner::new(ClusterId(n as u64), incarnation)))
         };
-        let (ended_site, current_site) = (open(1)?, open(2)?);
+        let ended_site = open(1)?;
+        let current_site = open(2)?;
         let replica = create_accounts(&ended_site, 1).await?;
         let fenced_branch = begin(&ended_site, Isolation::ReadCommitted).await?;
         fenced_branch.apply(&replica, vec![insert(10, "10", 1)]).await?;

@@ -61,7 +61,8 @@ async fn violations_are_reported_by_their_own_call() -> TestResult {
 #[tokio::test]
 async fn failed_buffered_write_prevents_the_commit() -> TestResult {
     let fixture = Fixture::remote(in_memory).await?;
-    let (replica, failure) = (fixture.accounts(1).await?, Some(ErrorKind::DatatypeMismatch));
+    let replica = fixture.accounts(1).await?;
+    let failure = Some(ErrorKind::DatatypeMismatch);
     for prepares in [false, true] {
         let branch = fixture.begin(Isolation::ReadCommitted).await?;
         branch.apply(&replica, vec![insert(2, "2@x", 0)]).await?;

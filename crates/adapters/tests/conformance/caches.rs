@@ -59,7 +59,8 @@ async fn reprepares_statement_after_column_is_replaced() -> TestResult {
     let old = goods_table(2, SqlType::Int8);
     let mut new = goods_table(3, SqlType::Float8);
     (new.id, new.fragments) = (old.id, old.fragments.clone());
-    let (old, new) = (replica(&Arc::new(old), 0, site.id()), replica(&Arc::new(new), 0, site.id()));
+    let old = replica(&Arc::new(old), 0, site.id());
+    let new = replica(&Arc::new(new), 0, site.id());
     for (id, replica, before, price, stored) in
         [(1, &old, None, Value::Int8(7), "7"), (2, &new, Some(&*old.table), Value::Float8(2.5), "2.5")]
     {

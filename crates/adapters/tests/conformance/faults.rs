@@ -177,7 +177,8 @@ pub async fn crash_during_transactions<S>(
 
 /// Takes both connections of a pool of two with a short `pool_timeout`, and checks that a third branch is rejected.
 pub async fn exhaust_pool(site: &Arc<dyn Site>, replica: &Replica) -> CheckResult<[Arc<dyn Branch>; 2]> {
-    let (a, b) = (begin(site, Isolation::ReadCommitted).await?, begin(site, Isolation::ReadCommitted).await?);
+    let a = begin(site, Isolation::ReadCommitted).await?;
+    let b = begin(site, Isolation::ReadCommitted).await?;
     lock(&*a, replica, 1).await?;
     lock(&*b, replica, 2).await?;
     let start = Instant::now();

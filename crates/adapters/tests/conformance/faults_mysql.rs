@@ -106,7 +106,8 @@ async fn finishes_transaction_prepared_by_another_process() -> TestResult {
     let preparing_site = mysql(1, &server.url("app"), &[("pool_size", "1"), ("pool_timeout", "5s")])?;
     let other = mysql(1, &server.url("app"), &[])?;
     let replica = create_accounts(&preparing_site, 3).await?;
-    let (to_commit, to_roll_back) = (PreparedName::new("atoll_other:1")?, PreparedName::new("atoll_other:2")?);
+    let to_commit = PreparedName::new("atoll_other:1")?;
+    let to_roll_back = PreparedName::new("atoll_other:2")?;
     for (name, commit, id) in [(&to_commit, true, 7), (&to_roll_back, false, 8)] {
         let branch = begin(&preparing_site, Isolation::ReadCommitted).await?;
         branch.apply(&replica, vec![insert(id, &format!("{id}@x"), 1)]).await?;
@@ -268,7 +269,8 @@ async fn cleans_up_after_rolled_back_ddl() -> TestResult {
     let indexes =
         format!("SELECT COUNT(DISTINCT INDEX_NAME) FROM information_schema.STATISTICS WHERE TABLE_NAME = '{relation}'");
     let wait_for_index_count = |expected: i64| {
-        let (server, indexes) = (&server, &indexes);
+        let server = &server;
+        let indexes = &indexes;
         async move {
             let deadline = Instant::now() + Duration::from_secs(25);
             while server.query_number("app", indexes).await? != expected {
@@ -491,8 +493,8 @@ async fn honors_sslmode() -> TestResult {
     let mut server = Maria::start().await?;
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../front/tests/front/tls");
     let certificate = tls.join("cert.pem");
-    let (cert, key_file) =
-        (server.server.copy_in(&certificate, "cert.pem")?, server.server.copy_in(&tls.join("key.pem"), "key.pem")?);
+    let cert = server.server.copy_in(&certificate, "cert.pem")?;
+    let key_file = server.server.copy_in(&tls.join("key.pem"), "key.pem")?;
     server.server.add_setting(format!("ssl-cert={}", cert.display()));
     server.server.add_setting(format!("ssl-key={}", key_file.display()));
     server

@@ -84,8 +84,10 @@ async fn cancellation_does_not_overtake_begin() -> TestResult {
     let forwarder = Forwarder::to(server.address)?;
     let url = server.url("postgres").replace(&server.address.to_string(), &forwarder.address().to_string());
     let site = postgres(1, &url, &[("pool_size", "1")])?;
-    let (replica, branch) = (create_accounts(&site, 1).await?, begin(&site, Isolation::ReadCommitted).await?);
-    let (before, delay) = (forwarder.connections(), Duration::from_millis(100));
+    let replica = create_accounts(&site, 1).await?;
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    let before = forwarder.connections();
+    let delay = Duration::from_millis(100);
     forwarder.set_partitioned(true);
     assert!(tokio::time::timeout(delay, lock(&*branch, &replica, 1)).await.is_err());
     drop(branch);

@@ -11,8 +11,10 @@ use std::sync::Arc;
 
 /// Checks that a fenced incarnation cannot commit its open transactions, and that others are unaffected.
 async fn check_fencing(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -> TestResult {
-    let (ended_site, current_site, other_node_site, other_cluster) =
-        (open(1, 1)?, open(1, 2)?, open(1, 12)?, open(2, 1)?);
+    let ended_site = open(1, 1)?;
+    let current_site = open(1, 2)?;
+    let other_node_site = open(1, 12)?;
+    let other_cluster = open(2, 1)?;
     let replica = create_accounts(&ended_site, 1).await?;
     let begin_insert = async |site: &Arc<dyn Site>, id: i32| {
         let branch = begin(site, Isolation::ReadCommitted).await?;
@@ -20,7 +22,8 @@ async fn check_fencing(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -> Test
         Ok::<_, Error>(branch)
     };
     let fenced_branch = begin_insert(&ended_site, 10).await?;
-    let (other, foreign) = (begin_insert(&other_node_site, 11).await?, begin_insert(&other_cluster, 12).await?);
+    let other = begin_insert(&other_node_site, 11).await?;
+    let foreign = begin_insert(&other_cluster, 12).await?;
     current_site.fence_incarnations(FenceTarget::Incarnation(1)).await?;
     // The fenced incarnation's locks are released immediately.
     begin_insert(&current_site, 10).await?.commit().await?;
@@ -28,7 +31,8 @@ async fn check_fencing(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -> Test
     other.commit().await?;
     foreign.commit().await?;
 
-    let (fenced_branch, foreign) = (begin_insert(&other_node_site, 20).await?, begin_insert(&other_cluster, 21).await?);
+    let fenced_branch = begin_insert(&other_node_site, 20).await?;
+    let foreign = begin_insert(&other_cluster, 21).await?;
     current_site.fence_incarnations(FenceTarget::AllOthers).await?;
     begin_insert(&current_site, 20).await?.commit().await?;
     assert!(fenced_branch.commit().await.is_err());

@@ -86,8 +86,8 @@ pub async fn changed_rows(fixture: &Fixture) -> TestResult {
 
     // `other` starts before the statement and changes the row after a savepoint. Once `other` has committed, the
     // following statement must see the row as unchanged, even while an older transaction is still running.
-    let (earlier, other) =
-        (fixture.begin(Isolation::ReadCommitted).await?, fixture.begin(Isolation::ReadCommitted).await?);
+    let earlier = fixture.begin(Isolation::ReadCommitted).await?;
+    let other = fixture.begin(Isolation::ReadCommitted).await?;
     set_balance(&*earlier, &replica, 1, 7).await?;
     set_balance(&*other, &replica, 2, 7).await?;
     other.savepoint();
@@ -136,8 +136,8 @@ pub async fn skipped_rows(fixture: &Fixture) -> TestResult {
 pub async fn locks_end_with_their_transaction(fixture: &Fixture) -> TestResult {
     let replica = fixture.accounts(2).await?;
     for round in 0..120 {
-        let (holder, next) =
-            (fixture.begin(Isolation::ReadCommitted).await?, fixture.begin(Isolation::ReadCommitted).await?);
+        let holder = fixture.begin(Isolation::ReadCommitted).await?;
+        let next = fixture.begin(Isolation::ReadCommitted).await?;
         // Give this branch its own connection first, so that its next request is sent immediately.
         lock(&*next, &replica, 2).await?;
         lock(&*holder, &replica, 1).await?;

@@ -7,7 +7,9 @@ use atoll_ports::group::{Blob, Fence, LogCommand, LogRequest, LogResponse, TRANS
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_of_any_size_reach_a_remote_member() -> TestResult {
     let fixture = Fixture::remote(crate::remote::over_tcp).await?;
-    let (site, group, fence) = (fixture.first_site(), SiteId(9), Fence { epoch: 2, session: 1 });
+    let site = fixture.first_site();
+    let group = SiteId(9);
+    let fence = Fence { epoch: 2, session: 1 };
     site.member_log(group, LogRequest::Seal(fence)).await?;
     let batches = [10, TRANSFER_BYTES + 1, 10].map(|length| Blob::from(vec![7; length]));
     for (batch, first) in batches.iter().zip(1..) {

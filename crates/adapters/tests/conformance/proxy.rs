@@ -26,8 +26,8 @@ pub async fn response_dropping_proxy(
             let is_armed = is_armed.clone();
             tokio::spawn(async move {
                 let Ok(server) = TcpStream::connect(server_address).await else { return };
-                let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-                    (client.into_split(), server.into_split());
+                let (mut from_client, mut to_client) = client.into_split();
+                let (mut from_server, mut to_server) = server.into_split();
                 let drop_response = AtomicBool::new(false);
                 let forward = async {
                     let mut buffer = vec![0; 1 << 16];

@@ -577,7 +577,8 @@ pub async fn joins(fixture: &Fixture) -> TestResult {
     if !executes_queries(fixture) {
         return Ok(());
     }
-    let (one, other) = (create_texts_table(fixture).await?, create_texts_table(fixture).await?);
+    let one = create_texts_table(fixture).await?;
+    let other = create_texts_table(fixture).await?;
     let right =
         |position: usize| SiteExpr::Column { source: 1, position, ty: other.table.columns[position].ty.clone() };
     let joined = |join: SourceJoin| {

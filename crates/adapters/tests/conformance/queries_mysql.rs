@@ -42,7 +42,8 @@ fn site() -> atoll_model::Result<Arc<dyn Site>> {
 #[test]
 fn generates_expected_sql() -> TestResult {
     let site = site()?;
-    let (managed, external) = (things_replica(None), things_replica(Some("shop.Things")));
+    let managed = things_replica(None);
+    let external = things_replica(Some("shop.Things"));
     let filtered = |replica: &Replica, filter: SiteExpr| SiteQuery {
         filter: vec![filter],
         ..select_exprs(replica, vec![column_ref(replica, 0)])

@@ -145,7 +145,8 @@ const ALL_COLUMNS: [usize; 3] = [0, 1, 2];
 
 /// Checks many concurrent point reads outside a transaction.
 pub async fn committed_rows(fixture: &Fixture) -> TestResult {
-    let (replica, site) = (&fixture.accounts(40).await?, fixture.first_site());
+    let replica = &fixture.accounts(40).await?;
+    let site = fixture.first_site();
     let branch = fixture.begin(Isolation::ReadCommitted).await?;
     branch
         .apply(replica, vec![RowChange::Insert(account(50, "50@x", 1)), RowChange::Delete(account(7, "7@x", 100))])
@@ -166,7 +167,8 @@ pub async fn committed_rows(fixture: &Fixture) -> TestResult {
     let read =
         try_join_all(sets.iter().map(|positions| async move { site.read(replica, &key(3), positions).await })).await?;
     for (row, positions) in read.into_iter().zip(&sets) {
-        let (row, full_row) = (row.expect("the row exists"), account(3, "3@x", 100));
+        let row = row.expect("the row exists");
+        let full_row = account(3, "3@x", 100);
         assert_eq!(row.len(), full_row.len());
         assert!(positions.iter().all(|position| row[*position] == full_row[*position]), "{positions:?}: {row:?}");
     }

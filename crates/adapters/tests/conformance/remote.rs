@@ -294,7 +294,8 @@ async fn resolves_outcome_of_lost_commit() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reconnects_after_restart_between_requests() -> TestResult {
     let nodes = NodePair::new()?;
-    let (transport, address) = (nodes.network.transport(NodeId(1), LOCAL_ADDRESS), || Some(REMOTE_ADDRESS.to_owned()));
+    let transport = nodes.network.transport(NodeId(1), LOCAL_ADDRESS);
+    let address = || Some(REMOTE_ADDRESS.to_owned());
     let timing =
         ProbeTiming { probe_interval: Duration::from_secs(3600), max_skipped_probes: 0, outcome_timeout: TEST_TIMEOUT };
     let site = RemoteNode::new(
@@ -322,7 +323,8 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
 #[tokio::test]
 async fn buffered_writes_survive_the_eviction_of_definitions() -> TestResult {
     let nodes = NodePair::new()?;
-    let (site, other_client) = (nodes.site(1), nodes.site(1));
+    let site = nodes.site(1);
+    let other_client = nodes.site(1);
     let accounts = create_accounts(&site, 2).await?;
     let mut log = table("log", vec![column(1, "id", SqlType::Int8, true)], 1, vec![]);
     log.primary_key = None;
@@ -415,7 +417,8 @@ async fn newer_epoch_fences_old_coordinator() -> TestResult {
     let branch = begin(&old, Isolation::ReadCommitted).await?;
     set_balance(&*branch, &replica, 1, 5).await?;
     let idle = begin(&old, Isolation::ReadCommitted).await?;
-    let (name, prepared) = (PreparedName::new("atoll_old:1")?, begin(&old, Isolation::ReadCommitted).await?);
+    let name = PreparedName::new("atoll_old:1")?;
+    let prepared = begin(&old, Isolation::ReadCommitted).await?;
     set_balance(&*prepared, &replica, 2, 6).await?;
     prepared.prepare(&name).await?;
 
@@ -448,8 +451,8 @@ async fn fences_ended_incarnation() -> TestResult {
     let server = SiteServer::new(Arc::new(TestSiteHost(nodes.engine.clone())));
     nodes.network.kill(REMOTE_ADDRESS);
     nodes.network.listen(REMOTE_ADDRESS, RpcHandlers::default().with(Service::Sites, server.clone()));
-    let (ended_site, next) =
-        (nodes.site_for(Caller { epoch: 1, incarnation: 3 }), nodes.site_for(Caller { epoch: 1, incarnation: 4 }));
+    let ended_site = nodes.site_for(Caller { epoch: 1, incarnation: 3 });
+    let next = nodes.site_for(Caller { epoch: 1, incarnation: 4 });
     let replica = create_accounts(&ended_site, 3).await?;
     let branch = begin(&ended_site, Isolation::ReadCommitted).await?;
     set_balance(&*branch, &replica, 1, 5).await?;

@@ -8,7 +8,8 @@ use atoll_ports::site::{CommitTiming, Isolation, LockMode, LockWait, PreparedNam
 #[tokio::test]
 async fn branch_reads_at_its_timestamp_until_the_next_statement() -> TestResult {
     for fixture in [Fixture::embedded().await?, Fixture::remote(in_memory).await?] {
-        let (replica, name) = (fixture.accounts(1).await?, PreparedName::new("atoll_timed")?);
+        let replica = fixture.accounts(1).await?;
+        let name = PreparedName::new("atoll_timed")?;
         let version = |balance: i64| account(1, "1@x", balance);
         let [first, second] =
             [fixture.begin(Isolation::ReadCommitted).await?, fixture.begin(Isolation::ReadCommitted).await?];

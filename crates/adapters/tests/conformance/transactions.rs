@@ -42,7 +42,8 @@ pub async fn writes_are_invisible_before_commit(fixture: &Fixture) -> TestResult
 /// Checks that under `ReadCommitted`, all reads of a statement share one snapshot, and the next statement gets a newer
 /// one.
 pub async fn one_snapshot_for_a_statement(fixture: &Fixture) -> TestResult {
-    let (replica, other) = (fixture.accounts(2).await?, fixture.accounts(2).await?);
+    let replica = fixture.accounts(2).await?;
+    let other = fixture.accounts(2).await?;
     let branch = fixture.begin(Isolation::ReadCommitted).await?;
     assert_eq!(count(&*branch, &replica, full_scan(&replica)).await?, 2);
     fixture.write(&replica, vec![insert(3, "3@x", 1)]).await?;
@@ -133,7 +134,8 @@ pub async fn dropping_rolls_back(fixture: &Fixture) -> TestResult {
 pub async fn rollback_during_a_call(fixture: &Fixture) -> TestResult {
     for steps in 1..8 {
         // Use a new table, so that statements have to be prepared first.
-        let (replica, branch) = (fixture.accounts(0).await?, fixture.begin(Isolation::ReadCommitted).await?);
+        let replica = fixture.accounts(0).await?;
+        let branch = fixture.begin(Isolation::ReadCommitted).await?;
         let mut call = pin!(maybe_done(branch.apply(&replica, vec![insert(1, "1@x", 1)])));
         for _ in 0..steps {
             let _ = call.as_mut().now_or_never();
@@ -179,7 +181,8 @@ pub async fn lost_updates(fixture: &Fixture) -> TestResult {
 pub async fn write_skew(fixture: &Fixture) -> TestResult {
     for (isolation, both_commit) in [(Isolation::RepeatableRead, true), (Isolation::Serializable, false)] {
         let replica = fixture.accounts(2).await?;
-        let (a, b) = (fixture.begin(isolation).await?, fixture.begin(isolation).await?);
+        let a = fixture.begin(isolation).await?;
+        let b = fixture.begin(isolation).await?;
         for branch in [&a, &b] {
             for id in [1, 2] {
                 branch.get(&replica, &key(id)).await?;
@@ -240,7 +243,8 @@ pub async fn serializable_locks_reads(fixture: &Fixture) -> TestResult {
 pub async fn deadlocks(fixture: &Fixture) -> TestResult {
     let replica = fixture.accounts(2).await?;
     let long_timeout = BranchOptions { lock_timeout: Duration::from_secs(20), ..BranchOptions::default() };
-    let (a, b) = (fixture.first_site().begin(long_timeout).await?, fixture.first_site().begin(long_timeout).await?);
+    let a = fixture.first_site().begin(long_timeout).await?;
+    let b = fixture.first_site().begin(long_timeout).await?;
     lock(&*a, &replica, 1).await?;
     lock(&*b, &replica, 2).await?;
     let lock_or_roll_back = |branch: std::sync::Arc<dyn atoll_ports::site::Branch>, replica, id| async move {

@@ -9,7 +9,8 @@ use atoll_ports::site::{FinishOutcome, Isolation, LockMode, LockWait, PreparedNa
 pub async fn prepared_and_finished(fixture: &Fixture) -> TestResult {
     let replica = fixture.accounts(2).await?;
     let site = fixture.first_site();
-    let (to_commit, to_roll_back) = (PreparedName::new("atoll_test:1")?, PreparedName::new("atoll_test:2")?);
+    let to_commit = PreparedName::new("atoll_test:1")?;
+    let to_roll_back = PreparedName::new("atoll_test:2")?;
     if !fixture.capabilities.supports_prepare {
         let branch = fixture.begin(Isolation::ReadCommitted).await?;
         branch.apply(&replica, vec![insert(3, "3@x", 1)]).await?;
@@ -45,7 +46,8 @@ pub async fn prepared_and_finished(fixture: &Fixture) -> TestResult {
     assert!(branch.prepare(&to_commit).await.is_err());
     assert!(site.in_doubt().await?.is_empty());
     // Two prepared transactions cannot share a name.
-    let (a, b) = (fixture.begin(Isolation::ReadCommitted).await?, fixture.begin(Isolation::ReadCommitted).await?);
+    let a = fixture.begin(Isolation::ReadCommitted).await?;
+    let b = fixture.begin(Isolation::ReadCommitted).await?;
     a.apply(&replica, vec![insert(7, "7@x", 1)]).await?;
     b.apply(&replica, vec![insert(8, "8@x", 1)]).await?;
     a.prepare(&to_commit).await?;

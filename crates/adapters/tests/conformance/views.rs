@@ -34,7 +34,8 @@ struct Holder {
 
 impl Holder {
     async fn start() -> CheckResult<Holder> {
-        let ((engine, dir), network) = (engine()?, Network::default());
+        let (engine, dir) = engine()?;
+        let network = Network::default();
         engine.views().set_plan_format(FORMAT);
         network.listen(ADDRESS, site_handlers(&engine));
         let client = RemoteNode::new(
@@ -46,7 +47,8 @@ impl Holder {
             ProbeTiming::default(),
             no_ended_incarnations(),
         );
-        let (local, remote) = (engine.site(SiteId(1))?, client.site(SiteId(1)));
+        let local = engine.site(SiteId(1))?;
+        let remote = client.site(SiteId(1));
         Ok(Holder { registry: engine.views(), local, remote, network, _dir: dir })
     }
 
@@ -142,7 +144,8 @@ async fn a_token_ends_with_its_guard() -> TestResult {
     for site in [&holder.local, &holder.remote] {
         let accounts = create_accounts(site, 1).await?;
         let branch = begin(site, Isolation::ReadCommitted).await?;
-        let (dropped, kept) = (share(&*branch, &accounts).await?, share(&*branch, &accounts).await?);
+        let dropped = share(&*branch, &accounts).await?;
+        let kept = share(&*branch, &accounts).await?;
         drop(dropped.guard);
         holder.wait_until_ended(dropped.tokens[0]).await?;
         assert_eq!(holder.balances(kept.tokens[0]).await?, [100]);

@@ -9,7 +9,8 @@ use std::sync::Arc;
 pub async fn guarded_insert(fixture: &Fixture) -> TestResult {
     let replica = fixture.accounts(2).await?;
     for (balance, predecessor, expected) in [(99, 2, false), (100, 7, false), (100, 2, true)] {
-        let (guard, predecessor) = (account(1, "1@x", balance), Some(key(predecessor)));
+        let guard = account(1, "1@x", balance);
+        let predecessor = Some(key(predecessor));
         let insert = GuardedInsert { guard, predecessor, rows: vec![account(8, "8@x", 0), account(9, "9@x", 0)] };
         assert_eq!(fixture.first_site().insert_guarded(&replica, insert).await?, expected);
         assert_eq!(fixture.rows(&replica).await?.len(), if expected { 4 } else { 2 });
@@ -90,9 +91,10 @@ pub async fn changed_in_place(fixture: &Fixture) -> TestResult {
     assert_eq!(fixture.rows(&replica).await?, rows);
 
     // The returned old row is the one that a concurrent transaction has committed.
-    let (first, second) =
-        (fixture.begin(Isolation::ReadCommitted).await?, fixture.begin(Isolation::ReadCommitted).await?);
-    let (second_key, increment) = (key(2), balance_update(Arithmetic::Add, 1));
+    let first = fixture.begin(Isolation::ReadCommitted).await?;
+    let second = fixture.begin(Isolation::ReadCommitted).await?;
+    let second_key = key(2);
+    let increment = balance_update(Arithmetic::Add, 1);
     first.update_row(&replica, &second_key, &increment).await?;
     let (change, _) = tokio::try_join!(second.update_returning(&replica, &second_key, &increment), first.commit())?;
     assert_eq!(change, Some(RowChange::Update { old: account(2, "2@x", 100), new: account(2, "2@x", 101) }));

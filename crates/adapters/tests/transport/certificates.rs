@@ -31,7 +31,8 @@ fn expect_unreachable(outcome: Result<Bytes, RpcError>, expected_text: &str) -> 
 
 #[tokio::test]
 async fn rejects_certificate_from_another_authority() -> TestResult {
-    let (cluster_ca, other_ca) = (Authority::new(HOUR)?, Authority::new(HOUR)?);
+    let cluster_ca = Authority::new(HOUR)?;
+    let other_ca = Authority::new(HOUR)?;
     let node = start_tls_server(tls(&cluster_ca, SERVER)?).await?;
     expect_unreachable(
         call_on_new_connection(&node, CLIENT, Some(tls(&other_ca, CLIENT)?)).await,

@@ -101,7 +101,8 @@ async fn finds_new_relay_when_relay_fails() -> TestResult {
 #[tokio::test(start_paused = true)]
 async fn detour_is_in_place_before_direct_connections_are_closed() -> TestResult {
     let (network, client) = start_three_nodes().await?;
-    let ((report, mut reports), observed) = (mpsc::unbounded_channel(), client.clone());
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let observed = client.clone();
     let server = Detours::new(network.transport(SERVER, "answering"));
     let handler = server.handler(heartbeats(), move |_| drop(report.send(observed.relay_for("answering"))));
     network.listen("answering", heartbeats().with(Service::Detours, handler));

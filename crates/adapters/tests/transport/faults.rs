@@ -206,7 +206,8 @@ pub async fn closing_connections_fails_pending_requests(releases: Releases) -> T
         pending()
     });
     let node = start_server(node, releases.options(SERVER)).await?;
-    let (address, transport) = (node.addr().to_string(), client(releases.options(CLIENT)));
+    let address = node.addr().to_string();
+    let transport = client(releases.options(CLIENT));
     let fail_requests = async {
         started.notified().await;
         transport.fail_pending(&address);
@@ -222,7 +223,8 @@ pub async fn closing_connections_fails_pending_requests(releases: Releases) -> T
 
 pub async fn reconnects_to_restarted_peer(releases: Releases) -> TestResult {
     let node = echo_server(releases.options(SERVER)).await?;
-    let (address, transport) = (node.addr(), client(releases.options(CLIENT)));
+    let address = node.addr();
+    let transport = client(releases.options(CLIENT));
     assert_eq!(call_sites(&transport, address, "1").await?, "1");
     drop(node);
     let outcome = call_sites(&transport, address, "?").await;
@@ -234,7 +236,8 @@ pub async fn reconnects_to_restarted_peer(releases: Releases) -> TestResult {
 }
 
 pub async fn shutdown_completes_pending_requests(releases: Releases) -> TestResult {
-    let (started, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let started = Arc::new(Notify::new());
+    let resume = Arc::new(Notify::new());
     let steps = (started.clone(), resume.clone());
     let node = unary_handler(move |_, request| {
         let (started, resume) = steps.clone();
@@ -245,7 +248,8 @@ pub async fn shutdown_completes_pending_requests(releases: Releases) -> TestResu
         }
     });
     let node = start_server(node, releases.options(SERVER)).await?;
-    let (address, transport) = (node.addr(), client(releases.options(CLIENT)));
+    let address = node.addr();
+    let transport = client(releases.options(CLIENT));
     let shutting_down = async {
         started.notified().await;
         let shutdown_result = tokio::spawn(node.shutdown());

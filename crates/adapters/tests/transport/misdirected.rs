@@ -10,7 +10,8 @@ use std::time::Duration;
 
 pub async fn rejects_request_addressed_to_another_member(releases: Releases) -> TestResult {
     let server = listen("127.0.0.1:0".parse()?, RpcHandlers::default(), releases.options(SERVER)).await?;
-    let (alias, other_member) = (server.addr().to_string(), format!("localhost:{}", server.addr().port()));
+    let alias = server.addr().to_string();
+    let other_member = format!("localhost:{}", server.addr().port());
     server.reject_requests_for(|address| address.starts_with("localhost:"));
     let transport = TcpTransport::new(releases.options(CLIENT));
     let timeout = Duration::from_secs(20);

@@ -25,7 +25,8 @@ impl Proxy {
         let (paused, paused_receiver) = watch::channel(false);
         let task = tokio::spawn(async move {
             while let (Ok((client, _)), Ok(server)) = (listener.accept().await, TcpStream::connect(target).await) {
-                let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+                let (from_client, to_client) = client.into_split();
+                let (from_server, to_server) = server.into_split();
                 tokio::spawn(forward(from_client, to_server, paused_receiver.clone()));
                 tokio::spawn(forward(from_server, to_client, paused_receiver.clone()));
             }

@@ -73,7 +73,9 @@ pub async fn deadlines(fixture: &Fixture) -> TestResult {
 }
 
 pub async fn handlers_are_not_cancelled(fixture: &Fixture) -> TestResult {
-    let (started, resume, done) = (Arc::new(Notify::new()), Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let started = Arc::new(Notify::new());
+    let resume = Arc::new(Notify::new());
+    let done = Arc::new(Notify::new());
     let steps = (started.clone(), resume.clone(), done.clone());
     let node = unary_handler(move |_, request| {
         let (started, resume, done) = steps.clone();
@@ -133,7 +135,8 @@ pub async fn many_at_once(fixture: &Fixture) -> TestResult {
 /// Checks that cancelling many requests before the server accepts them does not affect other requests on the same
 /// connection. Such cancellations happen when a node is briefly slow.
 pub async fn many_cancelled(fixture: &Fixture) -> TestResult {
-    let (started, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let started = Arc::new(Notify::new());
+    let resume = Arc::new(Notify::new());
     let steps = (started.clone(), resume.clone());
     let node = unary_handler(move |_, request| {
         let (started, resume) = steps.clone();

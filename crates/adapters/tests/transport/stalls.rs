@@ -33,7 +33,8 @@ async fn start(server: Options, client: Options) -> TestResult<(RpcServer, Arc<T
 
 /// Blocks the only thread of a runtime until the result is dropped.
 async fn block(runtime: &Handle) -> TestResult<mpsc::Sender<()>> {
-    let ((release, released), (report, blocked)) = (mpsc::channel(), oneshot::channel());
+    let (release, released) = mpsc::channel();
+    let (report, blocked) = oneshot::channel();
     runtime.spawn(async move { (report.send(()), released.recv()) });
     blocked.await?;
     Ok(release)
@@ -74,9 +75,11 @@ pub async fn heartbeats_are_served_while_the_event_loop_is_blocked(releases: Rel
 
 #[tokio::test]
 async fn probes_fail_only_during_a_long_stall() -> TestResult {
-    let (event_loop, keepalive_timeout) = (EventLoop::start("sites")?, Duration::from_secs(2));
+    let event_loop = EventLoop::start("sites")?;
+    let keepalive_timeout = Duration::from_secs(2);
     let server = Options { event_loop: Some(event_loop.handle().clone()), keepalive_timeout, ..options(SERVER) };
-    let (node, transport) = (start_server(echo(), server).await?, TcpTransport::new(options(CLIENT)));
+    let node = start_server(echo(), server).await?;
+    let transport = TcpTransport::new(options(CLIENT));
     transport.set_cluster(CLUSTER);
     let address = node.addr().to_string();
     let probe = || transport.call(&address, Service::Sites, Bytes::new(), TEST_TIMEOUT);
@@ -95,7 +98,8 @@ async fn probes_fail_only_during_a_long_stall() -> TestResult {
 #[test]
 fn heartbeats_are_sent_while_the_runtime_that_connected_is_blocked() -> TestResult {
     let runtime = || Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let (main, statements) = (runtime()?, runtime()?);
+    let main = runtime()?;
+    let statements = runtime()?;
     main.block_on(async {
         let (node, transport) = start(options(SERVER), options(CLIENT)).await?;
         statements.spawn(heartbeat(transport.clone(), node.addr().to_string())).await??;

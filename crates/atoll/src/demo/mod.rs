@@ -431,7 +431,8 @@ fn print_connection_info(
     server: &DemoServer,
     survives_node_loss: bool,
 ) -> io::Result<()> {
-    let (sql, http) = (server.sql_addr(), server.http_addr());
+    let sql = server.sql_addr();
+    let http = server.http_addr();
     let mut out = io::stdout().lock();
     writeln!(out, "Atoll is ready. From another terminal:")?;
     writeln!(out, "  psql -h {} -p {} -U atoll atoll", sql.ip(), sql.port())?;
@@ -470,7 +471,9 @@ fn site_names() -> Vec<String> {
 
 /// Splits a script into statements, each with the comment lines that precede it.
 fn statements(script: &str) -> Vec<(String, String)> {
-    let (mut splitter, mut title, mut parsed) = (Splitter::default(), String::new(), Vec::new());
+    let mut splitter = Splitter::default();
+    let mut title = String::new();
+    let mut parsed = Vec::new();
     for line in script.lines() {
         if splitter.is_empty() && line.trim().is_empty() {
             title.clear();

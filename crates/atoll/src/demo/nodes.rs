@@ -102,7 +102,8 @@ impl Nodes {
     /// Starts a cluster, and waits until every node has a site and accepts clients.
     pub async fn start(count: u16, config: &ServeConfig) -> Result<Nodes, NodeError> {
         term::eprint_line(format_args!("Starting a cluster of {count} processes."));
-        let (founder_address, share) = (free_address()?, memory::share(count));
+        let founder_address = free_address()?;
+        let share = memory::share(count);
         let mut nodes = Nodes(vec![Node::start(1, config, share, founder_address, None)?]);
         for id in 2..=count {
             nodes.0.push(Node::start(id, config, share, free_address()?, Some(founder_address))?);

@@ -56,7 +56,8 @@ pub struct Sender {
 
 /// Starts sending to `collector`. Requires a tokio runtime.
 pub fn start(collector: Collector) -> (Queue, Sender) {
-    let ((queue, entries), shutdown) = (mpsc::channel(QUEUE_CAPACITY), CancellationToken::new());
+    let (queue, entries) = mpsc::channel(QUEUE_CAPACITY);
+    let shutdown = CancellationToken::new();
     let backlog = Backlog { batch: vec![], entries, dropped: Arc::default() };
     let queue = Queue { entries: queue, dropped: backlog.dropped.clone() };
     (queue, Sender { task: tokio::spawn(run(collector, backlog, shutdown.clone())), shutdown })
@@ -95,7 +96,8 @@ async fn run(collector: Collector, mut backlog: Backlog, shutdown: CancellationT
 
 async fn send(collector: &Collector, backlog: &mut Backlog, shutdown: &CancellationToken) {
     let Backlog { batch, entries, dropped } = backlog;
-    let (mut delay_before_send, mut warned) = (FLUSH_INTERVAL, false);
+    let mut delay_before_send = FLUSH_INTERVAL;
+    let mut warned = false;
     while !(shutdown.is_cancelled() && batch.is_empty() && entries.is_empty()) {
         if !batch.is_empty() || entries.len() < MAX_BATCH_ENTRIES {
             shutdown.run_until_cancelled(tokio::time::sleep(delay_before_send)).await;
@@ -140,7 +142,8 @@ async fn send(collector: &Collector, backlog: &mut Backlog, shutdown: &Cancellat
 
 impl<S: Subscriber> Layer<S> for Queue {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let (level, target) = (*event.metadata().level(), event.metadata().target());
+        let level = *event.metadata().level();
+        let target = event.metadata().target();
         // Skip this module's own events. Otherwise a warning about one request to the collector could trigger another
         // request.
         if target == module_path!() {

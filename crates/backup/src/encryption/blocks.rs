@@ -52,7 +52,8 @@ pub(super) fn encrypt(key: &Key, name: &str, content: ObjectBytes) -> Result<Obj
     let mut salt = [0_u8; SALT_BYTES];
     SystemRandom::new().fill(&mut salt).map_err(|_| Error::internal("could not generate random bytes"))?;
     let header = [MAGIC, &key.id.0.to_be_bytes()[..], &salt[..]].concat();
-    let (cipher, content) = (key.cipher(&header, name)?, content.fuse().boxed());
+    let cipher = key.cipher(&header, name)?;
+    let content = content.fuse().boxed();
     let blocks = stream::try_unfold(Encryptor { cipher, content, pending: Bytes::new(), index: 0 }, Encryptor::advance);
     Ok(stream::iter([Ok::<_, Error>(Bytes::from(header))]).chain(blocks).boxed())
 }
@@ -102,7 +103,8 @@ pub(super) struct PendingRead {
 impl PendingRead {
     /// Starts to read a range of the content, which must not be empty. A whole object takes one request.
     pub(super) async fn start(store: RepositoryStore, name: String, range: Range<u64>) -> Result<PendingRead> {
-        let (skipped, end) = (range.start - range.start % BLOCK_BYTES as u64, stored_size(range.end));
+        let skipped = range.start - range.start % BLOCK_BYTES as u64;
+        let end = stored_size(range.end);
         let mut input = Input { store, name, parts: stream::empty().boxed(), end: 0, buffer: BytesMut::new() };
         if skipped == 0 {
             input.request(0..end).await?;
@@ -137,8 +139,10 @@ impl Decryptor {
         }
         let index = self.range.start / BLOCK_BYTES as u64;
         let offset = index * BLOCK_BYTES as u64;
-        let (from, to) = ((self.range.start - offset) as usize, (self.range.end - offset).min(BLOCK_BYTES as u64));
-        let (to, length) = (to as usize, self.input.take(size_of::<u32>()).await?.get_u32_le() as usize);
+        let from = (self.range.start - offset) as usize;
+        let to = (self.range.end - offset).min(BLOCK_BYTES as u64);
+        let to = to as usize;
+        let length = self.input.take(size_of::<u32>()).await?.get_u32_le() as usize;
         if !(to..=BLOCK_BYTES).contains(&length) {
             return Err(self.input.damaged("a block has the wrong length"));
         }

@@ -90,7 +90,8 @@ impl EncryptedStore {
 
     /// Checks that this process may write, and records its key at the location.
     async fn prepare(&self) -> Result<()> {
-        let (location, own) = (&self.location, self.current_key().id);
+        let location = &self.location;
+        let own = self.current_key().id;
         let generation = match self.used.last().copied() {
             Some((_, newest)) if self.file.get(newest).is_none() => {
                 return Err(self.file.missing(location.name(), newest));

@@ -118,7 +118,9 @@ async fn the_format_does_not_change() -> Result<()> {
 
 #[tokio::test]
 async fn altered_truncated_reordered_and_swapped_objects_are_damaged() -> Result<()> {
-    let (vault, length, block) = (Vault::new(), 2 * BLOCK_BYTES + 5, BLOCK_BYTES + BLOCK_OVERHEAD);
+    let vault = Vault::new();
+    let length = 2 * BLOCK_BYTES + 5;
+    let block = BLOCK_BYTES + BLOCK_OVERHEAD;
     let store = vault.open(&[1]).await?;
     store.write("x", content(length)).await?;
     let earlier = vault.objects()["encrypted/x"].clone();
@@ -126,7 +128,8 @@ async fn altered_truncated_reordered_and_swapped_objects_are_damaged() -> Result
     store.write("y", content(length)).await?;
     let objects = vault.objects();
     let intact = &objects["encrypted/x"];
-    let (second, third) = (HEADER_BYTES + block, HEADER_BYTES + 2 * block);
+    let second = HEADER_BYTES + block;
+    let third = HEADER_BYTES + 2 * block;
     let mut variants = vec![
         objects["encrypted/y"].clone(),
         content(intact.len()),
@@ -223,7 +226,8 @@ async fn retention_without_an_earlier_key_keeps_what_its_backups_need() -> Resul
 
 #[tokio::test]
 async fn a_location_is_never_partly_encrypted() -> Result<()> {
-    let (encrypted, plain) = (Vault::new(), Vault::new());
+    let encrypted = Vault::new();
+    let plain = Vault::new();
     back_up(&encrypted.open(&[1]).await?, (1, 0), 0..1).await?;
     back_up(&plain.open_unencrypted().await?, (1, 0), 0..1).await?;
     assert_eq!(failure(encrypted.open_unencrypted().await), Some(ErrorKind::NotInPrerequisiteState));
@@ -239,7 +243,8 @@ async fn a_location_is_never_partly_encrypted() -> Result<()> {
 
 #[tokio::test]
 async fn invalid_key_files_are_rejected_without_showing_them() -> Result<()> {
-    let (vault, key) = (Vault::new(), "aB".repeat(32));
+    let vault = Vault::new();
+    let key = "aB".repeat(32);
     vault.write_file(&format!("# Since May\r\n\r\n {key}\r\n"));
     KeyFile::read(vault.file.path()).await?;
     for text in ["# None".to_owned(), format!("{key}0"), format!("{key}\n+{}", &key[1..]), "\n".repeat(70_000) + &key] {

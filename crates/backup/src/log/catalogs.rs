@@ -46,7 +46,8 @@ impl CatalogWriter {
         });
         let number = last.map_or(0, |(number, ..)| number + 1);
         bases.retain(|(own, ..)| number > 0 && *own <= (number & (number - 1)));
-        let (base, next) = (bases.last().cloned(), catalog.clone());
+        let base = bases.last().cloned();
+        let next = catalog.clone();
         let bytes = blocking(move || {
             let (format, json) = match base {
                 Some((_, base, earlier)) => {
@@ -71,7 +72,8 @@ impl LogArchive {
     /// # Errors
     /// `DataCorrupted` if one of its objects is missing or damaged, or any error from the store.
     pub async fn catalog(&self, stamp: Stamp) -> Result<Catalog> {
-        let (mut next, mut deltas) = (stamp, vec![]);
+        let mut next = stamp;
+        let mut deltas = vec![];
         let whole = loop {
             match self.read_stored(next).await? {
                 Stored::Whole(catalog) => break catalog,

@@ -94,7 +94,8 @@ impl LogArchive {
     }
 
     async fn list_segments(&self, prefix: &str) -> Result<Vec<Segment>> {
-        let (mut entries, mut segments) = (self.store.list(prefix), vec![]);
+        let mut entries = self.store.list(prefix);
+        let mut segments = vec![];
         while let Some(entry) = entries.try_next().await? {
             segments.extend(parse_span(&entry.name).map(|span| Segment { span, bytes: entry.bytes }));
         }
@@ -106,7 +107,9 @@ impl LogArchive {
     async fn remove_before(&self, stamp: Stamp) -> Result<u64> {
         // The archiver may be behind the backup, and would take the absence of its last segment for a loss.
         let end = self.segments(None).await?.last().map_or(self.log, |segment| segment.span.after);
-        let (mut entries, mut catalogs, mut removed) = (self.store.list(&self.prefix()), vec![], 0);
+        let mut entries = self.store.list(&self.prefix());
+        let mut catalogs = vec![];
+        let mut removed = 0;
         while let Some(ObjectEntry { name, written_at, .. }) = entries.try_next().await? {
             let is_abandoned = name.ends_with(".part") && written_at < stamp.time - (1 << PERIOD_BITS);
             if is_abandoned || parse_span(&name).is_some_and(|span| span.through < stamp.min(end)) {
@@ -130,7 +133,8 @@ impl LogArchive {
 /// # Errors
 /// Any error from the store.
 pub async fn remove_expired(store: &Arc<dyn ObjectStore>, kept: &[LogPosition]) -> Result<u64> {
-    let (mut oldest, mut removed) = (kept.to_vec(), 0);
+    let mut oldest = kept.to_vec();
+    let mut removed = 0;
     oldest.sort_by_key(|position| (position.log, position.stamp));
     oldest.dedup_by_key(|position| position.log);
     for LogPosition { log, stamp } in oldest {
@@ -144,7 +148,8 @@ pub async fn remove_expired(store: &Arc<dyn ObjectStore>, kept: &[LogPosition]) 
 /// # Errors
 /// Any error from the store.
 pub async fn remove_log(store: &Arc<dyn ObjectStore>, log: Stamp) -> Result<u64> {
-    let (mut entries, mut removed) = (store.list(&LogArchive::new(store.clone(), log).prefix()), 0);
+    let mut entries = store.list(&LogArchive::new(store.clone(), log).prefix());
+    let mut removed = 0;
     while let Some(entry) = entries.try_next().await? {
         store.remove(&entry.name).await?;
         removed += 1;

@@ -114,7 +114,8 @@ impl LogReader {
 
     /// Returns readers for the segments from `first` on that fit the limits.
     fn next_batch(&self, first: Segment) -> Vec<SegmentReader> {
-        let (following, mut bytes) = (self.listed.iter().flatten().skip_while(|segment| **segment != first), 0);
+        let following = self.listed.iter().flatten().skip_while(|segment| **segment != first);
+        let mut bytes = 0;
         let batch = following.take(MAX_PREFETCHED_SEGMENTS).take_while(|segment| {
             bytes += segment.bytes;
             bytes <= MAX_PREFETCHED_BYTES && !self.end.excludes(segment.span.after)

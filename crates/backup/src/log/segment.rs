@@ -43,7 +43,8 @@ pub(super) fn encode(log: Stamp, span: Span, sequences: SequencePositions, event
 }
 
 async fn next_frame(state: (FrameHeader, EncodedEvents)) -> Result<Option<(Bytes, (FrameHeader, EncodedEvents))>> {
-    let ((mut header, mut events), mut body) = (state, vec![]);
+    let (mut header, mut events) = state;
+    let mut body = vec![];
     if header.is_last {
         return Ok(None);
     }
@@ -68,7 +69,8 @@ async fn next_frame(state: (FrameHeader, EncodedEvents)) -> Result<Option<(Bytes
 
 /// Decodes the content of a frame.
 fn decode(payload: &[u8]) -> postcard::Result<(FrameHeader, VecDeque<LogEvent>)> {
-    let ((header, mut rest), mut events) = (postcard::take_from_bytes::<FrameHeader>(payload)?, VecDeque::new());
+    let (header, mut rest) = postcard::take_from_bytes::<FrameHeader>(payload)?;
+    let mut events = VecDeque::new();
     while !rest.is_empty() {
         let (event, remaining) = postcard::take_from_bytes(rest)?;
         events.push_back(event);
@@ -97,7 +99,8 @@ impl SegmentReader {
 
     /// Fetches the whole segment. After a failure, [`SegmentReader::next`] fetches the rest or reports the error.
     pub(super) async fn prefetch(mut self) -> Self {
-        let (name, end) = (self.archive.segment_name(self.segment.span), self.segment.bytes);
+        let name = self.archive.segment_name(self.segment.span);
+        let end = self.segment.bytes;
         let _ = self.fetch(&name, end).await;
         self
     }
@@ -124,7 +127,8 @@ impl SegmentReader {
     async fn read_frame(&mut self, index: u64) -> Result<SequencePositions> {
         let name = self.archive.segment_name(self.segment.span);
         let length = self.take(&name, size_of::<u32>()).await?.get_u32_le();
-        let (sealed, object) = (self.take(&name, length as usize).await?, name.clone());
+        let sealed = self.take(&name, length as usize).await?;
+        let object = name.clone();
         let frame = move || decode(&open_envelope(&object, FORMAT, &sealed)?).map_err(|error| damaged(&object, error));
         let (header, events) = blocking(frame).await?;
         if (header.log, header.span, header.index) != (self.archive.log, self.segment.span, index) {

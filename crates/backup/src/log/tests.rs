@@ -51,7 +51,9 @@ impl ChangeCapture for Database {
     }
 
     async fn read(&self, status: &LogStatus) -> Result<CapturedSegment> {
-        let (state, after, mut events) = (self.0.lock(), status.archived.stamp, vec![]);
+        let state = self.0.lock();
+        let after = status.archived.stamp;
+        let mut events = vec![];
         let span = status.pending.unwrap_or(Span { after, through: stamp(state.now), kind: SpanKind::Complete });
         for time in
             (1..=state.now).filter(|time| after.max(state.trimmed) < stamp(*time) && stamp(*time) <= span.through)
@@ -62,7 +64,8 @@ impl ChangeCapture for Database {
             let begin = LogEvent::Begin { stamp: stamp(time), catalog: stamp(0) };
             events.extend([begin, LogEvent::Change(change.expect("a change")), LogEvent::Commit].map(Ok));
         }
-        let (is_idle, events) = (events.is_empty(), stream::iter(events).boxed());
+        let is_idle = events.is_empty();
+        let events = stream::iter(events).boxed();
         let sequences = (!is_idle).then_some((RelationId(1), (state.now, true))).into_iter().collect();
         Ok(CapturedSegment { span, is_idle, catalogs: vec![stamp(0)], sequences, events })
     }
@@ -87,7 +90,8 @@ impl ChangeCapture for Database {
 
 impl Database {
     fn open(row_bytes: usize) -> (Database, Arc<MemoryStore>, LogArchive) {
-        let (start, (memory, _)) = (stamp(0), MemoryStore::open());
+        let start = stamp(0);
+        let (memory, _) = MemoryStore::open();
         let archived = LogPosition { log: start, stamp: start };
         let status = LogStatus { id: RelationId(1), archived, pending: None, last_gap: start, error: None };
         let state = State { status, now: 0, trimmed: start, row_bytes, steps: usize::MAX };
@@ -106,7 +110,8 @@ impl Database {
 
 /// Returns the times of the transactions in a range.
 async fn times(archive: &LogArchive, after: i64, end: LogEnd) -> Result<Vec<i64>, ErrorKind> {
-    let (mut reader, mut times) = (archive.read(stamp(after), end), vec![]);
+    let mut reader = archive.read(stamp(after), end);
+    let mut times = vec![];
     while let Some(event) = reader.next().await.map_err(|error| error.kind())? {
         if let LogEvent::Change(change) = event {
             times.push(i64::from(change.table.0));
@@ -147,7 +152,8 @@ async fn has_each_transaction_once_after_a_crash_at_any_step() -> Result<()> {
 #[tokio::test]
 async fn detects_damaged_shortened_exchanged_and_missing_objects() -> Result<()> {
     // Each segment has two frames.
-    let ((database, memory, archive), mut rng) = (Database::open(300_000), StdRng::seed_from_u64(1));
+    let (database, memory, archive) = Database::open(300_000);
+    let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..3 {
         database.round(&archive).await?;
     }
@@ -159,7 +165,8 @@ async fn detects_damaged_shortened_exchanged_and_missing_objects() -> Result<()>
         let first_frame = 4 + usize::from(u16::from_le_bytes([bytes[0], bytes[1]]));
         variants.push(bytes.get(..first_frame).map(<[u8]>::to_vec));
         for _ in 0..40 {
-            let (mut flipped, offset) = (bytes.clone(), rng.random_range(0..bytes.len()));
+            let mut flipped = bytes.clone();
+            let offset = rng.random_range(0..bytes.len());
             flipped[offset] ^= rng.random_range(1..=u8::MAX);
             variants.extend([Some(flipped), Some(bytes[..offset].to_vec())]);
         }
@@ -219,12 +226,15 @@ async fn completes_an_empty_segment_after_a_crash() -> Result<()> {
 
 #[tokio::test]
 async fn catalogs_are_deltas_that_outlive_earlier_periods() -> Result<()> {
-    let ((_, _, archive), mut rng) = (Database::open(1), StdRng::seed_from_u64(1));
-    let (mut writer, mut written) = (catalogs::CatalogWriter::default(), vec![]);
+    let (_, _, archive) = Database::open(1);
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut writer = catalogs::CatalogWriter::default();
+    let mut written = vec![];
     let mut stored = serde_json::to_value(Catalog::initial()).expect("a catalog is serializable");
     for time in 0..20 {
         for _ in 0..if time == 0 { 1000 } else { 1 } {
-            let (relation, owner) = (rng.random::<u32>().to_string(), rng.random::<u64>().to_string());
+            let relation = rng.random::<u32>().to_string();
+            let owner = rng.random::<u64>().to_string();
             stored["access"]["owners"][relation] = owner.into();
         }
         stored["version"] = serde_json::json!(time + 1);

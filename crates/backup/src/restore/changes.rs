@@ -128,7 +128,8 @@ impl LastImages {
 
     /// Records an image, and returns the size of all.
     fn put(&mut self, table: &Table, (row, exists): Image) -> usize {
-        let (key, row) = (Key(table.key_of(&row)), exists.then_some(row));
+        let key = Key(table.key_of(&row));
+        let row = exists.then_some(row);
         let entry_bytes = size_of::<(Key, Row)>() + row_bytes(&key.0);
         self.bytes += row.as_deref().map_or(0, row_bytes);
         match self.rows.insert(key, row) {
@@ -216,7 +217,8 @@ mod tests {
         let row = |key: i32, value: i32| vec![Value::Int4(key), Value::Int4(value)];
         let backup: Vec<Row> = (0..1000).map(|key| row(key, -1)).collect();
         let mut replayed: BTreeMap<i32, Row> = (0..).zip(backup.clone()).collect();
-        let (file, mut rng) = (SpoolFile::create(std::env::temp_dir())?, rand::rngs::StdRng::seed_from_u64(1));
+        let file = SpoolFile::create(std::env::temp_dir())?;
+        let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let mut log = Spool::new(&file);
         for value in 0..3000 {
             let key = rng.random_range(0..1500);
@@ -241,7 +243,8 @@ mod tests {
         check(rows);
         for limit in [500, 20_000] {
             assert!(LastImages::of_log(&table, &log, limit)?.is_none());
-            let (mut partitions, mut all) = (Partitions::new(table.clone(), &file, 0), vec![]);
+            let mut partitions = Partitions::new(table.clone(), &file, 0);
+            let mut all = vec![];
             partitions.add_rows(backup.clone())?;
             partitions.add_log(&log)?;
             while let Some(rows) = partitions.next_rows(limit)? {

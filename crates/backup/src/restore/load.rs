@@ -48,7 +48,8 @@ enum Batch {
 impl TableLoader {
     /// Loads the table, with the changes in `log`. Returns the number of rows.
     pub(super) async fn run(self, log: Option<Spool>) -> Result<u64> {
-        let (table, loader) = (self.input.table.clone(), Arc::new(self));
+        let table = self.input.table.clone();
+        let loader = Arc::new(self);
         let mut tasks = Tasks { loader: loader.clone(), running: JoinSet::new(), rows: 0 };
         let mut images = LastImages::default();
         if let Some(log) = log {
@@ -80,7 +81,8 @@ impl TableLoader {
     }
 
     async fn load(self: Arc<Self>, batch: Batch) -> Result<u64> {
-        let (mut writer, table) = (Writer { loader: &self, open: None, rows: 0 }, &self.input.table);
+        let mut writer = Writer { loader: &self, open: None, rows: 0 };
+        let table = &self.input.table;
         match batch {
             Batch::Rows(rows) => writer.write(rows, None).await?,
             Batch::Chunks(chunks, images) => {
@@ -118,7 +120,8 @@ impl TableLoader {
     }
 
     async fn copy_blob(&self, row: &mut Row) -> Result<()> {
-        let ((store, site), blob) = (self.target.blobs.clone()?, blobs::from_row(row)?);
+        let (store, site) = self.target.blobs.clone()?;
+        let blob = blobs::from_row(row)?;
         let name = format!("{:032x}", rand::random::<u128>());
         match store.write(&name, blobs::read(&self.input.store, self.input.cluster, &blob).await?).await {
             // The backup reports the loss. The row stays for its references, and an upload repairs it.
@@ -224,7 +227,8 @@ impl Writer<'_> {
                 Some(open) => open,
                 None => self.loader.begin().await?,
             };
-            let (mut request, mut bytes) = (vec![], 0);
+            let mut request = vec![];
+            let mut bytes = 0;
             while bytes <= WRITE_BYTES.min(open.remaining)
                 && let Some(row) = rows.next()
             {

@@ -97,7 +97,8 @@ impl Restore<'_> {
     }
 
     fn plan(&self) -> Result<Arc<RestorePlan>> {
-        let (mut source, target) = (self.source.catalog.clone(), self.target.cluster.catalog());
+        let mut source = self.source.catalog.clone();
+        let target = self.target.cluster.catalog();
         if let Some(conversion) = self.name_conversion() {
             let mut tables = source.tables().clone();
             tables.insert(conversion.table.id, Arc::new(conversion.definition()?));
@@ -110,14 +111,16 @@ impl Restore<'_> {
         let plan = self.plan()?;
         self.target.progress.set_phase("creating tables");
         let schema = self.stage(&plan).await?;
-        let (mut tables, mut rows): (Vec<Arc<Table>>, u64) = (plan.tables().cloned().collect(), 0);
+        let mut tables: Vec<Arc<Table>> = plan.tables().cloned().collect();
+        let mut rows: u64 = 0;
         // A co-located row is placed by looking up its parent.
         tables.sort_by_key(|table| ancestors(&self.source.catalog, table));
         for table in tables {
             let name = self.source.catalog.display_name(&table.name);
             self.target.progress.set_phase(format!("loading {name}"));
             let staging = RestorePlan::staging_name(schema, table.id);
-            let (table, conversion) = (self.with_source_columns(&table), self.name_conversion());
+            let table = self.with_source_columns(&table);
+            let conversion = self.name_conversion();
             let (input, changes) = self.source.take_table(table);
             let loaded = TableLoader { target: self.target.clone(), input, staging, conversion }.run(changes).await;
             rows += loaded.map_err(|error| error.within(format!("restoring table \"{name}\"")))?;
@@ -132,7 +135,8 @@ impl Restore<'_> {
 
     /// Creates the staging tables, and checks that they could be published.
     async fn stage(&self, plan: &Arc<RestorePlan>) -> Result<SchemaId> {
-        let (txn, step) = (self.target.begin(), |step| CatalogCommand::Restore(plan.clone(), step));
+        let txn = self.target.begin();
+        let step = |step| CatalogCommand::Restore(plan.clone(), step);
         let create = NamespaceCommand::CreateSchema {
             database: DatabaseId::DEFAULT,
             name: self.staging.0.clone(),

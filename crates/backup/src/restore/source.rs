@@ -70,7 +70,8 @@ impl RestoreSource {
             None => choose_by_default(store, own, &options).await?,
         };
         let manifest = store.manifest(&backup).await?;
-        let (catalog, time) = (manifest.catalog.clone(), backup.taken_at);
+        let catalog = manifest.catalog.clone();
+        let time = backup.taken_at;
         let mut source = RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None };
         if source.backup.salvage.is_some() {
             let mut tables = source.catalog.tables().clone();
@@ -96,7 +97,9 @@ impl RestoreSource {
         })?;
         let requested = if let LogEnd::Time(time) = end { Some(time) } else { None };
         let archive = LogArchive::new(self.store.objects().clone(), start.log);
-        let (mut reader, mut spool, mut last_catalog) = (archive.read(start.stamp, end), LogSpool::new(file), None);
+        let mut reader = archive.read(start.stamp, end);
+        let mut spool = LogSpool::new(file);
+        let mut last_catalog = None;
         while let Some(event) = reader.next().await? {
             match event {
                 LogEvent::Begin { catalog, .. } => last_catalog = Some(catalog),

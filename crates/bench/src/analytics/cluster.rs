@@ -69,8 +69,10 @@ pub async fn run(
     memory: u64,
     args: &BenchArgs,
 ) -> Result<Vec<Table>, BenchError> {
-    let (options, temporary) = (&args.analytics, tempfile::TempDir::with_prefix("atoll-bench-")?);
-    let (root, queries) = (options.root(&workload, temporary.path())?, options.selected_queries(&workload));
+    let options = &args.analytics;
+    let temporary = tempfile::TempDir::with_prefix("atoll-bench-")?;
+    let root = options.root(&workload, temporary.path())?;
+    let queries = options.selected_queries(&workload);
 
     let home = prepare(&root, "Atoll")?;
     let standalone = Server::atoll_in(Some(&home), &[]).await?;
@@ -82,7 +84,8 @@ pub async fn run(
 
     let home = prepare(&root, &format!("Atoll-{size}-nodes"))?;
     let mut nodes = start_nodes(&home, size, memory).await?;
-    let (mut auto, mut off) = (Engine::connect(&nodes[0]).await?, Engine::connect(&nodes[0]).await?);
+    let mut auto = Engine::connect(&nodes[0]).await?;
+    let mut off = Engine::connect(&nodes[0]).await?;
     if !home.join(LOADED).exists() {
         spread_new_tables(&nodes[0]).await?;
         load(&mut [&mut auto], cluster_data(), options.indexes_last).await?;
@@ -99,7 +102,8 @@ pub async fn run(
         engine.query(&format!("SET statement_timeout = '{}s'", options.query_timeout)).await?;
     }
     let mut table = Table::new(format!("{}: CPU time on {size} nodes", workload.title), &HEADER);
-    let (mut totals, mut matches) = (<[Cost; 3]>::default(), 0);
+    let mut totals = <[Cost; 3]>::default();
+    let mut matches = 0;
     for (name, sql) in &queries {
         let cells = match compare(&mut subjects, sql, args.rounds).await {
             Ok((costs, mismatch)) => {
@@ -142,9 +146,12 @@ async fn start_nodes(home: &Path, size: usize, memory: u64) -> Result<Vec<Server
         fs::write(&file, lines.collect::<Result<String, _>>()?)?;
     }
     let text = fs::read_to_string(&file)?;
-    let (founder, share) = (text.lines().next().unwrap_or_default(), memory / size as u64);
+    let founder = text.lines().next().unwrap_or_default();
+    let share = memory / size as u64;
     let starts = (1..=size).zip(text.lines()).map(|(id, address)| async move {
-        let (number, share, directory) = (id.to_string(), share.to_string(), home.join(format!("node-{id}")));
+        let number = id.to_string();
+        let share = share.to_string();
+        let directory = home.join(format!("node-{id}"));
         let mut flags = vec!["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr", address];
         if id > 1 {
             flags.extend(["--join", founder]);
@@ -164,7 +171,8 @@ async fn compare(
     sql: &str,
     rounds: u32,
 ) -> Result<([Cost; 3], Option<String>), BenchError> {
-    let (mut costs, mut results) = (<[Cost; 3]>::default(), Vec::<Vec<Row>>::new());
+    let mut costs = <[Cost; 3]>::default();
+    let mut results = Vec::<Vec<Row>>::new();
     for ((engine, servers), cost) in subjects.iter_mut().zip(&mut costs) {
         results.push(engine.query(sql).await?.rows);
         let before = cpu_milliseconds(servers);

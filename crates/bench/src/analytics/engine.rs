@@ -129,7 +129,8 @@ pub async fn load(engines: &mut [&mut Engine], data: Data, indexes_last: bool) -
         term::eprint_line(format_args!("Loading {table}"));
         let mut lines = lines.peekable();
         while lines.peek().is_some() {
-            let (mut csv, mut rows) = (Vec::new(), 0);
+            let mut csv = Vec::new();
+            let mut rows = 0;
             for line in lines.by_ref().take(ROWS_PER_COPY) {
                 writeln!(csv, "{}", line?)?;
                 rows += 1;

@@ -46,15 +46,19 @@ impl AnalyticsArgs {
 
 /// Runs a workload on servers of its own.
 pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, BenchError> {
-    let (options, temporary) = (&args.analytics, tempfile::TempDir::with_prefix("atoll-bench-")?);
+    let options = &args.analytics;
+    let temporary = tempfile::TempDir::with_prefix("atoll-bench-")?;
     // PostgreSQL may run as another user.
     fs::set_permissions(temporary.path(), fs::Permissions::from_mode(0o755))?;
-    let (root, queries) = (options.root(&workload, temporary.path())?, options.selected_queries(&workload));
+    let root = options.root(&workload, temporary.path())?;
+    let queries = options.selected_queries(&workload);
     let includes = |part| !options.skip.contains(&part);
 
     let home = prepare(&root, "Atoll")?;
-    let (mut atoll, mut postgres) = (Server::atoll_in(Some(&home), &[]).await?, None);
-    let (mut engines, mut notes) = (vec![Engine::connect(&atoll).await?], Vec::new());
+    let mut atoll = Server::atoll_in(Some(&home), &[]).await?;
+    let mut postgres = None;
+    let mut engines = vec![Engine::connect(&atoll).await?];
+    let mut notes = Vec::new();
     if includes(Part::Postgres) {
         let server = Server::postgres_in(Some(&prepare(&root, "PostgreSQL")?), args.pg_bin.as_deref(), &[]).await?;
         engines.push(Engine::connect(postgres.insert(server)).await?);
@@ -86,7 +90,8 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
         series::measure(&mut engines, &queries, args.rounds + 1, Duration::ZERO, options.query_timeout).await?;
     let warm_up: Vec<_> = all.iter_mut().map(|own| format!("{:.0} ms on {}", own.remove_warm_up(), own.name)).collect();
     notes.push(format!("The warm-up round took {}.", warm_up.join(", ")));
-    let (mut loads, mut peak_memory) = (load_table(&workload.title, &engines, &root), atoll.peak_resident_bytes());
+    let mut loads = load_table(&workload.title, &engines, &root);
+    let mut peak_memory = atoll.peak_resident_bytes();
     drop((engines, postgres));
     let mut variants = Vec::new();
     if includes(Part::Restart) {
@@ -96,7 +101,8 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
     }
     if let Some(update) = workload.update.filter(|_| includes(Part::Updates)) {
         let earlier_rows = update_in_advance(&atoll, &update, args.seconds).await?;
-        let (mut rows, started) = (0, Instant::now());
+        let mut rows = 0;
+        let started = Instant::now();
         let reader = measure_atoll("Atoll with updates", &atoll, &queries, args.rounds, args);
         variants.push(tokio::select! {
             series = reader => series?,

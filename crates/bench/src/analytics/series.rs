@@ -33,8 +33,10 @@ struct Runs {
 impl Runs {
     /// Runs a query once, and then repeats it until `duration` has passed. Returns its mean elapsed time.
     async fn add_round(&mut self, engine: &mut Engine, sql: &str, duration: Duration) -> Result<f64, BenchError> {
-        let (cpu_before, started) = (engine.cpu_milliseconds(), Instant::now());
-        let (mut elapsed, mut count) = (0.0, 0_u32);
+        let cpu_before = engine.cpu_milliseconds();
+        let started = Instant::now();
+        let mut elapsed = 0.0;
+        let mut count = 0_u32;
         while count == 0 || started.elapsed() < duration {
             let result = engine.query(sql).await?;
             elapsed += result.milliseconds;
@@ -110,7 +112,9 @@ pub(super) async fn measure(
 pub(super) fn table(title: &str, queries: &[(String, String)], engines: &[Series], variants: &[Series]) -> Table {
     let all: Vec<&Series> = engines[..1].iter().chain(variants).chain(&engines[1..]).collect();
     let header: Vec<&str> = ["query"].into_iter().chain(all.iter().map(|own| own.name)).chain(["results"]).collect();
-    let (mut table, mut totals, mut matches) = (Table::new(title, &header), vec![0.0; all.len()], 0);
+    let mut table = Table::new(title, &header);
+    let mut totals = vec![0.0; all.len()];
+    let mut matches = 0;
     let mut add =
         |name: &str, cells: Vec<String>, last: String| table.row([vec![name.into()], cells, vec![last]].concat());
     for (index, (name, _)) in queries.iter().enumerate() {
@@ -152,7 +156,8 @@ fn ratio_table(title: String, queries: &[(String, String)], engines: &[Series], 
         }
         table.row(row.into_iter().chain(last));
     };
-    let (mut columns, mut matches) = (vec![Vec::<f64>::new(); all.len()], 0);
+    let mut columns = vec![Vec::<f64>::new(); all.len()];
+    let mut matches = 0;
     for (index, (name, _)) in queries.iter().enumerate() {
         let runs: Vec<&Runs> = all.iter().map(|series| &series.queries[index]).collect();
         let times: Vec<f64> =
@@ -167,8 +172,8 @@ fn ratio_table(title: String, queries: &[(String, String)], engines: &[Series], 
         add(name, cells, &times, [rows.to_string(), verdict.unwrap_or_else(|problem| problem)]);
     }
     let means: Vec<f64> = columns.iter().map(|column| geometric_mean(column)).collect();
-    let (name, summary) =
-        (format!("geometric mean of {}", columns[0].len()), format!("{matches} of {} match", queries.len()));
+    let name = format!("geometric mean of {}", columns[0].len());
+    let summary = format!("{matches} of {} match", queries.len());
     add(&name, means.iter().map(|mean| format!("{mean:.1}")).collect(), &means, [String::new(), summary]);
     table
 }

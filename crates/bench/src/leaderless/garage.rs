@@ -63,12 +63,16 @@ fn random_digits(count: usize) -> String {
 impl<'a> Garage<'a> {
     /// Starts a cluster in which a write waits for `write_quorum` replicas (one or two), and a read waits for one.
     pub async fn start(program: &'a Program, write_quorum: u8) -> Result<Self, BenchError> {
-        let (mode, secret) = (if write_quorum == 1 { "dangerous" } else { "degraded" }, random_digits(64));
+        let mode = if write_quorum == 1 { "dangerous" } else { "degraded" };
+        let secret = random_digits(64);
         let key = Key { id: format!("GK{}", random_digits(24)), secret: random_digits(64) };
         let mut garage = Garage { program, key, nodes: vec![] };
         for _ in 0..3 {
-            let (data, peers, port) = (TempDir::with_prefix("atoll-bench-garage-")?, free_port()?, free_port()?);
-            let (configuration, directory) = (data.path().join("garage.toml"), data.path().display());
+            let data = TempDir::with_prefix("atoll-bench-garage-")?;
+            let peers = free_port()?;
+            let port = free_port()?;
+            let configuration = data.path().join("garage.toml");
+            let directory = data.path().display();
             let text = format!(
                 "metadata_dir = '{directory}/meta'\ndata_dir = '{directory}/data'\ndb_engine = 'lmdb'\nmetadata_fsync = true\n\
                  replication_factor = 3\nconsistency_mode = '{mode}'\nrpc_secret = '{secret}'\n\

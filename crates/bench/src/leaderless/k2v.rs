@@ -70,7 +70,8 @@ impl Client {
             Some(key) => (format!("/{BUCKET}/{PARTITION}"), format!("sort_key={key}")),
             None => (format!("/{BUCKET}"), String::new()),
         };
-        let (time, content) = (now(), hex(&sha256(body.as_bytes())));
+        let time = now();
+        let content = hex(&sha256(body.as_bytes()));
         let signed_headers = "host;x-amz-content-sha256;x-amz-date";
         let headers = format!("host:{HOST}\nx-amz-content-sha256:{content}\nx-amz-date:{time}\n");
         let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{signed_headers}\n{content}");

@@ -46,7 +46,8 @@ async fn write(store: Store<'_>, duration: Duration) -> Result<OutageWrites, Ben
     let writers = try_join_all((0..CLIENTS).map(|_| store.connect())).await?;
     let started_at = Instant::now();
     let work = |(mut writer, client_index): (Writer, i32)| async move {
-        let (mut keys, mut count) = (HashSet::new(), 0);
+        let mut keys = HashSet::new();
+        let mut count = 0;
         let mut ticker = tokio::time::interval(Duration::from_secs(CLIENTS as u64) / RATE);
         while started_at.elapsed() < duration {
             ticker.tick().await;
@@ -104,7 +105,8 @@ async fn measure_garage(program: &Program, duration: Duration) -> Result<OutageR
     let started_at = Instant::now();
     garage.nodes[2].process.restart_if_exited()?;
     retry_until_ok(async || garage.items(2).await).await?;
-    let (responds_after, mut caught_up_after) = (started_at.elapsed(), None);
+    let responds_after = started_at.elapsed();
+    let mut caught_up_after = None;
     garage.repair().await?;
     while caught_up_after.is_none() && started_at.elapsed() < GARAGE_CATCH_UP_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(200)).await;

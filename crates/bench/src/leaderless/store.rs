@@ -111,7 +111,8 @@ impl Writer {
                 client.put(key, value, token).await.map(|()| sent_at.elapsed())
             }
             Writer::Sql { client, insert, update } => {
-                let (statement, sent_at) = (if write == Write::Update { update } else { insert }, Instant::now());
+                let statement = if write == Write::Update { update } else { insert };
+                let sent_at = Instant::now();
                 match client.execute(&*statement, &[&key, &value]).await.map_err(client_error)? {
                     1 => Ok(sent_at.elapsed()),
                     count => Err(unexpected(format!("write of key {key} changed {count} rows"))),

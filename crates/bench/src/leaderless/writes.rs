@@ -37,7 +37,8 @@ async fn measure_latencies(
     keys: impl Iterator<Item = i32>,
     duration: Duration,
 ) -> Result<Vec<f64>, BenchError> {
-    let (mut writer, mut latencies) = (store.connect().await?, vec![]);
+    let mut writer = store.connect().await?;
+    let mut latencies = vec![];
     let started = Instant::now();
     for key in keys.take_while(|_| started.elapsed() < duration) {
         latencies.push(writer.write(write, key).await?.as_secs_f64() * 1e3);

@@ -125,7 +125,8 @@ async fn measure_throughput(
     keys: &Keys,
     duration: Duration,
 ) -> Result<f64, BenchError> {
-    let ((_, main, other, share), started) = (workload, Instant::now());
+    let (_, main, other, share) = workload;
+    let started = Instant::now();
     let work = async |session: &Session| {
         let mut count = 0.0;
         while started.elapsed() < duration {
@@ -141,7 +142,8 @@ async fn measure_throughput(
 
 /// Runs the YCSB benchmark.
 pub async fn run(rounds: u32, duration: Duration, memory: u64) -> Result<Table, BenchError> {
-    let (nodes, mut sessions) = (start_cluster(memory).await?, vec![]);
+    let nodes = start_cluster(memory).await?;
+    let mut sessions = vec![];
     let columns = (0..FIELDS).map(|field| format!("field{field} text")).collect::<Vec<_>>().join(", ");
     let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, {})", fields())).collect();
     for (table, options) in TABLES {
@@ -159,7 +161,8 @@ pub async fn run(rounds: u32, duration: Duration, memory: u64) -> Result<Table, 
 
     let head =
         ["workload", "keys", "quorums of 1", "quorums of 2", "replication = 'all'", "1 vs. 'all'", "2 vs. 'all'"];
-    let (mut table, mut longest) = (Table::new("YCSB, operations per second", &head), Duration::ZERO);
+    let mut table = Table::new("YCSB, operations per second", &head);
+    let mut longest = Duration::ZERO;
     for workload in WORKLOADS {
         for (distribution, keys) in [("uniform", Keys::new(0.0)), ("zipfian", Keys::new(0.99))] {
             term::eprint_line(format_args!("leaderless, YCSB: {}, {distribution}", workload.0));
@@ -196,7 +199,8 @@ mod tests {
     #[test]
     fn key_frequency_follows_skew() {
         let hits = |skew| {
-            let (keys, mut hits) = (Keys::new(skew), vec![0; ROWS as usize]);
+            let keys = Keys::new(skew);
+            let mut hits = vec![0; ROWS as usize];
             (0..ROWS)
                 .for_each(|step| hits[keys.key_at_quantile((f64::from(step) + 0.5) / f64::from(ROWS)) as usize] += 1);
             hits

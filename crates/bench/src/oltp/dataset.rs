@@ -71,7 +71,8 @@ impl Dataset {
     /// Fails unless the tables are consistent. `transfers` is the number of acknowledged TPC-B transactions.
     pub(super) async fn verify(self, server: &Server, args: &BenchArgs, transfers: u64) -> Result<(), BenchError> {
         for [left, right] in self.conditions(args, transfers) {
-            let (a, b) = (query_values(server, &left).await?, query_values(server, &right).await?);
+            let a = query_values(server, &left).await?;
+            let b = query_values(server, &right).await?;
             if let Some(row) = (0..a.len().max(b.len())).find(|&row| a.get(row) != b.get(row)) {
                 let [a, b] = [a.get(row), b.get(row)].map(|value| value.map_or("nothing", String::as_str));
                 let row = row + 1;

@@ -31,7 +31,8 @@ pub(super) type Latencies = [[f64; STATEMENTS.len()]; CATALOG_SIZES.len()];
 /// Fills an empty server with tables, and measures the statements at each size.
 pub(super) async fn measure(server: &Server, rounds: u32) -> Result<Latencies, BenchError> {
     let mut client = server.target.connect().await?;
-    let (mut latencies, mut tables) = (Latencies::default(), 0);
+    let mut latencies = Latencies::default();
+    let mut tables = 0;
     for (size, means) in CATALOG_SIZES.into_iter().zip(&mut latencies) {
         let missing: Vec<String> = (tables..size).map(create_table).collect();
         for statements in missing.chunks(TABLES_PER_TRANSACTION) {

@@ -33,8 +33,10 @@ const MAX_IDLE_SECONDS: u32 = 5;
 
 /// Runs the benchmark. Returns the results as Markdown, and false if a system failed or nothing could run.
 pub async fn run(args: &BenchArgs, memory: u64) -> Result<(String, bool), BenchError> {
-    let (tools, mut report) = (Tools::new(args)?, Report::default());
-    let (mut workloads, mut targets) = (vec![], vec![]);
+    let tools = Tools::new(args)?;
+    let mut report = Report::default();
+    let mut workloads = vec![];
+    let mut targets = vec![];
     for workload in selected(&args.oltp.workloads) {
         match tools.missing_for_dataset(workload.dataset()) {
             Some(tool) => report.skip(workload.title(), tool),

@@ -98,7 +98,8 @@ impl<'a> Tools<'a> {
     fn run_pgbench(&self, script: &str, server: &Server, clients: u32, seconds: u32) -> Result<Outcome, BenchError> {
         let logs = TempDir::with_prefix("atoll-bench-pgbench-")?;
         let prefix = format!("--log-prefix={}", logs.path().join("log").display());
-        let (clients, seconds) = (clients.to_string(), seconds.to_string());
+        let clients = clients.to_string();
+        let seconds = seconds.to_string();
         let arguments =
             ["-n", "-b", script, "-M", "prepared", "-c", &clients, "-j", "2", "-T", &seconds, "-l", &prefix];
         let text = stdout(&mut pgbench::command(server, &self.postgres_bin()?, &arguments))?;

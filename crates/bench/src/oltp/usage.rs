@@ -64,7 +64,8 @@ pub(super) async fn idle_rate(deployment: &Deployment, duration: Duration) -> Re
 pub(super) async fn wait_until_quiet(deployment: &Deployment, idle_cores: f64, timeout: Duration) -> Option<Instant> {
     let started = Instant::now();
     while started.elapsed() < timeout {
-        let (since, before) = (Instant::now(), cpu_seconds(deployment));
+        let since = Instant::now();
+        let before = cpu_seconds(deployment);
         tokio::time::sleep(QUIET_PERIOD).await;
         if (cpu_seconds(deployment) - before) / since.elapsed().as_secs_f64() <= idle_cores + QUIET_CORES {
             return Some(since);

@@ -33,10 +33,12 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let header = ["members", "majority, ms", "cabinet, ms", "speedup"];
     let mut table = Table::new("Cabinet (tolerating one failure) vs. majority", &header);
     for size in [3, 5, 7] {
-        let (mut proxies, mut members) = (JoinSet::new(), vec![]);
+        let mut proxies = JoinSet::new();
+        let mut members = vec![];
         let atoll = Server::atoll().await?;
         for member_index in 0..size {
-            let (name, listener) = (format!("m{member_index}_of_{size}"), TcpListener::bind("127.0.0.1:0").await?);
+            let name = format!("m{member_index}_of_{size}");
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
             let url = format!("postgres://atoll@{}/{name}", listener.local_addr()?);
             proxies.spawn(run_delay_proxy(listener, server.port, LATENCY_STEP * member_index));
             query_values(&server, &format!("CREATE DATABASE {name}")).await?;
@@ -77,7 +79,8 @@ async fn proxy_connection(mut client: TcpStream, port: u16, latency: Duration) -
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     // Several chunks can be in flight at once, as on a high-latency link.
     let (sender, mut in_flight) = mpsc::channel(1024);
     let send = async move {

@@ -84,7 +84,9 @@ async fn longest_pause(survivor: &Server, victim: &mut Process) -> Result<Durati
     client.query(&update(0)).await?;
     let killed_at = Instant::now();
     victim.kill()?;
-    let (mut last_write_at, mut longest, mut count) = (killed_at, Duration::ZERO, 0);
+    let mut last_write_at = killed_at;
+    let mut longest = Duration::ZERO;
+    let mut count = 0;
     while count < UPDATED_ROWS || last_write_at < killed_at + OBSERVATION {
         match client.query(&update(count)).await {
             Ok(_) => {

@@ -40,7 +40,8 @@ impl Etcd {
         let initial_cluster = peers.map(|peer| format!("m{peer}={}", url(peer))).join(",");
         let mut members = vec![];
         for peer in peers {
-            let (data, port) = (TempDir::with_prefix("atoll-bench-etcd-")?, free_port()?);
+            let data = TempDir::with_prefix("atoll-bench-etcd-")?;
+            let port = free_port()?;
             let mut command = Command::new(program);
             command.args(["--name", &format!("m{peer}"), "--initial-cluster", &initial_cluster]);
             command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);

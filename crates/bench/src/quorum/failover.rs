@@ -98,7 +98,9 @@ async fn measure_downtime(atoll: &Server, leader: &str, process: &mut Process) -
     client.query(UPDATE_QUERY).await?;
     let killed_at = Instant::now();
     process.kill()?;
-    let (mut last_write_at, mut longest, mut is_replaced) = (killed_at, Duration::ZERO, false);
+    let mut last_write_at = killed_at;
+    let mut longest = Duration::ZERO;
+    let mut is_replaced = false;
     loop {
         match client.query(UPDATE_QUERY).await {
             Err(error) if killed_at.elapsed() > WAIT_TIMEOUT => return Err(error.into()),
@@ -135,7 +137,9 @@ fn find_program(name: &str) -> Option<PathBuf> {
 
 /// Starts a new MariaDB server with default settings, without waiting for it. Returns its URL and process.
 fn start_mariadb(install: &Path, server: &Path) -> Result<(String, Process), BenchError> {
-    let (data, port, password) = (TempDir::with_prefix("atoll-bench-mariadb-")?, free_port()?, rand::random::<u64>());
+    let data = TempDir::with_prefix("atoll-bench-mariadb-")?;
+    let port = free_port()?;
+    let password = rand::random::<u64>();
     let account = postgres_user(data.path())?;
     let command = |program: &Path| {
         let mut command = Command::new(program);

@@ -73,11 +73,13 @@ pub struct RoundResult {
 pub async fn measure_round(store: Store<'_>, clients: usize, duration: Duration) -> Result<RoundResult, BenchError> {
     let writers = try_join_all((0..clients).map(|_| Writer::connect(store))).await?;
     let cpu_time = || process_cpu_seconds(Some(std::process::id()));
-    let (started, cpu_time_before) = (Instant::now(), cpu_time());
+    let started = Instant::now();
+    let cpu_time_before = cpu_time();
     let write = |(mut writer, first_key): (Writer, i32)| async move {
         let mut latencies = vec![];
         for key in (first_key..ROWS).step_by(clients).cycle().take_while(|_| started.elapsed() < duration) {
-            let (value, sent_at) = (format!("{:064x}", rand::random::<u64>()), Instant::now());
+            let value = format!("{:064x}", rand::random::<u64>());
+            let sent_at = Instant::now();
             writer.write(key, &value).await?;
             latencies.push(sent_at.elapsed().as_secs_f64() * 1e3);
         }
@@ -85,14 +87,16 @@ pub async fn measure_round(store: Store<'_>, clients: usize, duration: Duration)
     };
     let latencies = try_join_all(writers.into_iter().zip(0..).map(write)).await?.concat();
     let count = latencies.len() as f64;
-    let (per_second, client_us) =
-        (count / started.elapsed().as_secs_f64(), (cpu_time() - cpu_time_before) * 1e6 / count);
+    let per_second = count / started.elapsed().as_secs_f64();
+    let client_us = (cpu_time() - cpu_time_before) * 1e6 / count;
     Ok(RoundResult { latency_ms: median(&latencies), per_second, client_us })
 }
 
 /// Runs the write benchmark.
 pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError> {
-    let (etcd, nodes, sites) = (Etcd::start(etcd)?, start_cluster(options.memory).await?, NODE_SITES.join(", "));
+    let etcd = Etcd::start(etcd)?;
+    let nodes = start_cluster(options.memory).await?;
+    let sites = NODE_SITES.join(", ");
     create_group(&nodes[0], "grouped", &sites, "").await?;
     create_table(&nodes[0], "copied", &format!("WITH (sites = '{sites}', replication = 'all')")).await?;
     // The group's first member leads it.
@@ -109,8 +113,8 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     for round in 1..=options.rounds {
         for ((name, store), measurements) in stores.iter().zip(&mut measurements) {
             term::eprint_line(format_args!("quorum, writes: round {round} of {}, {name}", options.rounds));
-            let (single_client, many_clients) =
-                (measure_round(*store, 1, duration).await?, measure_round(*store, THROUGHPUT_CLIENTS, duration).await?);
+            let single_client = measure_round(*store, 1, duration).await?;
+            let many_clients = measure_round(*store, THROUGHPUT_CLIENTS, duration).await?;
             measurements.push([single_client.latency_ms, many_clients.per_second, many_clients.client_us]);
         }
     }

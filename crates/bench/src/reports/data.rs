@@ -68,10 +68,13 @@ pub(super) fn tables(scale: f64) -> Vec<(String, Lines)> {
 }
 
 fn customer(_: Sizes, id: u64, random: &mut Random) -> Vec<String> {
-    let (name, domain, country) = (random.pick(&NAMES), random.pick(&DOMAINS), random.pick(&COUNTRIES));
+    let name = random.pick(&NAMES);
+    let domain = random.pick(&DOMAINS);
+    let country = random.pick(&COUNTRIES);
     let referrer = if id > 1 && random.chance(80) { (1 + random.below(id - 1)).to_string() } else { String::new() };
     let signed_up = timestamp(OPENING_DAY - 365, random.below(365 * SECONDS_PER_DAY));
-    let (plan, newsletter) = (random.pick(&PLANS), random.chance(40));
+    let plan = random.pick(&PLANS);
+    let newsletter = random.chance(40);
     let profile = quoted(&format!(r#"{{"plan": "{plan}", "newsletter": {newsletter}}}"#));
     vec![format!("{id},{name} {id},user{id}@{domain},{country},{referrer},{signed_up},{profile}")]
 }
@@ -82,8 +85,9 @@ fn category(_: Sizes, id: u64, random: &mut Random) -> Vec<String> {
 }
 
 fn product(sizes: Sizes, id: u64, random: &mut Random) -> Vec<String> {
-    let (category, material, article) =
-        (1 + random.below(sizes.categories), random.pick(&MATERIALS), random.pick(&ARTICLES));
+    let category = 1 + random.below(sizes.categories);
+    let material = random.pick(&MATERIALS);
+    let article = random.pick(&ARTICLES);
     vec![format!("{id},{category},{material} {article} {id},{}", amount(list_cents(id)))]
 }
 
@@ -95,7 +99,8 @@ fn list_cents(product: u64) -> u64 {
 fn basket(sizes: Sizes, random: &mut Random) -> Vec<(u64, u64, u64)> {
     let items = 1 + random.below(4);
     let item = |_| {
-        let (product, quantity) = (skewed(random, sizes.products), skewed(random, 5));
+        let product = skewed(random, sizes.products);
+        let quantity = skewed(random, 5);
         let percent = if random.chance(30) { 70 + random.below(30) } else { 100 };
         (product, quantity, list_cents(product) * percent / 100)
     };
@@ -104,8 +109,10 @@ fn basket(sizes: Sizes, random: &mut Random) -> Vec<(u64, u64, u64)> {
 
 fn order(sizes: Sizes, id: u64, random: &mut Random) -> Vec<String> {
     let total = amount(basket(sizes, random).iter().map(|(_, quantity, cents)| quantity * cents).sum());
-    let (customer, placed) = (skewed(random, sizes.customers), time_of(id, sizes.orders, random));
-    let (status, rate) = (random.pick(&STATUSES), random.pick(&EXCHANGE_RATES));
+    let customer = skewed(random, sizes.customers);
+    let placed = time_of(id, sizes.orders, random);
+    let status = random.pick(&STATUSES);
+    let rate = random.pick(&EXCHANGE_RATES);
     let mut tags = vec![random.pick(&TAGS), random.pick(&TAGS)];
     tags.dedup();
     let tags = quoted(&format!("{{{}}}", tags.join(",")));
@@ -120,11 +127,17 @@ fn order_items(sizes: Sizes, order: u64, random: &mut Random) -> Vec<String> {
 }
 
 fn event(sizes: Sizes, id: u64, random: &mut Random) -> Vec<String> {
-    let (customer, occurred) = (skewed(random, sizes.customers), time_of(id, sizes.events, random));
-    let (page, number, referrer) = (random.pick(&PAGES), skewed(random, sizes.products), random.pick(&REFERRERS));
+    let customer = skewed(random, sizes.customers);
+    let occurred = time_of(id, sizes.events, random);
+    let page = random.pick(&PAGES);
+    let number = skewed(random, sizes.products);
+    let referrer = random.pick(&REFERRERS);
     let duration = 20 + skewed(random, 3000);
-    let (kind, os, browser) = (random.pick(&EVENT_TYPES), random.pick(&SYSTEMS), random.pick(&BROWSERS));
-    let (items, value) = (random.below(6), amount(random.below(50_000)));
+    let kind = random.pick(&EVENT_TYPES);
+    let os = random.pick(&SYSTEMS);
+    let browser = random.pick(&BROWSERS);
+    let items = random.below(6);
+    let value = amount(random.below(50_000));
     let campaign = if random.chance(25) { format!(r#", "campaign": "c{}""#, random.below(12)) } else { String::new() };
     let device = format!(r#"{{"os": "{os}", "browser": "{browser}"}}"#);
     let payload = quoted(&format!(

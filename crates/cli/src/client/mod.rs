@@ -58,7 +58,8 @@ pub struct Row {
 impl Row {
     fn decode(buffer: Bytes) -> io::Result<Self> {
         let truncated = || io::Error::new(io::ErrorKind::InvalidData, "truncated DataRow message");
-        let (mut offset, mut fields) = (0usize, Vec::new());
+        let mut offset = 0usize;
+        let mut fields = Vec::new();
         while offset < buffer.len() {
             let length = buffer.get(offset..offset + 4).and_then(|b| b.try_into().ok()).ok_or_else(truncated)?;
             offset += 4;
@@ -284,7 +285,8 @@ impl Client {
     }
 
     async fn collect_result(&mut self) -> Result<QueryResult, ClientError> {
-        let (mut result, mut error_response) = (QueryResult::default(), None);
+        let mut result = QueryResult::default();
+        let mut error_response = None;
         loop {
             match self.next().await? {
                 Event::Columns(columns) => {

@@ -179,7 +179,8 @@ impl Target {
         if self.config.get_ssl_negotiation() == SslNegotiation::Direct {
             query.push("sslnegotiation=direct".into());
         }
-        let (user, database) = (escape(self.user().as_bytes()), escape(self.database().as_bytes()));
+        let user = escape(self.user().as_bytes());
+        let database = escape(self.database().as_bytes());
         format!("postgres://{user}{}@{host}/{database}?{}", password.unwrap_or_default(), query.join("&"))
     }
 

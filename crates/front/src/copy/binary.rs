@@ -113,7 +113,8 @@ impl Decoder {
             }
             let Some(header) = data.get(SIGNATURE.len()..HEADER_BYTES) else { return Ok(false) };
             let mut rest = header;
-            let (flags, extension) = (take(&mut rest).map(u32::from_be_bytes), take(&mut rest).map(i32::from_be_bytes));
+            let flags = take(&mut rest).map(u32::from_be_bytes);
+            let extension = take(&mut rest).map(i32::from_be_bytes);
             if flags.is_none_or(|flags| flags & CRITICAL_FLAGS != 0) {
                 return Err(self.add_context(
                     bad_format("unrecognized critical flags in COPY file header"),

@@ -326,7 +326,8 @@ impl Decoder {
                 (None, state)
             }
             CopyFormat::Csv => {
-                let (quote, escape) = (self.options.quote, self.options.escape);
+                let quote = self.options.quote;
+                let escape = self.options.escape;
                 let mut from = 0;
                 while let Some(offset) = memchr::memchr3(newline, quote, escape, &input[from..]).map(|i| i + from) {
                     if state.escaped && offset > from {
@@ -462,7 +463,8 @@ impl Decoder {
         for markers in &mut self.markers {
             markers.truncate(self.rows);
         }
-        let (kind, limit) = (failure.error.kind(), self.input.reject_limit);
+        let kind = failure.error.kind();
+        let limit = self.input.reject_limit;
         if !kind.sqlstate().starts_with("22") || matches!(kind, ErrorKind::BadCopyFormat | ErrorKind::InvalidEncoding) {
             return Err(failure);
         }
@@ -568,7 +570,9 @@ impl Decoder {
     }
 
     fn decode_csv_fields(&mut self, line: &str) -> Result<(), CopyError> {
-        let (delimiter, quote, escape) = (self.options.delimiter, self.options.quote, self.options.escape);
+        let delimiter = self.options.delimiter;
+        let quote = self.options.quote;
+        let escape = self.options.escape;
         let bytes = line.as_bytes();
         let mut column = self.push_path_values(0, line)?;
         let mut from = 0;
@@ -592,7 +596,8 @@ impl Decoder {
                 next = Some(close + 1).filter(|after| *after < bytes.len());
             } else {
                 let mut field = Vec::new();
-                let (mut quoted, mut any_quotes) = (false, false);
+                let mut quoted = false;
+                let mut any_quotes = false;
                 let mut offset = from;
                 let end = loop {
                     let Some(&b) = bytes.get(offset) else { break None };

@@ -71,7 +71,8 @@ impl Export {
         match &mut self.encoder {
             Encoder::Parquet(writer) => writer.write(batch),
             Encoder::Rows { header, compressor } => {
-                let (mut out, columns) = (take(header), columns_of(batch, &self.columns)?);
+                let mut out = take(header);
+                let columns = columns_of(batch, &self.columns)?;
                 for row in 0..batch.num_rows() {
                     let cells = columns.iter().map(|column| column.cell(row));
                     encode::write_row(&self.options, &self.columns, cells, &self.zone, &mut out)?;

@@ -96,9 +96,11 @@ impl Importer {
     }
 
     fn download(&self, input: &mut dyn Read) -> Result<ParquetFile> {
-        let (runtime, spool) = (self.runtime.clone(), self.spool.clone());
+        let runtime = self.runtime.clone();
+        let spool = self.spool.clone();
         runtime.block_on(spool.reset())?;
-        let (mut length, mut chunk) = (0, Vec::new());
+        let mut length = 0;
+        let mut chunk = Vec::new();
         while read_chunk(input, &mut chunk)? {
             self.check_running()?;
             length += chunk.len() as u64;
@@ -109,7 +111,8 @@ impl Importer {
 
     /// Decodes the data that `read` appends, until it returns false.
     fn decode(&mut self, mut read: impl FnMut(&mut Vec<u8>) -> Result<bool>) -> Result<(), CopyError> {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while self.check_running().and_then(|()| read(&mut chunk)).map_err(|error| self.locate(error))? {
             bytes += chunk.len();
             let mut rest = chunk.as_slice();

@@ -328,7 +328,8 @@ fn exact_values_survive_text_and_binary_formats() {
     let array = SqlType::Array(Box::new(SqlType::Numeric(None)));
     let types = [SqlType::Numeric(None), SqlType::Interval, SqlType::Jsonb, array, SqlType::Date].map(|ty| ty.exact());
     let rows = "1.500\t3000000:00:00\t[1.0]\t[0:1][1:1]={{1.10},{NULL}}\tinfinity\nNaN\t1 day\t{}\t{}\t-infinity\n";
-    let (text, binary) = (options(CopyFormat::Text), options(CopyFormat::Binary));
+    let text = options(CopyFormat::Text);
+    let binary = options(CopyFormat::Binary);
     let batches = decode(&text, &types, rows.as_bytes(), &[]).expect("valid text");
     let batches = decode(&binary, &types, &encode_batches(&binary, &types, &batches), &[]).expect("valid binary data");
     assert_eq!(String::from_utf8_lossy(&encode_batches(&text, &types, &batches)), rows);
@@ -336,7 +337,8 @@ fn exact_values_survive_text_and_binary_formats() {
 
 #[test]
 fn expanded_values_close_a_batch_early() {
-    let (types, rows) = ([SqlType::Numeric(None).exact()], "1e131000\n".repeat(130));
+    let types = [SqlType::Numeric(None).exact()];
+    let rows = "1e131000\n".repeat(130);
     assert_eq!(decode(&options(CopyFormat::Text), &types, rows.as_bytes(), &[]).map(|batches| batches.len()), Ok(2));
 }
 
@@ -344,7 +346,8 @@ fn expanded_values_close_a_batch_early() {
 fn binary_output_uses_the_reported_type() {
     let oid = ResultColumn { is_oid: true, ..ResultColumn::new("oid", SqlType::Int8) };
     let date = ResultColumn::new("date", SqlType::Date);
-    let (cells, mut out) = ([Cell::Int(7), Cell::Text("-infinity")], Vec::new());
+    let cells = [Cell::Int(7), Cell::Text("-infinity")];
+    let mut out = Vec::new();
     encode::write_row(&options(CopyFormat::Binary), &[oid, date], cells.into_iter(), &Zone::UTC, &mut out)
         .expect("valid values");
     assert_eq!(out, [0, 2, 0, 0, 0, 4, 0, 0, 0, 7, 0, 0, 0, 4, 0x80, 0, 0, 0]);

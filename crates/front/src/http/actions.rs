@@ -173,10 +173,8 @@ fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> R
 )]
 fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
     let table = target_table(caller, parameters)?;
-    let (first, second) = (
-        quoted_fragment_name(table, parameters.required("pid1")?)?,
-        quoted_fragment_name(table, parameters.required("pid2")?)?,
-    );
+    let first = quoted_fragment_name(table, parameters.required("pid1")?)?;
+    let second = quoted_fragment_name(table, parameters.required("pid2")?)?;
     Ok(ActionStatement {
         sql: format!("MERGE FRAGMENTS {first}, {second} OF {}", quote_identifier(&table.name)),
         target_table: Some(table),

@@ -322,7 +322,8 @@ fn parse_range(range_header: &str, bytes: u64) -> Option<Option<Range<u64>>> {
         ("", last) => bytes.saturating_sub(number(last)?)..bytes,
         (first, "") => number(first)?..bytes,
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             if last < first {
                 return None;
             }

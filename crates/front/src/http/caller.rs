@@ -53,8 +53,8 @@ impl Caller<'_> {
         params: Vec<RawParam>,
         options: ExecutionOptions,
     ) -> Result<QueryAnswer> {
-        let (startup, step) =
-            (self.queries.startup(self.user.clone(), None), SqlStep { sql, declared: vec![], params });
+        let startup = self.queries.startup(self.user.clone(), None);
+        let step = SqlStep { sql, declared: vec![], params };
         self.queries.clone().execute(self.database, startup, vec![step], options).await.map_err(Error::without_position)
     }
 }

@@ -61,7 +61,8 @@ pub(super) async fn authenticate_monitoring(
     mut request: Request,
     next: Next,
 ) -> Result<Response, HttpError> {
-    let (headers, uri) = (request.headers(), request.uri());
+    let headers = request.headers();
+    let uri = request.uri();
     let role = if is_local(client, headers, uri) {
         None
     } else {

@@ -229,7 +229,9 @@ impl Channel {
         if std::mem::replace(&mut self.is_writing, true) {
             return Err(Stop::Disconnected);
         }
-        let (io, due, mailbox) = (&mut self.io, &self.out[..self.due], &self.mailbox);
+        let io = &mut self.io;
+        let due = &self.out[..self.due];
+        let mailbox = &self.mailbox;
         let write = async {
             io.write_all(due).await?;
             io.flush().await
@@ -314,7 +316,8 @@ mod tests {
     async fn work_progresses_while_client_does_not_read() -> std::io::Result<()> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (client, accepted) = tokio::join!(TcpStream::connect(listener.local_addr()?), listener.accept());
-        let (_client, (stream, _)) = (client?, accepted?);
+        let _client = client?;
+        let (stream, _) = accepted?;
         let stop = CancellationToken::new();
         let mut channel = Channel::new(ClientStream::Plain(stream), BytesMut::new(), 1024, &stop, &stop);
         // More than the socket buffers can hold.

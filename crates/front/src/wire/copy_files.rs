@@ -82,7 +82,8 @@ impl Connection {
         pipeline.progress.update(|state| state.total_bytes = total_bytes);
         let count = |file: CopyFile| CopyFile { bytes: counted(file.bytes, pipeline.progress.clone()), ..file };
         let files = files.into_iter().map(count).collect();
-        let (is_parquet, runtime) = (format == CopyFormat::Parquet, self.workers.runtime());
+        let is_parquet = format == CopyFormat::Parquet;
+        let runtime = self.workers.runtime();
         Importer { decoder, is_parquet, allows_extra_columns, spool, runtime, sender }.start(files)?;
         loop {
             while import.upload.is_some() && import.pending.is_none() {
@@ -118,7 +119,8 @@ impl Connection {
         let CopyDestination { file, compression } = destination;
         let rows = Arc::new(AtomicU64::new(0));
         let bytes = encode_file(options, columns, compression, self.session.zone(), batches, rows.clone())?;
-        let (encoded, bytes) = (rows.clone(), counted(bytes, progress.clone()));
+        let encoded = rows.clone();
+        let bytes = counted(bytes, progress.clone());
         let report = move |_: &Bytes| progress.update(|state| state.rows = encoded.load(Ordering::Relaxed));
         let bytes: ObjectBytes = bytes.inspect_ok(report).boxed();
         if let Some((store, name)) = file {

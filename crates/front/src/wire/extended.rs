@@ -190,7 +190,8 @@ impl Connection {
         // Remove the portal while it runs, so that an error cannot leave a partially read portal behind.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let state = std::mem::replace(&mut portal.state, PortalState::Done);
-        let (statement, formats) = (&portal.statement, &portal.formats);
+        let statement = &portal.statement;
+        let formats = &portal.formats;
         self.needs_sync = true;
         self.canceller.reset();
         let (kind, cursor) = match (state, statement) {

@@ -274,15 +274,18 @@ impl Frame {
         let message = match self.tag {
             b'Q' => Message::Query(fields.text()?),
             b'P' => {
-                let (name, sql) = (fields.text()?, fields.text()?);
+                let name = fields.text()?;
+                let sql = fields.text()?;
                 let count = usize::from(fields.u16()?);
                 let types = fields.take(count * 4)?;
                 let types = types.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]])).collect();
                 Message::Parse { name, sql, types }
             }
             b'B' => {
-                let (portal, statement) = (fields.text()?, fields.text()?);
-                let (formats, values) = (fields.formats()?, fields.values()?);
+                let portal = fields.text()?;
+                let statement = fields.text()?;
+                let formats = fields.formats()?;
+                let values = fields.values()?;
                 let result_formats = fields.formats()?;
                 Message::Bind(Bind { portal, statement, formats, values, result_formats })
             }
@@ -305,7 +308,9 @@ impl Frame {
                 Message::Password
             }
             b'F' => {
-                let (function, formats, values) = (fields.i32()?.cast_unsigned(), fields.formats()?, fields.values()?);
+                let function = fields.i32()?.cast_unsigned();
+                let formats = fields.formats()?;
+                let values = fields.values()?;
                 Message::FunctionCall(FunctionCall { function, formats, values, result_format: format(fields.u16()?)? })
             }
             other => return Err(protocol_violation(format!("invalid frontend message type {other}"))),

@@ -21,7 +21,9 @@ impl Connection {
         self.needs_sync = true;
         self.canceller.reset();
         let prepared = self.channel.drive(&self.canceller, self.session.prepare(parsed, &[])).await??;
-        let (zone, mut budget, mut values) = (self.session.zone(), TextBudget::default(), Vec::new());
+        let zone = self.session.zone();
+        let mut budget = TextBudget::default();
+        let mut values = Vec::new();
         for (index, (bytes, ty)) in call.values.iter().zip(&prepared.param_types).enumerate() {
             let value = match prepared.param_codecs.iter().find(|(own, _)| *own == index) {
                 Some((_, codec)) => params::decode_with(&**codec, call.formats.of(index), *bytes)?,
@@ -71,7 +73,8 @@ fn query(call: &FunctionCall<'_>) -> Result<String> {
         let message = format!("cannot call function with OID {} via fastpath interface", call.function);
         return Err(Error::unsupported(message).hint("Call the function with SELECT."));
     };
-    let (given, required) = (call.values.len(), function.arguments.len());
+    let given = call.values.len();
+    let required = function.arguments.len();
     if given != required {
         let message = format!("function call message contains {given} arguments but function requires {required}");
         return Err(protocol_violation(message));

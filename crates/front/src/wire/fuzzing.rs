@@ -153,7 +153,8 @@ pub fn messages(data: &[u8]) {
 /// Generates a message. Returns its tag, its body and the expected `Debug` form after decoding.
 fn message(source: &mut ChoiceSource<'_>) -> (u8, Vec<u8>, String) {
     let body = Body::default();
-    let (name, other) = (source.text(), source.text());
+    let name = source.text();
+    let other = source.text();
     let expect = |message: Message<'_>| format!("{message:?}");
     let target = |source: &mut ChoiceSource<'_>| {
         if source.below(2) == 0 { (b'S', Target::Statement) } else { (b'P', Target::Portal) }
@@ -166,7 +167,8 @@ fn message(source: &mut ChoiceSource<'_>) -> (u8, Vec<u8>, String) {
             (b'P', body, expect(Message::Parse { name: &name, sql: &other, types }))
         }
         2..5 => {
-            let (param_formats, result_formats) = (source.formats(), source.formats());
+            let param_formats = source.formats();
+            let result_formats = source.formats();
             let values: Vec<Option<Vec<u8>>> =
                 (0..source.below(5)).map(|_| (source.below(4) > 0).then(|| source.bytes(9))).collect();
             let body = body.text(&name).text(&other).formats(&param_formats).short(values.len());
@@ -243,7 +245,10 @@ pub fn stream(data: &[u8]) {
 /// Splits `bytes` into frames, feeding it in chunks of the given sizes. Also returns the error that ends the stream, if
 /// any.
 fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
-    let (mut buffer, mut decoded_frames, mut consumed, mut rest) = (BytesMut::new(), vec![], 0, bytes);
+    let mut buffer = BytesMut::new();
+    let mut decoded_frames = vec![];
+    let mut consumed = 0;
+    let mut rest = bytes;
     let mut sizes = sizes.iter().cycle();
     loop {
         match frame(&mut buffer, MAX_MESSAGE_BYTES) {

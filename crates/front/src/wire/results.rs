@@ -181,7 +181,8 @@ impl Connection {
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
         let CopyIn { now, source, input, options, table, columns, schema, sink, progress, spread_after } = copy;
-        let (width, format) = (columns.len(), options.format);
+        let width = columns.len();
+        let format = options.format;
         let mut zone = self.session.zone().at(now);
         if format == CopyFormat::Parquet {
             // An exported XML value need not be a document.

@@ -161,7 +161,8 @@ async fn negotiate(
     let mut fields = Fields::new(packet);
     let version = fields.i32().map_err(Stop::Fatal)?;
     if version == CANCEL_REQUEST {
-        let (process_id, secret) = (fields.i32().map_err(Stop::Fatal)?, fields.i32().map_err(Stop::Fatal)?);
+        let process_id = fields.i32().map_err(Stop::Fatal)?;
+        let secret = fields.i32().map_err(Stop::Fatal)?;
         server.cancel(process_id, secret);
         return Ok(None);
     }
@@ -170,7 +171,8 @@ async fn negotiate(
         let error = Error::new(ErrorKind::InvalidAuthorization, "this server accepts only TLS connections");
         return Err(Stop::Fatal(error.hint("Connect with sslmode=require or sslmode=verify-full.")));
     }
-    let (major, minor) = (version >> 16, version & 0xffff);
+    let major = version >> 16;
+    let minor = version & 0xffff;
     if major != 3 {
         let message = format!("unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.0");
         return Err(Stop::Fatal(Error::unsupported(message)));

@@ -203,15 +203,19 @@ impl Thread {
 /// Measures this thread's load on every tick and plans migrations.
 async fn monitor_load(all: Arc<[Thread]>, thread_index: usize) {
     let thread = &all[thread_index];
-    let (mut previous_share, mut saturated_ticks, mut cooldown) = (0.0, 0, 0u32);
+    let mut previous_share = 0.0;
+    let mut saturated_ticks = 0;
+    let mut cooldown = 0u32;
     loop {
         // A thread without clients may still have load, because connections to other servers do not migrate.
         if thread.connections.load(Relaxed) == 0 && thread.load() == 0 {
             thread.wake_monitor.notified().await;
         }
-        let (tick_start, start_times) = (Instant::now(), processor_time());
+        let tick_start = Instant::now();
+        let start_times = processor_time();
         tokio::time::sleep(TICK).await;
-        let (now, tick) = (processor_time(), tick_start.elapsed().as_secs_f64());
+        let now = processor_time();
+        let tick = tick_start.elapsed().as_secs_f64();
         let [running, waited] = [0, 1].map(|part| now[part].saturating_sub(start_times[part]).as_secs_f64() / tick);
         saturated_ticks = if running + waited > 0.985 { saturated_ticks + 1 } else { 0 };
         let share = if saturated_ticks < SATURATED_TICKS { running } else { 1.0 };
@@ -385,7 +389,8 @@ mod tests {
             io::Result::Ok(reply == [1])
         };
 
-        let (threads, tasks) = (ConnectionThreads::start(NonZeroUsize::MIN.saturating_add(1))?, TaskTracker::new());
+        let threads = ConnectionThreads::start(NonZeroUsize::MIN.saturating_add(1))?;
+        let tasks = TaskTracker::new();
         threads.serve(&tasks, async |placement| drop(report_thread_changes(stream, placement).await));
         assert!(!has_moved()?);
         // Retry, because the thread's own monitor may start a new tick and cancel the migration.

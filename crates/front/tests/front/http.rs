@@ -350,7 +350,8 @@ async fn token_is_valid_until_password_changes() {
         assert_eq!(actual_status, status, "{headers:?} {body}: {response}");
     }
     let (_, short_lived) = request_json(&front, "POST", "/tokens", &[&alice, JSON], r#"{"seconds":1}"#).await;
-    let (short_lived, started) = (short_lived["token"].as_str().unwrap(), Instant::now());
+    let short_lived = short_lived["token"].as_str().unwrap();
+    let started = Instant::now();
     while insert(short_lived).await == 200 {
         assert!(started.elapsed() < Duration::from_secs(10), "the token should expire");
         tokio::time::sleep(Duration::from_millis(50)).await;

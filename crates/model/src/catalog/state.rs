@@ -58,7 +58,8 @@ macro_rules! catalog {
 
         impl Catalog {
             fn empty() -> Self {
-                let (version, lookups) = (CatalogVersion(0), LookupCache::default());
+                let version = CatalogVersion(0);
+                let lookups = LookupCache::default();
                 Catalog { format: 2, version, next_id: 16384, $($part: Default::default(),)* lookups }
             }
 

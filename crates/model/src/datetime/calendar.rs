@@ -78,7 +78,8 @@ impl CivilDate {
     /// Returns the day number. A month or day outside its usual range carries into the larger field.
     pub fn to_days(self) -> i64 {
         let months = (self.year - 2000) * 12 + self.month - 3;
-        let (year, since_march) = (months.div_euclid(12), months.rem_euclid(12));
+        let year = months.div_euclid(12);
+        let since_march = months.rem_euclid(12);
         let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
         MARCH_FIRST + year * 365 + leap_days + (153 * since_march + 2) / 5 + self.day - 1
     }

@@ -227,7 +227,8 @@ impl Interval {
         const DAY_LENGTH: f64 = SECONDS_PER_DAY as f64;
         // Rounding to six digits keeps an error such as 0.9999999 from losing a whole day or second.
         let round = |value: f64| (value * 1e6).round_ties_even() / 1e6;
-        let (months, days) = (operation(self.months.into()), operation(self.days.into()));
+        let months = operation(self.months.into());
+        let days = operation(self.days.into());
         let extra_days = round(months.fract() * DAYS_PER_MONTH as f64);
         let seconds = round((days.fract() + extra_days - extra_days.trunc()) * DAY_LENGTH);
         let carried_days = (seconds / DAY_LENGTH).trunc();

@@ -132,7 +132,9 @@ fn write_named_day(days: i64, date: CivilDate, order: DateOrder, out: &mut impl 
 }
 
 fn write_numeric_date(date: CivilDate, style: DateStyle, out: &mut impl Sink) {
-    let (year, month, day) = ((year_of_era(date.year), 4), (date.month, 2), (date.day, 2));
+    let year = (year_of_era(date.year), 4);
+    let month = (date.month, 2);
+    let day = (date.day, 2);
     let ordered = if style.order == DateOrder::Dmy { [day, month, year] } else { [month, day, year] };
     let (fields, separator) = match style.format {
         DateFormat::Iso => ([year, month, day], '-'),

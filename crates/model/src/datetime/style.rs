@@ -48,7 +48,9 @@ impl DateStyle {
     /// 22023 for unknown or conflicting key words.
     pub fn parse_setting(text: &str, current: DateStyle) -> Result<DateStyle> {
         let invalid = |detail: &str| invalid_setting("DateStyle", text).detail(detail);
-        let (mut format, mut order, mut fallback) = (None, None, current);
+        let mut format = None;
+        let mut order = None;
+        let mut fallback = current;
         let mut has_conflict = false;
         for word in split_list(text).ok_or_else(|| invalid("List syntax is invalid."))? {
             let word = word.to_ascii_lowercase();

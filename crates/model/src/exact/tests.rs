@@ -32,7 +32,8 @@ fn values_compare_hash_and_convert_like_those_of_the_base_type() -> Result<()> {
         ("int[]", "{}"),
     ] {
         let (exact, base) = types(name);
-        let (new, old) = (text::parse(&exact, text)?, text::parse(&base, text)?);
+        let new = text::parse(&exact, text)?;
+        let old = text::parse(&base, text)?;
         assert!(new.matches(&old) && old.matches(&new), "{text}");
         assert_eq!(hash_values(&[&new]), hash_values(&[&old]), "{text}");
         assert!(old.convert_exact(&base, &exact).is_some_and(|converted| converted.matches(&new)), "{text}");

@@ -51,10 +51,14 @@ impl Encoder {
     fn scan_items(&mut self, bytes: &[u8], levels: usize) -> Option<(usize, usize)> {
         let is_object = bytes[0] == b'{';
         let close = if is_object { b'}' } else { b']' };
-        let (first_table, first_entry) = (self.tables.len(), self.entries.len());
+        let first_table = self.tables.len();
+        let first_entry = self.entries.len();
         self.tables.reserve(MIN_CAPACITY);
         self.entries.reserve(MIN_CAPACITY);
-        let (mut position, mut depth, mut previous_key, mut key_end) = (1_usize, 1, None, 0_usize);
+        let mut position = 1_usize;
+        let mut depth = 1;
+        let mut previous_key = None;
+        let mut key_end = 0_usize;
         while bytes.get(position) != Some(&close) {
             if position > 1 {
                 bytes[position..].starts_with(SEPARATOR.as_bytes()).then_some(())?;

@@ -70,7 +70,8 @@ impl Version {
         if self.stays_deleted(rules) {
             return None;
         }
-        let (added, removed) = (self.shares(|write| &write.added), self.shares(|write| &write.removed));
+        let added = self.shares(|write| &write.added);
+        let removed = self.shares(|write| &write.removed);
         for (position, column, resolution) in rules.columns() {
             row[position] = match resolution {
                 ColumnResolution::Key => continue,
@@ -90,8 +91,8 @@ impl Version {
     /// Returns the writes that contribute to the visible row. Empty if the row is deleted.
     pub(super) fn candidates(&self, rules: Rules<'_>) -> impl Iterator<Item = &Write> {
         let live_writes = || self.0.iter().filter(|write| write.row.is_some());
-        let (insert_dot, last) =
-            (self.0.iter().map(|write| write.insert_dot).max(), live_writes().next_back().map(|write| write.dot));
+        let insert_dot = self.0.iter().map(|write| write.insert_dot).max();
+        let last = live_writes().next_back().map(|write| write.dot);
         let conflict = rules.options.conflict;
         live_writes().filter(move |write| match conflict {
             Conflict::Lww => Some(write.insert_dot) == insert_dot,
@@ -152,7 +153,8 @@ impl Version {
         let any_row = self.0.iter().find_map(|write| write.row.as_ref());
         let Some(any_row) = any_row.filter(|_| self.has_conflict()) else { return vec![] };
         let visible = self.visible_row(rules);
-        let (key, kept) = (json::key(rules, any_row), visible.as_ref().map(|row| json::row(rules, row)));
+        let key = json::key(rules, any_row);
+        let kept = visible.as_ref().map(|row| json::row(rules, row));
         let loss = |dot, operation, lost| DiscardedWrite { dot, operation, key: key.clone(), lost, kept: kept.clone() };
         let mut losses = BTreeMap::new();
         for write in &self.0 {
@@ -188,7 +190,8 @@ impl Version {
             discarded.insert(write.insert_dot, vec![]);
         }
         for (position, column) in rules.columns_with(ColumnResolution::Replaced) {
-            let (cell, winner) = (write.cell(column), self.winning_write(rules, column).or(deletion));
+            let cell = write.cell(column);
+            let winner = self.winning_write(rules, column).or(deletion);
             if winner.is_some_and(|winner| !winner.saw(cell))
                 && visible.is_none_or(|visible| !visible[position].is_same_as(&row[position]))
             {

@@ -13,7 +13,8 @@ use std::sync::Arc;
 /// Creates a table `(k, a, b)`, with an additional counter and set column for `crdt`.
 fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, ty, merge| {
-        let (name, missing) = (name.to_owned(), Value::Null);
+        let name = name.to_owned();
+        let missing = Value::Null;
         NewColumn { not_null: true, missing, merge, ..NewColumn::new(name, ty) }
     };
     let mut columns: Vec<_> = ["k", "a", "b"].map(|name| column(name, SqlType::Int8, None)).into();
@@ -95,7 +96,9 @@ proptest! {
         let mut replicas = vec![Version::default(); 3];
         for (step, (replica, action, other, now)) in steps.into_iter().enumerate() {
             // The range of timestamps is small, so they collide and go backwards.
-            let (before, writer, value) = (&replicas[replica], (replica as u32 + 1, now), step as i64 + 1);
+            let before = &replicas[replica];
+            let writer = (replica as u32 + 1, now);
+            let value = step as i64 + 1;
             let after = match action {
                 0 | 1 => after_write(&table, before, writer, set(1 + usize::from(action), value))?,
                 2 if conflict == Conflict::Crdt => after_write(&table, before, writer, add(value))?,
@@ -127,7 +130,8 @@ proptest! {
 
 #[test]
 fn lww_resolves_per_column_and_never_mixes_two_inserts() -> Result<()> {
-    let (t, empty) = (table(Conflict::Lww)?, Version::default());
+    let t = table(Conflict::Lww)?;
+    let empty = Version::default();
     let visible = |version: &Version| version.visible_row(rules(&t)).map(|row| (row[1].as_i64(), row[2].as_i64()));
     let row = after_write(&t, &empty, (1, 1), |_| {})?;
     let one = after_write(&t, &after_write(&t, &row, (1, 5), set(1, 10))?, (1, 6), set(2, 11))?;
@@ -147,7 +151,8 @@ fn lww_resolves_per_column_and_never_mixes_two_inserts() -> Result<()> {
 
 #[test]
 fn siblings_are_visible_until_a_later_write_resolves_them() -> Result<()> {
-    let (t, empty) = (table(Conflict::Vector)?, Version::default());
+    let t = table(Conflict::Vector)?;
+    let empty = Version::default();
     let both = joined(&after_write(&t, &empty, (1, 1), set(1, 1))?, &after_write(&t, &empty, (2, 1), set(1, 2))?);
     let siblings = Value::Text(r#"[{"a": 1, "b": 0, "k": 0}]"#.into());
     assert_eq!(both.visible_row(rules(&t)), Some(vec![Value::Int8(0), Value::Int8(2), Value::Int8(0), siblings]));
@@ -186,7 +191,8 @@ fn insert_with_slow_clock_wins_over_purged_tombstone() -> Result<()> {
         let first = after_write(&t, &Version::default(), (1, 100), |row| {
             row.iter_mut().skip(1).take(3).for_each(|v| *v = Value::Int8(7))
         })?;
-        let (tombstone, row) = (after_delete(&t, &first, (2, 200))?, first.visible_row(rules(&t)));
+        let tombstone = after_delete(&t, &first, (2, 200))?;
+        let row = first.visible_row(rules(&t));
         let mut reinserted = Version::default();
         reinserted.write(
             rules(&t),
@@ -226,8 +232,8 @@ fn counter(table: &Table, version: &Version) -> Option<i64> {
 fn an_undo_does_not_win_over_a_concurrent_delete() -> Result<()> {
     let t = table(Conflict::Crdt)?;
     let row = after_write(&t, &Version::default(), (1, 1), |_| {})?;
-    let ((original, _), (duplicate, increment)) =
-        (after_increment(&t, &row, (1, 2))?, after_increment(&t, &row, (2, 3))?);
+    let (original, _) = after_increment(&t, &row, (1, 2))?;
+    let (duplicate, increment) = after_increment(&t, &row, (2, 3))?;
     let both = joined(&original, &duplicate);
     let undo = after_undo(&t, &both, (2, 9), increment)?;
     assert_eq!(counter(&t, &undo), Some(1));

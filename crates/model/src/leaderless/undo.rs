@@ -83,7 +83,8 @@ impl Version {
         if deletions().next().is_none() || !self.0.iter().all(|write| write.row.is_none() || is_empty_undo(write)) {
             return false;
         }
-        let (added, removed) = (self.shares(|write| &write.added), self.shares(|write| &write.removed));
+        let added = self.shares(|write| &write.added);
+        let removed = self.shares(|write| &write.removed);
         rules
             .columns_with(ColumnResolution::Merged(Merge::Counter))
             .all(|(_, column)| counter_value(column, &added, &removed) == 0)

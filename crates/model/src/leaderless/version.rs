@@ -161,8 +161,13 @@ impl<R> Default for Version<R> {
 impl<R> Version<R> {
     /// Returns the version of an unversioned row, which all replicas have had from the start.
     pub fn initial(row: R) -> Self {
-        let (dot, insert_dot, saw) = (Dot::ZERO, Dot::ZERO, Clock::default());
-        let (cells, added_shares, removed_shares, elements) = (vec![], vec![], vec![], vec![]);
+        let dot = Dot::ZERO;
+        let insert_dot = Dot::ZERO;
+        let saw = Clock::default();
+        let cells = vec![];
+        let added_shares = vec![];
+        let removed_shares = vec![];
+        let elements = vec![];
         Version(vec![Write {
             dot,
             saw,
@@ -255,8 +260,8 @@ impl Version {
         let dot = Dot { stamp: now.max(self.stamp().max(purged_stamp) + 1), site };
         let mut saw = seen_by(&self.0, site);
         saw.raise(Dot::ZERO.site, purged_stamp);
-        let (added_shares, mut removed_shares) =
-            (self.shares(|write| &write.added), self.shares(|write| &write.removed));
+        let added_shares = self.shares(|write| &write.added);
+        let mut removed_shares = self.shares(|write| &write.removed);
         prune_records(&mut removed_shares, dot.stamp);
         let mut write = Write {
             dot,
@@ -301,7 +306,8 @@ impl Version {
         {
             return None;
         }
-        let (mut row, position) = (self.visible_row(rules)?, rules.table.position(increment.column)?);
+        let mut row = self.visible_row(rules)?;
+        let position = rules.table.position(increment.column)?;
         row[position] = saturated(i128::from(row[position].as_i64()?) - increment.delta);
         Some(row)
     }
@@ -354,7 +360,8 @@ pub(super) fn seen_by(replaced: &[Write], site: SiteId) -> Clock {
 
 /// Adjusts the writing site's shares so that each counter has its value in `row`. Returns the increments.
 fn update_counters(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -> Vec<Increment> {
-    let (dot, mut increments) = (write.dot, vec![]);
+    let dot = write.dot;
+    let mut increments = vec![];
     for (position, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
         let delta =
             i128::from(row[position].as_i64().unwrap_or(0)) - counter_value(column, &write.added, &write.removed);

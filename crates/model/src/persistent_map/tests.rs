@@ -37,12 +37,14 @@ fn agrees_with_a_btree_map_in_every_version() {
         let mut versions = vec![(PersistentMap::<u64, u64>::new(), BTreeMap::<u64, u64>::new())];
         for round in 0..150 {
             let (mut map, mut model) = versions[round].clone();
-            let (start, removes) = (below(keys), below(3) == 0);
+            let start = below(keys);
+            let removes = below(3) == 0;
             for offset in 0..below(keys / 4) {
                 if removes {
                     assert_eq!(map.remove(&(start + offset)), model.remove(&(start + offset)));
                 } else {
-                    let (key, value) = ((start + below(keys / 4)) % keys, below(3));
+                    let key = (start + below(keys / 4)) % keys;
+                    let value = below(3);
                     assert_eq!(map.insert(key, value), model.insert(key, value));
                 }
             }

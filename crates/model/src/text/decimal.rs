@@ -90,7 +90,8 @@ impl Decimal {
     }
 
     fn to_text(&self) -> String {
-        let (mut text, digits) = (String::new(), String::from_utf8_lossy(&self.digits));
+        let mut text = String::new();
+        let digits = String::from_utf8_lossy(&self.digits);
         let scale = if digits.is_empty() { 0 } else { digits.len() as i64 - self.point };
         write_decimal(self.negative && !digits.is_empty(), &digits, scale, self.scale, &mut text);
         text

@@ -124,7 +124,8 @@ impl DecimalForm {
         let mut buffer = [0u8; 32];
         (&mut buffer[..]).write_fmt(scientific).expect("a float with 17 digits takes at most 24 bytes");
         let mut parts = buffer.split(|byte| *byte == b'e');
-        let (significand, exponent) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let significand = parts.next().unwrap_or_default();
+        let exponent = parts.next().unwrap_or_default();
         let number = |text: &[u8]| {
             text.iter().filter(|byte| byte.is_ascii_digit()).fold(0u64, |sum, byte| sum * 10 + u64::from(byte - b'0'))
         };
@@ -135,11 +136,13 @@ impl DecimalForm {
 
     /// Returns true if the number is exactly `mantissa * 2^exponent`, which must be positive.
     fn equals(self, mantissa: u64, exponent: i32) -> bool {
-        let (own_twos, other_twos) = (self.digits.trailing_zeros(), mantissa.trailing_zeros());
+        let own_twos = self.digits.trailing_zeros();
+        let other_twos = mantissa.trailing_zeros();
         if own_twos as i32 + self.exponent != other_twos as i32 + exponent {
             return false;
         }
-        let (own, other) = (self.digits >> own_twos, mantissa >> other_twos);
+        let own = self.digits >> own_twos;
+        let other = mantissa >> other_twos;
         let (factor, product) = if self.exponent >= 0 { (own, other) } else { (other, own) };
         5u64.checked_pow(self.exponent.unsigned_abs()).and_then(|fives| fives.checked_mul(factor)) == Some(product)
     }
@@ -259,7 +262,8 @@ impl<'a> Literal<'a> {
 
     /// Converts a hexadecimal number to a decimal one that rounds to the same float.
     fn to_decimal(&self) -> String {
-        let (mut mantissa, mut exponent) = (0u64, self.exponent - 4 * self.fraction.len() as i64);
+        let mut mantissa = 0u64;
+        let mut exponent = self.exponent - 4 * self.fraction.len() as i64;
         for digit in self.digits().filter_map(|digit| digit.to_digit(16)) {
             if mantissa < (1 << 60) {
                 mantissa = mantissa * 16 + u64::from(digit);

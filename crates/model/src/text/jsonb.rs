@@ -282,7 +282,8 @@ mod tests {
     proptest! {
         #[test]
         fn display_matches_normalised_jsonb(text in "[\\[\\]{}:,\"a-c0-9.eE+\\- \\\\untrflsu]{0,40}") {
-            let (parsed, normal) = (Json::parse(&text), normalise_jsonb(&text));
+            let parsed = Json::parse(&text);
+            let normal = normalise_jsonb(&text);
             prop_assert_eq!(parsed.map(|json| json.to_string()).ok(), normal.ok());
         }
 

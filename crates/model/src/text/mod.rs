@@ -278,7 +278,8 @@ pub fn parse_hex(text: &str, is_space: impl Fn(u8) -> bool) -> Result<Vec<u8>> {
         Error::new(ErrorKind::InvalidParameterValue, message)
     };
     let digit = |index: usize| text.as_bytes().get(index).and_then(|byte| char::from(*byte).to_digit(16));
-    let (mut out, mut index) = (Vec::with_capacity(text.len() / 2), 0);
+    let mut out = Vec::with_capacity(text.len() / 2);
+    let mut index = 0;
     while let Some(&byte) = text.as_bytes().get(index) {
         match (digit(index), digit(index + 1)) {
             (Some(high), Some(low)) => {

@@ -23,7 +23,9 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         );
     };
     // The digits that fit, the number of those that do not, and the first of the latter, which decides the rounding.
-    let (mut mantissa, mut dropped, mut next) = (0_u128, 0_i64, None);
+    let mut mantissa = 0_u128;
+    let mut dropped = 0_i64;
+    let mut next = None;
     for digit in integer.bytes().chain(fraction.bytes()) {
         if mantissa < const { 10_u128.pow(MAX_DIGITS - 1) } {
             mantissa = mantissa * 10 + u128::from(digit - b'0');

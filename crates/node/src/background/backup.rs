@@ -64,7 +64,8 @@ impl BackupService {
 
     /// Returns the nearest reachable replica. That of a leaderless fragment first catches up with the other ones.
     async fn choose_site(&self, table: &Table, index: usize) -> Result<SiteId> {
-        let (sites, fragment) = (&self.node.sites, &table.fragments[index]);
+        let sites = &self.node.sites;
+        let fragment = &table.fragments[index];
         let unavailable = || {
             let message =
                 format!("fragment \"{}\" of table \"{}\" has no available replica", fragment.name, table.name);
@@ -74,7 +75,8 @@ impl BackupService {
             return sites.nearest(&sites.reachable(&fragment.replicas)).ok_or_else(unavailable);
         }
         let replicator = self.node.replicator()?;
-        let (mut clock, mut responsive) = (Clock::default(), vec![]);
+        let mut clock = Clock::default();
+        let mut responsive = vec![];
         let catalog = self.node.catalog.latest();
         for site in replicator.usable_replicas(fragment, |site| !damaged_sites::is_damaged(&self.node, &catalog, site))
         {
@@ -117,7 +119,8 @@ impl BackupSource for BackupService {
         let catalog = txn.catalog();
         let replicas = self.choose_replicas(&catalog).await?;
         let earlier_peaks = self.peaks(&catalog).await?;
-        let (open, paused_at) = (Box::pin(open_branches(&txn, &replicas)), Instant::now());
+        let open = Box::pin(open_branches(&txn, &replicas));
+        let paused_at = Instant::now();
         let ((branches, opened_at), log, pause) = if needs_pause(node, &catalog, &replicas) {
             let (opened, log) = pause_commits(node, open).await?;
             (opened, log, paused_at.elapsed())
@@ -136,7 +139,8 @@ impl BackupSource for BackupService {
                 sequences.entry(sequence.id).and_modify(|position| *position = peak.advance(sequence, *position));
             }
         }
-        let (mut state, mut estimated_rows) = (ScanState::default(), 0);
+        let mut state = ScanState::default();
+        let mut estimated_rows = 0;
         for (replica, branch) in replicas.iter().zip(branches) {
             if replica.table.leaderless().is_some() {
                 node.replicator()?.check_not_stale((replica.fragment, replica.site))?;
@@ -162,7 +166,9 @@ fn needs_pause(node: &NodeContext, catalog: &Catalog, replicas: &[Replica]) -> b
 
 /// Opens mutually consistent snapshots. Returns the branch of each replica, and the time.
 async fn open_branches(txn: &Txn, replicas: &[Replica]) -> Result<(Vec<Arc<dyn Branch>>, i64)> {
-    let (node, mut opened, mut branches) = (txn.node(), BTreeMap::<_, Arc<dyn Branch>>::new(), vec![]);
+    let node = txn.node();
+    let mut opened = BTreeMap::<_, Arc<dyn Branch>>::new();
+    let mut branches = vec![];
     replicas.iter().for_each(|replica| txn.snapshots().announce(replica.site));
     txn.fix_snapshot().await?;
     let time = clock::now();
@@ -248,7 +254,8 @@ impl BackupSnapshot for Snapshot {
             return Err(altered_error(table));
         }
         state.last_scan = Some((branch.clone(), branch.savepoint()));
-        let (txn, table) = (self.txn.clone(), table.clone());
+        let txn = self.txn.clone();
+        let table = table.clone();
         let explain = move |error: Error| {
             let is_unchanged = txn.node().catalog.latest().tables().get(&table.id) == Some(&table);
             // The site can see a change before this node's catalog has it.

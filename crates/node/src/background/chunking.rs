@@ -45,9 +45,11 @@ pub(super) enum StepOutcome {
 
 /// Runs a backfill until it ends or its manager is dropped. `wake` cuts short the delay before a retry.
 pub(super) async fn run<M>(mut task: impl Backfill<M>, manager: Weak<M>, wake: Arc<Notify>, job: JobHandle) {
-    let (mut sizer, mut pacer) = (BatchSizer::default(), Pacer::default());
+    let mut sizer = BatchSizer::default();
+    let mut pacer = Pacer::default();
     while let Some(manager) = manager.upgrade() {
-        let (started_at, mut retry_delay) = (Instant::now(), None);
+        let started_at = Instant::now();
+        let mut retry_delay = None;
         match task.step(&manager, sizer).await {
             Ok(StepOutcome::Chunk(duration)) => {
                 sizer.record_duration(duration);

@@ -33,7 +33,8 @@ struct Sweep {
 /// Runs the job until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
     let mut sweep = Sweep { catalog: Arc::new(Catalog::initial()), indexes: vec![], readers: None };
-    let (mut delay, mut began_at) = (POLL_INTERVAL, Instant::now());
+    let mut delay = POLL_INTERVAL;
+    let mut began_at = Instant::now();
     loop {
         ticks::pause(delay).await;
         let Some(node) = node.upgrade().filter(|node| node.role.minority.is_none() && !node.coordinator.has_ended())
@@ -89,7 +90,8 @@ impl Sweep {
 
     /// A transaction that has switched to a newer catalog counts too, because it may still run an older plan.
     async fn has_readers(&mut self, node: &NodeContext) -> Result<bool> {
-        let (me, version) = (node.coordinator.me().node, self.catalog.version());
+        let me = node.coordinator.me().node;
+        let version = self.catalog.version();
         if node.active.oldest_catalog(version) < version {
             return Ok(true);
         }

@@ -30,7 +30,8 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
     loop {
         ticks::pause(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        let (mut sites, catalog) = (node.sites.open_databases(), node.catalog.latest());
+        let mut sites = node.sites.open_databases();
+        let catalog = node.catalog.latest();
         sites.retain(|site| !catalog.sites().contains_key(&site.id));
         dropped.retain(|id, _| sites.iter().any(|site| site.id == *id));
         for site in sites {

@@ -25,7 +25,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Processes the purge list until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
-    let (mut delay, mut expired_at) = (POLL_INTERVAL, Instant::now());
+    let mut delay = POLL_INTERVAL;
+    let mut expired_at = Instant::now();
     loop {
         ticks::pause(delay).await;
         let Some(node) = node.upgrade() else { return };
@@ -58,7 +59,8 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
         let in_use = try_join_all(requests).await?;
         ready.retain(|pending| in_use.iter().all(|oldest| *oldest >= pending.version));
     }
-    let (mut purged_replicas, mut outcome) = (vec![], Ok(()));
+    let mut purged_replicas = vec![];
+    let mut outcome = Ok(());
     let mut pacer = Pacer::default();
     for (site, fragment) in ready.into_iter().map(|pending| pending.purge) {
         let started_at = Instant::now();

@@ -79,7 +79,8 @@ impl MinorityState {
 
     /// Returns the catalog with all unserved fragments assigned to unreachable sites.
     pub(crate) fn minority_catalog(&self) -> Catalog {
-        let (mut tables, mut sites) = (self.catalog.tables().clone(), self.catalog.sites().clone());
+        let mut tables = self.catalog.tables().clone();
+        let mut sites = self.catalog.sites().clone();
         for table in tables.values_mut() {
             let original = table.clone();
             if table.fragments.iter().all(|fragment| self.serves(&original, fragment)) {

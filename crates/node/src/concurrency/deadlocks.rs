@@ -80,7 +80,8 @@ impl DeadlockDetector<'_> {
 
     /// Returns the lock waits of this node's transactions.
     pub(crate) fn local_waits(&self) -> Vec<TxnWaits> {
-        let (me, active) = (self.coordinator.me(), self.active.all());
+        let me = self.coordinator.me();
+        let active = self.active.all();
         let yielding: Vec<u64> = active.iter().filter(|txn| txn.is_yielding()).map(|txn| txn.number()).collect();
         let waits = |txn: &Arc<dyn ActiveTransaction>| {
             let branches = txn.open_branches();
@@ -127,7 +128,8 @@ impl DeadlockDetector<'_> {
     }
 
     async fn wait_until_victim(self, txn: u64) -> Error {
-        let (mut interval, started_at) = (FIRST_CHECK_DELAY, Instant::now());
+        let mut interval = FIRST_CHECK_DELAY;
+        let started_at = Instant::now();
         loop {
             tokio::time::sleep(interval).await;
             let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
@@ -175,7 +177,8 @@ impl DeadlockDetector<'_> {
     ) -> Option<WaitForGraph> {
         let own = graph.waits.iter().find(|waits| waits.txn == start)?.owners.clone();
         self.waiters.call(term, DirectoryRequest::Register, own).await.ok()?;
-        let (mut asked, mut looked_up) = (BTreeSet::from([term.me().node]), BTreeSet::new());
+        let mut asked = BTreeSet::from([term.me().node]);
+        let mut looked_up = BTreeSet::new();
         loop {
             let mut frontier = graph.frontier(start);
             if frontier.has_cluster_lock {
@@ -258,7 +261,8 @@ impl DeadlockDetector<'_> {
 /// Adds the waits on other nodes. An unresponsive node contributes no edges, so cycles through it are not detected.
 async fn add_waits_of_nodes(term: &Term, nodes: BTreeSet<NodeId>, graph: &mut WaitForGraph) {
     let queries = nodes.into_iter().map(|node| async move {
-        let (waits, locks) = (NodeRequest::Waits, NodeRequest::ClusterLocks);
+        let waits = NodeRequest::Waits;
+        let locks = NodeRequest::ClusterLocks;
         join!(term.call::<Vec<TxnWaits>>(node, &waits), term.call::<Vec<TxnClusterLocks>>(node, &locks))
     });
     for (waits, cluster_locks) in join_all(queries).await {

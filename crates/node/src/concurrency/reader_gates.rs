@@ -153,7 +153,8 @@ async fn fetch_list(term: Arc<Term>, member: Incarnation) -> (bool, Vec<Gate>) {
 }
 
 async fn hold_until_opened(term: Arc<Term>, guard: GateGuard) {
-    let (holder, request) = (guard.1.node, NodeRequest::AwaitReaderGate(guard.1));
+    let holder = guard.1.node;
+    let request = NodeRequest::AwaitReaderGate(guard.1);
     while term.includes(holder) && !term.has_ended() {
         match term.call::<bool>(holder.node, &request).await {
             Ok(true) => return,

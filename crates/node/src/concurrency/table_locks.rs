@@ -464,7 +464,8 @@ mod tests {
         let locks = Arc::new(TableLockManager::default());
         let one = Arc::new(Mutex::new(vec![locks.lock(T, TableLock::Write, &short_request(1)).await?]));
         let two = Mutex::new(vec![locks.lock(T, TableLock::Write, &short_request(2)).await?]);
-        let (manager, held) = (locks.clone(), one.clone());
+        let manager = locks.clone();
+        let held = one.clone();
         let first = tokio::spawn(async move { manager.upgrade(&held, T, &long_request(1)).await });
         while locks.entry(T).state.lock().exclusive_waiters.is_empty() {
             tokio::task::yield_now().await;

@@ -72,7 +72,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stops_only_new_writers_until_it_opens_or_expires() {
-        let (gate, [parent, child, other]) = (WriterGate::default(), [1, 2, 3].map(RelationId));
+        let gate = WriterGate::default();
+        let [parent, child, other] = [1, 2, 3].map(RelationId);
         gate.close_for(vec![parent, child]);
         assert!(gate.stops(parent, |locked| locked == other));
         assert!(!gate.stops(parent, |locked| locked == child) && !gate.stops(other, |_| false));

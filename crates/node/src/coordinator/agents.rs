@@ -133,7 +133,8 @@ impl Agents {
     ) -> Result<Timestamp> {
         let Decision { transaction, prepared: peers, .. } = decision;
         // The prepared branches make the agent keep the outcome for as long as this node may ask for it.
-        let (id, allowance) = (transaction.commit_id(), branch.commit_allowance());
+        let id = transaction.commit_id();
+        let allowance = branch.commit_allowance();
         let request = VoteRequest { id, floor, peers, is_parallel: false, finished_through, allowance };
         let error = match branch.vote(request).await {
             Err(error) if !is_rejection(&error) => error,
@@ -240,7 +241,8 @@ impl Agents {
     /// # Errors
     /// `NotSupported` if the change turns a default group into an ordinary one, or the reverse.
     pub(crate) async fn preserve(&self, before: &Catalog, after: &Catalog, home: &dyn Branch) -> Result<()> {
-        let (old, new) = (default_groups(before), default_groups(after));
+        let old = default_groups(before);
+        let new = default_groups(after);
         let mut changed = (&old ^ &new).into_iter().map(|agent| SiteId(agent.0));
         if let Some(group) = changed.find(|id| before.sites().is_group(*id) && after.sites().is_group(*id)) {
             let name = after.sites().name_of(group);

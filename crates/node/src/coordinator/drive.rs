@@ -76,7 +76,8 @@ pub(crate) async fn commit(
     if timestamp_source.is_some() && agent.is_none() && has_writer(false) {
         // Reads of external databases need the timestamp to be taken within the commit's window. The window opens
         // before the decision only if there is a last agent.
-        let (id, access) = (coordinator.home.participant(), BranchAccess::Wrote);
+        let id = coordinator.home.participant();
+        let access = BranchAccess::Wrote;
         participants.retain(|participant| participant.id != id);
         participants.push(Participant { id, access, can_prepare: false, decision_storage: DecisionStorage::Log });
     }
@@ -353,9 +354,13 @@ impl CommitDriver {
 
     /// Writes the decision record, atomically with the last agent's branch if there is one.
     fn log_decision(&mut self, decision: &Decision, last_agent: Option<ParticipantId>) {
-        let (branch, home) = (last_agent.and_then(|p| self.branch(p)), self.coordinator.home.clone());
-        let (mut decision, timestamp_request, id) = (decision.clone(), self.timestamp.clone(), self.id);
-        let (coordinator, timestamp_source) = (self.coordinator.clone(), self.timestamp_source.clone());
+        let branch = last_agent.and_then(|p| self.branch(p));
+        let home = self.coordinator.home.clone();
+        let mut decision = decision.clone();
+        let timestamp_request = self.timestamp.clone();
+        let id = self.id;
+        let coordinator = self.coordinator.clone();
+        let timestamp_source = self.timestamp_source.clone();
         let decision_write = async move {
             let floor = match timestamp_source {
                 Some(term) => Some(term.now().await.inspect_err(|_| branch.iter().for_each(|agent| agent.rollback()))?),
@@ -440,8 +445,9 @@ impl CommitDriver {
             self.start_request(std::future::ready(Input::Aborted(p)));
             return;
         };
-        let (site, branch, name) =
-            (commit_branch.site.clone(), commit_branch.branch.clone(), prepared_name(self.machine.gid(p)));
+        let site = commit_branch.site.clone();
+        let branch = commit_branch.branch.clone();
+        let name = prepared_name(self.machine.gid(p));
         self.start_request(async move {
             if let Vote::No(_) = vote.await {
                 branch.rollback();
@@ -514,7 +520,8 @@ impl CommitDriver {
     async fn complete(&mut self) {
         self.run_outcome_hook().await;
         if !self.in_history {
-            let (committed, reason) = (self.commit_timestamp().is_some(), self.rollback_reason.take());
+            let committed = self.commit_timestamp().is_some();
+            let reason = self.rollback_reason.take();
             self.coordinator.record_outcome(self.id, committed, reason, self.has_agent);
         }
         self.coordinator.active.lock().remove(&self.id);

@@ -131,7 +131,8 @@ mod tests {
     fn entry(sequence: u64) -> Entry {
         let coordinator = Incarnation { node: NodeId(1), number: 1 };
         let transaction = TransactionId { cluster: ClusterId(1), coordinator, sequence };
-        let (participants, ended_at) = (vec![], sequence as i64);
+        let participants = vec![];
+        let ended_at = sequence as i64;
         Entry {
             transaction,
             committed: true,

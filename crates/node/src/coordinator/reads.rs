@@ -178,7 +178,8 @@ impl Coordinator {
     where
         F: Future<Output = Result<()>>,
     {
-        let (deadline, mut attempt) = (Instant::now() + self.options.timeout, 0);
+        let deadline = Instant::now() + self.options.timeout;
+        let mut attempt = 0;
         loop {
             let others = self.other_nodes();
             match self.open_once(&participants, &others, &mut attempt, &take).await {

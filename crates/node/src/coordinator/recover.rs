@@ -211,7 +211,8 @@ impl Coordinator {
             });
         }
         coordinator.clone().apply_recovery_effects(effects);
-        let (weak, wake) = (Arc::downgrade(&coordinator), coordinator.wake.clone());
+        let weak = Arc::downgrade(&coordinator);
+        let wake = coordinator.wake.clone();
         supervisor::spawn("transaction recovery", move |_| run(weak.clone(), wake.clone()));
         coordinator
     }

@@ -26,7 +26,9 @@ impl Coordinator {
     /// Allocates a transaction ID and registers the transaction as active.
     pub(super) fn register_commit(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
         let id = self.next_transaction_id();
-        let (started_at, state, pending) = (clock::now(), TransactionState::Preparing, BTreeSet::new());
+        let started_at = clock::now();
+        let state = TransactionState::Preparing;
+        let pending = BTreeSet::new();
         self.active
             .lock()
             .insert(id, RunningCommit { number, participants, started_at, state, pending, timestamp: None });
@@ -72,7 +74,8 @@ impl Coordinator {
             Some(running) => (running.participants.clone(), Some(running.started_at), running.timestamp),
             None => return,
         };
-        let (ended_at, timestamp) = (clock::now(), timestamp.filter(|_| committed));
+        let ended_at = clock::now();
+        let timestamp = timestamp.filter(|_| committed);
         self.log_cleaner.add_to_history(Entry {
             transaction: id,
             committed,

@@ -100,15 +100,19 @@ impl GroupCommit {
 
     /// Collects the votes, and returns the commit timestamp.
     async fn decide(&self, floor: CommitTime) -> Result<CommitTime> {
-        let (id, is_parallel) = (self.id.commit_id(), self.is_parallel());
-        let (finished_through, allowance) = (self.coordinator.finished_through(self.id), self.allowance());
-        let (sent_at, mut votes) = (Instant::now(), vec![]);
+        let id = self.id.commit_id();
+        let is_parallel = self.is_parallel();
+        let finished_through = self.coordinator.finished_through(self.id);
+        let allowance = self.allowance();
+        let sent_at = Instant::now();
+        let mut votes = vec![];
         for (group, branch) in &self.branches {
             let mut peers = self.groups();
             peers.retain(|peer| peer != group);
             votes.push(branch.vote(VoteRequest { id, floor, peers, is_parallel, finished_through, allowance }));
         }
-        let (votes, mut tally) = (join_all(votes).await, Tally::new(self.groups()));
+        let votes = join_all(votes).await;
+        let mut tally = Tally::new(self.groups());
         for ((group, _), vote) in self.branches.iter().zip(votes) {
             match vote {
                 Ok(proposal) => tally.record(*group, VoteStatus::Prepared(proposal)),
@@ -126,7 +130,8 @@ impl GroupCommit {
     async fn inquire(&self, tally: Tally, sent_at: Instant) -> Result<CommitTime> {
         // A branch whose vote has not arrived holds its locks until its stream is closed.
         self.branches.iter().for_each(|(_, branch)| branch.rollback());
-        let (sites, home) = (self.coordinator.sites.clone(), self.coordinator.home.clone());
+        let sites = self.coordinator.sites.clone();
+        let home = self.coordinator.home.clone();
         let inquiry = Inquiry { sites, home, term: self.term.clone(), transaction: self.id };
         let verdict = tokio::select! {
             verdict = inquiry.decide(tally, self.timeout()) => verdict,
@@ -163,8 +168,8 @@ impl GroupCommit {
     }
 
     async fn finish_branch(&self, group: ParticipantId, at: Option<CommitTime>) -> Result<()> {
-        let (name, site) =
-            (prepared_name(self.id.branch(group, Gid::PARALLEL))?, self.coordinator.sites.get(SiteId(group.0))?.site);
+        let name = prepared_name(self.id.branch(group, Gid::PARALLEL))?;
+        let site = self.coordinator.sites.get(SiteId(group.0))?.site;
         match at {
             Some(at) => site.finish_at(&name, at).await?,
             None => site.finish(&name, false).await?,

@@ -190,7 +190,8 @@ impl Outbox {
         let types: Vec<&SqlType> = self.replica.table.columns.iter().map(|column| &column.ty).collect();
         let branch = site.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
         let mut batches = branch.scan(&self.replica, request)?;
-        let (mut records, mut bytes) = (vec![], 0);
+        let mut records = vec![];
+        let mut bytes = 0;
         while bytes < PAGE_BYTES
             && let Some(batch) = batches.try_next().await?
         {

@@ -290,7 +290,9 @@ mod tests {
 
     #[test]
     fn storing_a_change_costs_a_few_times_its_size() -> Result<()> {
-        let (store, mut latest, mut changed_bytes) = (CountingStore::default(), Catalog::initial(), 0);
+        let store = CountingStore::default();
+        let mut latest = Catalog::initial();
+        let mut changed_bytes = 0;
         for _ in 0..2000 {
             let next = with_new_table(&latest)?;
             changed_bytes += encode_catalog_delta(&latest, &next)?.len();
@@ -305,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_release_without_deltas_opens_only_a_compacted_catalog() -> Result<()> {
-        let (store, mut latest) = (CountingStore::default(), Catalog::initial());
+        let store = CountingStore::default();
+        let mut latest = Catalog::initial();
         let open_as_format_2 = || decode::<Catalog>("catalog", 2, &store.get(CATALOG)?.unwrap_or_default());
         for changes in [3, 1] {
             for _ in 0..changes {

@@ -212,7 +212,8 @@ impl Node {
             .get_or_init(|| vec![Arc::downgrade(&replicas) as Weak<dyn CatalogObserver>, Arc::downgrade(&splits) as _]);
         publish::apply_initial(&context);
         let cluster_coordinator = CoordinatorService::start(&context, own_stream);
-        let (weak_context, weak_replicas) = (Arc::downgrade(&context), Arc::downgrade(&replicas));
+        let weak_context = Arc::downgrade(&context);
+        let weak_replicas = Arc::downgrade(&replicas);
         context.role.spawn_while_coordinator("purge", move |job, _| purge::run(weak_context.clone(), job));
         context
             .role

@@ -103,7 +103,8 @@ impl ClusterMonitor {
     }
 
     async fn gather<T: DeserializeOwned>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {
-        let (mut failure, mut outdated) = (None, Vec::new());
+        let mut failure = None;
+        let mut outdated = Vec::new();
         let mut reports = Vec::from_iter(own.map(|report| (self.me(), report)));
         if let Some(term) = &self.node.role.term {
             let request = NodeRequest::Monitor(request);
@@ -192,7 +193,8 @@ impl Monitor for ClusterMonitor {
     }
 
     async fn signal(&self, session: &SessionInfo, signal: Signal) -> Result<bool> {
-        let (process_id, started_at) = (session.process_id, session.started_at);
+        let process_id = session.process_id;
+        let started_at = session.started_at;
         match self.node.role.term.as_ref().zip(session.node).filter(|_| session.node != self.me()) {
             Some((term, node)) => {
                 term.call(node, &NodeRequest::Monitor(MonitorRequest::Signal { process_id, started_at, signal })).await

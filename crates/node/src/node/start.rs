@@ -28,7 +28,8 @@ impl StartupState {
     /// Returns the startup state for minority mode, in which a node that cannot reach a majority serves only local
     /// data. The node reuses its last incarnation number, and so continues that incarnation's row IDs.
     pub(crate) fn in_minority(state: &MinorityState) -> StartupState {
-        let (cluster, me) = (state.cluster, state.me);
+        let cluster = state.cluster;
+        let me = state.me;
         let recovered =
             RecoveredState { cluster, me, decisions: vec![], history: History::default(), resolves_in_doubt: false };
         StartupState { recovered, catalog: state.minority_catalog(), purges: vec![], next_row_id: state.next_row_id }

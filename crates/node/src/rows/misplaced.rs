@@ -56,7 +56,8 @@ async fn check_each_row(
         }
         _ => None,
     };
-    let (key, fragmentation_key) = (table.key_positions(), table.placement_positions());
+    let key = table.key_positions();
+    let fragmentation_key = table.placement_positions();
     let mut misplaced: Option<Misplaced> = None;
     let mut rows = scan_columns(branch, replica, None, &[key.clone(), fragmentation_key].concat())?;
     while let Some(chunk) = rows.try_next().await? {
@@ -106,7 +107,8 @@ impl ParentLookup {
         let ParentReplica { replica, branch } = &self.parent;
         let lookup = |(cache_key, value): (Vec<u8>, &Value)| -> BoxFuture<'_, Result<(Vec<u8>, bool)>> {
             let key = references::convert_all([value], &replica.table, &replica.table.key);
-            let (replica, branch) = (replica.clone(), branch.clone());
+            let replica = replica.clone();
+            let branch = branch.clone();
             async move {
                 let Some(key) = key else { return Ok((cache_key, false)) };
                 Ok((cache_key, branch.get(&replica, &key).await?.is_some()))

@@ -88,7 +88,8 @@ pub(crate) struct AfterImage {
 /// Returns the final state of each key that `changes` affects.
 pub(crate) fn after_images(table: &Table, changes: Vec<RowChange>) -> Vec<AfterImage> {
     // Old rows are removed before new ones are added, so one call can free a key and reuse it.
-    let (mut removed, mut added) = (vec![], vec![]);
+    let mut removed = vec![];
+    let mut added = vec![];
     for change in changes {
         match change {
             RowChange::Insert(new) => added.push(new),
@@ -145,7 +146,8 @@ pub(crate) async fn read_run_in(
     let request = ScanRequest { limit: Some(limit), batch_size: RUN_BATCH_ROWS, ..whole_rows(replica, range) };
     let types: Vec<&SqlType> = table.columns.iter().map(|c| &c.ty).collect();
     let mut batches = branch.scan(replica, request)?;
-    let (mut run, mut bytes) = (RowRun { rows: Vec::new(), reaches_end: true }, 0);
+    let mut run = RowRun { rows: Vec::new(), reaches_end: true };
+    let mut bytes = 0;
     while let Some(batch) = batches.try_next().await? {
         let rows = from_batch(&batch, &types)?;
         bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
@@ -193,7 +195,8 @@ pub(crate) trait Describe {
 
 impl Describe for Table {
     fn describe(&self, columns: &[atoll_model::ColumnId], values: &[Value]) -> String {
-        let (mut names, mut formatted_values) = (String::new(), String::new());
+        let mut names = String::new();
+        let mut formatted_values = String::new();
         for (id, value) in columns.iter().zip(values) {
             let Some(column) = self.columns.iter().find(|c| c.id == *id) else { continue };
             let separator = if names.is_empty() { "" } else { ", " };

@@ -33,7 +33,8 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) async fn scan(&self, table: &Arc<Table>) -> Result<crate::rows::Chunks> {
-        let (isolation, lock_timeout) = (Isolation::RepeatableRead, LOCK_TIMEOUT);
+        let isolation = Isolation::RepeatableRead;
+        let lock_timeout = LOCK_TIMEOUT;
         let options = BranchOptions { isolation, lock_timeout, read_only: true, ..BranchOptions::default() };
         let branch = self.site.begin(options).await?;
         let chunks = self.image.scan(&*branch, table)?;
@@ -93,7 +94,8 @@ impl<'a> Sources<'a> {
     /// Returns the committed transactions, according to the most advanced member of each embedded group.
     async fn read_decided(&self) -> BTreeSet<TransactionId> {
         let Metadata { catalog, cluster, .. } = self.metadata;
-        let (mut decided, mut votes) = (BTreeSet::new(), BTreeMap::new());
+        let mut decided = BTreeSet::new();
+        let mut votes = BTreeMap::new();
         for group in catalog.sites().groups() {
             if catalog.sites().storage_sites(group.id).iter().any(|member| self.hosts.contains_key(member))
                 && let Some((member, image)) = self.read_members(group, &mut vec![]).await.into_iter().next()
@@ -145,8 +147,10 @@ impl<'a> Sources<'a> {
     }
 
     async fn read_members(&self, group: &Definition, problems: &mut Vec<String>) -> Vec<(SiteId, MemberImage)> {
-        let (Metadata { catalog, cluster, .. }, mut members) = (self.metadata, vec![]);
-        let (config, name) = (self.metadata.rosters.get(&group.id).map(|roster| &roster.quorum_config), &group.name);
+        let Metadata { catalog, cluster, .. } = self.metadata;
+        let mut members = vec![];
+        let config = self.metadata.rosters.get(&group.id).map(|roster| &roster.quorum_config);
+        let name = &group.name;
         // The two differ during a change of members.
         let mut ids = config.map(|config| config.members.clone()).unwrap_or_default();
         ids.extend(catalog.sites().storage_sites(group.id));
@@ -189,8 +193,10 @@ impl<'a> Sources<'a> {
             let is_outdated = fragment.lost || !fragment.replicas.contains(&id);
             let members = self.groups.get(&id).map_or(&[][..], Vec::as_slice);
             for (member, found) in members {
-                let (site, image) = (self.sites[member].clone(), found.image_of(fragment.id, table));
-                let ((epoch, index), roster) = (found.end, self.metadata.rosters.get(&id));
+                let site = self.sites[member].clone();
+                let image = found.image_of(fragment.id, table);
+                let (epoch, index) = found.end;
+                let roster = self.metadata.rosters.get(&id);
                 let is_behind = found.end < members[0].1.end || roster.is_some_and(|r| r.is_ahead_of(epoch, index));
                 let is_outdated = is_outdated || is_behind;
                 let is_damaged = self.is_damaged_member(*member);
@@ -201,7 +207,8 @@ impl<'a> Sources<'a> {
             for other in self.hosts.keys().filter(|other| table.leaderless().is_some() && **other != id) {
                 if let Err(error) = self.merge(fragment, *other, &replica).await {
                     let catalog = &self.metadata.catalog;
-                    let (subject, other) = (describe(catalog, table, fragment), catalog.sites().name_of(*other));
+                    let subject = describe(catalog, table, fragment);
+                    let other = catalog.sites().name_of(*other);
                     problems.push(format!("{subject} may lack the writes of site \"{other}\": {}.", error.message()));
                 }
             }
@@ -221,7 +228,8 @@ impl<'a> Sources<'a> {
 
     /// Merges the writes that a site has for a leaderless fragment, as a replica or a stand-in, into `target`.
     async fn merge(&self, fragment: &Fragment, site: SiteId, target: &Replica) -> Result<()> {
-        let (sender, receiver) = (&self.hosts[&site].leaderless, &self.hosts[&target.site].leaderless);
+        let sender = &self.hosts[&site].leaderless;
+        let receiver = &self.hosts[&target.site].leaderless;
         let source = Replica { site, ..target.clone() };
         if !fragment.replicas.contains(&site) && sender.progress(&source)?.0.role != ReplicaRole::StandIn {
             return Ok(());

@@ -62,7 +62,9 @@ mod tests {
 
     #[test]
     fn returns_no_version_if_read_overlaps_write() {
-        let (versions, fragment, other) = (FragmentVersions::default(), FragmentId(1), FragmentId(2));
+        let versions = FragmentVersions::default();
+        let fragment = FragmentId(1);
+        let other = FragmentId(2);
         let early = versions.now();
         assert_eq!(versions.version(fragment, early), Some(0));
         versions.begin_write(fragment);

@@ -144,7 +144,8 @@ impl NotificationHub {
     }
 
     fn register(&self, mailbox: &Arc<Mailbox>) {
-        let (mut listeners, new) = (self.listeners.lock(), Arc::downgrade(mailbox));
+        let mut listeners = self.listeners.lock();
+        let new = Arc::downgrade(mailbox);
         listeners.mailboxes.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&new));
         listeners.mailboxes.push(new);
         if listeners.is_closed {

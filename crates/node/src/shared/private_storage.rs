@@ -41,7 +41,8 @@ pub(crate) fn record_change(branch: &dyn Branch, session: u64, previous: &Catalo
         let sequences = own.sequences().added_since(other.sequences()).map(|(id, _)| (id.0, None));
         fragments.map(|fragment| (fragment.id.0, fragment.replicas.first().copied())).chain(sequences).collect()
     };
-    let (old, new) = (stored(previous, next), stored(next, previous));
+    let old = stored(previous, next);
+    let new = stored(next, previous);
     for &(id, site) in old.symmetric_difference(&new) {
         let session = new.contains(&(id, site)).then_some(session);
         persist::write(branch, &key(id), FORMAT, &Record { id, site, session })?;

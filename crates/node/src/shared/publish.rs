@@ -40,7 +40,8 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
     node.table_locks.remove_unused(previous.tables().added_since(definitions.tables()).map(|(id, _)| *id));
     node.table_locks.remove_unused(previous.sequences().added_since(definitions.sequences()).map(|(id, _)| *id));
     if !dropped.is_empty() {
-        let (boundary, version) = (node.active.boundary(), definitions.version());
+        let boundary = node.active.boundary();
+        let version = definitions.version();
         node.catalog.purges.lock().extend(dropped.into_iter().map(|purge| PendingPurge { purge, boundary, version }));
     }
     node.serving.wake.notify_one();

@@ -36,7 +36,8 @@ impl SequenceRanges {
         allocate: impl Fn(u32) -> F,
     ) -> Result<i64> {
         let range = self.0.lock().entry(sequence.id).or_default().clone();
-        let (mut range, count) = (range.lock().await, count.max(1));
+        let mut range = range.lock().await;
+        let count = count.max(1);
         if range.remaining < count {
             // A multiple of `count` wastes no values if statements insert equally many rows.
             let size = count.max(range_size(sequence) / count * count);
@@ -74,7 +75,8 @@ mod tests {
 
     #[tokio::test]
     async fn range_that_is_discarded_while_it_is_requested_is_not_kept() -> Result<()> {
-        let (id, traits) = (RelationId(1), SequenceTraits { cache: Some(10), ..SequenceTraits::default() });
+        let id = RelationId(1);
+        let traits = SequenceTraits { cache: Some(10), ..SequenceTraits::default() };
         let name = "s".into();
         let sequence =
             Sequence { id, name, start: 99, increment: -2, min: 0, max: 99, cycle: false, traits, owned_by: None };

@@ -51,7 +51,8 @@ struct Entry {
 impl Entry {
     fn new(table: Arc<Table>, statistics: Option<Arc<TableStatistics>>, reported_rows: u64, ttl: Duration) -> Self {
         let bytes = ENTRY_BYTES + statistics.as_ref().map_or(0, |statistics| statistics.bytes());
-        let (now, finished) = (Instant::now(), CancellationToken::new());
+        let now = Instant::now();
+        let finished = CancellationToken::new();
         Entry { table, statistics, bytes, reported_rows, started_at: now, expires_at: now + ttl, finished }
     }
 
@@ -104,11 +105,13 @@ impl StatisticsCache {
         }
         let statistics = previous.and_then(|entry| entry.statistics.clone());
         let pending = Entry::new(table.clone(), statistics, rows, RETRY_INTERVAL);
-        let (finished, started_at) = (pending.finished.clone(), pending.started_at);
+        let finished = pending.finished.clone();
+        let started_at = pending.started_at;
         insert(&mut entries, pending);
         drop(entries);
         let collection = timeout(RETRY_INTERVAL, collect(table.clone(), rows, sites(), SampleEffort::Quick));
-        let (cache, signal) = (self.clone(), finished.clone().drop_guard());
+        let cache = self.clone();
+        let signal = finished.clone().drop_guard();
         tokio::spawn(async move {
             match collection.await {
                 Ok(Ok(entry)) => {

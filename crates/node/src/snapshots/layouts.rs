@@ -134,7 +134,8 @@ pub(crate) fn are_needed(snapshot: &Snapshot) -> bool {
 
 /// Gives a snapshot the layouts of its time. Returns the oldest catalog whose replicas it can then read.
 pub(crate) async fn attach(node: &NodeContext, snapshot: &mut Snapshot) -> Result<Option<CatalogVersion>> {
-    let (at, mut layouts) = (snapshot.at, list(node).await?);
+    let at = snapshot.at;
+    let mut layouts = list(node).await?;
     for _ in 0..u128::from(SWITCH_WAIT_MICROS) / POLL_INTERVAL.as_micros() {
         let earliest = CommitTime::at(node.role.cluster_time().saturating_sub(SWITCH_WAIT_MICROS));
         if !layouts.iter().any(|own| own.is_provisional && (earliest..=at).contains(&own.until)) {
@@ -154,11 +155,14 @@ pub(crate) async fn attach(node: &NodeContext, snapshot: &mut Snapshot) -> Resul
 
 /// Deletes the layouts that have expired or exceed a limit, and returns the replicas of the others.
 pub(crate) async fn expire(node: &NodeContext) -> Result<BTreeSet<Purge>> {
-    let (mut layouts, catalog) = (list(node).await?, node.catalog.latest());
+    let mut layouts = list(node).await?;
+    let catalog = node.catalog.latest();
     layouts.sort_by_key(|own| (own.cause, Reverse(own.until)));
     let dropped: BTreeSet<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
-    let (mut kept, mut expired) = (BTreeSet::<Purge>::new(), Vec::new());
-    let (mut total_bytes, mut total_fragments) = (0_u64, 0_usize);
+    let mut kept = BTreeSet::<Purge>::new();
+    let mut expired = Vec::new();
+    let mut total_bytes = 0_u64;
+    let mut total_fragments = 0_usize;
     let mut replaced_contents = 0;
     for layout in &layouts {
         let table = &layout.table;

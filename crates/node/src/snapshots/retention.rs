@@ -29,7 +29,9 @@ fn ago(node: &NodeContext, age: Duration) -> CommitTime {
 
 /// Runs until the node is dropped or its term ends.
 pub(super) async fn run(node: Weak<NodeContext>) {
-    let (started_at, mut previous, mut has_reported) = (Instant::now(), None, false);
+    let started_at = Instant::now();
+    let mut previous = None;
+    let mut has_reported = false;
     loop {
         ticks::pause(INTERVAL).await;
         let Some(node) = node.upgrade().filter(|node| !node.coordinator.has_ended()) else { return };

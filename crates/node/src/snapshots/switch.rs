@@ -36,7 +36,8 @@ fn read(home: &dyn Branch) -> Result<Option<CommitTime>> {
 }
 
 async fn store(links: &dyn Links, home: &dyn Site) -> Result<CommitTime> {
-    let (branch, since) = (home.begin(BranchOptions::default()).await?, CommitTime::at(links.cluster_time()));
+    let branch = home.begin(BranchOptions::default()).await?;
+    let since = CommitTime::at(links.cluster_time());
     persist::write(&*branch, KEY, FORMAT, &since)?;
     branch.commit().await.map(|_| since)
 }

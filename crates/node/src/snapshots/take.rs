@@ -17,7 +17,8 @@ pub(crate) async fn take(node: &NodeContext) -> Result<Snapshot> {
 
 /// Returns the snapshot at a past time, in microseconds since the Unix epoch.
 pub(crate) async fn take_at(node: &NodeContext, time: i64) -> Result<Snapshot> {
-    let (mut at, term) = (CommitTime::at(time.max(0).unsigned_abs()), node.role.term.as_deref());
+    let mut at = CommitTime::at(time.max(0).unsigned_abs());
+    let term = node.role.term.as_deref();
     let too_old = || Error::new(ErrorKind::SnapshotTooOld, "snapshot too old");
     if at < retention::start_of_period(node) {
         return Err(too_old()

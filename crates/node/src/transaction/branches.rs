@@ -225,7 +225,8 @@ impl Branches<'_> {
         {
             self.admit(capacity.wait_timeout, false).await?;
         }
-        let (at, mut options) = (self.timestamp_for(participant).await?, self.options_at(&*open.site));
+        let at = self.timestamp_for(participant).await?;
+        let mut options = self.options_at(&*open.site);
         if at.is_some() && self.options.read_only && options.isolation == Isolation::Serializable {
             // Serializable transactions commit in timestamp order, so every snapshot is serializable.
             options.isolation = Isolation::RepeatableRead;

@@ -31,7 +31,8 @@ pub(super) async fn ship(
     if !can_lend(txn, txn.node.sites.participant(site)?) {
         return Ok(None);
     }
-    let (held, locker) = (txn.lock_set.locked_tables(), txn.locker());
+    let held = txn.lock_set.locked_tables();
+    let locker = txn.locker();
     let lock_all = async {
         for relation in relations {
             locker.acquire_table_lock(*relation, TableLock::Write).await?;
@@ -65,7 +66,8 @@ fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
 }
 
 async fn send(txn: &Txn, site: SiteId, statement: CallStatement) -> Result<CallOutcome> {
-    let (locked, catalog) = (txn.lock_set.locked_tables(), txn.catalog().version());
+    let locked = txn.lock_set.locked_tables();
+    let catalog = txn.catalog().version();
     let log = if locked.is_empty() { None } else { txn.capture().log() };
     let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log };
     let call = ShippedCall { statement, scope };

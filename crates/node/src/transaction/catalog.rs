@@ -150,7 +150,8 @@ impl CatalogView<'_> {
 
     /// Returns the latest committed catalog with the uncommitted changes. A conflict is left to the next statement.
     pub(super) fn latest(&self) -> Arc<IndexedCatalog> {
-        let (mut state, latest) = (self.catalog_state.lock(), self.node.catalog.current.load_full());
+        let mut state = self.catalog_state.lock();
+        let latest = self.node.catalog.current.load_full();
         let Some(ddl) = &mut state.ddl else { return latest };
         ddl.layers_on(latest.clone()).map_or(latest, |[.., current]| current)
     }
@@ -195,7 +196,8 @@ impl CatalogView<'_> {
     /// `table` prevents that from then on.
     pub(super) fn check_parents(&self, table: &Table) -> Result<()> {
         for key in &table.foreign_keys {
-            let (own, newest) = (self.definitions(), self.node.catalog.current.load());
+            let own = self.definitions();
+            let newest = self.node.catalog.current.load();
             if let Some((known, parent)) = own.tables().get(&key.parent).zip(newest.tables().get(&key.parent))
                 && parent.repartitioning.generation > known.repartitioning.generation
             {
@@ -216,7 +218,8 @@ impl CatalogView<'_> {
             return Ok(());
         }
         let newest = self.latest();
-        let (previous, current) = (definitions.children(table), newest.children(table));
+        let previous = definitions.children(table);
+        let current = newest.children(table);
         if previous != current {
             return Err(definition_changed_error(table));
         }
@@ -360,7 +363,8 @@ impl CatalogView<'_> {
     }
 
     pub(super) fn sees_newest_catalog(&self) -> bool {
-        let (state, latest) = (self.catalog_state.lock(), self.node.catalog.current.load());
+        let state = self.catalog_state.lock();
+        let latest = self.node.catalog.current.load();
         state.ddl.as_ref().map_or_else(|| Arc::ptr_eq(&state.definitions, &latest), |ddl| !ddl.is_behind(&latest))
     }
 

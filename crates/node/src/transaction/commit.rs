@@ -156,7 +156,8 @@ impl Committer<'_> {
 
     /// Returns true if all written tables are leaderless or private, and thus work without the timestamp service.
     fn writes_only_unversioned_tables(&self) -> bool {
-        let (catalog, locked) = (self.node.catalog.current.load(), self.catalog.lock_set.locked_tables());
+        let catalog = self.node.catalog.current.load();
+        let locked = self.catalog.lock_set.locked_tables();
         !locked.is_empty()
             && locked.iter().all(|id| catalog.tables().get(id).is_none_or(|table| table.leaderless().is_some()))
     }

@@ -122,7 +122,8 @@ impl Locker<'_> {
     /// minority mode, which only the catalog lock prevents.
     fn check_nodes_stayed(&self) -> Result<()> {
         let Some(term) = &self.node.role.term else { return Ok(()) };
-        let (mut left, members) = (self.lock_set.ddl.lock().members.clone().unwrap_or_default(), term.other_members());
+        let mut left = self.lock_set.ddl.lock().members.clone().unwrap_or_default();
+        let members = term.other_members();
         left.retain(|member| !members.contains(member));
         let ddl = self.catalog_state.lock().overlay().clone();
         let has_left = |id: SiteId| {

@@ -136,7 +136,8 @@ impl LeaderlessAccess<'_> {
                 .detail("Other replicas accept writes that this transaction cannot detect.")
                 .hint("Use REPEATABLE READ, or replication = 'quorum'."));
         }
-        let (replicator, _guard) = (self.node.replicator()?, self.catch_up_lock.lock().await);
+        let replicator = self.node.replicator()?;
+        let _guard = self.catch_up_lock.lock().await;
         loop {
             let (pending, session, has_read) = {
                 let mut state = self.leaderless_state.lock();
@@ -216,7 +217,8 @@ impl LeaderlessAccess<'_> {
         let site = self.route_for_locking(table, fragment_index).await?.writes.first().copied();
         let replica =
             route::replica(table, fragment_index, site.ok_or_else(|| Error::internal("fragment has no replica"))?)?;
-        let (replicator, replica_id) = (self.node.replicator()?, (replica.fragment, replica.site));
+        let replicator = self.node.replicator()?;
+        let replica_id = (replica.fragment, replica.site);
         let (is_first, request_id) = {
             let state = self.leaderless_state.lock();
             let used = state.used_replicas.get(&replica.fragment);
@@ -301,7 +303,8 @@ impl LeaderlessAccess<'_> {
         has_writes: bool,
         session: Option<&SessionClock>,
     ) -> Result<Option<AckCount>> {
-        let (replicator, replica_id) = (self.node.replicator()?, (fragment, used.site));
+        let replicator = self.node.replicator()?;
+        let replica_id = (fragment, used.site);
         let is_written = used.is_written && has_writes;
         if !replicator.has_fragment(fragment) || (!is_written && session.is_none()) {
             return Ok(None);

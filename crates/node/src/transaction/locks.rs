@@ -37,8 +37,10 @@ pub(super) struct Locker<'a> {
 impl Locker<'_> {
     /// Waits until the current holders of a table's cluster-wide lock have ended.
     pub(super) async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
-        let (detector, timeout) = (self.node.deadlocks(), self.lock_set.timeout.get());
-        let (mut writers, started_at) = (detector.writers(&[table]).await, Instant::now());
+        let detector = self.node.deadlocks();
+        let timeout = self.lock_set.timeout.get();
+        let mut writers = detector.writers(&[table]).await;
+        let started_at = Instant::now();
         while !writers.is_empty() {
             if !timeout.is_zero() && started_at.elapsed() >= timeout {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
@@ -92,7 +94,8 @@ impl Locker<'_> {
 
     /// Waits for the prepared transactions that have written to a table, or for all. The caller must keep out new ones.
     pub(super) async fn wait_for_prepared(&self, table: Option<RelationId>) -> Result<()> {
-        let (timeout, started_at) = (self.lock_set.timeout.get(), Instant::now());
+        let timeout = self.lock_set.timeout.get();
+        let started_at = Instant::now();
         loop {
             let mut records = self.prepared().await?;
             records.retain(|record| table.is_none_or(|table| record.written.contains(&table)));

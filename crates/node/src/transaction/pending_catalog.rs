@@ -169,7 +169,8 @@ impl CatalogOverlay {
 
     fn record_discarded(&mut self, next: &Catalog) {
         for (id, table) in self.current.tables().updated_since(next.tables()) {
-            let (committed, new) = (self.base.tables().get(id), next.tables().get(id));
+            let committed = self.base.tables().get(id);
+            let new = next.tables().get(id);
             let is_gone = |f: &Fragment| committed.into_iter().chain(new).all(|t| t.fragment_position(f.id).is_none());
             for fragment in table.fragments.iter().filter(|f| is_gone(f) && f.adopted.is_empty()) {
                 self.discarded.extend(fragment.all_replicas().map(|site| (site, fragment.id)));

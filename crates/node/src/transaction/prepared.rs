@@ -66,7 +66,8 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
         return Err(Error::unsupported(format!("cannot PREPARE a transaction that {reason}")));
     }
     let owner = txn.latest_catalog().roles().key_of(owner).to_owned();
-    let (node, lock) = (&txn.node, prepared_lock_id(gid));
+    let node = &txn.node;
+    let lock = prepared_lock_id(gid);
     node.prepared.announce(&node.home).await?;
     let holder = lock_record(node, lock).await?;
     // A switch of the log may be waiting for the transaction that has this identifier.
@@ -106,7 +107,9 @@ fn voters(txn: &Txn) -> BranchList {
 
 /// Describes what a transaction has done that would not survive a crash.
 fn obstacle(txn: &Txn) -> Option<&'static str> {
-    let (node, catalog, locked) = (&txn.node, txn.catalog(), txn.lock_set.locked_tables());
+    let node = &txn.node;
+    let catalog = txn.catalog();
+    let locked = txn.lock_set.locked_tables();
     let read = txn.lock_set.accesses.lock().relations();
     let has_gates = !txn.lock_set.accesses.lock().gates.is_empty();
     let is_temporary =
@@ -303,7 +306,8 @@ async fn prepare_commit_branch(
     stamp: Option<Stamp>,
 ) -> Result<()> {
     let site = node.coordinator.site(participant).ok_or_else(missing_site_error)?;
-    let (branch, catalog) = (site.begin(BranchOptions::default()).await?, node.catalog.latest());
+    let branch = site.begin(BranchOptions::default()).await?;
+    let catalog = node.catalog.latest();
     // A remote branch that has made no request would not prepare.
     branch.take_snapshot().await?;
     for (site, pieces) in &record.logged {

@@ -32,7 +32,8 @@ pub(super) async fn allocate_ids(node: &Arc<NodeContext>, locks: &Locker<'_>, co
         if let Some(first) = node.catalog.take_private_ids(count) {
             return Ok(Some(first));
         }
-        let (range, txn) = (node.catalog.allocate_private_range(count), Txn::begin(node, BranchOptions::default()));
+        let range = node.catalog.allocate_private_range(count);
+        let txn = Txn::begin(node, BranchOptions::default());
         txn.catalog_state.lock().overlay().skip_ids(range.end, lock);
         txn.commit().await?;
         node.catalog.set_private_range(range);
@@ -58,7 +59,8 @@ impl PrivateCommit {
         branches: &mut BranchList,
         ddl: Option<&CatalogOverlay>,
     ) -> Option<PrivateCommit> {
-        let (objects, ddl) = (view.private_objects.get()?.clone(), ddl?);
+        let objects = view.private_objects.get()?.clone();
+        let ddl = ddl?;
         let catalogs = ddl.has_run_ddl().then(|| (ddl.shared.catalog.clone(), ddl.current.catalog.clone()));
         let position = private_branch(view, branches, ddl);
         position.into_iter().for_each(|position| branches[position].1.skip_sync());
@@ -88,7 +90,8 @@ impl PrivateCommit {
 
 /// Returns the position of the branch on this node's store, if it has written and locked only private rows.
 fn private_branch(view: &CatalogView<'_>, branches: &BranchList, ddl: &CatalogOverlay) -> Option<usize> {
-    let (sites, catalog) = (&view.node.sites, &ddl.shared);
+    let sites = &view.node.sites;
+    let catalog = &ddl.shared;
     let local = sites.participant(private_storage::site(view.node, catalog)?).ok()?;
     let position = branches.iter().position(|(participant, branch)| *participant == local && branch.has_writes())?;
     let locked = view.lock_set.locked_tables();

@@ -163,7 +163,8 @@ impl Locker<'_> {
         let mut has_open = !local.is_empty();
         self.node.table_locks.set_blockers(self.id, local);
         if let Some(term) = &self.node.role.term {
-            let (request, mut calls) = (NodeRequest::CloseReaderGate(gate), vec![]);
+            let request = NodeRequest::CloseReaderGate(gate);
+            let mut calls = vec![];
             let members = term.other_members();
             for member in &members {
                 calls.push(term.call::<bool>(member.node, &request));

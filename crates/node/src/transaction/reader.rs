@@ -83,8 +83,8 @@ impl Reader<'_> {
         if table.leaderless().is_some() {
             return self.leaderless.chosen_site(table, fragment_index);
         }
-        let (fragment, reads) =
-            (table.fragments.get(fragment_index)?, Route::for_fragment(table, fragment_index)?.reads);
+        let fragment = table.fragments.get(fragment_index)?;
+        let reads = Route::for_fragment(table, fragment_index)?.reads;
         if let [only] = reads {
             return Some(*only);
         }
@@ -125,7 +125,9 @@ impl Reader<'_> {
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
         let open = self.node.sites.get(site)?;
-        let (table, fragment_index, indexes) = (fragment.table.clone(), fragment.position, UsedIndexes::of(&request));
+        let table = fragment.table.clone();
+        let fragment_index = fragment.position;
+        let indexes = UsedIndexes::of(&request);
         let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, fragment_index, site, indexes);
         let batches = self.read_at(&open, check_serves, move |branch| scan(branch, &replica, request))?;
         if fragment.table.fragments[fragment.position].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
@@ -160,7 +162,9 @@ impl Reader<'_> {
     /// Wraps a scan of a replicated fragment, so that it counts towards the site's load and a failure of the site is
     /// reported.
     fn track_scan<T: Send + 'static>(&self, open: &OpenSite, batches: Chunks<T>) -> Chunks<T> {
-        let (this, site, scan_guard) = (self.txn.clone(), open.site.id(), ScanGuard::start(open.active_scans.clone()));
+        let this = self.txn.clone();
+        let site = open.site.id();
+        let scan_guard = ScanGuard::start(open.active_scans.clone());
         let report_failure = move |batch: Result<_>| {
             let _ = &scan_guard;
             if batch.is_err()
@@ -188,7 +192,8 @@ impl Reader<'_> {
             check_serves(&self.catalog)?;
             return read(&*branch);
         }
-        let (this, site) = (self.txn.upgrade().ok_or_else(transaction_ended_error)?, open.site.id());
+        let this = self.txn.upgrade().ok_or_else(transaction_ended_error)?;
+        let site = open.site.id();
         let opened = async move {
             let branch = this.snapshots().branch_for_read(site).await?;
             this.node.role.confirm_term().await?;

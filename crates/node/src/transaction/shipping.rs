@@ -38,7 +38,8 @@ pub(super) async fn run(
 
 /// Keeps the replicas in place on which the query will lock rows. Returns the indexes that remain to be checked.
 async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[ShippedTable]) -> Result<UsedIndexes> {
-    let (locker, mut unchecked) = (txn.locker(), UsedIndexes::Any);
+    let locker = txn.locker();
+    let mut unchecked = UsedIndexes::Any;
     for ShippedTable { table, is_locked } in tables {
         if !is_locked {
             continue;
@@ -67,7 +68,8 @@ fn check_read(
     indexes: UsedIndexes,
 ) -> Result<()> {
     let unknown = || Error::internal("a shipped query has read an unknown table");
-    let (table, position) = (&tables.get(read.table).ok_or_else(unknown)?.table, read.position);
+    let table = &tables.get(read.table).ok_or_else(unknown)?.table;
+    let position = read.position;
     table.check_not_lost(table.fragments.get(position).ok_or_else(|| missing_fragment_error(table, position))?)?;
     txn.reader().record_read(&FragmentRef { table: table.clone(), position });
     match &read.access {

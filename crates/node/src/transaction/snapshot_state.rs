@@ -79,7 +79,8 @@ pub(super) struct SnapshotState {
 impl SnapshotState {
     /// Resets the state for a statement that takes its own snapshots.
     pub(super) fn renew(&self, now: LedgerTime) {
-        let (mut set, mut timestamp) = (self.snapshot_set.lock(), self.timestamp.lock());
+        let mut set = self.snapshot_set.lock();
+        let mut timestamp = self.timestamp.lock();
         set.planned_participants.clear();
         set.open_participants.clear();
         (set.are_reads_announced, set.since) = (None, Some(now));

@@ -40,7 +40,8 @@ impl TargetFiller<'_> {
         // A change that no one has asked for must not wait for the writers of rows that only refer to this one.
         let mode = if table.is_spreading_automatically() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let locked = self.branches.branch_at(source.site).await?.lock(&source, &keys, mode, wait).await?;
-        let (mut skipped, mut changes) = (vec![], TargetWrites::default());
+        let mut skipped = vec![];
+        let mut changes = TargetWrites::default();
         for (locked, key) in locked.into_iter().zip(keys) {
             match (locked.locked, locked.row) {
                 (false, _) => skipped.push(key),
@@ -144,7 +145,9 @@ impl TargetFiller<'_> {
             .iter()
             .flat_map(|target| &target.replicas)
             .for_each(|site| self.snapshots.announce(*site));
-        let (mut source_digest, mut target_digest, mut replicas_agree) = (Digest::default(), Digest::default(), true);
+        let mut source_digest = Digest::default();
+        let mut target_digest = Digest::default();
+        let mut replicas_agree = true;
         for source in &sources {
             source_digest = source_digest.plus(self.digest_of(source).await?);
         }

@@ -70,7 +70,8 @@ impl Branches<'_> {
     /// Records the snapshot of a branch that has begun without a timestamp, if it is on a standalone server's store.
     pub(super) fn record_store_snapshot(&self, participant: ParticipantId, branch: &dyn Branch) {
         if self.options.isolation != Isolation::ReadCommitted && self.node.coordinator.is_home(participant) {
-            let (at, later_catalog) = (CommitTime::at(branch.snapshot().0), self.node.catalog.current.load_full());
+            let at = CommitTime::at(branch.snapshot().0);
+            let later_catalog = self.node.catalog.current.load_full();
             let snapshot = Snapshot::new(at, later_catalog, 0, Origin::Store);
             self.snapshot_state.timestamp.lock().install(snapshot);
         }
@@ -86,7 +87,8 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
     if txn.options.isolation == Isolation::ReadCommitted || has_snapshot(txn) {
         return Ok(());
     }
-    let (node, branches) = (&*txn.node, txn.branches());
+    let node = &*txn.node;
+    let branches = txn.branches();
     let mut catalog = node.catalog.current.load_full();
     if node.role.term.is_none() {
         // Other participants and leaderless replicas must be known before the snapshot is taken.
@@ -156,7 +158,8 @@ fn switch_catalog(state: &mut CatalogState, catalog: Arc<IndexedCatalog>) -> Res
 
 /// Exports the transaction's snapshot, or a new one in `ReadCommitted`.
 pub(super) async fn export(txn: &Txn) -> Result<SnapshotId> {
-    let (node, branches) = (&*txn.node, txn.branches());
+    let node = &*txn.node;
+    let branches = txn.branches();
     snapshots::check_available(node)?;
     let earlier = txn.snapshot_state.catalog.get().map(|earlier| earlier.0.clone());
     let catalog = earlier.unwrap_or_else(|| txn.catalog_state.lock().committed().clone());

@@ -68,7 +68,8 @@ mod tests {
     use std::sync::Arc;
 
     fn event(name: &str, bytes: usize) -> DeferredTrigger {
-        let (table, deferral) = (RelationId(1), Deferral::Deferred);
+        let table = RelationId(1);
+        let deferral = Deferral::Deferred;
         DeferredTrigger { table, name: name.into(), deferral, event: Arc::new(()), bytes }
     }
 

@@ -81,7 +81,8 @@ impl Usage<'_> {
     }
 
     pub(super) fn record_access(&self, fragment: FragmentId, site: SiteId, writes: bool) {
-        let (new, mut accesses) = (ReplicaAccess { fragment, site, writes }, self.usage_log.accesses.lock());
+        let new = ReplicaAccess { fragment, site, writes };
+        let mut accesses = self.usage_log.accesses.lock();
         if let Err(position) = accesses.binary_search(&new) {
             accesses.insert(position, new);
         }

@@ -54,7 +54,8 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
     for step in 0.. {
         let incarnation = rig.incarnation();
         incarnation.faults.crash_at(step);
-        let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+        let node = incarnation.node.clone();
+        let faults = incarnation.faults.clone();
         let acknowledged = incarnation.block_on(async move {
             let txn = node.begin(long_lock_timeout());
             let pending_transfer = async {
@@ -113,7 +114,8 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
             let before = rig.balances()?;
             let incarnation = rig.incarnation();
             incarnation.faults.pause_at(step);
-            let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+            let node = incarnation.node.clone();
+            let faults = incarnation.faults.clone();
             let pending_transfer = incarnation.spawn(async move {
                 let txn = node.begin(long_lock_timeout());
                 transfer(&*txn, moves).await?;
@@ -155,7 +157,8 @@ fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestR
     rig.wait_until_resolved()?;
     let incarnation = rig.incarnation();
     incarnation.faults.pause_before("before finish");
-    let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+    let node = incarnation.node.clone();
+    let faults = incarnation.faults.clone();
     let pending_transfer = incarnation.spawn(async move {
         let txn = node.begin(long_lock_timeout());
         transfer(&*txn, &[(0, -10), (1, 10)]).await?;

@@ -59,7 +59,9 @@ impl Replay {
 
 #[tokio::test]
 async fn captures_replicated_rows_once_and_obeys_savepoints() -> TestResult {
-    let (test, mut new, mut replay) = (TestNode::new().await?, table("t", "id int key, body text"), Replay::default());
+    let test = TestNode::new().await?;
+    let mut new = table("t", "id int key, body text");
+    let mut replay = Replay::default();
     new.replicas = 2;
     test.create(new).await?;
     test.ddl(turn_on()).await?;
@@ -90,7 +92,8 @@ async fn captures_replicated_rows_once_and_obeys_savepoints() -> TestResult {
 async fn stores_only_the_changes_of_the_catalog() -> TestResult {
     let test = TestNode::new().await?;
     test.ddl(turn_on()).await?;
-    let (capture, mut expected) = (test.node.change_log(), vec![test.node.catalog()]);
+    let capture = test.node.change_log();
+    let mut expected = vec![test.node.catalog()];
     for number in 0..100 {
         test.create(table(&format!("t{number}"), "id int key")).await?;
         expected.push(test.node.catalog());
@@ -114,8 +117,8 @@ async fn stores_only_the_changes_of_the_catalog() -> TestResult {
 async fn has_no_position_while_an_earlier_writer_is_open() -> TestResult {
     let test = TestNode::new().await?;
     test.create(table("t", "id int key")).await?;
-    let (writer, reader) =
-        (test.node.begin(short_timeout_options()), test.node.begin(fixture::repeatable_read_options()));
+    let writer = test.node.begin(short_timeout_options());
+    let reader = test.node.begin(fixture::repeatable_read_options());
     fixture::insert(&*writer, "t", vec![vec![int(1)]]).await?;
     test.ddl(turn_on()).await?;
     fixture::insert(&*reader, "t", vec![vec![int(2)]]).await?;
@@ -130,18 +133,22 @@ async fn has_no_position_while_an_earlier_writer_is_open() -> TestResult {
 
 #[test]
 fn matches_the_rows_after_paused_cancelled_and_crashed_commits() -> TestResult {
-    let (mut rig, mut replay) = (Rig::with_engines([Engine::Maria, Engine::Postgres])?, Replay::default());
+    let mut rig = Rig::with_engines([Engine::Maria, Engine::Postgres])?;
+    let mut replay = Replay::default();
     rig.ddl(turn_on())?;
     rig.create_accounts()?;
     rig.incarnation().block_on(async {
-        let (node, faults) = (rig.node(), &rig.incarnation().faults);
+        let node = rig.node();
+        let faults = &rig.incarnation().faults;
         for (account, is_cancelled) in [(0, false), (0, true), (1, true), (2, true)] {
             replay.catch_up(node).await?;
-            let (capture, txn) = (node.change_log(), node.begin(long_lock_timeout()));
+            let capture = node.change_log();
+            let txn = node.begin(long_lock_timeout());
             let status = capture.status().await?.expect("the log is on");
             transfer(&*txn, &[(account, 1)]).await?;
             faults.pause_before("before commit");
-            let (mut commit, mut read) = (txn.commit(), pin!(capture.read(&status)));
+            let mut commit = txn.commit();
+            let mut read = pin!(capture.read(&status));
             tokio::select! { _ = &mut commit => panic!("the commit was not paused"), () = faults.reached() => {} }
             let early = tokio::time::timeout(Duration::from_millis(100), &mut read).await;
             assert!(early.is_err(), "a segment has passed a commit in progress");

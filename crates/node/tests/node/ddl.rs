@@ -95,7 +95,8 @@ async fn entries_of_a_dropped_index_are_purged_after_older_transactions() -> Res
     test_node.insert("t", (0..50).map(|i| vec![int(i); 3]).collect()).await?;
     let old = test_node.table("t");
     let entries = |position: usize| -> Result<usize> {
-        let (txn, mut count) = (test_node.store.begin(atoll_storage::TxnOptions::default()), 0);
+        let txn = test_node.store.begin(atoll_storage::TxnOptions::default());
+        let mut count = 0;
         for fragment in &old.fragments {
             let space = test_node.store.space(&fragment.replicas[0].to_string())?;
             let id = old.indexes[position].id.0;

@@ -82,11 +82,13 @@ fn crash_at_every_step(members: MemberEngine) -> TestResult {
         MemberEngine::External(engine) => atoll_e2e::share(commits, engine as usize, 3),
     };
     for (isolation, moves, committed_deltas) in commits {
-        let (mut step, mut acknowledged_steps) = (0, 0);
+        let mut step = 0;
+        let mut acknowledged_steps = 0;
         // Keep injecting crashes at steps after the acknowledgement, because the tasks that apply the log on the three
         // members commit after it.
         while acknowledged_steps < 6 {
-            let (before, incarnation) = (rig.balances()?, rig.incarnation());
+            let before = rig.balances()?;
+            let incarnation = rig.incarnation();
             incarnation.faults.crash_at(step);
             let acknowledged = incarnation.block_on(async {
                 let mut fault_reached = std::pin::pin!(incarnation.faults.reached());
@@ -129,7 +131,8 @@ fn crash_at_every_step_of_large_transaction(members: MemberEngine) -> TestResult
     let table = NewTable { sites: vec!["g".into()], ..fixture::table("wide", "id int key, body text") };
     rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
     for step in 0_u16.. {
-        let (before, incarnation) = (rig.balances()?, rig.incarnation());
+        let before = rig.balances()?;
+        let incarnation = rig.incarnation();
         let acknowledged = incarnation.block_on(async {
             let txn = incarnation.node.begin(long_lock_timeout());
             transfer(&*txn, &[(0, -2), (1, 1)]).await?;
@@ -174,7 +177,8 @@ fn large_transaction_in_the_log_table_is_atomic_after_crash_at_any_step() -> Tes
 /// Creates a table in the group, and returns true if that has logged nothing.
 fn creates_table_without_logging(rig: &Rig, name: &str) -> TestResult<bool> {
     let committed = || rig.incarnation().block_on(rig.node().views().groups())[0].committed;
-    let (before, table) = (committed(), NewTable { sites: vec!["g".into()], ..fixture::table(name, "id int key") });
+    let before = committed();
+    let table = NewTable { sites: vec!["g".into()], ..fixture::table(name, "id int key") };
     rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
     Ok(committed() == before)
 }
@@ -202,7 +206,8 @@ fn switch_to_the_node_log_survives_crash_at_any_step() -> TestResult {
         rig.restart_node()?;
 
         // A driver with a node log probes its members there.
-        let (incarnation, deadline) = (rig.incarnation(), Instant::now() + Duration::from_secs(60));
+        let incarnation = rig.incarnation();
+        let deadline = Instant::now() + Duration::from_secs(60);
         incarnation.faults.crash_at(usize::MAX);
         while !incarnation.faults.steps().iter().any(|name| name.starts_with("after log")) {
             assert!(Instant::now() < deadline, "the group did not switch after a crash at step {step}");
@@ -220,7 +225,8 @@ fn switch_to_the_node_log_survives_crash_at_any_step() -> TestResult {
 #[test]
 fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     let rig = rig_with_group(MemberEngine::External(Engine::Postgres))?;
-    let (incarnation, isolation) = (rig.incarnation(), Isolation::ReadCommitted);
+    let incarnation = rig.incarnation();
+    let isolation = Isolation::ReadCommitted;
     let first = incarnation.node.begin(long_lock_timeout());
     incarnation.block_on(transfer(&*first, &[(1, 1)]))?;
     incarnation.faults.pause_at(0);
@@ -258,7 +264,8 @@ fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
 /// no longer commit.
 fn check_replaced_driver_is_fenced(engine: Engine) -> TestResult {
     let rig = rig_with_group(MemberEngine::External(engine))?;
-    let (old_incarnation, isolation) = (rig.incarnation(), Isolation::ReadCommitted);
+    let old_incarnation = rig.incarnation();
+    let isolation = Isolation::ReadCommitted;
     let fenced_txn = old_incarnation.node.begin(long_lock_timeout());
     old_incarnation.block_on(transfer(&*fenced_txn, &[(1, 100)]))?;
     let (_directory, new_incarnation) = rig.start_on_copied_directory()?;
@@ -453,7 +460,8 @@ fn interrupted_replacement_copies_all_rows_and_spares_other_tables() -> TestResu
 fn open_transaction_survives_changes_of_members() -> TestResult {
     let rig = rig_with_group(MemberEngine::Embedded)?;
     ["m4", "m5", "m6"].into_iter().try_for_each(|name| rig.ddl(create_site(name, None)))?;
-    let (incarnation, txn) = (rig.incarnation(), rig.node().begin(long_lock_timeout()));
+    let incarnation = rig.incarnation();
+    let txn = rig.node().begin(long_lock_timeout());
     for members in ["m1, m2, m4", "m1, m5, m6"] {
         incarnation.block_on(transfer(&*txn, &[(1, -1), (4, 1)]))?;
         set_members(&rig, members)?;
@@ -499,10 +507,11 @@ fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
     // The membership change and the move are in one transaction, so the change cannot have finished.
     assert!(eventually(&|| {
         rig.incarnation().block_on(async {
-            let (txn, changes) =
-                (rig.node().begin(long_lock_timeout()), vec![OptionChange::Set("members".into(), "m1, m2, m4".into())]);
+            let txn = rig.node().begin(long_lock_timeout());
+            let changes = vec![OptionChange::Set("members".into(), "m1, m2, m4".into())];
             txn.apply(CatalogCommand::AlterSite { name: "g".into(), changes }).await?;
-            let (table, fragment) = ("accounts".into(), "accounts_g".into());
+            let table = "accounts".into();
+            let fragment = "accounts_g".into();
             let move_result =
                 txn.apply(CatalogCommand::BeginMove { table, fragment, from: None, to: "m3".into() }).await;
             assert!(is_in_use(move_result.map_err(Into::into)));

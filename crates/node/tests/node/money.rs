@@ -43,7 +43,8 @@ fn start_workload(
 ) -> Vec<tokio::task::JoinHandle<Result<(), String>>> {
     let mut tasks = vec![];
     for (writer_index, moves) in [[(0, -1), (1, 1)], [(1, -1), (2, 1)], [(0, 2), (2, -2)]].into_iter().enumerate() {
-        let (node, stats) = (incarnation.node.clone(), stats.clone());
+        let node = incarnation.node.clone();
+        let stats = stats.clone();
         tasks.push(incarnation.spawn(async move {
             while !stats.stop.load(Ordering::Relaxed) {
                 let txn = node.begin(long_lock_timeout());
@@ -64,7 +65,8 @@ fn start_workload(
         }));
     }
     for _ in 0..2 {
-        let (node, stats) = (incarnation.node.clone(), stats.clone());
+        let node = incarnation.node.clone();
+        let stats = stats.clone();
         tasks.push(incarnation.spawn(async move {
             while !stats.stop.load(Ordering::Relaxed) {
                 let txn = node.begin(BranchOptions { isolation, read_only: true, ..long_lock_timeout() });

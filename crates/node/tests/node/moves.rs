@@ -407,7 +407,8 @@ async fn move_can_be_cancelled_and_restarted() -> atoll_model::Result<()> {
     let cancel_task = tokio::spawn(async move { canceller.maintenance().cancel_move(&"t".into(), "t_a").await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     writer.commit().await?;
-    let (move_result, cancel_result) = (move_task.await, cancel_task.await);
+    let move_result = move_task.await;
+    let cancel_result = cancel_task.await;
     match (
         move_result.map_err(|e| Error::internal(e.to_string()))?,
         cancel_result.map_err(|e| Error::internal(e.to_string()))?,

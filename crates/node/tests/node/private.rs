@@ -19,7 +19,8 @@ async fn begin(node: &Node, objects: &Arc<PrivateObjects>) -> Result<Arc<dyn Tra
 
 /// Creates a session's schema, and a table with one row.
 async fn create_table(node: &Node, objects: &Arc<PrivateObjects>) -> Result<Arc<Table>> {
-    let (txn, database) = (begin(node, objects).await?, DatabaseId::DEFAULT);
+    let txn = begin(node, objects).await?;
+    let database = DatabaseId::DEFAULT;
     let temporary = Some(SessionKey { node: None, number: objects.session() });
     let create =
         NamespaceCommand::CreateSchema { database, name: "own".into(), owner: BOOTSTRAP_ROLE.into(), temporary };
@@ -40,7 +41,8 @@ fn stored_rows(node: &Node, tables: &[Arc<Table>]) -> Vec<u64> {
 async fn rows_are_purged_after_a_drop_a_disconnect_and_a_restart() -> Result<()> {
     let directory = tempfile::tempdir().map_err(|error| Error::internal(error.to_string()))?;
     let (store, node) = open(directory.path()).await?;
-    let (sessions, mut tables) = ([0, 1, 2].map(|number| Arc::new(PrivateObjects::new(number))), vec![]);
+    let sessions = [0, 1, 2].map(|number| Arc::new(PrivateObjects::new(number)));
+    let mut tables = vec![];
     for objects in &sessions {
         tables.push(create_table(&node, objects).await?);
     }

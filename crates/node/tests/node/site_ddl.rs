@@ -73,7 +73,8 @@ fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResul
         let name = format!("t{step}");
         let incarnation = rig.incarnation();
         incarnation.faults.crash_at(step);
-        let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+        let node = incarnation.node.clone();
+        let faults = incarnation.faults.clone();
         let table = name.clone();
         let acknowledged = incarnation.block_on(async move {
             let txn = node.begin(long_lock_timeout());
@@ -132,7 +133,8 @@ fn foreign_keys_hold_between_participants(engines: [Engine; 2]) -> TestResult {
             let txn = node.begin(long_lock_timeout());
             insert(&*txn, "parents", vec![vec![int(id)]]).await?;
             txn.commit().await?;
-            let (adder, remover) = (node.begin(long_lock_timeout()), node.begin(long_lock_timeout()));
+            let adder = node.begin(long_lock_timeout());
+            let remover = node.begin(long_lock_timeout());
             let add = async {
                 insert(&*adder, "children", vec![vec![int(id), int(id)]]).await?;
                 adder.commit().await

@@ -29,7 +29,8 @@ over_engines!(
 fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<Summary>)> {
     let tables = tables.map(|tables| tables.iter().map(|t| RelationName::public(t)).collect());
     let events: Vec<VerifyEvent> = rig.incarnation().block_on(rig.node().maintenance().verify(tables).try_collect())?;
-    let (mut findings, mut summaries) = (vec![], vec![]);
+    let mut findings = vec![];
+    let mut summaries = vec![];
     for event in events {
         match event {
             VerifyEvent::Finding(finding) => findings.push(finding),
@@ -102,10 +103,13 @@ fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 200)?;
     rig.create_accounts()?;
-    let (stop, commits) = (Arc::<AtomicBool>::default(), Arc::<AtomicU32>::default());
+    let stop = Arc::<AtomicBool>::default();
+    let commits = Arc::<AtomicU32>::default();
     let mut writers = vec![];
     for first in [1, 101] {
-        let (node, stop, commits) = (rig.node().clone(), stop.clone(), commits.clone());
+        let node = rig.node().clone();
+        let stop = stop.clone();
+        let commits = commits.clone();
         writers.push(rig.incarnation().spawn(async move {
             let mut rows: Vec<Vec<Value>> = (first..first + 100).map(row).collect();
             let mut n = 0;

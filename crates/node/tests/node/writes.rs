@@ -153,13 +153,17 @@ async fn concurrent_insert_and_parent_delete_leave_no_orphan() -> Result<()> {
     for round in 0..30 {
         let uid = format!("u{round}");
         test_node.insert("users", vec![vec![text(&uid), text("bj")]]).await?;
-        let (inserting_node, deleting_node, u1, u2) = (test_node.clone(), test_node.clone(), uid.clone(), uid.clone());
+        let inserting_node = test_node.clone();
+        let deleting_node = test_node.clone();
+        let u1 = uid.clone();
+        let u2 = uid.clone();
         let child =
             tokio::spawn(async move { inserting_node.insert("reads", vec![vec![int(100 + round), text(&u1)]]).await });
         let parent =
             tokio::spawn(async move { deleting_node.delete("users", vec![vec![text(&u2), text("bj")]]).await });
         let join_error = |e: tokio::task::JoinError| atoll_model::Error::internal(e.to_string());
-        let (child, parent) = (child.await.map_err(join_error)?, parent.await.map_err(join_error)?);
+        let child = child.await.map_err(join_error)?;
+        let parent = parent.await.map_err(join_error)?;
         let parents = test_node.rows("users").await?.iter().filter(|r| r.contains(&format!(" {uid} "))).count();
         let children = test_node.rows("reads").await?.iter().filter(|r| r.ends_with(&format!(" {uid}"))).count();
         assert!(children <= parents, "round {round}: {child:?} {parent:?}");

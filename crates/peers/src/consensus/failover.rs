@@ -18,7 +18,8 @@ const CANDIDACY_INTERVAL: Duration = Duration::from_millis(50);
 /// Watches the leader, whose lease lasts for `lease` after each of its messages.
 pub(super) async fn run(peer: Peer, lease: Duration) {
     loop {
-        let (heard_at, followed) = (*peer.leader_heard_at.lock(), followed_leader(&peer));
+        let heard_at = *peer.leader_heard_at.lock();
+        let followed = followed_leader(&peer);
         let rank = followed.map_or(0, |(_, rank)| rank);
         let due = heard_at + lease + LEASE_MARGIN + CANDIDACY_INTERVAL * rank;
         sleep_until(due.max(Instant::now() + CANDIDACY_INTERVAL)).await;

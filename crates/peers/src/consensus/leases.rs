@@ -143,7 +143,8 @@ impl Leases {
     /// nothing. Each times out after one lease duration, which bounds their number.
     async fn keep_renewing(&self) {
         let mut attempts = FuturesUnordered::new();
-        let (mut last_quorum, mut due) = (None, Instant::now());
+        let mut last_quorum = None;
+        let mut due = Instant::now();
         loop {
             tokio::select! {
                 () = sleep_until(due) => {
@@ -165,7 +166,8 @@ impl Leases {
     async fn renew(&self, only: Option<BTreeSet<u64>>) -> Option<(Instant, BTreeSet<u64>)> {
         // Observe changes early, so that a later revocation need not wait for them.
         self.voters_changed_at();
-        let (sent_at, (applied, membership)) = (Instant::now(), self.peer.replica.applied_membership());
+        let sent_at = Instant::now();
+        let (applied, membership) = self.peer.replica.applied_membership();
         // A removed node gets no lease. If it has not applied its removal, the voters reject its index.
         membership.membership().get_node(&self.peer.node_id)?;
         let response = self.call_quorum(&membership, only, LeaseRequest::Renew { applied }).await?;

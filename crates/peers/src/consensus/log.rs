@@ -211,7 +211,8 @@ impl Log {
 
     /// Reads the entries in `range`, up to `max_bytes`. Returns at least one entry if the range has any.
     pub(super) fn entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry<Types>>> {
-        let (from, to) = (range.start_bound().map(|index| key(*index)), range.end_bound().map(|index| key(*index)));
+        let from = range.start_bound().map(|index| key(*index));
+        let to = range.end_bound().map(|index| key(*index));
         let from = match &from {
             Bound::Unbounded => Bound::Included(&[ENTRY][..]),
             bound => bound.as_ref().map(|key| &key[..]),
@@ -222,7 +223,8 @@ impl Log {
             bound => bound.as_ref().map(|key| &key[..]),
         };
         let txn = self.view();
-        let (mut entries, mut bytes) = (vec![], 0);
+        let mut entries = vec![];
+        let mut bytes = 0;
         for entry in txn.scan(&self.space, from, to, false) {
             let (_, entry) = entry?;
             bytes += entry.payload().len();
@@ -271,8 +273,8 @@ impl Log {
     async fn remove_up_to(&self, last_purged: LogId) -> Result<()> {
         self.stored.wait_for(last_purged.index).await?;
         let bounds = *self.bounds.lock();
-        let (removed, purged) =
-            (bounds.first()..bounds.next().min(last_purged.index + 1), record::encode(&last_purged)?);
+        let removed = bounds.first()..bounds.next().min(last_purged.index + 1);
+        let purged = record::encode(&last_purged)?;
         let put = |txn: &Txn| {
             removed.clone().try_for_each(|index| txn.delete(&self.space, &key(index)))?;
             txn.put(&self.space, PURGED, &purged)

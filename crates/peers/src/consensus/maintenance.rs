@@ -131,7 +131,8 @@ async fn compact_log(raft: &Raft) -> Result<(), Fatal<u64>> {
 async fn finish_change(raft: &Raft, previously_pending: &mut Option<u64>) -> Result<(), Fatal<u64>> {
     let metrics = raft.metrics().borrow().clone();
     metrics.running_state?;
-    let (membership, is_leader) = (&metrics.membership_config, metrics.state == ServerState::Leader);
+    let membership = &metrics.membership_config;
+    let is_leader = metrics.state == ServerState::Leader;
     let pending_change = membership
         .log_id()
         .map(|log_id| log_id.index)

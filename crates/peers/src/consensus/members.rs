@@ -142,7 +142,8 @@ impl Peer {
     pub(super) async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
         let mut failures = FailureLog::new();
         loop {
-            let (mut next, mut contacted) = (VecDeque::from_iter(self.leader_address()), BTreeSet::new());
+            let mut next = VecDeque::from_iter(self.leader_address());
+            let mut contacted = BTreeSet::new();
             next.extend(seeds.iter().cloned());
             while let Some(address) = next.pop_front() {
                 self.check_running()?;

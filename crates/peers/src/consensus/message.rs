@@ -152,7 +152,8 @@ mod tests {
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes);
         let payloads = [EntryPayload::Blank, EntryPayload::Normal(commands()), EntryPayload::Membership(membership)];
         let entries = payloads.into_iter().zip(10..).map(|(payload, index)| Entry { log_id: id(index), payload });
-        let (vote, leader_commit) = (Vote::new_committed(8, 1), Some(id(9)));
+        let vote = Vote::new_committed(8, 1);
+        let leader_commit = Some(id(9));
         let candidate = Candidate { node: 4, address: "d:4".into(), cluster: Some(ClusterId(9)), is_blank: true };
         let meta =
             SnapshotMeta { last_log_id: Some(id(9)), last_membership: Default::default(), snapshot_id: "s".into() };

@@ -212,7 +212,9 @@ impl Branch for MetadataBranch {
         }
         // The last write to each key wins.
         let changes: BTreeMap<_, _> = writes.into_iter().collect();
-        let (consensus, epoch, incarnation_id) = (self.consensus.clone(), self.epoch, self.incarnation_id);
+        let consensus = self.consensus.clone();
+        let epoch = self.epoch;
+        let incarnation_id = self.incarnation_id;
         // Use a separate task, so that the commit continues if the caller is cancelled.
         let committing =
             tokio::spawn(async move { consensus.commit(epoch, incarnation_id, changes.into_iter().collect()).await });

@@ -272,7 +272,8 @@ pub(super) fn write_failure(error: RaftError<u64, ClientWriteError<u64, BasicNod
 
 /// Returns the replication lag of each member, if this node is the leader.
 pub(super) fn lags(metrics: &RaftMetrics<u64, BasicNode>) -> Option<Lags> {
-    let (last, replication) = (metrics.last_log_index?, metrics.replication.as_ref()?);
+    let last = metrics.last_log_index?;
+    let replication = metrics.replication.as_ref()?;
     let lag = |node| Some(last.saturating_sub(replication.get(node)?.as_ref()?.index));
     Some(metrics.membership_config.membership().nodes().map(|(node, _)| (*node, lag(node))).collect())
 }

@@ -100,7 +100,8 @@ impl Replica {
             values.insert(key[1..].to_vec(), record::decode("stored cluster metadata value", value.payload())?);
         }
         stored.set(position.index());
-        let (index, register) = (watch::Sender::new(position.index()), watch::Sender::new(head.register));
+        let index = watch::Sender::new(position.index());
+        let register = watch::Sender::new(head.register);
         let applied = RwLock::new(AppliedState {
             position,
             state: State { head, values },
@@ -187,10 +188,12 @@ impl Replica {
     fn apply_in_memory(&self, entries: impl Iterator<Item = Entry<Types>>) -> (Changes, usize) {
         let mut applied = self.0.applied.write();
         let AppliedState { position, state, .. } = &mut *applied;
-        let (mut touched, mut count) = (BTreeSet::new(), 0);
+        let mut touched = BTreeSet::new();
+        let mut count = 0;
         for entry in entries {
             if let Some(last) = position.last {
-                let (last, index) = (last.index, entry.log_id.index);
+                let last = last.index;
+                let index = entry.log_id.index;
                 // Raft checks only the first and the last entry that it reads.
                 let is_next = if count == 0 { index > last } else { index == last + 1 };
                 invariant!(is_next, "the cluster's log is applied in order, but entry {index} follows {last}");

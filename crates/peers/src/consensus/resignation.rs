@@ -74,7 +74,8 @@ fn has_whole_log(peer: &Peer, voter: u64) -> bool {
 }
 
 async fn request_election(peer: &Peer, voter: u64) -> Option<bool> {
-    let (address, request) = (peer.address_of(voter)?, wire::encode_since(LEASE_VERSION, &ConsensusRequest::TakeOver));
+    let address = peer.address_of(voter)?;
+    let request = wire::encode_since(LEASE_VERSION, &ConsensusRequest::TakeOver);
     let response = peer.transport.call(&address, Service::Consensus, request.ok()?, RESIGNATION_TIMEOUT).await.ok()?;
     wire::decode(&response).ok()
 }

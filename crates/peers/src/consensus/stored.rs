@@ -39,7 +39,8 @@ impl NewestValues {
         let disk = Disk::new(store.clone());
         let log = Log::open(disk.clone())?;
         let replica = Replica::open(disk, log.arrivals.clone(), log.stored.clone())?;
-        let (mut state, applied) = (replica.read(Clone::clone), *replica.index().borrow());
+        let mut state = replica.read(Clone::clone);
+        let applied = *replica.index().borrow();
         for entry in log.entries(applied + 1.., usize::MAX)? {
             if let EntryPayload::Normal(Batch(commands)) = &entry.payload {
                 commands.iter().for_each(|command| state.apply(command, |_| ()));

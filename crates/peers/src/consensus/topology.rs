@@ -51,7 +51,8 @@ async fn write_zone(consensus: &Consensus, node: NodeId, zone: Option<String>) -
 pub fn maintain_voters(consensus: &Arc<Consensus>, members: Arc<Members>) {
     let this = consensus.clone();
     consensus.peer.spawn_while_running(async move {
-        let (mut monitors, mut absent_since) = (BTreeSet::new(), BTreeMap::new());
+        let mut monitors = BTreeSet::new();
+        let mut absent_since = BTreeMap::new();
         loop {
             ticks::pause(REVIEW_INTERVAL).await;
             let voters: BTreeSet<NodeId> = this.members().iter().filter(|m| m.voter).map(|m| m.node).collect();

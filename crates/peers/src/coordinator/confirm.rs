@@ -28,12 +28,14 @@ const LAST_ATTEMPTS: u32 = 4;
 impl Coordination {
     /// Handles [`ElectionRequest::Confirm`].
     pub(super) fn confirm(&self, from: NodeId, epoch: u64, position: Position) -> bool {
-        let (Electorate { registry, is_degraded, .. }, now) = (&*self.electorate, self.alarm.now());
+        let Electorate { registry, is_degraded, .. } = &*self.electorate;
+        let now = self.alarm.now();
         let kept_epoch = self.machine.lock().kept_epoch(now);
         if kept_epoch != Some(epoch) || is_degraded.load(Ordering::Relaxed) || !registry.has_node_lease() {
             return false;
         }
-        let (members, voters) = (registry.member_ids(), registry.voters());
+        let members = registry.member_ids();
+        let voters = registry.voters();
         let own_position = Position { index: registry.applied_index(), ..registry.position() };
         let mut followers = self.followers.lock();
         // A removed node notices its removal only once it has no coordinator.
@@ -93,7 +95,9 @@ pub(super) async fn run(coordination: Weak<Coordination>, electorate: Arc<Electo
 }
 
 async fn ask(coordination: &Weak<Coordination>, electorate: &Electorate, register: Register) -> Result<bool> {
-    let (node, epoch, position) = (register.holder.node, register.epoch, electorate.registry.position());
+    let node = register.holder.node;
+    let epoch = register.epoch;
+    let position = electorate.registry.position();
     if node == electorate.members.me().node {
         return Ok(coordination.upgrade().is_some_and(|this| this.confirm(node, epoch, position)));
     }

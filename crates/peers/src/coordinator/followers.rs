@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn log_is_stuck_only_if_it_lacks_the_same_entry_for_long() {
-        let (mut followers, at) = (Followers::default(), |index| Position { epoch: 1, index });
+        let mut followers = Followers::default();
+        let at = |index| Position { epoch: 1, index };
         for (second, own, reported, expected) in
             [(0, 1, 2, true), (9, 2, 3, true), (18, 2, 4, true), (19, 2, 2, false), (20, 3, 4, true)]
         {

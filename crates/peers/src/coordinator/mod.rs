@@ -109,7 +109,8 @@ impl Coordination {
 
     /// Returns the remaining time for which nodes authorized by coordinators before the current one may still act.
     pub fn remaining_grace(&self) -> Duration {
-        let (machine, now) = (self.machine.lock(), self.alarm.now());
+        let machine = self.machine.lock();
+        let now = self.alarm.now();
         machine.grace_until().since(now)
     }
 
@@ -208,7 +209,8 @@ impl Coordination {
     }
 
     fn execute_effect(&self, effect: Effect) {
-        let (this, electorate) = (self.weak_self.clone(), self.electorate.clone());
+        let this = self.weak_self.clone();
+        let electorate = self.electorate.clone();
         match effect {
             Effect::Propose(proposal) => drop(spawn_essential(propose(electorate, proposal))),
             // These are already published through the role.

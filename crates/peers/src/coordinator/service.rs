@@ -26,7 +26,8 @@ use crate::wire;
 impl Coordination {
     /// Starts participating in elections, until the result is dropped. Requires a tokio runtime.
     pub fn start(options: Options, registry: Arc<dyn Registry>, members: Arc<Members>) -> Arc<Coordination> {
-        let (incarnation, alarm) = (members.me(), Alarm::new());
+        let incarnation = members.me();
+        let alarm = Alarm::new();
         let mut register = registry.register();
         let current = *register.borrow_and_update();
         let machine = Holder::begin(alarm.now(), options.holder(), incarnation, current);

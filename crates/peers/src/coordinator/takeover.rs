@@ -17,7 +17,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Checks the coordinator whenever its renewal or confirmation is overdue, until `coordination` is dropped.
 pub(super) async fn run(coordination: Weak<Coordination>, registry: Arc<dyn Registry>, options: Options, me: NodeId) {
-    let (takeover_wait, renewal_interval) = (options.holder().takeover_wait(), options.lease / 3);
+    let takeover_wait = options.holder().takeover_wait();
+    let renewal_interval = options.lease / 3;
     while coordination.strong_count() > 0 && !registry.allows_early_takeover() {
         sleep(renewal_interval).await;
     }

@@ -122,7 +122,8 @@ impl DiskMonitor {
     }
 
     async fn judge(&self, transport: &dyn Transport, consensus: &Consensus, coordination: &Coordination) {
-        let (mut previous, mut degraded_until) = (None, Instant::now());
+        let mut previous = None;
+        let mut degraded_until = Instant::now();
         loop {
             ticks::pause(CHECK_INTERVAL).await;
             let current = self.find_fault(transport, consensus).await;
@@ -130,7 +131,8 @@ impl DiskMonitor {
             let fault = std::mem::replace(&mut previous, current).and(current);
             if let Some(fault) = fault {
                 if !self.is_degraded.send_replace(true) {
-                    let (flush, fault) = (self.probe.report().fastest, fault.description());
+                    let flush = self.probe.report().fastest;
+                    let fault = fault.description();
                     tracing::warn!(?flush, "the disk of this node {fault}; handing over what the node leads");
                 }
                 degraded_until = Instant::now() + RECOVERY_DELAY;
@@ -147,7 +149,8 @@ impl DiskMonitor {
 
     async fn find_fault(&self, transport: &dyn Transport, consensus: &Consensus) -> Option<Fault> {
         let own = self.probe.report();
-        let (fault, voters) = (Fault::suspect(&own, self.check().is_err())?, consensus.voters());
+        let fault = Fault::suspect(&own, self.check().is_err())?;
+        let voters = consensus.voters();
         self.probe.request();
         if fault == Fault::Slow && !self.probe.has_full_window() {
             return None;

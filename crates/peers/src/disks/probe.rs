@@ -72,7 +72,8 @@ impl DiskProbe {
         directory: PathBuf,
         mut is_needed: impl FnMut() -> bool + Send + 'static,
     ) -> Result<()> {
-        let (probe, store) = (Arc::downgrade(self), Arc::downgrade(store));
+        let probe = Arc::downgrade(self);
+        let store = Arc::downgrade(store);
         spawn_essential(log_hangs(probe.clone()));
         let run = move || {
             let mut file = None;
@@ -100,7 +101,8 @@ impl DiskProbe {
     /// # Errors
     /// `Io` if the thread cannot be started.
     pub fn start_on_node(self: &Arc<Self>, store: &Arc<Store>, directory: PathBuf) -> Result<()> {
-        let (weak, mut activity) = (Arc::downgrade(store), WriteActivity::default());
+        let weak = Arc::downgrade(store);
+        let mut activity = WriteActivity::default();
         let is_needed = move || weak.upgrade().is_some_and(|store| activity.check(&store)) || !accepts_writes(&weak);
         self.start(store, directory, is_needed)
     }

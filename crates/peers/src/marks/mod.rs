@@ -241,7 +241,8 @@ impl HighWaterMarks {
             self.compare_all(false, RPC_TIMEOUT).await;
         }
         let last_incarnation = self.state.lock().record.table.last_incarnation();
-        let (incarnation, id) = (IncarnationRecord::begin_after(&self.store, last_incarnation).await?, rand::random());
+        let incarnation = IncarnationRecord::begin_after(&self.store, last_incarnation).await?;
+        let id = rand::random();
         let begin = |record: &mut Record| {
             if record.table.phase() == Phase::Joining {
                 record.table.mark_joined(index);
@@ -403,7 +404,8 @@ impl HighWaterMarks {
 /// Advances the mark every [`MARK_INTERVAL`], unless the store is idle. In between, it retries the peers that have not
 /// received the new mark.
 async fn run(marks: Weak<HighWaterMarks>) {
-    let (mut advanced_at, mut activity) = (Instant::now(), WriteActivity::default());
+    let mut advanced_at = Instant::now();
+    let mut activity = WriteActivity::default();
     loop {
         ticks::pause(ROUND_INTERVAL).await;
         let Some(marks) = marks.upgrade() else { return };

@@ -184,7 +184,8 @@ mod tests {
     #[test]
     fn warns_once_about_wrong_clock_and_reports_recovery() {
         const WARNING_DELAY: Duration = Duration::from_secs(7);
-        let (mut offsets, start) = (clock_offsets(&[HOUR]), Instant::now());
+        let mut offsets = clock_offsets(&[HOUR]);
+        let start = Instant::now();
         let mut observe = |ahead: i64, after: Duration| {
             offsets.offset_by_peer.insert(NodeId(1), ahead);
             offsets.check_transition(start + after, WARNING_DELAY)

@@ -30,9 +30,11 @@ const PROBE_RECORD: &str = "probe";
 /// Reports measurements until this incarnation ends.
 async fn run(members: Weak<Members>, records: Records) {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as f64;
-    let (records, mut activity) = (records.periodic(), WriteActivity::default());
+    let records = records.periodic();
+    let mut activity = WriteActivity::default();
     let mut writes = VecDeque::with_capacity(WRITE_SAMPLES);
-    let (mut sampled_at, mut cpu_time) = (Instant::now(), processor_time());
+    let mut sampled_at = Instant::now();
+    let mut cpu_time = processor_time();
     loop {
         ticks::pause(MEASUREMENT_INTERVAL).await;
         let Some(members) = members.upgrade().filter(|members| !members.is_terminated()) else { return };
@@ -41,7 +43,8 @@ async fn run(members: Weak<Members>, records: Records) {
             writes.truncate(WRITE_SAMPLES - 1);
             writes.push_front(started_at.elapsed());
         }
-        let (now, current_cpu_time) = (Instant::now(), processor_time());
+        let now = Instant::now();
+        let current_cpu_time = processor_time();
         let load =
             current_cpu_time.saturating_sub(cpu_time).as_secs_f64() / (now - sampled_at).as_secs_f64() / processors;
         (sampled_at, cpu_time) = (now, current_cpu_time);

@@ -93,7 +93,8 @@ impl Members {
         seeds: impl IntoIterator<Item = String>,
     ) -> Arc<Members> {
         let alarm = Alarm::new();
-        let (me, address) = (identity.incarnation(), Address(identity.address.clone()));
+        let me = identity.incarnation();
+        let address = Address(identity.address.clone());
         let machine =
             Membership::begin(alarm.now(), options, identity.cluster, me, address, identity.incarnation_record.crashes);
         let members = Arc::new_cyclic(|this| Members {

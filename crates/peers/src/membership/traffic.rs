@@ -82,7 +82,9 @@ mod tests {
 
     #[test]
     fn limits_messages_per_node_without_blocking_others() {
-        let (traffic, slow, other) = (InFlightLimiter::default(), Address("a:1".into()), Address("b:1".into()));
+        let traffic = InFlightLimiter::default();
+        let slow = Address("a:1".into());
+        let other = Address("b:1".into());
         assert!((0..MAX_IN_FLIGHT_PER_NODE).all(|_| traffic.try_acquire(&slow)));
         assert!(!traffic.try_acquire(&slow));
         assert!(traffic.try_acquire(&other));

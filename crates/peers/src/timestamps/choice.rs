@@ -192,7 +192,8 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         values()?.put(key, Some(value));
         values()?.put(PLAN_KEY, None);
         branch.commit().await?;
-        let (servers, generation) = (&choice.servers.server_list.0, choice.generation.number);
+        let servers = &choice.servers.server_list.0;
+        let generation = choice.generation.number;
         tracing::info!(?servers, generation, "chose the timestamp servers of this cluster");
         Ok(choice)
     }
@@ -229,7 +230,8 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
     }
 
     async fn successor(&self, old: &ServerChoice, occasion: Occasion, epoch: u64) -> Result<ServerChoice> {
-        let (number, old_servers) = (old.generation.number + 1, &old.servers.server_list.0);
+        let number = old.generation.number + 1;
+        let old_servers = &old.servers.server_list.0;
         let voters = self.candidates(occasion);
         let stores = self.poll_stores(&voters, old_servers).await;
         let min_servers = match occasion {
@@ -256,7 +258,8 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
     }
 
     async fn store_plan(&self, generation: u64, servers: &ServerSet, epoch: u64) -> Result<()> {
-        let (consensus, plan) = (&self.context.consensus, wire::encode(&(generation, servers))?.to_vec());
+        let consensus = &self.context.consensus;
+        let plan = wire::encode(&(generation, servers))?.to_vec();
         if consensus.value(PLAN_KEY).is_some_and(|stored| stored == plan) {
             return Ok(());
         }

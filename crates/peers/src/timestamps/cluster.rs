@@ -237,7 +237,8 @@ impl ClusterTimestamps {
             }
             None => return Ok(()),
         };
-        let (generation, is_outdated) = (choice.generation.number, is_coordinator && choice.is_outdated(consensus));
+        let generation = choice.generation.number;
+        let is_outdated = is_coordinator && choice.is_outdated(consensus);
         let can_grow = is_coordinator && choice.can_grow_to(running_voters());
         let current = self.adopt(choice)?;
         current.quorum.prefer_nearest();
@@ -270,7 +271,8 @@ impl ClusterTimestamps {
         timeout: Duration,
     ) -> Result<T> {
         let TimestampContext { members, transport, .. } = &self.context;
-        let (address, message) = (members.address(node)?, wire::encode(message)?);
+        let address = members.address(node)?;
+        let message = wire::encode(message)?;
         wire::decode(&transport.call(&address, Service::Timestamps, message, timeout).await?)
     }
 }

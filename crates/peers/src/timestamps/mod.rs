@@ -79,7 +79,8 @@ impl Timestamps {
         server_list: ServerList,
         generation: Generation,
     ) -> Result<Timestamps> {
-        let (me, servers) = (members.me(), server_list.server_count()?);
+        let me = members.me();
+        let servers = server_list.server_count()?;
         let server = store
             .zip(server_list.server_id(me.node))
             .map(|(store, id)| Server::open(store, generation, &server_list, id));

@@ -117,9 +117,11 @@ impl QuorumClient {
 
     async fn run(&self, batch: &Arc<Batch>) -> Option<Reply> {
         let _permit = self.sessions.acquire().await.ok()?;
-        let (router, count) = (&*self.router, self.close(batch)?);
+        let router = &*self.router;
+        let count = self.close(batch)?;
         let number = self.next_session.fetch_add(1, Ordering::Relaxed);
-        let (session, time) = (SessionId { client: router.members.me(), number }, router.members.cluster_time());
+        let session = SessionId { client: router.members.me(), number };
+        let time = router.members.cluster_time();
         let mut request = Request { session, above: 0, count };
         let mut replies = Vec::with_capacity(router.servers.quorum());
         if let Some(own) = router.server_list.server_id(session.client.node).filter(|_| router.server.is_some()) {

@@ -84,7 +84,8 @@ impl Server {
         server_list: &ServerList,
         id: ServerId,
     ) -> Result<Arc<Server>> {
-        let (records, servers) = (Records::open(store)?, server_list.server_count()?);
+        let records = Records::open(store)?;
+        let servers = server_list.server_count()?;
         let is_sealed = records.read::<bool>(&seal_record(generation))?.is_some();
         let limit = match records.read::<StoredLimit>(&limit_record(generation))? {
             Some(stored) if stored.server_list != *server_list => {

@@ -35,7 +35,8 @@ struct Node {
 
 impl Cluster {
     fn of(policy: Policy) -> Result<Cluster, Box<dyn std::error::Error>> {
-        let (lease, review_interval) = (Duration::from_millis(600), Duration::from_millis(200));
+        let lease = Duration::from_millis(600);
+        let review_interval = Duration::from_millis(200);
         let mut cluster = Cluster {
             network: Network::default(),
             dir: tempfile::tempdir()?,
@@ -103,9 +104,11 @@ struct Observer {
 
 impl Observer {
     fn begin() -> Observer {
-        let (watched, stopped) = (WatchedNodes::default(), Arc::<AtomicBool>::default());
+        let watched = WatchedNodes::default();
+        let stopped = Arc::<AtomicBool>::default();
         let thread = std::thread::spawn({
-            let (watched, stopped) = (watched.clone(), stopped.clone());
+            let watched = watched.clone();
+            let stopped = stopped.clone();
             move || {
                 let mut observations = vec![];
                 while !stopped.load(Ordering::Relaxed) {

@@ -26,7 +26,8 @@ fn all_see_all(nodes: &[Process]) -> bool {
 
 #[test]
 fn detects_killed_and_restarted_nodes() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let mut nodes = vec![];
     for node in 1..=3 {
         nodes.push(Process::start(&network, node, dir.path())?);
@@ -45,7 +46,8 @@ fn detects_killed_and_restarted_nodes() -> TestResult {
 
 #[test]
 fn partitioned_node_is_down_until_reachable_again() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let nodes = [1, 2, 3].map(|node| Process::start(&network, node, dir.path()));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
     eventually("all nodes see each other as alive", || all_see_all(&nodes))?;
@@ -69,7 +71,8 @@ fn partitioned_node_is_down_until_reachable_again() -> TestResult {
 
 #[test]
 fn node_can_leave_and_rejoin() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let one = Process::start(&network, 1, dir.path())?;
     let two = Process::start(&network, 2, dir.path())?;
     let first = two.members.me();
@@ -89,7 +92,8 @@ fn node_can_leave_and_rejoin() -> TestResult {
 
 #[test]
 fn rejects_node_of_another_cluster() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let one = Process::start(&network, 1, dir.path())?;
     let two = Process::start(&network, 2, dir.path())?;
     let foreign_node = Process::start_in(ClusterId(8), &network, 3, dir.path())?;

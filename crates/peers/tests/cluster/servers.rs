@@ -29,7 +29,9 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
 
 fn start_with(network: &Network, id: u16, dir: &Path, timeout: Duration) -> Result<Node> {
     let mut process = Process::start(network, id, dir)?;
-    let (handle, store, transport) = (process.handle(), process.store.clone(), process.transport.clone());
+    let handle = process.handle();
+    let store = process.store.clone();
+    let transport = process.transport.clone();
     let options = consensus::Options {
         heartbeat: Duration::from_millis(100),
         election: (Duration::from_millis(300), Duration::from_millis(600)),
@@ -120,7 +122,9 @@ fn wait_for_three_servers(nodes: [&Node; 3]) -> TestResult {
 
 #[test]
 fn survives_loss_of_server_disks_one_by_one() -> TestResult {
-    let (network, dir, empty_dir) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
+    let empty_dir = tempfile::tempdir()?;
     let one = start(&network, 1, dir.path())?;
     let two = start(&network, 2, dir.path())?;
     let three = start(&network, 3, dir.path())?;
@@ -156,7 +160,9 @@ fn survives_loss_of_server_disks_one_by_one() -> TestResult {
 
 #[test]
 fn interrupted_change_of_servers_finishes_while_a_new_server_is_down() -> TestResult {
-    let (network, dir, empty_dir) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
+    let empty_dir = tempfile::tempdir()?;
     let mut one = start(&network, 1, dir.path())?;
     let mut two = start(&network, 2, dir.path())?;
     let three = start(&network, 3, dir.path())?;
@@ -191,7 +197,8 @@ fn interrupted_change_of_servers_finishes_while_a_new_server_is_down() -> TestRe
 
 #[test]
 fn leaving_server_is_replaced_before_its_removal() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let mut nodes = (1..=3).map(|id| start(&network, id, dir.path())).collect::<Result<Vec<_>>>()?;
     let mut issued = nodes[0].wait_for_timestamps("the cluster issues timestamps")?;
     wait_for_three_servers([&nodes[0], &nodes[1], &nodes[2]])?;
@@ -214,7 +221,8 @@ fn leaving_server_is_replaced_before_its_removal() -> TestResult {
 
 #[test]
 fn tolerates_loss_of_first_server_after_growing_to_three_nodes() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let one = start(&network, 1, dir.path())?;
     let mut issued = one.wait_for_timestamps("a single node issues timestamps")?;
     let others = [start(&network, 2, dir.path())?, start(&network, 3, dir.path())?];
@@ -231,7 +239,8 @@ fn tolerates_loss_of_first_server_after_growing_to_three_nodes() -> TestResult {
 
 #[test]
 fn no_request_fails_while_any_one_server_is_silent() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let nodes = (1..=3)
         .map(|id| start_with(&network, id, dir.path(), Options::default().timeout))
         .collect::<Result<Vec<_>>>()?;
@@ -252,7 +261,8 @@ fn no_request_fails_while_any_one_server_is_silent() -> TestResult {
 
 #[test]
 fn timestamps_continue_after_the_only_server_is_removed() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let one = start(&network, 1, dir.path())?;
     let mut issued = one.wait_for_timestamps("a single node issues timestamps")?;
     let two = start(&network, 2, dir.path())?;

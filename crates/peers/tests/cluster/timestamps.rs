@@ -61,13 +61,16 @@ impl IssuedTimestamps {
 
 #[test]
 fn timestamps_are_unique_and_ordered_across_server_restarts() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let issued = Arc::new(IssuedTimestamps::default());
     let counts: BTreeMap<u16, Arc<AtomicUsize>> = (1..=4).map(|node| (node, Arc::default())).collect();
     let start = |id: u16| -> Result<Node> {
         let node = start(&network, id, dir.path())?;
         for _ in 0..2 {
-            let (issued, count, timestamps) = (issued.clone(), counts[&id].clone(), node.timestamps.clone());
+            let issued = issued.clone();
+            let count = counts[&id].clone();
+            let timestamps = node.timestamps.clone();
             node.process.handle().spawn(async move {
                 while !issued.stopped.load(Ordering::Relaxed) {
                     count
@@ -100,7 +103,8 @@ fn timestamps_are_unique_and_ordered_across_server_restarts() -> TestResult {
 
 #[test]
 fn restarted_server_continues_above_issued_timestamps() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let mut issued = vec![];
     for _ in 0..3 {
         let process = Process::start(&network, 1, dir.path())?;
@@ -116,7 +120,8 @@ fn restarted_server_continues_above_issued_timestamps() -> TestResult {
 
 #[test]
 fn timestamps_follow_the_wall_clock_across_restarts() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     // A restart skips the five seconds that the server has reserved, but further restarts add little to that.
     for max_lead in [1, 6, 6, 6].map(Duration::from_secs) {
         let process = Process::start(&network, 1, dir.path())?;
@@ -130,7 +135,8 @@ fn timestamps_follow_the_wall_clock_across_restarts() -> TestResult {
 
 #[test]
 fn waiters_that_share_a_session_get_different_timestamps() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let nodes = (1..=3).map(|node| start(&network, node, dir.path())).collect::<Result<Vec<_>>>()?;
     let issued = IssuedTimestamps::default();
     for node in nodes.iter().cycle().take(9) {
@@ -143,7 +149,8 @@ fn waiters_that_share_a_session_get_different_timestamps() -> TestResult {
 
 #[test]
 fn rejects_different_server_set() -> TestResult {
-    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let network = Network::default();
+    let dir = tempfile::tempdir()?;
     let nodes = [1, 2].map(|node| start(&network, node, dir.path()));
     let [one, _two] = &nodes.into_iter().collect::<Result<Vec<_>>>()?[..] else {
         return Err("expected two nodes".into());

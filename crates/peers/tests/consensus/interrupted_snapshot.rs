@@ -151,7 +151,9 @@ async fn recovers_from_power_failure_during_snapshot_install() -> TestResult {
     // While the node is down, the other nodes eventually compact their logs. The snapshot is as large as a real
     // catalog, so storing it takes some time.
     stop(&network, 3, three).await?;
-    let (mut full_journal, mut crash_offsets, mut attempts) = (vec![], vec![], 0);
+    let mut full_journal = vec![];
+    let mut crash_offsets = vec![];
+    let mut attempts = 0;
     // Catching up from the log adds one commit to the node's journal. Installing a snapshot adds more.
     while crash_offsets.len() < 3 {
         attempts += 1;

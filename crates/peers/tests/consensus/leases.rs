@@ -40,7 +40,8 @@ async fn node_that_lacks_a_revoked_entry_has_no_lease() -> TestResult {
 async fn leases_need_a_majority_but_not_the_leader() -> TestResult {
     let mut cluster = cluster_with_leases(3).await?;
     let leader = cluster.leader().await?;
-    let (survivor, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let survivor = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     assert!(!cluster.node(survivor).has_stopped(NodeId(leader)).await);
     cluster.kill(leader).await?;
     cluster.node(survivor).wait_until_stopped(NodeId(leader)).await;

@@ -28,9 +28,11 @@ async fn upgrade_waits_for_a_stopped_member_and_then_lasts() -> TestResult {
 /// Like release 0.2.0, the nodes of the test cluster have no service for high-water marks.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_refuses_to_start_beside_an_outdated_release() -> TestResult {
-    let (cluster, directory) = (Cluster::with_nodes(1).await?, tempfile::tempdir()?);
+    let cluster = Cluster::with_nodes(1).await?;
+    let directory = tempfile::tempdir()?;
     let store = open(directory.path().to_owned()).await?;
-    let (stored, transport) = (StoredState::read(&store).await?, cluster.network.transport(NodeId(2), &address(2)));
+    let stored = StoredState::read(&store).await?;
+    let transport = cluster.network.transport(NodeId(2), &address(2));
     let marks = HighWaterMarks::open(NodeId(2), &store, &stored, transport, vec![address(1)])?;
     let error = marks.start().await.expect_err("the node should refuse");
     assert_eq!(error.message(), "the node at node1:1 still runs release 0.2.0 or earlier");

@@ -159,7 +159,8 @@ impl LogEntry {
     /// `DataCorrupted`.
     pub fn decode_batch(batch: &Bytes) -> Result<(LogHeader, Vec<LogEntry>)> {
         let (header, body) = LogHeader::split(batch)?;
-        let (mut rest, mut entries) = (&body[..], vec![]);
+        let mut rest = &body[..];
+        let mut entries = vec![];
         while !rest.is_empty() && !header.is_part {
             let (entry, remainder) = postcard::take_from_bytes(rest).map_err(damaged)?;
             entries.push(entry);
@@ -224,9 +225,11 @@ mod tests {
     fn batch_encoding_is_stable() -> Result<()> {
         let header =
             LogHeader { epoch: 5, leader: Some(SiteId(9)), checkpoint: 2, resolved_through: 4, is_part: false };
-        let (name, pieces) = (PreparedName::new("atoll_")?, Pieces { parts: vec![3], last: vec![7, 8].into() });
+        let name = PreparedName::new("atoll_")?;
+        let pieces = Pieces { parts: vec![3], last: vec![7, 8].into() };
         let marker = CommitMarker { epoch: 5, number: 6 };
-        let (floor, proposal) = (CommitTime::at(1), CommitTime { micros: 1, counter: 2 });
+        let floor = CommitTime::at(1);
+        let proposal = CommitTime { micros: 1, counter: 2 };
         let id = CommitId { coordinator: (NodeId(1), 2), sequence: 3 };
         let commit = LoggedCommit { marker, origin: SiteId(9), timestamp: Some(proposal) };
         let vote = Some(Vote { floor, proposal, participants: vec![SiteId(4)], finished_through: 3 });

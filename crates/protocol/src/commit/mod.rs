@@ -564,7 +564,8 @@ impl Commit {
                 }
             }
             Phase::Aborting { cause, abort_deadline } => {
-                let (cause, abort_timed_out) = (cause.clone(), now >= *abort_deadline);
+                let cause = cause.clone();
+                let abort_timed_out = now >= *abort_deadline;
                 if timed_out {
                     self.respond(Err(cause), out);
                 }

@@ -593,7 +593,8 @@ mod tests {
     fn takeover_wait_exceeds_lease_for_every_accepted_skew() {
         for ppm in [0, 100, 10_000, 200_000, Skew::MAX_PPM] {
             let options = Options { skew: Skew(ppm), ..Options::default() };
-            let (wait, lease) = (options.takeover_wait().as_secs_f64(), options.lease.as_secs_f64());
+            let wait = options.takeover_wait().as_secs_f64();
+            let lease = options.lease.as_secs_f64();
             let skew = f64::from(ppm) / 1e6;
             assert!(wait / (1.0 + skew) > lease / (1.0 - skew), "{ppm}");
         }

@@ -107,7 +107,8 @@ impl World {
         if is_quorum(&round.voters.sets, &round.responded) {
             return;
         }
-        let (target, index) = (self.rng.chance(500).then_some(HOLDER), self.rule(Rule::RejectRevoked, round.index, 0));
+        let target = self.rng.chance(500).then_some(HOLDER);
+        let index = self.rule(Rule::RejectRevoked, round.index, 0);
         let silence = self.nodes[node].0.revoke(self.now, target, index);
         if round.voters.sets.iter().any(|voters| voters.contains(&node)) {
             round.silence = round.silence.min(self.rule(Rule::WaitForGrants, silence, Duration::MAX));
@@ -121,7 +122,8 @@ impl World {
 
     /// Returns true if the invariant holds after every step.
     fn run(mut self) -> bool {
-        let (mut renewal, mut revocation) = (self.round(0), self.round(0));
+        let mut renewal = self.round(0);
+        let mut revocation = self.round(0);
         for _ in 0..1000 {
             self.now = self.now + Duration::from_millis(self.rng.between(0, 12));
             let node = self.rng.below(NODES);
@@ -177,7 +179,8 @@ fn every_rule_is_needed() {
 
 #[test]
 fn revoking_a_silent_node_is_immediate_and_spares_other_nodes() {
-    let (mut grantor, other) = (Grantor::new(Time(0)), NodeId(1));
+    let mut grantor = Grantor::new(Time(0));
+    let other = NodeId(1);
     grantor.mark_caught_up(3);
     assert!(grantor.grant(Time(100), HOLDER, 3, 0));
     assert!(grantor.grant(Time(600), other, 3, 0));

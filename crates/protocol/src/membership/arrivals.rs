@@ -35,7 +35,8 @@ impl Arrivals {
     /// of it.
     pub(super) fn new(interval: Duration, timeout: Duration) -> Self {
         let interval = millis(interval);
-        let (mean, deviation) = (interval, interval / 4.0);
+        let mean = interval;
+        let deviation = interval / 4.0;
         let gaps = VecDeque::from([mean - deviation, mean + deviation]);
         Arrivals { interval, max_gap: millis(timeout), gaps, mean, deviation, last: None }
     }
@@ -77,7 +78,8 @@ impl Arrivals {
 /// Returns the number of standard deviations above the mean at which φ reaches `threshold`.
 pub(super) fn deviations(threshold: f64) -> f64 {
     let probability = 10_f64.powf(-threshold);
-    let (mut low, mut high) = (0.0, 40.0);
+    let mut low = 0.0;
+    let mut high = 40.0;
     // `tail_probability` is decreasing, so use bisection. 60 iterations exceed the precision of an `f64`.
     for _ in 0..60 {
         let middle = (low + high) / 2.0;

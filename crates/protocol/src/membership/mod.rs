@@ -273,7 +273,8 @@ impl Membership {
 
     fn handle_message(&mut self, now: Time, message: Message, out: &mut Vec<Effect>) {
         let Message { from, body, .. } = &message;
-        let (node, address) = (from.node, from.address.clone());
+        let node = from.node;
+        let address = from.address.clone();
         if message.cluster == self.cluster && self.is_me(from) {
             // A seed address is an alias of this node. This happens when all nodes have the same seed list.
             return;
@@ -350,7 +351,8 @@ impl Membership {
     /// Returns the reason to reject the message, if there is one.
     fn rejection_reason(&self, message: &Message) -> Option<RejectReason> {
         let Message { cluster, versions, from, .. } = message;
-        let (node, incarnation) = (from.node, from.claim.incarnation);
+        let node = from.node;
+        let incarnation = from.claim.incarnation;
         if *cluster != self.cluster {
             return Some(RejectReason::Cluster { local: self.cluster.0, remote: cluster.0 });
         }
@@ -449,7 +451,8 @@ impl Membership {
     // Claims: the versioned statements about each node's state.
 
     fn merge_record(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
-        let (node, claim) = (record.node, record.claim);
+        let node = record.node;
+        let claim = record.claim;
         if node == self.me.node {
             return self.handle_own_record(now, &record, out);
         }
@@ -504,7 +507,8 @@ impl Membership {
     fn adopt_claim(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
         let retransmits = gossip::retransmit_count(self.members.len());
         let Some(member) = self.members.get_mut(&node) else { return };
-        let (before, after) = (member.state(), claim.state());
+        let before = member.state();
+        let after = claim.state();
         member.record.claim = claim;
         member.retransmits_left = retransmits;
         member.detection = DetectionState::of(after, now);
@@ -519,7 +523,8 @@ impl Membership {
 
     /// Forwards a suspicion to the suspected node, which is still reachable from here, so that it can refute it.
     fn forward_suspicion(&mut self, now: Time, suspected: Record, out: &mut Vec<Effect>) {
-        let (node, probe) = (suspected.node, self.options.probe_timeout());
+        let node = suspected.node;
+        let probe = self.options.probe_timeout();
         let Some(member) = self.members.get_mut(&node) else { return };
         if now < member.last_probe + probe {
             return;

@@ -105,7 +105,8 @@ impl Default for Options {
     /// Uses an interval of 5 s and a timeout of 15 s. A killed process is detected sooner, because its host refuses
     /// connections ([`super::Input::ConnectionRefused`]).
     fn default() -> Self {
-        let (interval, timeout) = (Duration::from_secs(5), Duration::from_secs(15));
+        let interval = Duration::from_secs(5);
+        let timeout = Duration::from_secs(15);
         Options::new(interval, timeout).expect("the default timeout is three times the interval")
     }
 }
@@ -119,7 +120,8 @@ mod tests {
         let new_options =
             |interval, timeout| Options::new(Duration::from_millis(interval), Duration::from_millis(timeout));
         assert_eq!(new_options(5, 100).map(|_| ()), Err(InvalidOptions::Interval(Duration::from_millis(5))));
-        let (interval, timeout) = (Duration::from_secs(1), Duration::from_millis(1999));
+        let interval = Duration::from_secs(1);
+        let timeout = Duration::from_millis(1999);
         assert_eq!(new_options(1000, 1999).map(|_| ()), Err(InvalidOptions::Timeout { interval, timeout }));
         assert!(new_options(1000, 2000).is_ok());
     }

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn read_waits_only_for_earlier_proposals() {
-        let (mut clock, snapshot) = (GroupClock::default(), CommitTime::at(5));
+        let mut clock = GroupClock::default();
+        let snapshot = CommitTime::at(5);
         let (prepare, _) = clock.propose(CommitTime::at(3), 'a', true);
         let (commit, _) = clock.propose(CommitTime::at(2), 'b', false);
         clock.raise(snapshot);

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn late_vote_is_rejected_even_after_eviction() {
-        let (mut gate, id) = (VoteGate::default(), |sequence| CommitId { coordinator: (NodeId(1), 1), sequence });
+        let mut gate = VoteGate::default();
+        let id = |sequence| CommitId { coordinator: (NodeId(1), 1), sequence };
         assert!(gate.enter(id(1)) && !gate.close(id(1)));
         gate.leave(id(1));
         let last = 2 * MAX_CLOSED as u64;

@@ -97,9 +97,12 @@ mod tests {
 
     #[test]
     fn outcome_outlives_everyone_who_can_ask() {
-        let (mut outcomes, at, peer) = (Outcomes::default(), CommitTime::at(9), ParticipantId(4));
+        let mut outcomes = Outcomes::default();
+        let at = CommitTime::at(9);
+        let peer = ParticipantId(4);
         let ids = [1, 2, 3].map(|sequence| CommitId { coordinator: (NodeId(1), 1), sequence });
-        let (start, later) = (Time(0), Time(0) + OUTCOME_RETENTION);
+        let start = Time(0);
+        let later = Time(0) + OUTCOME_RETENTION;
         for id in ids {
             outcomes.insert(start, CommitOutcome { id, at, peers: vec![peer], is_parallel: true });
         }

@@ -60,7 +60,9 @@ mod tests {
 
     #[test]
     fn only_final_votes_decide() {
-        let (first, second, at) = (ParticipantId(1), ParticipantId(2), CommitTime::at);
+        let first = ParticipantId(1);
+        let second = ParticipantId(2);
+        let at = CommitTime::at;
         for (status, verdict) in [
             (VoteStatus::Pending, None),
             (VoteStatus::Prepared(at(3)), Some(Verdict::Commit(at(5)))),

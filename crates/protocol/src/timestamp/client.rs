@@ -62,7 +62,8 @@ impl Client {
     pub fn new(me: Incarnation, servers: ServerCount, options: Options) -> Client {
         let options =
             Options { max_sessions: options.max_sessions.max(1), max_waiters: options.max_waiters.max(1), ..options };
-        let (cache, queue) = (vec![0; servers.number()], VecDeque::new());
+        let cache = vec![0; servers.number()];
+        let queue = VecDeque::new();
         Client { me, servers, options, cache, sessions_started: 0, sessions: vec![], queue, waiter_count: 0 }
     }
 
@@ -174,7 +175,9 @@ impl Client {
 
     fn timeout_error(&self) -> Error {
         let unresponsive = self.sessions.first().map_or(0, |session| session.unresponsive_servers().count());
-        let (quorum, number, timeout) = (self.servers.quorum(), self.servers.number(), self.options.timeout);
+        let quorum = self.servers.quorum();
+        let number = self.servers.number();
+        let timeout = self.options.timeout;
         let mut message = format!(
             "could not obtain a timestamp within {timeout:?}: {quorum} of {number} timestamp servers must respond"
         );

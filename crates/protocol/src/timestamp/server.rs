@@ -89,7 +89,8 @@ impl Server {
     /// [`ServerCount::clock_at`].
     pub fn open(now: Time, servers: ServerCount, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
         let options = Options { lease: options.lease.max(1), max_waiting: options.max_waiting.max(1), ..options };
-        let (write, pending_replies) = (Write::Idle, VecDeque::new());
+        let write = Write::Idle;
+        let pending_replies = VecDeque::new();
         let mut server = Server {
             servers,
             id,

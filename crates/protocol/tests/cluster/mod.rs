@@ -190,7 +190,8 @@ impl Cluster {
 
     fn cut_random_links(&mut self) {
         let n = self.nodes.len();
-        let (from, to) = (self.rng.below(n), self.rng.below(n));
+        let from = self.rng.below(n);
+        let to = self.rng.below(n);
         match self.rng.below(4) {
             0 => self.cuts.extend([(from, to)]),
             1 => self.cuts.extend([(from, to), (to, from)]),
@@ -208,7 +209,8 @@ impl Cluster {
     }
 
     fn leave(&mut self, node_index: usize) {
-        let (local, node) = (self.local_time(node_index), &self.nodes[node_index]);
+        let local = self.local_time(node_index);
+        let node = &self.nodes[node_index];
         let Some(machine) = node.machine.as_ref().filter(|_| node.paused_until <= self.now) else { return };
         if node.leaving.is_none() {
             let claim =
@@ -247,7 +249,8 @@ impl Cluster {
 
     fn start(&mut self, node_index: usize) {
         let seeds: Vec<Address> = (0..self.nodes.len()).map(address).collect();
-        let (options, local) = (self.size.options, self.local_time(node_index));
+        let options = self.size.options;
+        let local = self.local_time(node_index);
         let node = &mut self.nodes[node_index];
         node.incarnation += 1;
         node.leaving = None;

@@ -216,7 +216,8 @@ impl HolderSimulation {
     }
 
     fn start(&mut self, node_index: usize) {
-        let (local, options) = (self.local_time(node_index), self.options);
+        let local = self.local_time(node_index);
+        let options = self.options;
         let node = &mut self.nodes[node_index];
         node.incarnation += 1;
         let register = node.applied.checked_sub(1).map(|last| self.log[last]);

@@ -285,7 +285,8 @@ impl GroupSimulation {
     }
 
     fn inject_faults(&mut self) -> Result<(), String> {
-        let (driver_index, member) = (self.rng.below(self.runtimes.len()), self.rng.below(SITES));
+        let driver_index = self.rng.below(self.runtimes.len());
+        let member = self.rng.below(SITES);
         let Faults { cuts, crashes, wipes, divergences, expiries, new_drivers, .. } = self.faults;
         let runtime = &mut self.runtimes[driver_index];
         runtime.is_paused &= !self.rng.chance(10);

@@ -113,7 +113,8 @@ impl GroupSimulation {
 
     /// Returns true if the driver can read from the member.
     fn can_read(&self, driver_index: usize, member: usize) -> bool {
-        let (runtime, target) = (&self.runtimes[driver_index], &self.members[member]);
+        let runtime = &self.runtimes[driver_index];
+        let target = &self.members[member];
         !runtime.links[member].is_cut
             && !target.is_down
             && !target.needs_seal

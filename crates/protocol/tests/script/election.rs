@@ -161,7 +161,8 @@ fn parse_register(text: &str) -> Result<Register, String> {
     let (version, holder) = text.split_once(" of ").ok_or("expected epoch.renewal of node-incarnation")?;
     let (epoch, renewal) = version.split_once('.').ok_or("epoch.renewal")?;
     let (holder, proposer) = holder.split_once(" by ").unwrap_or((holder, holder));
-    let (epoch, renewal) = (parse(Some(epoch))?, parse(Some(renewal))?);
+    let epoch = parse(Some(epoch))?;
+    let renewal = parse(Some(renewal))?;
     Ok(Register { epoch, holder: incarnation(holder)?, renewal, proposed_by: incarnation(proposer)? })
 }
 

@@ -35,7 +35,8 @@ impl super::Subject for Subject {
             ["own", rest @ ..] => self.local = parse_replica_state(rest)?,
             ["place", word] => self.status = Some(parse_status(word)?),
             ["heard", other, status, rest @ ..] => {
-                let (site, followed) = (site(other)?, rest.strip_suffix(&["unfollowed"]));
+                let site = site(other)?;
+                let followed = rest.strip_suffix(&["unfollowed"]);
                 let state = Some(parse_replica_state(followed.unwrap_or(rest))?);
                 self.peers.retain(|other| other.site != site);
                 self.peers.push(PeerReplica {
@@ -140,7 +141,9 @@ fn parse_replica_state(words: &[&str]) -> Result<ReplicaProgress, String> {
     let named = |name: &str, default_text| {
         clock(rest.chunks(2).find(|pair| pair[0] == name).map_or(default_text, |pair| pair[1]))
     };
-    let (floor, horizon, logged_since) = (named("floor", "-")?, named("horizon", own_clock)?, named("log", "-")?);
+    let floor = named("floor", "-")?;
+    let horizon = named("horizon", own_clock)?;
+    let logged_since = named("log", "-")?;
     Ok(ReplicaProgress { role, clock: clock(own_clock)?, horizon, logged_since, floor, ..ReplicaProgress::default() })
 }
 

@@ -93,8 +93,10 @@ fn address(node: NodeId) -> Address {
 fn message(line: &str) -> Result<Message, String> {
     let (head, payload) = line.split_once(": ").unwrap_or((line, ""));
     let mut words = head.split(' ');
-    let (mut cluster, mut versions, mut sender_address, mut left) =
-        (CLUSTER, Versions { newest: 1, oldest: 1 }, None, false);
+    let mut cluster = CLUSTER;
+    let mut versions = Versions { newest: 1, oldest: 1 };
+    let mut sender_address = None;
+    let mut left = false;
     let sender = loop {
         match words.next().ok_or("unknown input")? {
             "cluster" => {
@@ -145,7 +147,8 @@ fn update(text: &str) -> Result<Update, String> {
 /// Parses a claim from a state such as `suspect`, and an incarnation and refutation count such as `1.0`.
 fn claim(state: &str, incarnation_text: &str) -> Result<Claim, String> {
     let (incarnation_text, refutation) = incarnation_text.split_once('.').ok_or("expected incarnation.refutation")?;
-    let (incarnation_text, refutation) = (parse(Some(incarnation_text))?, parse(Some(refutation))?);
+    let incarnation_text = parse(Some(incarnation_text))?;
+    let refutation = parse(Some(refutation))?;
     let liveness = match state {
         "suspect" => Liveness::Suspect,
         "down" => Liveness::Down,

@@ -78,7 +78,8 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         }
         "unlisted" => Ok(Input::ListFailed { participant: participant(words.next())?, round: parse(words.next())? }),
         "listed" => {
-            let (participant, round) = (participant(words.next())?, parse(words.next())?);
+            let participant = participant(words.next())?;
+            let round = parse(words.next())?;
             let rest = words.collect::<Vec<_>>().join(" ");
             let lists = sections(&rest, &["prepared", "recorded", "active"])?;
             Ok(Input::Listed {

@@ -64,7 +64,8 @@ impl Subject {
             ["server", id, "of", number, "limit", limit] => {
                 let (lease, max_waiting) = if zero_limits { (0, 0) } else { (100, 2) };
                 let options = server::Options { lease, max_waiting, retry: Backoff::default() };
-                let (id, limit) = (ServerId(parse(Some(id))?), parse(Some(limit))?);
+                let id = ServerId(parse(Some(id))?);
+                let limit = parse(Some(limit))?;
                 let (server, effects) = Server::open(self.now, servers(number)?, id, limit, options);
                 self.machine = Some(Machine::Server(server));
                 Ok(effects.iter().map(server::Effect::to_string).collect())
@@ -91,7 +92,8 @@ impl Subject {
 fn parse_server_input(words: &[&str]) -> Result<server::Input, String> {
     match words {
         ["tick", "by", count, "above", above, "for", id] => {
-            let (count, above) = (parse(Some(count))?, parse(Some(above))?);
+            let count = parse(Some(count))?;
+            let above = parse(Some(above))?;
             Ok(server::Input::Request(Request { session: session(id)?, above, count }))
         }
         ["persisted", limit] => Ok(server::Input::Persisted(parse(Some(limit))?)),
@@ -105,7 +107,8 @@ fn parse_client_input(words: &[&str]) -> Result<client::Input, String> {
         ["ask", waiter] => Ok(client::Input::Request(WaiterId(parse(Some(waiter))?))),
         ["leave", waiter] => Ok(client::Input::Cancel(WaiterId(parse(Some(waiter))?))),
         ["clock", clock, "of", from, "for", id] => {
-            let (clock, server) = (parse(Some(clock))?, ServerId(parse(Some(from))?));
+            let clock = parse(Some(clock))?;
+            let server = ServerId(parse(Some(from))?);
             Ok(client::Input::Reply(Reply { session: session(id)?, server, clock }))
         }
         ["lost", from, "for", id] => Ok(client::Input::Lost(ServerId(parse(Some(from))?), session(id)?)),

@@ -55,7 +55,8 @@ impl CommitSimulation {
             let sites_where = |set: fn(&Site) -> &BTreeSet<TransactionId>| -> Vec<ParticipantId> {
                 record.writers.iter().copied().filter(|p| set(&self.sites[p]).contains(id)).collect()
             };
-            let (committed, rolled_back) = (sites_where(|site| &site.committed), sites_where(|site| &site.rolled_back));
+            let committed = sites_where(|site| &site.committed);
+            let rolled_back = sites_where(|site| &site.rolled_back);
             assert!(
                 committed.is_empty() || rolled_back.is_empty(),
                 "{id} is committed at {committed:?} and rolled back at {rolled_back:?}"

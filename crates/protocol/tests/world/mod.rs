@@ -267,7 +267,8 @@ impl CommitSimulation {
     fn tick(&mut self) {
         for node_index in 0..self.nodes.len() {
             if let Some(node) = &mut self.nodes[node_index] {
-                let (me, out) = (node.me, node.tick(self.now));
+                let me = node.me;
+                let out = node.tick(self.now);
                 self.send(me, out);
             }
         }
@@ -358,7 +359,8 @@ impl CommitSimulation {
         let Some(event) = event(message.context, p, reply) else { return };
         let now = self.now;
         if let Some(node) = self.nodes.iter_mut().flatten().find(|node| node.me == message.requester) {
-            let (me, out) = (node.me, node.handle_event(now, event));
+            let me = node.me;
+            let out = node.handle_event(now, event);
             self.send(me, out);
         }
     }
@@ -371,7 +373,8 @@ impl CommitSimulation {
         }
         let node_index = self.rng.below(self.nodes.len());
         let Some(node) = &mut self.nodes[node_index] else { return };
-        let (me, id) = (node.me, node.next_transaction());
+        let me = node.me;
+        let id = node.next_transaction();
         let mut participants = vec![];
         for site in self.sites.values_mut().filter(|site| site.up) {
             let may_crash_permanently = site.id == home(1) && self.faults.permanent_crash;
@@ -395,7 +398,8 @@ impl CommitSimulation {
         self.trace(format_args!("BEGIN {id} writes at {writers:?}"));
         let Some(node) = &mut self.nodes[node_index] else { return };
         self.txn_records.insert(id, TxnRecord { writers, response: None });
-        let (me, out) = (node.me, node.commit(self.now, id, participants));
+        let me = node.me;
+        let out = node.commit(self.now, id, participants);
         self.send(me, out);
     }
 
@@ -419,10 +423,9 @@ impl CommitSimulation {
         let reader = ReaderId(self.readers);
         self.trace(format_args!("READ {} at {sites:?}", reader.0));
         let Some(node) = &mut self.nodes[0] else { return };
-        let (me, out) = (
-            node.me,
-            node.read(self.now, reader, ReadState { sites, acknowledged: acknowledged_ids, ..ReadState::default() }),
-        );
+        let me = node.me;
+        let out =
+            node.read(self.now, reader, ReadState { sites, acknowledged: acknowledged_ids, ..ReadState::default() });
         self.send(me, out);
     }
 
@@ -439,7 +442,8 @@ impl CommitSimulation {
         // Check that new transactions and reads succeed.
         let live_sites: Vec<ParticipantId> = self.sites.values().filter(|site| site.up).map(|site| site.id).collect();
         let Some(node) = &mut self.nodes[0] else { panic!("node 0 is down") };
-        let (me, id) = (node.me, node.next_transaction());
+        let me = node.me;
+        let id = node.next_transaction();
         live_sites.iter().for_each(|p| {
             self.sites.get_mut(p).map(|site| site.active.insert(id, (me, true)));
         });
@@ -467,7 +471,8 @@ impl CommitSimulation {
         let died = recovery::Input::Died { node: dead.node, through: dead.number, log };
         for input in [recovery::Input::Remove(home(1)), died] {
             if let Some(node) = &mut self.nodes[0] {
-                let (me, out) = (node.me, node.handle_event(self.now, Event::Recovery(input)));
+                let me = node.me;
+                let out = node.handle_event(self.now, Event::Recovery(input));
                 self.send(me, out);
             }
         }

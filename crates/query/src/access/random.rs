@@ -16,7 +16,8 @@ impl RandomGenerator {
     pub fn next_u64(&self) -> u64 {
         let Some(state) = self.state.get() else { return rand::random() };
         let mut state = state.lock();
-        let (first, mixed) = (state[0], state[0] ^ state[1]);
+        let first = state[0];
+        let mixed = state[0] ^ state[1];
         *state = [first.rotate_left(24) ^ mixed ^ (mixed << 16), mixed.rotate_left(37)];
         first.wrapping_mul(5).rotate_left(7).wrapping_mul(9)
     }

@@ -19,7 +19,8 @@ pub fn visible_columns(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
 
 /// Encodes a row of the topic's table as a record.
 pub(super) fn encode_event(topic: &Table, broker_topic: &BrokerTopic, row: &[Value]) -> NewRecord {
-    let (mut fields, mut key) = (vec![], vec![]);
+    let mut fields = vec![];
+    let mut key = vec![];
     for (column, value) in topic.columns.iter().zip(row).filter(|(column, value)| !column.hidden && !value.is_null()) {
         fields.push(format!("{}:{}", serde_json::Value::from(&*column.name), json_text(&column.ty, value)));
         if broker_topic.key.contains(&column.name) {
@@ -188,7 +189,8 @@ fn parse_json_value(ty: &SqlType, json: &str, zone: &Zone) -> Result<Value> {
 /// Parses a JSON array. Each level of nested arrays of one length is a dimension, unless the elements are JSON.
 fn parse_json_array(element: &SqlType, json: &str, zone: &Zone) -> Result<ArrayValue> {
     let max_dimensions = if is_json(element) { 1 } else { MAX_DIMENSIONS };
-    let (mut dimensions, mut parts) = (vec![], vec![json]);
+    let mut dimensions = vec![];
+    let mut parts = vec![json];
     while dimensions.len() < max_dimensions
         && let Some(lists) = parts.iter().copied().map(json_items).collect::<Option<Vec<_>>>()
         && let Some(length) = lists.first().map(Vec::len)
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn exact_values_round_trip_through_json() -> Result<()> {
-        let (numeric, jsonb) = (SqlType::Exact(ExactType::Numeric(None)), SqlType::Exact(ExactType::Jsonb));
+        let numeric = SqlType::Exact(ExactType::Numeric(None));
+        let jsonb = SqlType::Exact(ExactType::Jsonb);
         let array_of = |element: &SqlType| SqlType::Exact(ExactType::Array(Box::new(element.clone())));
         for (ty, input, json) in [
             (numeric.clone(), "1.500000000000", "1.500000000000"),

@@ -159,8 +159,8 @@ pub(super) fn tables() -> Vec<Declaration> {
         ),
         table("cluster_settings", "name:text value:text default_value:text description:text", |s| {
             let row = |setting: ClusterSetting| {
-                let (value, default) =
-                    (setting.get(s.catalog.cluster_settings()), setting.get(&ClusterSettings::NEW_CLUSTER));
+                let value = setting.get(s.catalog.cluster_settings());
+                let default = setting.get(&ClusterSettings::NEW_CLUSTER);
                 vec![t(setting.name), t(value), t(default), t(setting.description)]
             };
             ClusterSetting::ALL.into_iter().map(row).collect()

@@ -15,7 +15,8 @@ pub(super) fn tables() -> Vec<Declaration> {
                    lag_seconds:float8 last_error:text";
     vec![async_table("changefeeds", columns, |context| {
         async move {
-            let (catalog, mut all) = (context.cluster.catalog(), vec![]);
+            let catalog = context.cluster.catalog();
+            let mut all = vec![];
             if catalog.roles().is_superuser(context.user) && !catalog.changefeeds().is_empty() {
                 let jobs = context.cluster.monitor().coordinator_jobs().await;
                 for feed in catalog.changefeeds().values() {
@@ -29,8 +30,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 async fn row(context: &Context<'_>, feed: &Changefeed, jobs: &[JobStatus]) -> Row {
-    let (catalog, progress) =
-        (context.cluster.catalog(), feeds::read::<FeedProgress>(&**context.cluster, feed.id).await);
+    let catalog = context.cluster.catalog();
+    let progress = feeds::read::<FeedProgress>(&**context.cluster, feed.id).await;
     let name = |id: &RelationId| Some(catalog.display_name(catalog.relation_name(*id)?));
     let tables: Vec<String> = feed.tables.iter().filter_map(name).collect();
     let mut row = vec![t(&feed.name), t(tables.join(", ")), optional_text(name(&feed.topic))];

@@ -37,7 +37,8 @@ impl<'a> Class<'a> {
     }
 
     fn of_index(index: IndexEntry<'a>) -> Self {
-        let (table, kind) = (index.owner.table, if index.owner.is_partitioned() { 'I' } else { 'i' });
+        let table = index.owner.table;
+        let kind = if index.owner.is_partitioned() { 'I' } else { 'i' };
         let class = Class::new(table.id, &table.name.sibling(&index.name), kind);
         Class { oid: index.oid, index: Some(index), ..class }
     }

@@ -119,7 +119,8 @@ impl Graph<'_> {
     }
 
     fn relation(&mut self, class: &Class<'_>) {
-        let (own, catalog) = (relation(class.oid), self.cx.reader.catalog);
+        let own = relation(class.oid);
+        let catalog = self.cx.reader.catalog;
         if let Some(index) = &class.index {
             if !index.is_constraint {
                 let columns = list(index.definition.columns().copied());
@@ -155,7 +156,8 @@ impl Graph<'_> {
     }
 
     fn constraint(&mut self, constraint: &ConstraintEntry<'_>) {
-        let (own, catalog) = (Address::new(class::CONSTRAINT, constraint.oid), self.cx.reader.catalog);
+        let own = Address::new(class::CONSTRAINT, constraint.oid);
+        let catalog = self.cx.reader.catalog;
         let columns = match &constraint.kind {
             ConstraintKind::Index(index) => {
                 self.add(relation(index.oid), [own], INTERNAL);
@@ -175,7 +177,8 @@ impl Graph<'_> {
     }
 
     fn types(&mut self) {
-        let (reader, ty) = (self.cx.reader, |oid| Address::new(class::TYPE, oid));
+        let reader = self.cx.reader;
+        let ty = |oid| Address::new(class::TYPE, oid);
         for entry in types::entries(&self.cx) {
             let (Some(id), own) = (type_ref(entry.oid).object(), ty(entry.oid)) else { continue };
             match entry.kind {
@@ -200,7 +203,8 @@ impl Graph<'_> {
     }
 
     fn routines_and_rules(&mut self) {
-        let (reader, routine) = (self.cx.reader, |id: RelationId| Address::new(class::ROUTINE, id.0));
+        let reader = self.cx.reader;
+        let routine = |id: RelationId| Address::new(class::ROUTINE, id.0);
         for defined in reader.routines_and_operators() {
             let Some(own) = Address::of(reader.catalog, &ObjectId::Routine(defined.id)) else { continue };
             self.on_schema(own, &defined.name);
@@ -208,7 +212,8 @@ impl Graph<'_> {
             self.add(own, defined.support_functions().map(routine), NORMAL);
         }
         for entry in rules::triggers(&self.cx) {
-            let (own, trigger) = (Address::new(class::TRIGGER, entry.oid), entry.trigger);
+            let own = Address::new(class::TRIGGER, entry.oid);
+            let trigger = entry.trigger;
             self.add(own, [relation(entry.relation)], AUTOMATIC);
             self.add(own, trigger.referenced_table.map(|id| relation(id.0)), AUTOMATIC);
             self.add(own, entry.parent.map(|parent| Address::new(class::TRIGGER, parent)), PARTITION);
@@ -222,7 +227,8 @@ impl Graph<'_> {
     }
 
     fn extensions(&mut self) {
-        let (reader, plpgsql) = (self.cx.reader, Address::new(class::EXTENSION, def::PLPGSQL_EXTENSION));
+        let reader = self.cx.reader;
+        let plpgsql = Address::new(class::EXTENSION, def::PLPGSQL_EXTENSION);
         self.add(Address::new(class::LANGUAGE, def::PLPGSQL_LANGUAGE), [plpgsql], EXTENSION);
         // `pg_dump` skips a schema that it does not know only if the schema belongs to an extension.
         self.add(Address::new(class::SCHEMA, def::ATOLL), [plpgsql], EXTENSION);
@@ -237,7 +243,8 @@ impl Graph<'_> {
     }
 
     fn texts(&mut self) {
-        let (cx, catalog) = (self.cx, self.cx.reader.catalog);
+        let cx = self.cx;
+        let catalog = self.cx.reader.catalog;
         for (object, used) in cx.reader.relations.text_dependencies().iter().filter(|(own, _)| is_local(&cx, own)) {
             let own = match (object, Address::of(catalog, object)) {
                 (_, None) => continue,

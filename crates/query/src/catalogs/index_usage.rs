@@ -37,7 +37,8 @@ fn problem(reports: &NodeReports<CounterReport>) -> String {
 
 async fn usage_rows(cx: Context<'_>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
-    let (reports, mut rows) = (monitor.counters().await, Vec::new());
+    let reports = monitor.counters().await;
+    let mut rows = Vec::new();
     for table in cx.catalog.tables().values() {
         for index in table.declared_indexes() {
             let subject = Subject::Index(table.id, Some(index.id));
@@ -59,7 +60,8 @@ async fn usage_rows(cx: Context<'_>) -> Vec<Row> {
 }
 
 async fn statistics_rows(cx: Context<'_>) -> Vec<Row> {
-    let (monitor, mut rows) = (cx.cluster.monitor(), Vec::new());
+    let monitor = cx.cluster.monitor();
+    let mut rows = Vec::new();
     let reads_counters = cx.read.iter().any(|column| *column >= FIRST_COUNTER_COLUMN);
     let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
     for entry in cx.reader.entries().flat_map(TableEntry::indexes) {

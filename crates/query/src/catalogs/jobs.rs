@@ -13,7 +13,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 async fn rows(context: Context<'_>) -> Vec<Row> {
-    let (catalog, mut rows) = (context.cluster.catalog(), vec![]);
+    let catalog = context.cluster.catalog();
+    let mut rows = vec![];
     if catalog.roles().is_superuser(context.user) {
         for (node, jobs) in context.cluster.monitor().jobs().await {
             rows.extend(jobs.into_iter().map(|job| {

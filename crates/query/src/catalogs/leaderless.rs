@@ -38,7 +38,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
     let options = table.leaderless()?;
     let topology = super::show_create::topology(catalog, &options.topology);
-    let (write, read) = (number(options.write_quorum.into()), number(options.read_quorum.into()));
+    let write = number(options.write_quorum.into());
+    let read = number(options.read_quorum.into());
     Some(vec![
         t(catalog.display_name(&table.name)),
         write,
@@ -56,7 +57,8 @@ fn replica_rows(
     replicas: &[LeaderlessReplicaInfo],
     extra_columns: fn(&Catalog, &LeaderlessReplicaInfo, &[LeaderlessReplicaInfo]) -> Row,
 ) -> Vec<Row> {
-    let (catalog, mut rows) = (&cx.cluster.catalog(), vec![]);
+    let catalog = &cx.cluster.catalog();
+    let mut rows = vec![];
     for fragment_replicas in replicas.chunk_by(|a, b| a.fragment == b.fragment) {
         let Some((table, fragment_index)) = catalog.placement().fragment_by_id(fragment_replicas[0].fragment) else {
             continue;
@@ -117,7 +119,8 @@ fn tombstones(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas: &[Le
 
 /// Returns the lost updates. They contain row values, so only tables that the session may read are included.
 async fn lost_updates(Context { cluster, session, .. }: Context<'_>) -> Vec<Row> {
-    let (catalog, mut rows) = (cluster.catalog(), vec![]);
+    let catalog = cluster.catalog();
+    let mut rows = vec![];
     let micros = |time: u64| i64::try_from(time).ok();
     for table in catalog.tables().values().filter(|table| table.leaderless().is_some()) {
         if !session.may_select(table.id) {

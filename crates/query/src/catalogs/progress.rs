@@ -37,7 +37,8 @@ async fn rows(
     let reports = monitor.session_details().await;
     let rows = reports.into_values().flatten().flatten().filter_map(|session| {
         let (command, state) = session.progress?;
-        let (values, database) = (values_of(command, state)?, session.database);
+        let values = values_of(command, state)?;
+        let database = session.database;
         let mut row = vec![Value::Int4(session.process_id), o(database.0), database_name(cx.catalog, database)];
         if cx.session.sees_activity_of(&session.user) {
             row.push(o(state.relation));

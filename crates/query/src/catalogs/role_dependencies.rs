@@ -19,7 +19,9 @@ pub(super) fn table() -> Declaration {
 
 async fn rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
     let large_objects = large_objects::access_lists(cx).await?;
-    let (catalog, current, mut rows) = (cx.catalog, cx.reader.path.database(), Vec::new());
+    let catalog = cx.catalog;
+    let current = cx.reader.path.database();
+    let mut rows = Vec::new();
     let mut add = |database: u32, object: Address, roles: BTreeSet<(&str, u8)>| {
         for (role, kind) in roles {
             if role != BOOTSTRAP_ROLE && !role.starts_with("pg_") && (kind != b'o' || object.column == 0) {
@@ -62,7 +64,8 @@ fn mentioned<'a>(owner: &'a str, list: &'a [AccessEntry]) -> BTreeSet<(&'a str, 
 
 /// Returns the objects that may have other than the built-in owner and privileges.
 fn securables(catalog: &Catalog) -> Vec<Securable> {
-    let (access, public) = (catalog.access(), Securable::Schema(SchemaId::PUBLIC));
+    let access = catalog.access();
+    let public = Securable::Schema(SchemaId::PUBLIC);
     let ids: BTreeSet<_> = access.owners.keys().chain(access.lists.keys()).chain(catalog.sequences().keys()).collect();
     let objects = ids.into_iter().filter_map(|id| catalog.objects().securable(*id)).filter(|own| *own != public);
     objects.chain([public]).chain(access.columns.keys().flat_map(|id| catalog.access().granted_columns(*id))).collect()

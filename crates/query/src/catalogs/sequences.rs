@@ -50,7 +50,8 @@ async fn position(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
 }
 
 async fn overview(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
-    let (sequences, mut rows) = (list(cx.reader.sequences()), vec![]);
+    let sequences = list(cx.reader.sequences());
+    let mut rows = vec![];
     for own in sequences {
         let mut last = None;
         if cx.read.contains(&LAST_VALUE) && cx.session.may_select(own.id) {

@@ -22,7 +22,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 async fn rows(cx: Context<'_>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
     let reports = monitor.statement_history().await;
-    let (now, mut rows) = (clock::now(), Vec::new());
+    let now = clock::now();
+    let mut rows = Vec::new();
     let oldest = now - StatementHistory::RETENTION_MICROS;
     for (node, report) in reports {
         let start =

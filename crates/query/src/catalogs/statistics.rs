@@ -123,7 +123,8 @@ struct ColumnEstimate<'a> {
 
 /// Returns this node's estimates for the columns of which the role may read all values.
 fn column_estimates<'a>(cx: &Context<'a>) -> Vec<ColumnEstimate<'a>> {
-    let (security, mut estimates) = (cx.rights.security(), Vec::new());
+    let security = cx.rights.security();
+    let mut estimates = Vec::new();
     let is_shown =
         |table: &Table| cx.reader.contains(&table.name) && !security.is_row_security_active(table.id, cx.user);
     for table in cx.catalog.tables().values().filter(|table| is_shown(table)) {
@@ -166,7 +167,8 @@ fn counter(counts: Option<Counts>, column: Option<&str>) -> Value {
 }
 
 async fn database_rows(cx: Context<'_>) -> Vec<Row> {
-    let (monitor, columns) = (cx.cluster.monitor(), read_columns(&cx, DATABASES));
+    let monitor = cx.cluster.monitor();
+    let columns = read_columns(&cx, DATABASES);
     let (sessions, reports) = futures::future::join(monitor.sessions(), monitor.counters()).await;
     list(cx.catalog.databases().values().map(|database| {
         let clients = sessions.iter().filter(|session| session.database == database.id && session.process_id >= 0);
@@ -184,7 +186,8 @@ async fn database_rows(cx: Context<'_>) -> Vec<Row> {
 }
 
 async fn table_rows(cx: Context<'_>) -> Vec<Row> {
-    let (monitor, columns) = (cx.cluster.monitor(), read_columns(&cx, TABLES));
+    let monitor = cx.cluster.monitor();
+    let columns = read_columns(&cx, TABLES);
     let reads_counters = columns.iter().flatten().any(|name| event_named(name).is_some() || name.starts_with("last_"));
     let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
     list(cx.reader.tables().map(|table| {
@@ -253,7 +256,8 @@ fn function_row(cx: &Context<'_>, routine: &Routine, counts: Option<Counts>) -> 
 }
 
 async fn subscription_rows(cx: Context<'_>) -> Vec<Row> {
-    let (monitor, catalog) = (cx.cluster.monitor(), cx.cluster.catalog());
+    let monitor = cx.cluster.monitor();
+    let catalog = cx.cluster.catalog();
     let reports = monitor.counters().await;
     list(subscriptions::list(&catalog).into_iter().map(|(id, name)| {
         let sum = total(&reports, Subject::Subscription(id));

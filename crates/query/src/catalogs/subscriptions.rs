@@ -62,7 +62,8 @@ async fn read(cx: Context<'_>, id: RelationId, name: String) -> Result<Entry> {
 }
 
 async fn generate(cx: Context<'_>, rows_of: fn(&Context<'_>, &Entry) -> Vec<Row>) -> Result<Vec<Vec<Datum>>> {
-    let (catalog, mut all) = (cx.cluster.catalog(), vec![]);
+    let catalog = cx.cluster.catalog();
+    let mut all = vec![];
     for (id, name) in subscriptions::list(&catalog) {
         let entry = read(cx, id, name).await?;
         all.extend(rows_of(&cx, &entry));
@@ -111,12 +112,14 @@ fn table_rows(cx: &Context<'_>, Entry { id, subscription, .. }: &Entry) -> Vec<R
 fn worker_rows(_: &Context<'_>, Entry { id, name, subscription, progress, .. }: &Entry) -> Vec<Row> {
     // The ID of the internal session that applies changes.
     let pid = i32::try_from(id.0).ok().filter(|_| subscription.is_enabled).map_or(Value::Null, |id| Value::Int4(-id));
-    let (applied, as_of) = (lsn(progress.applied), time(progress.as_of));
+    let applied = lsn(progress.applied);
+    let as_of = time(progress.as_of);
     vec![vec![o(id.0), t(name), pid, Value::Null, applied.clone(), as_of.clone(), Value::Null, applied, as_of]]
 }
 
 async fn overview(cx: Context<'_>) -> Vec<Row> {
-    let (catalog, mut all) = (cx.cluster.catalog(), vec![]);
+    let catalog = cx.cluster.catalog();
+    let mut all = vec![];
     let listed = subscriptions::list(&catalog);
     if catalog.roles().is_superuser(cx.user) && !listed.is_empty() {
         let jobs = cx.cluster.monitor().coordinator_jobs().await;

@@ -148,7 +148,8 @@ impl SystemTable {
         let columns = columns.split_whitespace().map(parse_column).collect::<Option<Vec<_>>>();
         let columns = columns.expect("every declared column has a built-in type");
         let (unique_keys, indexes, computed, checks) = Default::default();
-        let (schema, name) = (schema.into(), name.into());
+        let schema = schema.into();
+        let name = name.into();
         let definition = algebra::Table {
             oid,
             row_type_oid,

@@ -62,7 +62,8 @@ pub(super) fn tables() -> Vec<Declaration> {
             |context| {
                 async move {
                     let catalog = context.cluster.catalog();
-                    let (jobs, mut all) = (coordinator_jobs(&context, !catalog.consumers().is_empty()).await, vec![]);
+                    let jobs = coordinator_jobs(&context, !catalog.consumers().is_empty()).await;
+                    let mut all = vec![];
                     for consumer in
                         catalog.consumers().values().filter(|own| context.catalog.consumers().contains_key(&own.id))
                     {
@@ -163,7 +164,8 @@ async fn count_events(
     let mut smallest_id: Option<String> = None;
     // Fall back to the first column, because the queue and dead-letter tables of a Kafka consumer have no event ID
     // column.
-    let (key, mut count) = (table.position_of(EVENT_ID).unwrap_or(0), 0);
+    let key = table.position_of(EVENT_ID).unwrap_or(0);
+    let mut count = 0;
     for (fragment_index, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {
             columns: vec![key],

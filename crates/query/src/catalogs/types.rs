@@ -140,7 +140,8 @@ fn is_listed(ty: TypeId) -> bool {
 }
 
 fn built_in(info: &'static TypeInfo, schema: u32) -> Entry<'static> {
-    let (oid, category) = (info.id.oid(), char::from(info.category.0));
+    let oid = info.id.oid();
+    let category = char::from(info.category.0);
     let kind = match category {
         _ if info.pseudo => 'p',
         'R' if info.name.ends_with("multirange") => 'm',
@@ -153,14 +154,16 @@ fn built_in(info: &'static TypeInfo, schema: u32) -> Entry<'static> {
 
 /// Returns a user-defined type and its array type.
 fn defined(oid: u32, name: &RelationName, kind: char, info: &'static TypeInfo) -> [Entry<'static>; 2] {
-    let (schema, array) = (name.schema().0, atoll_model::array_oid(oid));
+    let schema = name.schema().0;
+    let array = atoll_model::array_oid(oid);
     let category = match kind {
         'd' => char::from(info.category.0),
         'm' => 'R',
         _ => kind.to_ascii_uppercase(),
     };
     let own = Entry { oid, name: name.to_string(), schema, info, kind, category, element: 0, array, domain: None };
-    let (name, info) = (truncate_identifier(&format!("_{name}")).to_owned(), info.array.map_or(info, TypeId::info));
+    let name = truncate_identifier(&format!("_{name}")).to_owned();
+    let info = info.array.map_or(info, TypeId::info);
     [own, Entry { oid: array, name, schema, info, kind: 'b', category: 'A', element: oid, array: 0, domain: None }]
 }
 

@@ -17,7 +17,8 @@ pub(super) fn table() -> Declaration {
 
 async fn rows(cluster: &dyn Cluster, catalog: &Catalog) -> Vec<Row> {
     let groups = cluster.views().groups().await;
-    let (health, mut rows) = (ReplicaHealth::new(cluster, catalog, &groups), vec![]);
+    let health = ReplicaHealth::new(cluster, catalog, &groups);
+    let mut rows = vec![];
     for table in catalog.tables().values() {
         for fragment in &table.fragments {
             let Some(count) = health.shortfall(fragment) else { continue };

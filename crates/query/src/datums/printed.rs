@@ -117,7 +117,8 @@ impl TypeCodec for Codec {
 
 /// Returns a result column as the client sees it.
 pub fn result_column(column: &OutputColumn) -> ResultColumn {
-    let (name, ty) = (column.name.as_str(), &column.ty);
+    let name = column.name.as_str();
+    let ty = &column.ty;
     match stored_type(ty) {
         // These stored types cannot express the modifier.
         Some(stored @ (SqlType::Numeric(None) | SqlType::Interval)) if ty.modifier != NO_MODIFIER => {
@@ -138,7 +139,9 @@ mod tests {
 
     #[test]
     fn malformed_xml_of_an_earlier_release_is_readable_but_not_valid_input() -> Result<()> {
-        let (text, ty, mut bytes) = ("<!DOCTYPE a><a/><b/>", Type::from(TypeId::XML), Vec::new());
+        let text = "<!DOCTYPE a><a/><b/>";
+        let ty = Type::from(TypeId::XML);
+        let mut bytes = Vec::new();
         assert_eq!(from_stored_as(Value::Text(text.into()), &SqlType::Text, &ty)?, Datum::from(text));
         column_codec(&ty).write_binary(text, &Zone::UTC, &mut bytes)?;
         assert_eq!(Datum::decode(&bytes, &ty, &Settings::default())?, Datum::from(text));

@@ -75,8 +75,10 @@ impl CostModel {
 
     /// Returns the cost of a node itself before its first row, and after it. `sizes` are the rows of its inputs.
     fn own_work(&self, node: &Node, sizes: &[f64]) -> (f64, f64) {
-        let (input, output) = (sizes.iter().sum::<f64>(), self.row * node.rows);
-        let (hashing, sorting) = (self.operation * input, self.operation * input * input.max(2.0).log2());
+        let input = sizes.iter().sum::<f64>();
+        let output = self.row * node.rows;
+        let hashing = self.operation * input;
+        let sorting = self.operation * input * input.max(2.0).log2();
         match node.kind {
             Kind::SeqScan | Kind::FunctionScan | Kind::ValuesScan | Kind::CteScan | Kind::WorkTableScan => {
                 (0.0, self.row * node.read_rows.max(node.rows))
@@ -128,7 +130,8 @@ mod tests {
 
     #[test]
     fn inner_input_counts_once_for_each_loop() {
-        let (mut tree, inner) = (Tree::default(), scan(Kind::IndexScan { is_secondary: true }, 3.0));
+        let mut tree = Tree::default();
+        let inner = scan(Kind::IndexScan { is_secondary: true }, 3.0);
         let mut root = tree.above(Kind::NestedLoop, vec![scan(Kind::SeqScan, 10.0), inner]);
         root.inputs[1].loops = 10.0;
         assert_eq!(steps(tree, root), 10.0 + 10.0 * (1.0 + 3.0) + 30.0);

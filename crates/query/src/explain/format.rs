@@ -30,7 +30,8 @@ impl Explanation {
     /// Returns the rows of the result. One row holds a whole JSON document, as in PostgreSQL.
     pub(crate) fn lines(&self, options: &ExplainOptions, catalog: &Catalog) -> Vec<String> {
         let writer = Writer { tree: &self.tree, costs: CostModel::SHOWN.costs(&self.tree), options };
-        let (root, mut times) = (self.tree.nodes.len() - 1, Vec::new());
+        let root = self.tree.nodes.len() - 1;
+        let mut times = Vec::new();
         // Released programs read the planning time from every JSON plan.
         if options.summary.unwrap_or(options.analyze || options.json) {
             times.push(("Planning Time", millis(self.planning, 1)));
@@ -65,8 +66,10 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Writes a node and its inputs. `arrow` is the indentation of the node's arrow, which the root lacks.
     fn text(&self, position: usize, arrow: Option<usize>, lines: &mut Vec<String>) {
-        let (node, indent) = (&self.tree.nodes[position], arrow.map_or(2, |arrow| arrow + 6));
-        let (arrow, margin) = (arrow.map(|arrow| format!("{}->  ", spaces(arrow))), spaces(indent));
+        let node = &self.tree.nodes[position];
+        let indent = arrow.map_or(2, |arrow| arrow + 6);
+        let arrow = arrow.map(|arrow| format!("{}->  ", spaces(arrow)));
+        let margin = spaces(indent);
         lines.push(format!("{}{}{}", arrow.unwrap_or_default(), heading(node), self.numbers(position)));
         for (property, values) in self.properties(node) {
             let (name, layout) = property.name_and_layout();
@@ -92,7 +95,8 @@ impl Writer<'_> {
 
     /// Returns the estimates and the measurements that follow a heading.
     fn numbers(&self, position: usize) -> String {
-        let (node, Cost { startup, total }) = (&self.tree.nodes[position], self.costs[position]);
+        let node = &self.tree.nodes[position];
+        let Cost { startup, total } = self.costs[position];
         let mut text = String::new();
         if self.options.costs {
             text = format!("  (cost={startup:.2}..{total:.2} rows={:.0} width={})", node.rows, node.width);
@@ -110,12 +114,14 @@ impl Writer<'_> {
 
     /// Writes a node and its inputs. `fields` tell how its parent uses it.
     fn json(&self, position: usize, fields: Vec<Field>, indent: usize, out: &mut String) {
-        let (node, margin) = (&self.tree.nodes[position], spaces(indent));
+        let node = &self.tree.nodes[position];
+        let margin = spaces(indent);
         out.push_str(&format!("{{\n{margin}  \"Node Type\": {}", quoted(node_type(node))));
         for (name, value) in fields.into_iter().chain(self.fields(position)) {
             out.push_str(&format!(",\n{margin}  \"{name}\": {value}"));
         }
-        let (inputs, mut is_first) = (ordered_inputs(node), true);
+        let inputs = ordered_inputs(node);
+        let mut is_first = true;
         let has_members = matches!(node.kind, Kind::Append | Kind::MergeAppend | Kind::Exchange { .. });
         for (number, input) in inputs.iter().enumerate() {
             let (relationship, name) = match &input.role {
@@ -137,7 +143,8 @@ impl Writer<'_> {
     }
 
     fn fields(&self, position: usize) -> Vec<Field> {
-        let (node, cost) = (&self.tree.nodes[position], self.costs[position]);
+        let node = &self.tree.nodes[position];
+        let cost = self.costs[position];
         let mut fields = vec![("Detail", quoted(&heading(node)))];
         if self.options.costs {
             fields.push(("Startup Cost", format!("{:.2}", cost.startup)));

@@ -26,7 +26,9 @@ impl TableFragments {
     }
 
     fn line(&self) -> String {
-        let (table, alias, kept) = (self.table.name.as_str(), self.alias.as_str(), self.kept_names());
+        let table = self.table.name.as_str();
+        let alias = self.alias.as_str();
+        let kept = self.kept_names();
         let name = if alias == table { table.to_owned() } else { format!("{table} {alias}") };
         let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
         let mut line = format!("Fragments of {name}: {} of {} ({list})", kept.len(), self.total);

@@ -39,7 +39,9 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
     set_function::find_unordered_joins(cx, input, aggregate);
     let mut nodes = Vec::new();
     for set in &aggregate.sets {
-        let (mut node, mut keys, mut constants) = (relation::closed(cx, input)?, Vec::new(), Vec::new());
+        let mut node = relation::closed(cx, input)?;
+        let mut keys = Vec::new();
+        let mut constants = Vec::new();
         for (index, (column, key)) in aggregate.keys.iter().enumerate() {
             if set.contains(&index) {
                 keys.push((*column, relation::value(cx, &mut node, key)?));
@@ -79,7 +81,9 @@ fn group_rows(
     calls: &[(ColumnId, AggregateCall)],
     carried: Vec<(ColumnId, Value)>,
 ) -> Option<Node> {
-    let (mut groups, mut outputs, mut results) = (Vec::new(), Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut outputs = Vec::new();
+    let mut results = Vec::new();
     let ids: Vec<ColumnId> = keys.iter().map(|(id, _)| *id).collect();
     node.define(cx, keys)?;
     let values: Vec<Value> = ids.iter().map(|id| node.columns[id].clone()).collect();
@@ -133,7 +137,8 @@ pub(super) fn argument(
 ) -> Option<Value> {
     let mut argument = call.arguments.first().cloned().unwrap_or_else(|| algebra::Expr::constant(1_i64, TypeId::INT8));
     if let Some(filter) = filter {
-        let (ty, null) = (argument.ty.clone(), algebra::Expr::constant(Datum::Null, argument.ty.clone()));
+        let ty = argument.ty.clone();
+        let null = algebra::Expr::constant(Datum::Null, argument.ty.clone());
         argument =
             algebra::Expr::new(ExprKind::Case(vec![(filter.clone(), argument)], null.into()), ty, filter.position);
     }
@@ -172,7 +177,8 @@ pub(super) fn lower_call(
             let is_stored = value.expr.try_as_col().is_some_and(|column| column.relation.is_some());
             let is_never_null = is_stored && !value.expr.nullable(node.plan.schema()).ok()?;
             let counted = if is_never_null { lit(1_i64) } else { value.expr.clone() };
-            let (sum, count) = (sum(cx, &value, collect)?, Value::bigint(collect(cx, count(counted))));
+            let sum = sum(cx, &value, collect)?;
+            let count = Value::bigint(collect(cx, count(counted)));
             quotient(cx, sum, &count)
         }
         _ => None,
@@ -195,7 +201,8 @@ fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option
             Some(Value::new(total(&form), TypeId::FLOAT8, form))
         }
         Form::Decimal(Digits { precision, scale }, display) => {
-            let (sum, from_minimal) = (total(value.form()), display.depends_on_minimal());
+            let sum = total(value.form());
+            let from_minimal = display.depends_on_minimal();
             // DataFusion gives a sum ten more digits.
             let digits = Digits { precision: (precision + 10).min(crate::datums::MAX_PRECISION), scale };
             Some(if display == DisplayScale::Fixed {
@@ -234,13 +241,15 @@ fn apply(cx: &Context<'_>, name: &str, values: Vec<Value>) -> Option<Value> {
     let ids = || (0..).map(ColumnId);
     let call =
         built_in(name, ids().zip(&values).map(|(id, value)| algebra::Expr::column(id, value.codec.ty)).collect())?;
-    let (ty, columns) = (call.function.result, ids().zip(values).collect());
+    let ty = call.function.result;
+    let columns = ids().zip(values).collect();
     Scope::new(&columns, &cx.functions).value(&algebra::Expr::new(ExprKind::Call(call), ty, Default::default()))
 }
 
 /// Returns a call of a built-in aggregate without any clause.
 pub(super) fn plain_call(name: &str, arguments: Vec<algebra::Expr>) -> Option<AggregateCall> {
-    let (call, (direct_arguments, order_by, sort_values)) = (built_in(name, arguments)?, Default::default());
+    let call = built_in(name, arguments)?;
+    let (direct_arguments, order_by, sort_values) = Default::default();
     Some(AggregateCall {
         ty: call.function.result.into(),
         call,

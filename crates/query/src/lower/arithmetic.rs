@@ -51,7 +51,8 @@ pub(super) fn evaluate(batch: Batch<'_>, expr: &Expr, output: &Output) -> Option
     match (form, expr.ty.id) {
         (Form::Encoded, TypeId::NUMERIC) => Some(numbers()?.packed()),
         (Form::Decimal(Digits { precision, scale }, _), _) => {
-            let (limit, scale) = (10_u128.pow((*precision).into()), i32::from(*scale));
+            let limit = 10_u128.pow((*precision).into());
+            let scale = i32::from(*scale);
             build::<Decimal128Type>(numbers()?, form, |value| {
                 let mantissa = value.rescale(scale, Rounding::Nearest)?.mantissa();
                 (value.scale() <= scale && mantissa.unsigned_abs() < limit).then_some(mantissa)
@@ -133,7 +134,8 @@ impl Scope<'_> {
             }
             ExprKind::Coalesce(operands) => inner.choose(operands.iter().map(|operand| (None, operand))),
             ExprKind::NullIf(call) if call.argument_types == [TypeId::NUMERIC; 2] && call.comparison() == Some("=") => {
-                let (left, right) = (inner.numbers(&call.arguments[0])?, inner.numbers(&call.arguments[1])?);
+                let left = inner.numbers(&call.arguments[0])?;
+                let right = inner.numbers(&call.arguments[1])?;
                 let equal = self.combine(right, &left, |a, b| Some(i64::from(a.compare(b)?.is_eq()).into()))?;
                 Some(Numbers { nulls: Some((&valid_rows(&left) & &!&true_rows(&equal)).into()), ..left })
             }
@@ -213,7 +215,8 @@ impl Scope<'_> {
         if self.depth == 0 {
             return None;
         }
-        let (mut own, mut read) = (expr.clone(), Vec::new());
+        let mut own = expr.clone();
+        let mut read = Vec::new();
         own.walk_mut(&mut |part| {
             if let ExprKind::Column(column) = &mut part.kind {
                 *column = ColumnId(position_or_push(&mut read, *column) as u32);
@@ -221,7 +224,8 @@ impl Scope<'_> {
         });
         let needed = self.needed.filter(|rows| rows.count_set_bits() < rows.len());
         let needed = needed.map(|rows| BooleanArray::new(rows.clone(), None));
-        let (mut codecs, mut arrays) = (Vec::new(), Vec::new());
+        let mut codecs = Vec::new();
+        let mut arrays = Vec::new();
         for (codec, columns) in read.into_iter().map(|column| self.batch.column(column)) {
             codecs.push(codec.clone());
             for array in columns {
@@ -241,7 +245,8 @@ impl Scope<'_> {
     /// its value is not NULL.
     fn choose<'e>(self, branches: impl Iterator<Item = (Option<&'e Expr>, &'e Expr)>) -> Option<Numbers> {
         let mut open = self.needed.cloned().unwrap_or_else(|| BooleanBuffer::new_set(self.batch.rows));
-        let (mut values, mut valid) = (vec![SmallNumeric::default(); open.len()], BooleanBuffer::new_unset(open.len()));
+        let mut values = vec![SmallNumeric::default(); open.len()];
+        let mut valid = BooleanBuffer::new_unset(open.len());
         for (condition, result) in branches {
             let reached = match condition {
                 Some(condition) => &open & &true_rows(&Scope { needed: Some(&open), ..self }.numbers(condition)?),

@@ -86,7 +86,8 @@ impl<'a> Batch<'a> {
 
     /// Returns arrays that determine the value of an expression: its inputs, or only the buckets of its timestamps.
     fn keys(self, expr: &Expr) -> Vec<ArrayRef> {
-        let (mut keys, mut pending) = (Vec::new(), vec![expr]);
+        let mut keys = Vec::new();
+        let mut pending = vec![expr];
         let mut is_key = vec![false; self.codecs.len()];
         while let Some(expr) = pending.pop() {
             match &expr.kind {
@@ -128,6 +129,7 @@ pub(super) fn invocation<'c>(
     result_type: &'c Type,
     environment: &'c dyn Environment,
 ) -> Call<'c> {
-    let (name, variadic) = (call.function.name, call.variadic);
+    let name = call.function.name;
+    let variadic = call.variadic;
     Call { name, arguments, argument_types: &call.argument_types, result_type, variadic, environment }
 }

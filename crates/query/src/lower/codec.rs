@@ -285,7 +285,8 @@ fn unscaled(value: &Numeric, digits: Digits) -> Option<i128> {
 
 /// Builds an array of the bytes that `write` appends for each value. NULL stays NULL.
 pub(super) fn binary_array(values: &[Datum], write: fn(&Datum, &mut Vec<u8>) -> Result<()>) -> Result<ArrayRef> {
-    let (mut array, mut bytes) = (BinaryBuilder::new(), Vec::new());
+    let mut array = BinaryBuilder::new();
+    let mut bytes = Vec::new();
     for value in values {
         bytes.clear();
         write(value, &mut bytes)?;

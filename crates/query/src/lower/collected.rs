@@ -90,13 +90,15 @@ impl Collected {
 
 /// A counting sort. Returns [`Grouped::rows`] and [`Grouped::starts`].
 fn order_by_group(groups: &[usize], group_count: usize) -> (Vec<usize>, Vec<usize>) {
-    let (mut starts, mut total) = (vec![0; group_count + 1], 0);
+    let mut starts = vec![0; group_count + 1];
+    let mut total = 0;
     groups.iter().for_each(|group| starts[*group + 1] += 1);
     for start in &mut starts {
         total += *start;
         *start = total;
     }
-    let (mut rows, mut next) = (vec![0; groups.len()], starts.clone());
+    let mut rows = vec![0; groups.len()];
+    let mut next = starts.clone();
     for (row, group) in groups.iter().enumerate() {
         rows[next[*group]] = row;
         next[*group] += 1;
@@ -112,7 +114,8 @@ impl Grouped {
         }
         let keys = definition.keys.iter().map(|(position, options)| (self.arrays[*position].clone(), *options));
         let order = RowOrder::new(&keys.collect::<Vec<_>>(), self.arrays[0].len())?;
-        let (mut rows, mut starts) = (Vec::with_capacity(self.rows.len()), vec![0]);
+        let mut rows = Vec::with_capacity(self.rows.len());
+        let mut starts = vec![0];
         let mut group: Vec<u64> = Vec::new();
         for range in self.starts.windows(2) {
             group.extend(self.rows[range[0]..range[1]].iter().map(|row| *row as u64));
@@ -128,7 +131,8 @@ impl Grouped {
 
     /// Runs the accumulator for each group.
     fn results(&self, definition: &Definition) -> Result<Vec<Datum>> {
-        let (mut results, mut state) = (Vec::new(), (definition.new)());
+        let mut results = Vec::new();
+        let mut state = (definition.new)();
         for (index, rows) in self.rows.chunks(DECODED_ROWS).enumerate() {
             definition.for_each_row(&take_rows(&self.arrays[..definition.argument_arrays], rows)?, |row, call| {
                 while self.starts[results.len() + 1] <= index * DECODED_ROWS + row {

@@ -23,7 +23,8 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
     if let Some(integers) = as_integers(scope, a, b) {
         return Some(integers);
     }
-    let (left, right) = (scope.value(a)?, scope.value(b)?);
+    let left = scope.value(a)?;
+    let right = scope.value(b)?;
     if left.form().has_only_equality() || right.form().has_only_equality() {
         matches!(operator, Operator::Eq | Operator::NotEq).then_some(())?;
         if left.form() == right.form() {
@@ -44,7 +45,8 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
     let widened = |own: &algebra::Expr, other: &algebra::Expr| {
         is_widening(own.ty.id, other.ty.id).then(|| scope.value(&cast_call(own.clone(), other.ty.id)?))?
     };
-    let (left, right) = (widened(a, b).unwrap_or(left), widened(b, a).unwrap_or(right));
+    let left = widened(a, b).unwrap_or(left);
+    let right = widened(b, a).unwrap_or(right);
     if let Some(form) = common_form(scope, left.form(), right.form()) {
         let operands = [left, right].map(|value| Value::new(value.cast(&form), value.codec.ty, form.clone()));
         // A join passes its keys to the other input as a list, which distinguishes 0 from -0.
@@ -139,7 +141,8 @@ pub(super) fn in_list(scope: Scope<'_>, call: &FunctionCall, negated: bool) -> O
 /// Lowers `(a, b) < (x, y)` as `a < x OR (a = x AND b < y)`.
 pub(super) fn rows(scope: Scope<'_>, calls: &[FunctionCall]) -> Option<Expr> {
     let (first, rest) = calls.split_first()?;
-    let ((left, right), operator) = (operands(scope, first)?, operator(first)?);
+    let (left, right) = operands(scope, first)?;
+    let operator = operator(first)?;
     if rest.is_empty() {
         return Some(binary_expr(left, operator, right));
     }

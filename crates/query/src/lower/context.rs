@@ -55,7 +55,8 @@ pub(super) struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub fn new(plan: &'a algebra::Plan, inputs: Inputs<'a>) -> Self {
-        let (mut common_tables, mut references) = (HashMap::new(), HashMap::new());
+        let mut common_tables = HashMap::new();
+        let mut references = HashMap::new();
         let mut has_aggregate = false;
         for operator in plan.root.operators() {
             match operator {
@@ -122,7 +123,8 @@ impl<'a> Context<'a> {
 
     /// Returns a copy of an expression in which the constant parts are values.
     pub fn fold(&self, expr: &algebra::Expr) -> algebra::Expr {
-        let (Inputs { parameters, environment, session, .. }, mut expr) = (&self.inputs, expr.clone());
+        let Inputs { parameters, environment, session, .. } = &self.inputs;
+        let mut expr = expr.clone();
         Constants { parameters, environment: &**environment, session }.fold(&mut expr);
         expr
     }
@@ -146,7 +148,8 @@ impl<'a> Context<'a> {
 
     /// Returns a name that no other table of the part has.
     pub fn table_name(&mut self, preferred: &str) -> String {
-        let (mut name, mut number) = (preferred.to_owned(), 0);
+        let mut name = preferred.to_owned();
+        let mut number = 0;
         while !self.table_names.insert(name.clone()) {
             number += 1;
             name = format!("{preferred}_{number}");

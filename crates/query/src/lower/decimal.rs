@@ -97,7 +97,8 @@ pub(super) fn from_integer(value: &Value) -> Value {
 
 /// Adds, subtracts or multiplies. The sizes are those that Arrow gives the results.
 pub(super) fn arithmetic(left: &Value, operator: Operator, right: &Value, functions: &Functions) -> Option<Value> {
-    let ((a, a_display), (b, b_display)) = (layout(left)?, layout(right)?);
+    let (a, a_display) = layout(left)?;
+    let (b, b_display) = layout(right)?;
     let (integer_digits, scale) = match operator {
         Operator::Multiply => (a.integer_digits() + b.integer_digits() + 1, a.scale + b.scale),
         _ => (a.integer_digits().max(b.integer_digits()) + 1, a.scale.max(b.scale)),
@@ -107,7 +108,8 @@ pub(super) fn arithmetic(left: &Value, operator: Operator, right: &Value, functi
     if (a_display, b_display) == (DisplayScale::Fixed, DisplayScale::Fixed) {
         return Some(number(expr, digits, DisplayScale::Fixed));
     }
-    let (a, b) = (display_scale(left)?, display_scale(right)?);
+    let a = display_scale(left)?;
+    let b = display_scale(right)?;
     let scale = if operator == Operator::Multiply { a + b } else { case(&[a.clone().gt(b.clone())], [a, b]) };
     Some(with_scale(expr, digits, scale, a_display.depends_on_minimal() || b_display.depends_on_minimal()))
 }
@@ -121,7 +123,8 @@ pub(super) fn unify(values: &[Value], functions: &Functions) -> Option<Vec<Value
         && layouts.iter().all(|own| (own.0.scale, own.1) == (digits.scale, display));
     let from_minimal = layouts.iter().any(|(_, display)| display.depends_on_minimal());
     let convert = |value: &Value| {
-        let (expr, scale) = (value.cast(&Form::Decimal(digits, display)), display_scale(value)?);
+        let expr = value.cast(&Form::Decimal(digits, display));
+        let scale = display_scale(value)?;
         Some(if is_uniform { number(expr, digits, display) } else { with_scale(expr, digits, scale, from_minimal) })
     };
     values.iter().map(convert).collect()

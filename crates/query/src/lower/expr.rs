@@ -59,7 +59,9 @@ impl<'a> Scope<'a> {
         if let Some((rest, columns)) = super::jsonb_split::split(expr, self.columns, self.functions) {
             return Scope { columns: &columns, functions: self.functions, depth: self.depth }.value(&rest);
         }
-        let (mut own, mut read, mut needs_backend) = (expr.clone(), Vec::new(), false);
+        let mut own = expr.clone();
+        let mut read = Vec::new();
+        let mut needs_backend = false;
         own.walk_mut(&mut |part| match &mut part.kind {
             ExprKind::Column(column) => *column = ColumnId(position_or_push(&mut read, *column) as u32),
             ExprKind::Call(call) => needs_backend |= call.code.is_none(),
@@ -162,11 +164,14 @@ impl<'a> Scope<'a> {
                 Some(Value::new(self.value(only)?.cast(&form), ty, form))
             }
             (_, [left, right]) => {
-                let (operator, left, right) = (arithmetic_operator(name)?, self.value(left)?, self.value(right)?);
+                let operator = arithmetic_operator(name)?;
+                let left = self.value(left)?;
+                let right = self.value(right)?;
                 if ty == TypeId::NUMERIC {
                     return decimal::arithmetic(&left, operator, &right, self.functions);
                 }
-                let (left, right) = (left.cast(&form), right.cast(&form));
+                let left = left.cast(&form);
+                let right = right.cast(&form);
                 let expr = match operator {
                     Operator::Divide | Operator::Modulo if form.arrow().is_integer() => {
                         binary_expr(left, operator, right)

@@ -88,7 +88,8 @@ impl RowFunction {
 
     /// Writes the expression as SQL, given the text of each argument of the call.
     pub fn describe(&self, arguments: &[String]) -> String {
-        let (mut columns, mut next) = (Vec::new(), 0_usize);
+        let mut columns = Vec::new();
+        let mut next = 0_usize;
         for codec in &self.inputs {
             // Nested calls that each repeat their argument would otherwise have a text of exponential size.
             columns.push(abbreviated(arguments.get(next).cloned().unwrap_or_default()));

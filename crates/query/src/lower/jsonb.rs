@@ -56,7 +56,8 @@ pub(super) fn run(
     environment: &dyn Environment,
 ) -> Result<(ArrayRef, Vec<usize>)> {
     let values = values.as_string_opt::<i32>().ok_or_else(|| Error::internal("a jsonb array has no strings"))?;
-    let (mut results, mut counts) = (ResultBuilder::new(values.len()), Vec::with_capacity(values.len()));
+    let mut results = ResultBuilder::new(values.len());
+    let mut counts = Vec::with_capacity(values.len());
     let mut encoder = Encoder::default();
     for (row, value) in values.iter().enumerate() {
         if row.is_multiple_of(ROWS_PER_INTERRUPT_CHECK) {
@@ -78,7 +79,8 @@ struct ResultBuilder {
 
 impl ResultBuilder {
     fn new(rows: usize) -> Self {
-        let (numbers, nulls) = (Vec::with_capacity(rows + 1), NullBufferBuilder::new(rows));
+        let numbers = Vec::with_capacity(rows + 1);
+        let nulls = NullBufferBuilder::new(rows);
         ResultBuilder { numbers, strings: String::new(), nulls }
     }
 
@@ -96,7 +98,8 @@ impl ResultBuilder {
     }
 
     fn finish(mut self, ty: TypeId) -> Result<ArrayRef> {
-        let (nulls, mut numbers) = (self.nulls.finish(), self.numbers);
+        let nulls = self.nulls.finish();
+        let mut numbers = self.numbers;
         Ok(match ty {
             TypeId::BOOL => {
                 Arc::new(BooleanArray::new(BooleanBuffer::collect_bool(numbers.len(), |at| numbers[at] != 0), nulls))

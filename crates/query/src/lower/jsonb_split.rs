@@ -19,7 +19,9 @@ type Columns = HashMap<ColumnId, Value>;
 pub(super) fn split(expr: &Expr, columns: &Columns, functions: &Functions) -> Option<(Expr, Columns)> {
     let stored = |id: ColumnId| columns.get(&id).filter(|value| is_stored(&value.codec));
     expr.reads(|id| stored(id).is_some()).then_some(())?;
-    let (mut rest, mut parts, mut is_top) = (expr.clone(), Vec::<Expr>::new(), true);
+    let mut rest = expr.clone();
+    let mut parts = Vec::<Expr>::new();
+    let mut is_top = true;
     rest.walk_mut(&mut |part| {
         let has_kernel = JsonbKernel::of(part).is_some_and(|kernel| {
             (is_top || !kernel.may_fail()) && kernel.operand().as_column().and_then(stored).is_some()

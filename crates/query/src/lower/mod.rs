@@ -68,7 +68,8 @@ pub(crate) struct PartColumn {
 /// is a part by itself only if it is one of `large_scans`.
 pub(crate) fn parts<'a>(plan: &'a algebra::Plan, large_scans: &[&algebra::Scan], inputs: Inputs<'_>) -> Vec<Part<'a>> {
     let mut cx = Context::new(plan, inputs);
-    let (mut found, mut pending) = (Vec::new(), vec![&plan.root]);
+    let mut found = Vec::new();
+    let mut pending = vec![&plan.root];
     let all_scans = algebra::scans(&plan.root).len();
     let mut common_tables = Vec::new();
     while let Some(relation) = pending.pop().filter(|_| cx.has_budget()) {
@@ -134,7 +135,8 @@ fn filtered_scan(cx: &mut Context<'_>, preview: &ScanPreview<'_>) -> Option<Filt
 fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
     cx.begin_part();
     let node = relation::closed(cx, relation)?.sorted();
-    let (mut exprs, mut columns) = (Vec::new(), Vec::new());
+    let mut exprs = Vec::new();
+    let mut columns = Vec::new();
     for id in relation.columns() {
         // A scan omits the columns that nothing reads.
         let Some(value) = node.columns.get(&id) else { continue };

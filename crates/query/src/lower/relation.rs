@@ -91,7 +91,9 @@ pub(super) fn sort_keys(cx: &mut Context<'_>, node: &mut Node, keys: &[SortKey])
 }
 
 pub(super) fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::Expr) -> Option<Node> {
-    let (mut plain, mut nested, mut guarded) = (Vec::new(), Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut nested = Vec::new();
+    let mut guarded = Vec::new();
     for condition in condition.conjuncts().into_iter().cloned() {
         if subquery::occurs_in(&condition) {
             nested.push(condition);
@@ -132,7 +134,9 @@ fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
         JoinKind::Right => JoinType::Right,
         JoinKind::Full => JoinType::Full,
     };
-    let (mut right, mut node, condition) = (lower(cx, &join.right)?, lower(cx, &join.left)?, cx.fold(&join.condition));
+    let mut right = lower(cx, &join.right)?;
+    let mut node = lower(cx, &join.left)?;
+    let condition = cx.fold(&join.condition);
     if matches!(kind, JoinType::Right | JoinType::Full) {
         node.order.clear();
         (node.correlation.is_empty() && right.correlation.is_empty()).then_some(())?;
@@ -161,7 +165,9 @@ fn limit(cx: &mut Context<'_>, input: &Relation, limit: &algebra::Limit) -> Opti
         Some(expr) if expr.as_constant() != Some(&Datum::Null) => cx.count(&expr).map(Some),
         _ => Some(None),
     });
-    let (skip, fetch, mut node) = (skip?, fetch?, lower(cx, input)?);
+    let skip = skip?;
+    let fetch = fetch?;
+    let mut node = lower(cx, input)?;
     if !node.correlation.is_empty() {
         (limit.ties.is_empty() && cx.is_run_often(input)).then_some(())?;
         return window::correlated_limit(cx, node, skip.unwrap_or(0) as u64, fetch? as u64);
@@ -209,7 +215,8 @@ fn intersect_or_except(cx: &mut Context<'_>, mut inputs: Vec<Node>, operation: &
 
 /// Returns the rows of all nodes, each of which has the given columns.
 pub(super) fn union(cx: &mut Context<'_>, inputs: Vec<Node>, ids: &[ColumnId]) -> Option<Node> {
-    let (mut outputs, mut columns) = (vec![Vec::new(); inputs.len()], Vec::new());
+    let mut outputs = vec![Vec::new(); inputs.len()];
+    let mut columns = Vec::new();
     for id in ids {
         let values = inputs.iter().map(|input| input.columns.get(id).cloned()).collect::<Option<_>>()?;
         let values = unify::unify(values, &cx.functions)?;

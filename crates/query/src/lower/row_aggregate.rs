@@ -86,7 +86,8 @@ pub(super) fn lower(
     let (values, condition) = row_values(cx, node, call)?;
     let arguments = &values[..call.call.arguments.len()];
     let mut exprs: Vec<Expr> = arguments.iter().flat_map(Value::exprs).cloned().collect();
-    let (argument_arrays, mut keys) = (exprs.len(), Vec::new());
+    let argument_arrays = exprs.len();
+    let mut keys = Vec::new();
     // With DISTINCT, the keys include all values, so that duplicates are adjacent.
     let all = (0..values.len()).filter(|_| call.distinct).map(|index| ArgumentOrder { index, order: Order::default() });
     for ArgumentOrder { index, order } in call.order_by.iter().copied().chain(all) {
@@ -117,9 +118,11 @@ pub(super) fn lower(
 
 /// Returns columns with the arguments and the sort values of a call, and one with its filter.
 fn row_values(cx: &mut Context<'_>, node: &mut Node, call: &AggregateCall) -> Option<(Vec<Value>, Option<Expr>)> {
-    let (mut guard, mut condition) = (None, None);
+    let mut guard = None;
+    let mut condition = None;
     if let Some(filter) = &call.filter {
-        let (column, value) = (cx.new_column(), relation::value(cx, node, filter)?);
+        let column = cx.new_column();
+        let value = relation::value(cx, node, filter)?;
         node.define(cx, vec![(column, value)])?;
         guard = Some(algebra::Expr::column(column, TypeId::BOOL));
         condition = Some(node.columns[&column].expr.clone());
@@ -129,7 +132,8 @@ fn row_values(cx: &mut Context<'_>, node: &mut Node, call: &AggregateCall) -> Op
         let mut expr = expr.clone();
         // An expression may fail for the rows that the filter rejects.
         if let Some(guard) = guard.clone().filter(|_| expr.as_column().is_none() && expr.as_constant().is_none()) {
-            let (ty, position) = (expr.ty.clone(), expr.position);
+            let ty = expr.ty.clone();
+            let position = expr.position;
             let null = algebra::Expr::constant(Datum::Null, ty.clone());
             expr = algebra::Expr::new(ExprKind::Case(vec![(guard, expr)], null.into()), ty, position);
         }
@@ -326,7 +330,8 @@ impl GroupsAccumulator for Running {
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        let (mut array, mut bytes) = (LargeBinaryBuilder::new(), Vec::new());
+        let mut array = LargeBinaryBuilder::new();
+        let mut bytes = Vec::new();
         for state in emit_to.take_needed(&mut self.states) {
             bytes.clear();
             state.write_partial_state(&mut bytes);

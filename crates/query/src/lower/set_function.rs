@@ -91,7 +91,8 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
     let has_kernel = jsonb::set_kernel(call, 0, &arguments.first()?.codec).is_some();
     (is_single || has_kernel).then_some(())?;
     // DataFusion's operator identifies columns by their names alone, so each gets a new one.
-    let (mut outputs, mut columns) = (Vec::new(), Vec::new());
+    let mut outputs = Vec::new();
+    let mut columns = Vec::new();
     for (id, value) in node.ordered_columns() {
         columns.push((id, value.map(|column| node::name(cx, column, &mut outputs))));
     }
@@ -114,7 +115,8 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
         lists.push(list.try_as_col()?.clone());
         columns.push((*id, Value::new(list, element.ty, element.form)));
     }
-    let (input, options) = (node::project(node.plan, outputs)?, UnnestOptions::new().with_preserve_nulls(false));
+    let input = node::project(node.plan, outputs)?;
+    let options = UnnestOptions::new().with_preserve_nulls(false);
     let unnest = built(Unnest::try_new(Arc::new(input), lists, options))?;
     conditions.push(join.condition.clone());
     Some((Node::new(LogicalPlan::Unnest(unnest), columns), algebra::Expr::conjunction(conditions)))
@@ -151,7 +153,9 @@ impl SetFunction {
             return self.check_size(elements.len() * size_of::<Datum>()).map(|()| (elements, lengths));
         }
         let batch = Batch { codecs: &self.arguments, arrays, rows, environment: &*self.environment };
-        let (mut elements, mut lengths, mut bytes) = (Vec::new(), Vec::with_capacity(rows), 0);
+        let mut elements = Vec::new();
+        let mut lengths = Vec::with_capacity(rows);
+        let mut bytes = 0;
         batch.for_each_row(|row, arguments| {
             if row.is_multiple_of(ROWS_PER_INTERRUPT_CHECK) {
                 self.environment.check_interrupt()?;

@@ -92,7 +92,9 @@ pub(super) fn is_streaming(relation: &Relation) -> bool {
 /// Returns true if a relation reads no table, session or enclosing query.
 fn is_self_contained(relation: &Relation) -> bool {
     let operators = relation.operators();
-    let (mut tables, mut defined, mut is_contained) = (HashSet::new(), HashSet::new(), true);
+    let mut tables = HashSet::new();
+    let mut defined = HashSet::new();
+    let mut is_contained = true;
     // An operator precedes its inputs, so a common table is seen before its references.
     for operator in &operators {
         match operator {
@@ -188,7 +190,9 @@ impl EvaluatedRows {
 
     /// Returns the next batch, and true if it is the last.
     async fn next_batch(&self, execution: &mut Execution<'_>) -> Result<(RecordBatch, bool)> {
-        let (mut columns, mut rows, mut bytes) = (vec![Vec::new(); self.codecs.len()], 0, 0);
+        let mut columns = vec![Vec::new(); self.codecs.len()];
+        let mut rows = 0;
+        let mut bytes = 0;
         let is_last = loop {
             let Some(row) = execution.next_row().await? else { break true };
             (rows, bytes) = (rows + 1, bytes + row.iter().map(Datum::memory_size).sum::<usize>());
@@ -223,7 +227,8 @@ impl PartitionStream for EvaluatedRows {
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let mut stream = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), 1);
-        let (rows, sender) = (self.clone(), stream.tx());
+        let rows = self.clone();
+        let sender = stream.tx();
         stream.spawn(async move {
             let mut backend = Detached;
             let mut execution = rows.start(&mut backend).map_err(external)?;

@@ -36,7 +36,8 @@ pub(super) fn is_semijoin(condition: &algebra::Expr) -> bool {
 /// Keeps the rows for which a condition that satisfies [`is_semijoin`] is true.
 pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebra::Expr) -> Option<()> {
     let (subquery, negated) = as_semijoin(condition).filter(|_| !condition.is_volatile())?;
-    let (rows, is_all) = (relation::lower(cx, rows_of(cx, subquery))?, subquery.kind == SubqueryKind::All);
+    let rows = relation::lower(cx, rows_of(cx, subquery))?;
+    let is_all = subquery.kind == SubqueryKind::All;
     // `x > ALL (…)` is `NOT (NOT x > ANY (…))`.
     let test = if is_all { subquery.value.clone().negated() } else { subquery.value.clone() };
     let kind = if negated == is_all { JoinType::LeftSemi } else { JoinType::LeftAnti };
@@ -63,7 +64,8 @@ pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebr
 fn extremes(cx: &mut Context<'_>, rows: &Node, subquery: &Subquery) -> Option<Node> {
     let ExprKind::Call(call) = &subquery.value.kind else { return None };
     let operator = call.comparison().filter(|operator| *operator != "=" && rows.correlation.is_empty())?;
-    let (inner, column) = (&call.arguments[1], call.arguments[1].as_column()?);
+    let inner = &call.arguments[1];
+    let column = call.arguments[1].as_column()?;
     let name = if operator.starts_with('<') == (subquery.kind == SubqueryKind::Any) { "max" } else { "min" };
     let is_null = vec![(cx.new_column(), Value::boolean(rows.columns.get(&column)?.expr.clone().is_null()))];
     aggregate::group(
@@ -152,7 +154,8 @@ fn lower(cx: &mut Context<'_>, node: &mut Node, subquery: &Subquery, is_conditio
             node.scope(cx).value(&subquery.value)
         }
         (SubqueryKind::Single, _) => {
-            let (rows, column) = (relation::lower(cx, &subquery.relation)?, subquery.value.as_column()?);
+            let rows = relation::lower(cx, &subquery.relation)?;
+            let column = subquery.value.as_column()?;
             let carried = vec![(column, rows.columns.get(&column)?.clone())];
             let count = join_count(cx, node, rows, carried)?;
             let value = node.columns.get(&column)?.clone();
@@ -224,13 +227,15 @@ fn join_groups(
 /// Returns the values that a subquery equates with its enclosing query. New columns replace them in its conditions, and
 /// the caller must define those. Returns `None` if another kind of condition reads both queries.
 pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<Vec<(ColumnId, Value)>> {
-    let (mut on, mut keys) = (std::mem::take(&mut rows.correlation), Vec::new());
+    let mut on = std::mem::take(&mut rows.correlation);
+    let mut keys = Vec::new();
     let reads_rows = |expr: &algebra::Expr| expr.reads(|column| rows.columns.contains_key(&column));
     for condition in on.iter_mut().filter(|condition| reads_rows(condition)) {
         let (left, _) = condition.as_equality().filter(|(left, right)| reads_rows(left) != reads_rows(right))?;
         let side = usize::from(!reads_rows(left));
         let ExprKind::Call(call) = &mut condition.kind else { return None };
-        let (key, column) = (&mut call.arguments[side], cx.new_column());
+        let key = &mut call.arguments[side];
+        let column = cx.new_column();
         keys.push((column, rows.scope(cx).value(key)?));
         *key = algebra::Expr::column(column, key.ty.clone());
     }
@@ -240,7 +245,8 @@ pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<
 
 /// Lowers a lateral join whose right input is one row of aggregates.
 pub(super) fn lateral_aggregate(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
-    let (mut relation, mut above) = (&*join.right, Vec::new());
+    let mut relation = &*join.right;
+    let mut above = Vec::new();
     while let Relation::Project(input, _) | Relation::Map(input, _) | Relation::Filter(input, _) = relation {
         above.push(relation);
         relation = input;
@@ -250,7 +256,8 @@ pub(super) fn lateral_aggregate(cx: &mut Context<'_>, join: &algebra::Join) -> O
         join.condition.conjuncts().is_empty() && !above.iter().any(|own| matches!(own, Relation::Filter(..)));
     (join.kind == JoinKind::Inner || (join.kind == JoinKind::Left && always_matches)).then_some(())?;
     (join.lateral && aggregate.sets == [[0; 0]] && cx.is_run_often(input) && !join.right.is_volatile()).then_some(())?;
-    let (rows, mut node) = (relation::lower(cx, input)?, relation::lower(cx, &join.left)?);
+    let rows = relation::lower(cx, input)?;
+    let mut node = relation::lower(cx, &join.left)?;
     join_groups(cx, &mut node, rows, &aggregate.calls, Vec::new())?;
     for operator in above.into_iter().rev() {
         match operator {

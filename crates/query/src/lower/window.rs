@@ -51,8 +51,10 @@ pub(super) fn lower(cx: &mut Context<'_>, mut node: Node, window: &algebra::Wind
     // The order of a subquery would decide the order of peers.
     node.order.is_empty().then_some(())?;
     let keys = window.partition_by.iter().map(|key| relation::value(cx, &mut node, key)).collect::<Option<Vec<_>>>()?;
-    let (partition, order) = (node.keys(cx, &keys)?, relation::sort_keys(cx, &mut node, &window.order_by)?);
-    let (mut calls, mut results) = (Calls { partition, order, outputs: Vec::new() }, Vec::new());
+    let partition = node.keys(cx, &keys)?;
+    let order = relation::sort_keys(cx, &mut node, &window.order_by)?;
+    let mut calls = Calls { partition, order, outputs: Vec::new() };
+    let mut results = Vec::new();
     for (id, call) in &window.calls {
         results.push((*id, lower_call(cx, &mut node, call, &mut calls)?));
     }

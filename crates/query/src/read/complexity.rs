@@ -46,7 +46,8 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
     }
     // Returns the number of nodes in an expression, and the number of nodes that inlining its columns would add.
     let measure = |expr: &Expr| -> Result<(usize, usize)> {
-        let (mut own_nodes, mut inlined) = (0, 0usize);
+        let mut own_nodes = 0;
+        let mut inlined = 0usize;
         expr.apply(|e| {
             own_nodes += 1;
             if let Expr::Column(column) = e {

@@ -144,7 +144,8 @@ impl<'a> Report<'a> {
 
     fn json(&self, profile: Profile) -> Result<Vec<String>> {
         let Profile { operators, reads } = profile;
-        let (fragments, sites) = (reads.fragments_json(), reads.sites_json(self.catalog, self.options.analyze));
+        let fragments = reads.fragments_json();
+        let sites = reads.sites_json(self.catalog, self.options.analyze);
         let mut document =
             serde_json::json!({ "Plan": self.json_tree(&operators), "Fragments": fragments, "Sites": sites });
         if self.has_summary() {

@@ -166,7 +166,8 @@ fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
             }
             kept
         };
-        let (lk, rk) = (kept(&left), kept(&right));
+        let lk = kept(&left);
+        let rk = kept(&right);
         let Some(pairs) = matching_fragment_pairs(&left.table.table, &left.column, &right.table.table, &right.column)
         else {
             continue;
@@ -209,7 +210,8 @@ pub(super) fn matching_fragment_pairs(
     right_column: &str,
 ) -> Option<Vec<(usize, usize)>> {
     let column = |t: &Table, name: &str| t.columns.iter().find(|c| c.name == name).map(|c| (c.id, c.ty.clone()));
-    let ((lc, lt), (rc, rt)) = (column(left, left_column)?, column(right, right_column)?);
+    let (lc, lt) = column(left, left_column)?;
+    let (rc, rt) = column(right, right_column)?;
     if lt != rt {
         return None;
     }

@@ -83,7 +83,8 @@ pub(crate) fn localize(
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let Some(table) = table_of(&scan) else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
         let context = contexts.next().filter(|context| context.table == scan.table_name);
-        let (mut kept, mut partner) = (table.reduce(&scan.filters), None);
+        let mut kept = table.reduce(&scan.filters);
+        let mut partner = None;
         if let Some(join_reduction) = context.as_ref().and_then(|context| context.join_reduction.as_ref()) {
             let before = kept.len();
             kept.retain(|fragment_index| join_reduction.kept.contains(fragment_index));

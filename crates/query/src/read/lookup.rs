@@ -92,7 +92,9 @@ pub(super) async fn fetch(
     // The trial may find twice its share of the rows.
     let max_trial_rows = (2 * max_rows * TRIAL_LOOKUPS).div_ceil(ranges.len().max(2 * TRIAL_LOOKUPS));
     let rest = ranges.split_off(ranges.len().min(TRIAL_LOOKUPS));
-    let (mut batches, mut rows, mut bytes) = (vec![], 0, 0);
+    let mut batches = vec![];
+    let mut rows = 0;
+    let mut bytes = 0;
     for (ranges, max_rows) in [(ranges, max_trial_rows), (rest, max_rows)] {
         let scan_range = |range| scan(range, max_rows + 1).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
         let mut results = stream::iter(ranges).flat_map_unordered(MAX_CONCURRENT_LOOKUPS, scan_range);

@@ -77,8 +77,10 @@ impl PartialAggregateCache {
         cx: &Refresh<'_>,
         aggregate: &PerFragmentAggregate,
     ) -> Result<Option<Vec<RecordBatch>>> {
-        let (plan_key, table) = (Arc::new((aggregate.partial.clone(), cx.identity.clone())), &aggregate.table.table);
-        let (mut all_batches, mut total_bytes) = (vec![], 0);
+        let plan_key = Arc::new((aggregate.partial.clone(), cx.identity.clone()));
+        let table = &aggregate.table.table;
+        let mut all_batches = vec![];
+        let mut total_bytes = 0;
         for fragment_index in aggregate.table.all_fragments() {
             let key = (plan_key.clone(), fragment_index);
             let version = cx.txn.versions(&[FragmentRef { table: table.clone(), position: fragment_index }]).await?;
@@ -96,7 +98,8 @@ impl PartialAggregateCache {
             let plan = aggregate.partial_for_fragment(fragment_index).map_err(map_error)?;
             let localized = cx.engine.localize(plan, cx.txn)?;
             let mut stream = cx.engine.start(&cx.engine.plan(localized, cx.interrupt).await?);
-            let (mut batches, mut bytes) = (vec![], ENTRY_OVERHEAD_BYTES);
+            let mut batches = vec![];
+            let mut bytes = ENTRY_OVERHEAD_BYTES;
             while let Some(batch) = stream.try_next().await? {
                 bytes += batch.get_array_memory_size();
                 if total_bytes + bytes > self.capacity {

@@ -34,8 +34,10 @@ pub(crate) fn split_joins(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>>
 
 /// Returns the fragment pairs into which a join can be split, or `None` if splitting is impossible or not worthwhile.
 fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
-    let (left, right) = (single_scanned_table(&join.left)?, single_scanned_table(&join.right)?);
-    let (left, right) = (&left.bound.as_ref()?.fragments, &right.bound.as_ref()?.fragments);
+    let left = single_scanned_table(&join.left)?;
+    let right = single_scanned_table(&join.right)?;
+    let left = &left.bound.as_ref()?.fragments;
+    let right = &right.bound.as_ref()?.fragments;
     // A join cannot be split if a NULL on one side affects all rows of the other side, or if NULLs compare equal.
     let is_mark_join = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
     if is_mark_join || join.null_aware || join.null_equality != NullEquality::NullEqualsNothing {
@@ -45,7 +47,8 @@ fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
         return None;
     }
     join.on.iter().find_map(|(l, r)| {
-        let (l, r) = (origin(&join.left, key_column(l)?)?, origin(&join.right, key_column(r)?)?);
+        let l = origin(&join.left, key_column(l)?)?;
+        let r = origin(&join.right, key_column(r)?)?;
         let matching_pairs = matching_fragment_pairs(&l.table.table, &l.column, &r.table.table, &r.column)?;
         let pairs: Vec<(usize, usize)> =
             matching_pairs.into_iter().filter(|(l, r)| left.contains(l) && right.contains(r)).collect();

@@ -45,7 +45,8 @@ impl PlannedPart {
         tree: &mut Tree,
         reads: &mut Reads,
     ) -> Result<(Node, Vec<String>)> {
-        let (plan, naming) = (&self.plan, self.naming(options));
+        let plan = &self.plan;
+        let naming = self.naming(options);
         let stages = match &self.tasks {
             Some(tasks) => tasks.profile(Some(&naming)).boxed().await?,
             None => Vec::new(),
@@ -59,7 +60,8 @@ impl PlannedPart {
         collect_site_reads(&plan.operators, &mut reads.sites);
         let (mut own, columns) = operators(&plan.operators, &plan.localized.plan, names);
         anchors::estimate(&mut own, &plan.localized.plan, tables);
-        let (tasks, combines_tasks) = (self.tasks.as_deref(), options.combines_tasks);
+        let tasks = self.tasks.as_deref();
+        let combines_tasks = options.combines_tasks;
         Ok((Assembler { tree, stages, tasks, tables, combines_tasks }.add(own), columns))
     }
 
@@ -88,7 +90,8 @@ struct Assembler<'a> {
 impl Assembler<'_> {
     /// Adds the nodes of a task other than its root, which it returns.
     fn add(&mut self, task: Tree) -> Node {
-        let (mut positions, mut last) = (Vec::<usize>::new(), None::<Node>);
+        let mut positions = Vec::<usize>::new();
+        let mut last = None::<Node>;
         for mut node in task.nodes {
             if let Some(earlier) = last.take() {
                 positions.push(self.tree.push(earlier).node);
@@ -122,7 +125,8 @@ impl Assembler<'_> {
             }
         }
         for (nodes, tree) in groups {
-            let (mut root, loops) = (self.add(tree), nodes.len() as f64);
+            let mut root = self.add(tree);
+            let loops = nodes.len() as f64;
             root.extend(Property::Nodes, nodes);
             exchange.inputs.push(Input { loops, ..self.tree.push(root) });
         }
@@ -130,7 +134,8 @@ impl Assembler<'_> {
 
     /// An operator measures only its own time. Before a blocking one returns a row, all that time has passed.
     fn include_input_times(&self, node: &mut Node) {
-        let (mut startup, mut total) = (Duration::ZERO, Duration::ZERO);
+        let mut startup = Duration::ZERO;
+        let mut total = Duration::ZERO;
         for actual in self.tree.row_inputs(node).filter_map(|(_, input)| input.actual) {
             (startup, total) = (startup + actual.startup, total + actual.total);
         }

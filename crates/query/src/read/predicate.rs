@@ -71,7 +71,8 @@ fn disjunction(table: &Table, expr: &Expr) -> Domains {
 
 /// Splits an expression into its conjuncts or disjuncts.
 fn split(expr: &Expr, by: Operator) -> Vec<&Expr> {
-    let (mut todo, mut out) = (vec![expr], vec![]);
+    let mut todo = vec![expr];
+    let mut out = vec![];
     while let Some(next) = todo.pop() {
         match next {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if *op == by => {
@@ -186,7 +187,8 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
                 Some(column) => (column, *op, right),
                 None => (column_of(table, right)?, op.swap()?, left),
             };
-            let (ty, scalar) = (&table.columns[column].ty, literal(constant)?);
+            let ty = &table.columns[column].ty;
+            let scalar = literal(constant)?;
             if scalar.is_null() {
                 // Operators such as IS DISTINCT FROM can be true for NULL.
                 return column_domain(column, Domain::Values(vec![])).filter(|_| op.returns_null_on_null());

@@ -22,7 +22,8 @@ impl fmt::Display for NodeDisplay<'_> {
 
 /// Lists the operators of a plan, without its `InputExec` wrappers.
 pub(super) fn operators(plan: &Arc<dyn ExecutionPlan>, estimates: &OperatorEstimates) -> Vec<OperatorProfile> {
-    let (mut operators, mut pending) = (Vec::new(), vec![(plan, 0)]);
+    let mut operators = Vec::new();
+    let mut pending = vec![(plan, 0)];
     while let Some((plan, depth)) = pending.pop() {
         if let Some(wrapper) = plan.downcast_ref::<InputExec>() {
             pending.push((wrapper.input(), depth));

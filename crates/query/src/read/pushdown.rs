@@ -35,7 +35,8 @@ use std::sync::Arc;
 /// `HideInputProperties` added.
 pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let post = FilterPushdown::new_post_optimization();
-    let (before, after) = (FilterPushdown::new().name().to_owned(), post.name().to_owned());
+    let before = FilterPushdown::new().name().to_owned();
+    let after = post.name().to_owned();
     let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(SafeFilterPushdown(post));
     let mut rules = PhysicalOptimizer::new().rules;
     // DataFusion runs filter pushdown twice. Remove the first pass, in which fragment scans accept no predicates.

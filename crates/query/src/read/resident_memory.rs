@@ -63,7 +63,8 @@ impl GrowthMonitor {
     /// A worker of the runtime first waits for the process to shrink.
     pub(super) fn measure(&mut self, is_worker: bool) -> Result<()> {
         self.is_critical = false;
-        let (resident, sixteenth) = (resident_bytes().unwrap_or(0), BUDGET.total() / 16);
+        let resident = resident_bytes().unwrap_or(0);
+        let sixteenth = BUDGET.total() / 16;
         let baseline = BASELINE.fetch_min(resident, Ordering::Relaxed);
         if resident <= BUDGET.limit() {
             return Ok(());

@@ -56,7 +56,8 @@ impl OptimizerRule for KeepSortBelowOffset {
             && let LogicalPlan::Projection(projection) = &*limit.input
             && matches!(*projection.input, LogicalPlan::Sort(_))
         {
-            let (mut limit, mut projection) = (limit.clone(), projection.clone());
+            let mut limit = limit.clone();
+            let mut projection = projection.clone();
             limit.input = projection.input;
             projection.input = Arc::new(LogicalPlan::Limit(limit));
             return Ok(Transformed::yes(LogicalPlan::Projection(projection)));
@@ -107,7 +108,8 @@ impl OptimizerRule for SafePushDownFilter {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let (mut input, mut is_volatile) = (&plan, false);
+        let mut input = &plan;
+        let mut is_volatile = false;
         while let LogicalPlan::Filter(filter) = input {
             if split_conjunction(&filter.predicate).into_iter().any(equates_different_constants) {
                 let empty = EmptyRelation { produce_one_row: false, schema: plan.schema().clone() };
@@ -136,7 +138,8 @@ fn equates_different_constants(condition: &Expr) -> bool {
 
 /// Normalizes the conditions of a filter and of those directly below it, if there are several.
 fn with_normal_bounds(mut plan: LogicalPlan) -> LogicalPlan {
-    let (mut next, mut is_stacked) = (&mut plan, false);
+    let mut next = &mut plan;
+    let mut is_stacked = false;
     while let LogicalPlan::Filter(filter) = next {
         let has_next = matches!(*filter.input, LogicalPlan::Filter(_));
         is_stacked |= has_next;
@@ -155,7 +158,8 @@ fn with_normal_bounds(mut plan: LogicalPlan) -> LogicalPlan {
 /// on the right, and is neither NULL nor -0.
 fn normalize_bounds(condition: &mut Expr) {
     use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
-    let (mut pending, mut has_null) = (vec![&mut *condition], false);
+    let mut pending = vec![&mut *condition];
+    let mut has_null = false;
     while let Some(conjunct) = pending.pop() {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = conjunct else { continue };
         if *op == And {

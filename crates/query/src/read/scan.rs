@@ -217,7 +217,8 @@ impl FragmentScanExec {
         };
         let sum =
             |f: fn(&FragmentStatistics) -> u64| parts.iter().map(|p| f(&p.statistics)).sum::<u64>() / shares as u64;
-        let (mut rows, bytes) = (sum(|s| s.rows) as usize, sum(|s| s.bytes) as usize);
+        let mut rows = sum(|s| s.rows) as usize;
+        let bytes = sum(|s| s.bytes) as usize;
         let column_count = self.table().columns.len().max(1);
         // Scale by the fraction of columns that are read.
         let mut bytes = bytes * self.columns.len() / column_count;

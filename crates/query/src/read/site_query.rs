@@ -67,8 +67,8 @@ fn plan(branch: &Arc<dyn Branch>, query: &SiteQuery, site: Option<&dyn Site>) ->
     plan = filtered(plan, translator.translate_all(&query.filter)?)?;
     if let Some(keys) = &query.group {
         let values = collect_matching(query, |e| matches!(e, SiteExpr::Aggregate { .. }));
-        let (groups, mut aggregates) =
-            (translator.translate_aliased("group", keys)?, translator.translate_aliased("value", &values)?);
+        let groups = translator.translate_aliased("group", keys)?;
+        let mut aggregates = translator.translate_aliased("value", &values)?;
         if groups.is_empty() && aggregates.is_empty() {
             aggregates.push(count::count(lit(1)));
         }
@@ -182,7 +182,8 @@ impl ExprTranslator<'_> {
                 self.operand(value)?.in_list(list.iter().map(|item| self.operand(item)).collect::<Result<_>>()?, false)
             }
             SiteExpr::Like(value, pattern) => {
-                let (value, pattern) = (Box::new(self.expr(value)?), Box::new(self.expr(pattern)?));
+                let value = Box::new(self.expr(value)?);
+                let pattern = Box::new(self.expr(pattern)?);
                 Expr::Like(Like::new(false, value, pattern, None, false))
             }
             SiteExpr::Arithmetic(op, left, right, ty) => {
@@ -196,7 +197,8 @@ impl ExprTranslator<'_> {
             }
             SiteExpr::Case { branches, otherwise, .. } => {
                 let branches = branches.iter().map(|(when, then)| {
-                    let (when, then) = (self.expr(when)?, self.expr(then)?);
+                    let when = self.expr(when)?;
+                    let then = self.expr(then)?;
                     Ok((Box::new(when), Box::new(then)))
                 });
                 let otherwise = otherwise.as_deref().map(|e| self.expr(e).map(Box::new)).transpose()?;

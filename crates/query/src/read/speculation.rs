@@ -58,8 +58,11 @@ pub(super) async fn read_ahead(
     interrupt: &Interrupt,
 ) -> Result<BatchStream> {
     let mut rest: BatchStream = stream::empty().boxed();
-    let (mut in_memory, mut memory, mut spilled) = (Vec::new(), Reservation::default(), SpilledRows::default());
-    let (mut rows, mut bytes) = (0, 0);
+    let mut in_memory = Vec::new();
+    let mut memory = Reservation::default();
+    let mut spilled = SpilledRows::default();
+    let mut rows = 0;
+    let mut bytes = 0;
     while let Some(batch) = unread.try_next().await? {
         interrupt.check()?;
         (rows, bytes) = (rows + batch.num_rows(), bytes + batches::bytes(&batch));

@@ -54,7 +54,8 @@ pub(super) fn assume_bound(table: &StoredTable, number: usize, kind: &BoundKind<
     if number == ROW_ADDRESS {
         return;
     }
-    let (column, any) = (table.restricted_column(number), Value::Bool(true));
+    let column = table.restricted_column(number);
+    let any = Value::Bool(true);
     let (lower, upper) = match domains.iter().find(|(id, _)| *id == column.id) {
         Some((_, Domain::Values(_))) => return,
         Some((_, Domain::Range(lower, upper))) => (lower.clone(), upper.clone()),

@@ -77,7 +77,8 @@ async fn run_with_triggers(
 
 /// Returns true if a nested statement may write before the statement has locked all its rows.
 fn may_write_before_locking(plan: &RowPlan) -> bool {
-    let (summary, locks_late) = (&plan.summary, plan.locks_rows || plan.writes_in_with);
+    let summary = &plan.summary;
+    let locks_late = plan.locks_rows || plan.writes_in_with;
     (summary.calls_volatile_routines && summary.changes_scanned_rows)
         || (locks_late && (summary.calls_volatile_routines || summary.has_early_triggers))
 }
@@ -94,12 +95,15 @@ async fn repeat(
     // The batch executor would not keep the order of the rows.
     let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
     let mut batch_error = None;
-    let (mut restarts, mut matched_rows) = (Restarts::default(), None);
+    let mut restarts = Restarts::default();
+    let mut matched_rows = None;
     let mark = cx.mark_cursors(plan);
     loop {
-        let (mut backend, writes) = (TransactionBackend::new(plan, cx, false), cx.nesting.writes());
+        let mut backend = TransactionBackend::new(plan, cx, false);
+        let writes = cx.nesting.writes();
         backend.matched_rows = matched_rows.take();
-        let (mut uses_batches, mut may_have_had_effects) = (false, false);
+        let mut uses_batches = false;
+        let mut may_have_had_effects = false;
         let attempt = async {
             let is_shipped = backend.ship(parameters, max_rows).await?;
             uses_batches = !is_shipped && may_use_batches && batch_error.is_none();
@@ -148,7 +152,9 @@ pub(super) async fn evaluate(
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
     let mut execution = eval::Execution::new(&plan.algebra, parameters, backend, environment)?;
-    let (mut count, mut rows, mut usage) = (0, Vec::new(), Usage::default());
+    let mut count = 0;
+    let mut rows = Vec::new();
+    let mut usage = Usage::default();
     while max_rows.is_none_or(|limit| rows.len() < limit) && execution.advance().await? {
         count += 1;
         if plan.returns_rows() {

@@ -236,7 +236,8 @@ impl Backend for TransactionBackend<'_> {
 
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
         if let Source::Table(_) | Source::Fragment(..) = self.plan.source(table)? {
-            let (reader, table) = (self.cx.reader_of(self.plan, table)?, self.plan.table(table)?);
+            let reader = self.cx.reader_of(self.plan, table)?;
+            let table = self.plan.table(table)?;
             let earlier = table.earlier_layout(&*reader.txn);
             let table = earlier.as_ref().unwrap_or(table);
             for position in table.reduce(&scan::domains(table, restrictions)) {
@@ -280,7 +281,8 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
-        let (plan, cx) = (self.plan, self.cx.reader_of(self.plan, request.table)?);
+        let plan = self.plan;
+        let cx = self.cx.reader_of(self.plan, request.table)?;
         let table = match plan.source(request.table)? {
             Source::Table(_) | Source::Fragment(..) => plan.table(request.table)?,
             Source::System(table) => return Ok(self.system_tables.scan(table, request, plan, cx)),
@@ -406,13 +408,15 @@ impl Backend for TransactionBackend<'_> {
     }
 
     async fn before_row(&mut self, event: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
-        let (frame, rules) = (self.frame(), self.plan.summary.rules.table(RelationId(event.table.oid))?);
+        let frame = self.frame();
+        let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
         let _suspension = frame.suspend(&mut self.changes);
         rules.fire_before_row(self.cx, event).await
     }
 
     async fn after_row(&mut self, event: RowEvent<'_>) -> Result<()> {
-        let (frame, rules) = (self.frame(), self.plan.summary.rules.table(RelationId(event.table.oid))?);
+        let frame = self.frame();
+        let rules = self.plan.summary.rules.table(RelationId(event.table.oid))?;
         let _suspension = frame.suspend(&mut self.changes);
         frame.events.add_row(self.cx, &rules, event).await
     }

@@ -109,7 +109,8 @@ impl Parts {
                 reads_remote_site: plan.reads_remote_site(&*cx.cluster),
             },
         );
-        let (mut parts, mut localized) = (Parts::default(), Vec::new());
+        let mut parts = Parts::default();
+        let mut localized = Vec::new();
         let RunContext { engine, txn, interrupt, .. } = reader;
         for lower::Part { relation, plan: logical, columns, has_all_scans, risks_overflow } in lowered {
             let mut logical = engine.optimize(logical, interrupt)?;
@@ -203,7 +204,8 @@ fn may_not_spill(operator: &Relation) -> bool {
 
 /// Returns the operators that run to their end while a statement already returns or writes rows.
 fn streamed_operators(root: &Relation) -> Vec<&Relation> {
-    let (mut streamed, mut pending) = (Vec::new(), vec![(root, true)]);
+    let mut streamed = Vec::new();
+    let mut pending = vec![(root, true)];
     while let Some((relation, is_only_source)) = pending.pop() {
         streamed.push(relation);
         let is_only_source = match relation {

@@ -124,7 +124,8 @@ struct AddressColumns(BTreeMap<ColumnId, Content>);
 
 impl AddressColumns {
     fn of(root: &Relation) -> Self {
-        let (mut found, operators) = (AddressColumns::default(), root.operators());
+        let mut found = AddressColumns::default();
+        let operators = root.operators();
         loop {
             let mut has_grown = false;
             for operator in operators.iter().rev() {
@@ -261,7 +262,8 @@ fn is_supplied_address(expr: &Expr) -> bool {
 /// Returns the last block of a range as DuckDB and Airbyte write it. Both bounds have offset 0 and lie at multiples of
 /// the range's length, and the upper one is inclusive.
 fn chunk_end(restrictions: &[(usize, Restriction)]) -> Option<u64> {
-    let (mut lower, mut upper) = (None, None);
+    let mut lower = None;
+    let mut upper = None;
     for (_, restriction) in restrictions.iter().filter(|(column, _)| *column == ROW_ADDRESS) {
         match restriction {
             Restriction::Above(address, _) => lower = parts(address),

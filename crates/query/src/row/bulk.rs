@@ -74,7 +74,8 @@ impl BulkInsert {
         let Relation::Project(input, _) = &plan.algebra.root else { return Err(invalid()) };
         let Relation::Modify(_, modify) = &**input else { return Err(invalid()) };
         let [(_, Action::Insert(values, _))] = modify.actions.as_slice() else { return Err(invalid()) };
-        let (stored, constraints) = (plan.table(&modify.table)?.clone(), Constraints::of(modify));
+        let stored = plan.table(&modify.table)?.clone();
+        let constraints = Constraints::of(modify);
         let defaults = stored.visible.iter().copied().zip(values.iter().cloned());
         let defaults = defaults.filter(|(position, _)| !positions.contains(position)).collect();
         let types = positions.iter().map(|position| table.columns[*position].ty.clone()).collect();
@@ -123,11 +124,14 @@ impl BulkInsert {
     pub async fn copy_from(&mut self, source: &Arc<Table>, positions: &[usize]) -> Result<()> {
         self.constraints.remove_checks();
         for position in 0..source.fragments.len() {
-            let (fragment, mut after) = (FragmentRef { table: source.clone(), position }, Bound::Unbounded);
+            let fragment = FragmentRef { table: source.clone(), position };
+            let mut after = Bound::Unbounded;
             if is_embedded(&self.cx, &fragment) {
                 // A scan without a limit can read column segments, and freezes the transaction's writes only once.
                 let mut scan = self.cx.txn.scan(&fragment, scan_request(positions.to_vec(), Bound::Unbounded, None))?.1;
-                let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
+                let mut batches = Vec::new();
+                let mut rows = 0;
+                let mut bytes = 0;
                 while let Some(batch) = scan.try_next().await? {
                     (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
                     batches.push(batch);
@@ -176,7 +180,8 @@ impl BulkInsert {
 
     /// Starts to convert a batch to rows with all columns of the table.
     fn convert(&self, batch: RecordBatch) -> tokio::task::JoinHandle<Result<Vec<Row>>> {
-        let (mut inputs, types) = (vec![None; self.table.table.columns.len()], self.types.clone());
+        let mut inputs = vec![None; self.table.table.columns.len()];
+        let types = self.types.clone();
         self.positions.iter().enumerate().for_each(|(input, position)| inputs[*position] = Some(input));
         // An ordinary task would wait in this thread's LIFO slot, from which no other thread can steal it.
         tokio::task::spawn_blocking(move || {
@@ -222,7 +227,8 @@ impl BulkInsert {
     }
 
     async fn fill_identities(&self, rows: &mut [Row], position: usize, sequence: u32) -> Result<()> {
-        let (ty, mut identities) = (&self.table.table.columns[position].ty, Identities::default());
+        let ty = &self.table.table.columns[position].ty;
+        let mut identities = Identities::default();
         identities.reserve(sequence, rows.len() as u32);
         for row in rows {
             let value = Datum::Int8(identities.next(sequence, &self.plan.catalog, &*self.cx.session).await?);
@@ -234,7 +240,8 @@ impl BulkInsert {
 }
 
 fn is_embedded(cx: &RunContext, fragment: &FragmentRef) -> bool {
-    let (catalog, replicas) = (cx.txn.catalog(), &fragment.table.fragments[fragment.position].replicas);
+    let catalog = cx.txn.catalog();
+    let replicas = &fragment.table.fragments[fragment.position].replicas;
     let mut sites = replicas.iter().flat_map(|site| catalog.sites().storage_sites(*site));
     sites.all(|id| catalog.sites().get(&id).is_some_and(|site| site.engine == SiteEngine::Embedded))
 }
@@ -248,7 +255,9 @@ fn scan_request(columns: Vec<usize>, lower: Bound<Vec<Value>>, limit: Option<usi
 /// write while one is open.
 async fn read_batches(cx: &RunContext, fragment: &FragmentRef, lower: Bound<Vec<Value>>) -> Result<Vec<RecordBatch>> {
     let request = scan_request((0..fragment.table.columns.len()).collect(), lower, Some(SCAN_ROWS));
-    let (mut scan, mut batches, mut bytes) = (cx.txn.scan(fragment, request)?.1, Vec::new(), 0);
+    let mut scan = cx.txn.scan(fragment, request)?.1;
+    let mut batches = Vec::new();
+    let mut bytes = 0;
     while bytes < SCAN_BYTES
         && let Some(batch) = scan.try_next().await?
     {

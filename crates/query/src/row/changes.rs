@@ -102,7 +102,9 @@ impl TableChanges {
             by_fragment.entry(position).or_default().push((key, change));
         }
         let total_rows: usize = by_fragment.values().map(Vec::len).sum();
-        let (mut locked_rows, mut bytes, mut chunk_rows) = (0, 0, FIRST_LOCK_ROWS);
+        let mut locked_rows = 0;
+        let mut bytes = 0;
+        let mut chunk_rows = FIRST_LOCK_ROWS;
         let mut is_unchanged = true;
         for (position, mut changes) in by_fragment {
             // Lock in key order, so that two statements on the same rows do not deadlock.
@@ -122,7 +124,8 @@ impl TableChanges {
                 let average = (bytes / locked_rows).max(1);
                 chunk_rows = (max_chunk_bytes() / average).clamp(1, 8 * locked_rows.max(FIRST_LOCK_ROWS));
                 // Take all the memory at once, so that statements do not each hold a part and wait for the rest.
-                let (is_first, expected) = (locked_rows == keys.len(), average * total_rows);
+                let is_first = locked_rows == keys.len();
+                let expected = average * total_rows;
                 if is_first && expected > SMALL_BYTES && wait_for_memory(expected + BUDGET.limit() / 8).await {
                     self.memory.resize(expected);
                 }

@@ -138,7 +138,8 @@ impl<'a> Computer<'a> {
     }
 
     fn violating_row<'r>(&self, error: &Error, rows: &'r [Row]) -> Option<(&'a Index, &'r Row)> {
-        let (table, detail) = (self.table, error.detail_text().filter(|_| error.kind() == ErrorKind::UniqueViolation)?);
+        let table = self.table;
+        let detail = error.detail_text().filter(|_| error.kind() == ErrorKind::UniqueViolation)?;
         let index = table.indexes.iter().find(|index| error.constraint_name() == Some(&index.name))?;
         let is_named = |row: &&Row| {
             let positions = index.columns.iter().filter_map(|id| table.position(*id));
@@ -167,7 +168,8 @@ impl<'a> Computer<'a> {
         match task {
             Task::Generated(rows) => {
                 for (index, expr) in &self.bound.computed.generated {
-                    let (position, read) = (self.visible[*index], columns_of([expr]));
+                    let position = self.visible[*index];
+                    let read = columns_of([expr]);
                     for row in &mut *rows {
                         self.load(&mut evaluator, &read, row)?;
                         let value = evaluator.evaluate(expr).await?;
@@ -220,7 +222,8 @@ impl<'a> Computer<'a> {
 
     fn load(&self, evaluator: &mut Evaluator<'_>, read: &BTreeSet<usize>, row: &Row) -> Result<()> {
         for index in read {
-            let (position, ty) = (self.visible[*index], &self.bound.columns[*index].ty);
+            let position = self.visible[*index];
+            let ty = &self.bound.columns[*index].ty;
             let value = datums::from_column(row[position].clone(), &self.table.columns[position], ty)?;
             evaluator.set(ColumnId(*index as u32), value);
         }

@@ -75,7 +75,8 @@ impl Conflicts {
         key: &UniqueKey,
         row: &[Datum],
     ) -> Result<Option<StoredRow>> {
-        let (table, txn) = (&stored.table, &*cx.txn);
+        let table = &stored.table;
+        let txn = &*cx.txn;
         let index = table.indexes.iter().find(|index| index.name == key.name);
         let conflict = match index.filter(|index| !index.hidden.is_empty()) {
             Some(index) => Box::pin(self.find_computed(plan, cx, stored, index, row)).await?,

@@ -43,7 +43,8 @@ pub fn evaluate_for_column(
     let now = TimestampTz::from_unix_micros(session.map_or_else(clock::now, |session| session.transaction_start()));
     let environment =
         StatementEnvironment::detached(Settings { now, ..Settings::with_zone(&identity.zone) }, clock::now());
-    let (settings, ty) = (&environment.settings, &column.stored);
+    let settings = &environment.settings;
+    let ty = &column.stored;
     let context = Context { schema: &CatalogSchema::new(definitions, identity), settings, text: "" };
     let plan = context.value(expr, &column.ty).map_err(Error::without_position)?;
     let mut value = Expr::default();

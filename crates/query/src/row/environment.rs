@@ -25,7 +25,8 @@ impl StatementEnvironment {
     pub(super) fn new(plan: &RowPlan, cx: &RunContext) -> Self {
         let settings = plan.settings_at(cx.session.transaction_start());
         let started_at = TimestampTz::from_unix_micros(cx.started_at);
-        let (interrupt, session) = (Some(cx.interrupt.clone()), Some(cx.session.clone()));
+        let interrupt = Some(cx.interrupt.clone());
+        let session = Some(cx.session.clone());
         StatementEnvironment { settings, started_at, interrupt, session, budget: None }
     }
 

@@ -47,7 +47,8 @@ pub async fn explain(
     if options.costs {
         parts.add_estimates(plan, &cx).await;
     }
-    let (steps, planning) = (steps(plan, &parts, parameters), started_at.elapsed());
+    let steps = steps(plan, &parts, parameters);
+    let planning = started_at.elapsed();
     let mut report = Report::new(options, &plan.catalog, steps, planning);
     if options.analyze {
         let rows = if plan.writes_or_locks() {
@@ -69,8 +70,8 @@ fn steps(plan: &RowPlan, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, Ste
         (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::index_bounds(scan, &conditions, parameters)))
     });
     let reaches: HashMap<*const Scan, Reach> = scans.collect();
-    let (mut lines, mut pending) =
-        (vec![(0, Step::Rows("Row executor".to_owned()))], vec![(&plan.algebra.root, 1, "")]);
+    let mut lines = vec![(0, Step::Rows("Row executor".to_owned()))];
+    let mut pending = vec![(&plan.algebra.root, 1, "")];
     while let Some((relation, depth, role)) = pending.pop() {
         if let Some(part) = parts.get(relation) {
             lines.push((depth.min(MAX_INDENT), Step::Batches(part.clone())));

@@ -55,10 +55,12 @@ impl TableChanges {
         let max_rows = if is_divided { CHUNK_ROWS } else { usize::MAX };
         let mut may_wait = bytes > BUDGET.buffer_bytes() / 2;
         let TableChanges { table, inserted, changed, mut memory } = self;
-        let (mut changed, mut inserted) = (changed.into_iter(), inserted.into_iter());
+        let mut changed = changed.into_iter();
+        let mut inserted = inserted.into_iter();
         // Even an empty call checks that the transaction may write.
         loop {
-            let (mut chunk, mut chunk_bytes) = (Vec::new(), 0);
+            let mut chunk = Vec::new();
+            let mut chunk_bytes = 0;
             while chunk_bytes < max_bytes && chunk.len() < max_rows {
                 if let Some(change) = changed.next() {
                     chunk_bytes += change.bytes();

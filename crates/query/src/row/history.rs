@@ -53,7 +53,8 @@ impl History {
 /// Returns the result of a run, and how long it occupied its thread. Waits for locks and for other nodes do not count,
 /// unless the run `may_spawn` tasks, which would use the same thread meanwhile.
 pub(super) async fn measure<F: Future>(mut run: Pin<&mut F>, may_spawn: bool) -> (F::Output, Duration) {
-    let (mut first_poll, mut busy) = (None::<Instant>, Duration::ZERO);
+    let mut first_poll = None::<Instant>;
+    let mut busy = Duration::ZERO;
     let result = poll_fn(|context| {
         let polled_at = Instant::now();
         let poll = run.as_mut().poll(context);
@@ -84,7 +85,8 @@ mod tests {
     async fn waits_count_only_if_a_run_may_spawn_tasks() {
         let wait = Duration::from_millis(20);
         for may_spawn in [false, true] {
-            let (started_at, run) = (Instant::now(), pin!(tokio::task::yield_now()));
+            let started_at = Instant::now();
+            let run = pin!(tokio::task::yield_now());
             let mut measured = pin!(measure(run, may_spawn));
             assert!(futures::poll!(measured.as_mut()).is_pending());
             std::thread::sleep(wait);

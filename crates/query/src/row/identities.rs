@@ -26,7 +26,8 @@ impl Identities {
     }
 
     pub(super) async fn next(&mut self, sequence: u32, catalog: &Catalog, session: &dyn SessionAccess) -> Result<i64> {
-        let (id, block) = (RelationId(sequence), self.0.entry(sequence).or_default());
+        let id = RelationId(sequence);
+        let block = self.0.entry(sequence).or_default();
         if block.remaining == 0 {
             let remaining = block.reserved.max(1);
             let next = session.draw_values(id, remaining).await?;

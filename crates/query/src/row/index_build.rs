@@ -62,7 +62,8 @@ impl<'a> IndexBuild<'a> {
                 let count = rows.len() as u64;
                 let (old, new) = self.changes(rows).await?;
                 if !old.is_empty() {
-                    let (fragment, keys) = (self.fragment(position), self.keys(&old));
+                    let fragment = self.fragment(position);
+                    let keys = self.keys(&old);
                     txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
                     self.write(old, new).await?;
                 }
@@ -81,7 +82,8 @@ impl<'a> IndexBuild<'a> {
     pub async fn update_chunk(&self, position: usize, after: Option<Key>) -> Result<(Option<Key>, u64, Vec<Key>)> {
         self.cx.txn.lock_table(self.table, TableLock::Write).await?;
         let mut rows = self.chunk(position, after).await?;
-        let (last, count) = (rows.last().map(|row| self.table.key_of(row)), rows.len() as u64);
+        let last = rows.last().map(|row| self.table.key_of(row));
+        let count = rows.len() as u64;
         if self.index.invalid {
             rows.retain(|row| self.index.is_pending(self.table, row));
         } else {
@@ -95,7 +97,9 @@ impl<'a> IndexBuild<'a> {
     /// # Errors
     /// As `update_chunk`.
     pub async fn update_rows(&self, position: usize, keys: Vec<Key>, wait: LockWait) -> Result<Vec<Key>> {
-        let (txn, mut rows, mut skipped) = (&self.cx.txn, Vec::new(), Vec::new());
+        let txn = &self.cx.txn;
+        let mut rows = Vec::new();
+        let mut skipped = Vec::new();
         if keys.is_empty() {
             return Ok(skipped);
         }
@@ -147,7 +151,8 @@ impl<'a> IndexBuild<'a> {
         let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), ..KeyRange::ALL };
         let types: Vec<SqlType> = self.table.columns.iter().map(|column| column.ty.clone()).collect();
         let request = ScanRequest { range, limit: Some(CHUNK_ROWS), ..request((0..types.len()).collect()) };
-        let (mut batches, mut chunk) = (self.cx.txn.scan(&self.fragment(position), request)?.1, Vec::new());
+        let mut batches = self.cx.txn.scan(&self.fragment(position), request)?.1;
+        let mut chunk = Vec::new();
         while let Some(batch) = batches.try_next().await? {
             chunk.extend(rows::from_batch(&batch, &types)?);
         }

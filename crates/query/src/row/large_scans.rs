@@ -70,7 +70,8 @@ impl<'a> Demand<'a> {
 
 /// Returns the scans that are read to their end in any order, with their conditions.
 fn consumed_scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
-    let (mut found, mut pending) = (Vec::new(), vec![(root, Demand::All)]);
+    let mut found = Vec::new();
+    let mut pending = vec![(root, Demand::All)];
     while let Some((relation, demand)) = pending.pop() {
         relation.for_each_subquery(&mut |subquery| {
             let stops_early = matches!(subquery.kind, SubqueryKind::Exists);

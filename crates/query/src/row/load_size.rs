@@ -14,7 +14,8 @@ const MIN_ROW_BYTES: u64 = 16;
 
 /// Returns a low estimate of the bytes that an INSERT stores, if it reads a whole table or a series of constant length.
 pub fn load_bytes(plan: &RowPlan, cluster: &dyn Cluster) -> Option<u64> {
-    let (mut relation, mut computed): (&Relation, Vec<&Expr>) = (&plan.algebra.root, Vec::new());
+    let mut relation: &Relation = &plan.algebra.root;
+    let mut computed: Vec<&Expr> = Vec::new();
     let (rows, copied_bytes) = loop {
         relation = match relation {
             Relation::Modify(input, modify) => {

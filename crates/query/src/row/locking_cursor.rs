@@ -41,7 +41,9 @@ impl LockingCursor {
     pub fn open(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> (LockingCursor, BatchStream) {
         let tracker = cx.nesting.trackers.track_tables(plan);
         let unread = output::generate(|sink| produce(plan.clone(), cx, parameters, tracker.clone(), sink).boxed());
-        let (ahead, last_ids, usage) = (VecDeque::new(), Row::new(), Usage::default());
+        let ahead = VecDeque::new();
+        let last_ids = Row::new();
+        let usage = Usage::default();
         let state = State { plan: plan.clone(), tracker, unread, has_started: false, ahead, last_ids, usage };
         let state = Arc::new(Mutex::new(state));
         let cursor = LockingCursor(state.clone());

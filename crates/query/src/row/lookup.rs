@@ -24,7 +24,8 @@ impl LookupTables {
         if let Some(table) = self.0.iter().find(|table| Arc::ptr_eq(&table.stored, stored)) {
             return table.clone();
         }
-        let (hits, misses) = (AtomicU64::new(0), AtomicU64::new(0));
+        let hits = AtomicU64::new(0);
+        let misses = AtomicU64::new(0);
         let table = Arc::new(CountedTable { stored: stored.clone(), owner: cx.source(), hits, misses });
         self.0.truncate(MAX_COUNTED_TABLES - 1);
         self.0.push(table.clone());
@@ -42,7 +43,8 @@ struct CountedTable {
 
 impl Drop for CountedTable {
     fn drop(&mut self) {
-        let (hits, misses) = (*self.hits.get_mut(), *self.misses.get_mut());
+        let hits = *self.hits.get_mut();
+        let misses = *self.misses.get_mut();
         self.owner.counters().add_scans(Subject::Index(self.stored.table.id, None), hits + misses, hits);
     }
 }

@@ -21,7 +21,8 @@ pub(super) fn follows(order: Order, reverse: bool) -> bool {
 
 pub(super) fn compare(keys: &[SortKey], a: &Row, b: &Row) -> Ordering {
     let compare = |(at, order): &SortKey| {
-        let (a, b) = (&a[*at], &b[*at]);
+        let a = &a[*at];
+        let b = &b[*at];
         let by_value = a.compare(b).filter(|_| !a.is_null() && !b.is_null());
         let reverses = if by_value.is_some() { order.descending } else { order.nulls_first };
         let ordering = by_value.unwrap_or_else(|| a.is_null().cmp(&b.is_null()));
@@ -129,7 +130,9 @@ mod tests {
         let value = |n: i32| if n % 4 == 3 { Value::Null } else { Value::Int4(n % 4) };
         let index: Vec<Row> = (0..64).map(|n| vec![value(n / 16), value(n / 4), value(n)]).collect();
         for (keys, limit) in (0..64).flat_map(|flags| [1, 3, 16, 21, 100].map(|limit| (keys(flags, 3), limit))) {
-            let (mut runs, mut result, mut wasted) = (Runs::new(KeyRange::ALL, 0, 0), Vec::new(), 0);
+            let mut runs = Runs::new(KeyRange::ALL, 0, 0);
+            let mut result = Vec::new();
+            let mut wasted = 0;
             while let Some(run) = runs.next(&keys) {
                 let mut rows = scan(&index, &run.range, run.is_reversed(&keys));
                 if !run.is_sorted(&keys) {

@@ -131,7 +131,8 @@ pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) ->
 }
 
 async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
-    let (columns, tag) = (plan.columns.clone(), tag(plan.algebra.command));
+    let columns = plan.columns.clone();
+    let tag = tag(plan.algebra.command);
     if plan.writes_or_locks() {
         let (count, rows) = run_to_completion(plan, &cx, &parameters).await?;
         return Ok(match plan.algebra.output {
@@ -157,7 +158,8 @@ async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<D
 /// Runs a query of unknown size.
 async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let is_inline = plan.is_likely_short();
-    let (columns, tag) = (plan.columns.clone(), tag(Command::Select));
+    let columns = plan.columns.clone();
+    let tag = tag(Command::Select);
     if let Some(shipper) = Shipper::new(plan, &cx, &parameters) {
         let (result, duration) = history::measure(Box::pin(shipper.query()).as_mut(), false).await;
         if let Some(rows) = result? {

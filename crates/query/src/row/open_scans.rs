@@ -65,7 +65,8 @@ impl OpenScans {
 }
 
 async fn read_to_end(scan: &mut dyn TableRows) -> Result<Vec<StoredRow>> {
-    let (mut all, mut usage) = (Vec::new(), Usage::default());
+    let mut all = Vec::new();
+    let mut usage = Usage::default();
     loop {
         let rows = scan.next_rows().await?;
         if rows.is_empty() {
@@ -151,7 +152,8 @@ impl OriginalRows {
                 missing.retain(|row| values.iter().any(|value| value.matches(&row[position])));
             }
         }
-        let (missing, columns) = (missing.into_iter().cloned().collect(), request.columns.to_vec());
+        let missing = missing.into_iter().cloned().collect();
+        let columns = request.columns.to_vec();
         Box::new(RestoringScan { scan, txn: txn.clone(), table: table.clone(), originals: self, missing, columns })
     }
 }
@@ -185,7 +187,9 @@ struct RestoringScan {
 #[dyn_async]
 impl TableRows for RestoringScan {
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
-        let (table, fragments, mut rows) = (&self.table.table, self.table.reduce(&[]), Vec::new());
+        let table = &self.table.table;
+        let fragments = self.table.reduce(&[]);
+        let mut rows = Vec::new();
         for row in std::mem::take(&mut self.missing) {
             let position = match self.txn.place(table, &row).await {
                 // The parent of a co-located row may have been deleted too.

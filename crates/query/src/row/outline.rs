@@ -16,7 +16,8 @@ impl RowPlan {
             let bounds = algebra::index_bounds(scan, &conditions, parameters);
             reaches.insert(std::ptr::from_ref(scan), Reach::of(&scan.table, &bounds));
         }
-        let (mut outline, mut pending) = (String::new(), vec![(&self.algebra.root, 0)]);
+        let mut outline = String::new();
+        let mut pending = vec![(&self.algebra.root, 0)];
         while outline.len() <= max_bytes
             && let Some((relation, mut depth)) = pending.pop()
         {

@@ -174,8 +174,11 @@ impl RowPlan {
         let row_ids = algebra.return_row_ids(options.row_ids);
         algebra.optimize();
         check_system_time_tables(&algebra, definitions)?;
-        let (mut sources, mut targets) = (Sources::default(), Vec::<Arc<Table>>::new());
-        let (mut locks_rows, mut updates_on_conflict, mut changes) = (false, None, 0);
+        let mut sources = Sources::default();
+        let mut targets = Vec::<Arc<Table>>::new();
+        let mut locks_rows = false;
+        let mut updates_on_conflict = None;
+        let mut changes = 0;
         for operator in algebra.root.operators() {
             match operator {
                 Relation::Scan(scan) => {

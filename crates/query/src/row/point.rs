@@ -54,7 +54,8 @@ impl<'a> PointContext<'a> {
 pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum]) -> Result<Execution> {
     let point = plan.point.as_ref().filter(|_| parameters.len() == plan.algebra.parameters.len());
     let point = point.ok_or_else(|| Error::internal("the statement has no point plan for these parameters"))?;
-    let (run, tag) = (Run { plan, point, cx, parameters }, super::output::tag(plan.algebra.command));
+    let run = Run { plan, point, cx, parameters };
+    let tag = super::output::tag(plan.algebra.command);
     // The futures of changes are boxed, so that the future of a read stays small.
     let count = match &point.operation {
         Operation::Select(positions) => {
@@ -98,9 +99,11 @@ impl Run<'_> {
             };
             if let Some(mut row) = found {
                 let mut result = Vec::with_capacity(positions.len());
-                let (outputs, settings) = (self.plan.algebra.output.iter().flatten(), &self.plan.settings);
+                let outputs = self.plan.algebra.output.iter().flatten();
+                let settings = &self.plan.settings;
                 for ((at, column), output) in positions.iter().zip(&self.plan.columns).zip(outputs) {
-                    let (value, own) = (std::mem::replace(&mut row[*at], Value::Null), &fragment.table.columns[*at]);
+                    let value = std::mem::replace(&mut row[*at], Value::Null);
+                    let own = &fragment.table.columns[*at];
                     result.push(match own.declared {
                         None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
                         Some(_) => {
@@ -115,9 +118,11 @@ impl Run<'_> {
     }
 
     async fn insert(&self, values: &[Vec<Expr>], constraints: &Constraints) -> Result<u64> {
-        let (stored, table) = (&*self.point.table, &self.point.table.table);
+        let stored = &*self.point.table;
+        let table = &self.point.table.table;
         self.cx.txn.lock_table(table, TableLock::Write).await?;
-        let (environment, mut backend) = (self.environment(), Detached);
+        let environment = self.environment();
+        let mut backend = Detached;
         let mut evaluator = Evaluator::new(&self.plan.algebra, self.parameters, &mut backend, &environment);
         let mut rows = Vec::with_capacity(values.len());
         for values in values {
@@ -135,7 +140,8 @@ impl Run<'_> {
     }
 
     async fn update(&self, update: &Update) -> Result<bool> {
-        let (stored, table) = (&*self.point.table, &self.point.table.table);
+        let stored = &*self.point.table;
+        let table = &self.point.table.table;
         let (key, fragments) = self.locate(stored)?;
         if let Some(formulas) = update.formulas.as_ref().filter(|_| fragments.len() == 1) {
             let mut set = Vec::with_capacity(formulas.len());
@@ -150,7 +156,9 @@ impl Run<'_> {
             }
         }
         let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
-        let (environment, mut backend, mut new) = (self.environment(), Detached, old.clone());
+        let environment = self.environment();
+        let mut backend = Detached;
+        let mut new = old.clone();
         let mut evaluator = Evaluator::new(&self.plan.algebra, self.parameters, &mut backend, &environment);
         update.read.load(&mut evaluator, stored, &old)?;
         for (position, value) in &update.values {
@@ -169,7 +177,9 @@ impl Run<'_> {
 
     /// Locks the table and the row with a key, and returns the latest version of that row.
     async fn lock(&self, key: Vec<Value>, fragments: Range<usize>, mode: LockMode) -> Result<Option<Row>> {
-        let (stored, txn, keys) = (&self.point.table, self.cx.txn, [key]);
+        let stored = &self.point.table;
+        let txn = self.cx.txn;
+        let keys = [key];
         if txn.options().read_only {
             // This raises the error even if no row matches.
             txn.write(&stored.table, Vec::new()).await?;

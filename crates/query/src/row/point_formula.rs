@@ -54,7 +54,8 @@ impl Formula {
             Formula::Column(position) => SiteExpr::Column { source: 0, position: *position, ty: ty.clone() },
             Formula::Value(expr) => SiteExpr::Value(ty.clone(), evaluate(expr)?),
             Formula::Arithmetic(operator, left, right) => {
-                let (left, right) = (left.bind(ty, evaluate)?, right.bind(ty, evaluate)?);
+                let left = left.bind(ty, evaluate)?;
+                let right = right.bind(ty, evaluate)?;
                 SiteExpr::Arithmetic(*operator, Box::new(left), Box::new(right), ty.clone())
             }
         })

@@ -125,7 +125,8 @@ async fn all_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], parts: 
     let mut execution = eval::Execution::new(&plan.algebra, parameters, &mut backend, &environment)?;
     // The rows fill a table, so they may exceed the size of an ordinary result.
     let limit = cx.engine.memory_limit().saturating_mul(2).max(MAX_BUFFERED_BYTES);
-    let (mut rows, mut usage) = (Vec::new(), Usage::up_to(limit));
+    let mut rows = Vec::new();
+    let mut usage = Usage::up_to(limit);
     while let Some(row) = execution.next_row().await? {
         usage.add_bytes(row.iter().map(Datum::memory_size).sum())?;
         rows.push(row);
@@ -164,7 +165,9 @@ pub(super) fn start(plan: &Arc<RowPlan>, cx: &RunContext, parameters: &[Datum], 
 
 /// Reads ahead, so that a short result has its error before any row.
 async fn first_rows(mut batches: BatchStream) -> Result<BatchStream> {
-    let (mut first, mut rows, mut bytes) = (Vec::new(), 0, 0);
+    let mut first = Vec::new();
+    let mut rows = 0;
+    let mut bytes = 0;
     while !output::is_full(rows, bytes) {
         let Some(batch) = batches.try_next().await? else { return Ok(stream::iter(first).boxed()) };
         (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
@@ -189,7 +192,8 @@ pub(super) fn chunks(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>,
                 backend.set_parts(parts);
             }
             let mut execution = eval::Execution::new(&plan.algebra, &parameters, &mut backend, &environment)?;
-            let (mut rows, mut bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
             while let Some(row) = execution.next_row().await? {
                 let row = output::row(&plan, &row, cx.result_settings(&environment.settings))?;
                 bytes += row.iter().map(Value::size).sum::<usize>();

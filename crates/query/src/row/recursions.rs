@@ -32,7 +32,8 @@ fn choose<'p>(plan: &'p RowPlan, cx: &RunContext) -> Vec<&'p CommonTable> {
     if plan.writes() || plan.has_effects || plan.summary.calls_routines || cx.partials.is_some() {
         return Vec::new();
     }
-    let (all, mut tables) = (plan.algebra.root.operators(), Vec::<&CommonTable>::new());
+    let all = plan.algebra.root.operators();
+    let mut tables = Vec::<&CommonTable>::new();
     for operator in all.iter().copied() {
         if let Relation::With(_, own) = operator {
             tables.extend(own.iter().filter(|table| can_compute(table)));
@@ -64,7 +65,8 @@ pub(super) fn placeholders(plan: &RowPlan, cx: &RunContext) -> ComputedTables {
 }
 
 pub(super) async fn compute(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<ComputedTables> {
-    let (mut computed, mut usage) = (ComputedTables::new(), Usage::up_to(MAX_BYTES));
+    let mut computed = ComputedTables::new();
+    let mut usage = Usage::up_to(MAX_BYTES);
     for table in choose(plan, cx) {
         match Box::pin(read(plan, cx, parameters, &table.relation, &mut usage)).await {
             Ok(columns) => _ = computed.insert(table.id, columns),
@@ -82,8 +84,8 @@ async fn read(
     relation: &Relation,
     usage: &mut Usage,
 ) -> Result<Vec<Vec<Datum>>> {
-    let (environment, mut backend) =
-        (StatementEnvironment::new(plan, cx), TransactionBackend::for_expressions(plan, cx));
+    let environment = StatementEnvironment::new(plan, cx);
+    let mut backend = TransactionBackend::for_expressions(plan, cx);
     // This announces the scans of the whole statement, before the first read takes the snapshots.
     drop(Execution::new(&plan.algebra, parameters, &mut backend, &environment)?);
     let mut rows =

@@ -19,7 +19,8 @@ const REDUCTION: u64 = 4;
 /// Returns the [`Scan::row_id`] of each such scan.
 pub(super) fn find(plan: &RowPlan, cluster: &dyn Cluster, parameters: &[Datum]) -> HashSet<ColumnId> {
     let table_rows = |scan: &Scan| large_scans::table_rows(plan, cluster, scan);
-    let (mut found, mut pending) = (HashSet::new(), vec![(&plan.algebra.root, false)]);
+    let mut found = HashSet::new();
+    let mut pending = vec![(&plan.algebra.root, false)];
     while let Some((relation, may_end_early)) = pending.pop() {
         let may_end_early = match relation {
             Relation::Limit(..) => true,
@@ -27,7 +28,8 @@ pub(super) fn find(plan: &RowPlan, cluster: &dyn Cluster, parameters: &[Datum]) 
             Relation::Sort(input, keys) => may_end_early && keys.first().is_none_or(|key| is_indexed(input, &key.expr)),
             _ => may_end_early,
         };
-        let (mut inputs, mut repeated) = (Vec::<&Relation>::new(), Vec::<&Relation>::new());
+        let mut inputs = Vec::<&Relation>::new();
+        let mut repeated = Vec::<&Relation>::new();
         relation.for_each_input(&mut |input| inputs.push(input));
         relation.for_each_subquery(&mut |query| repeated.extend(query.correlated.then_some(&*query.relation)));
         if matches!(relation, Relation::Join(join) if join.lateral) {

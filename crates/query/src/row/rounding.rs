@@ -39,7 +39,8 @@ pub(super) fn round_value(value: &mut Expr, ty: &SqlType) -> Result<()> {
 
 /// Returns the columns that may hold an inexact value. Only simple operators are traced column by column.
 fn inexact_columns(root: &Relation, text: &str) -> HashSet<ColumnId> {
-    let (operators, mut inexact) = (root.operators(), HashSet::new());
+    let operators = root.operators();
+    let mut inexact = HashSet::new();
     let mut has_inexact_value = false;
     for operator in operators.iter().filter(|operator| !matches!(operator, Relation::Filter(..) | Relation::Modify(..)))
     {
@@ -72,7 +73,8 @@ fn round_change(modify: &mut Modify, catalog: &Catalog, text: &str, inexact: &Ha
     fn assigned(assignments: &mut Assignments) -> impl Iterator<Item = (usize, &mut Expr)> {
         assignments.values.iter_mut().map(|(index, value)| (*index, value))
     }
-    let (unconstrained, mut values) = (unconstrained_columns(modify, catalog), Vec::new());
+    let unconstrained = unconstrained_columns(modify, catalog);
+    let mut values = Vec::new();
     for (_, action) in &mut modify.actions {
         match action {
             Action::Insert(row, on_conflict) => {
@@ -132,7 +134,9 @@ fn starts_with_number(text: &str, number: &Numeric) -> bool {
 
 /// Replaces a number or an array of numbers with the value that a column would return for it.
 fn round(value: &mut Expr) -> Result<()> {
-    let (ty, position, original) = (value.ty.id, value.position, std::mem::take(value));
+    let ty = value.ty.id;
+    let position = value.position;
+    let original = std::mem::take(value);
     let call = |name: &str, arguments: Vec<Expr>| {
         let types: Vec<TypeId> = arguments.iter().map(|argument| argument.ty.id).collect();
         let function = catalog::functions_named(name).iter().copied().find(|function| function.arguments == types);
@@ -161,7 +165,8 @@ mod tests {
     const NUMERIC: SqlType = SqlType::Numeric(None);
 
     fn definitions(ty: SqlType) -> Result<Arc<Definitions>> {
-        let (name, missing) = ("n".to_owned(), Value::Null);
+        let name = "n".to_owned();
+        let missing = Value::Null;
         let column = NewColumn { missing, ..NewColumn::new(name, ty) };
         let catalog =
             Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(NewTable::new("t", vec![column]))))?;
@@ -194,7 +199,8 @@ mod tests {
     #[test]
     fn stores_rounded_values_and_rejects_others() -> Result<()> {
         let store = |expr: &str, ty: &SqlType| {
-            let (expr, definitions) = (syntax::parse_expression(expr)?, definitions(NUMERIC)?);
+            let expr = syntax::parse_expression(expr)?;
+            let definitions = definitions(NUMERIC)?;
             evaluate_constant(&expr, ty, &definitions, &Identity::of("atoll"), None)
         };
         let array = SqlType::Array(Box::new(NUMERIC));

@@ -64,7 +64,9 @@ impl RowSource {
             RowSource::Transaction(txn) => txn.scan_rows(fragment, request),
             RowSource::Observed(txn, observer) => {
                 let chunks = txn.scan_rows(fragment, request)?;
-                let (site, fragment, observer) = (txn.site_for_read(fragment), fragment.clone(), observer.clone());
+                let site = txn.site_for_read(fragment);
+                let fragment = fragment.clone();
+                let observer = observer.clone();
                 observer.record_rows(site, &fragment, &[]);
                 Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
             }
@@ -94,7 +96,8 @@ impl BranchReader {
     fn record(&self, fragment: &FragmentRef, access: impl FnOnce() -> ReadAccess) {
         // The caller rejects a result that names no table of the query.
         let table = self.tables.iter().take_while(|own| own.table.id != fragment.table.id).count();
-        let (position, mut reads) = (fragment.position, self.reads.lock());
+        let position = fragment.position;
+        let mut reads = self.reads.lock();
         if let Err(index) = reads.binary_search_by_key(&(table, position), |read| (read.table, read.position)) {
             reads.insert(index, ShippedRead { table, position, access: access() });
         }

@@ -59,7 +59,8 @@ pub(super) struct RuleCache {
 
 impl RuleCache {
     pub fn new(definitions: &Arc<Definitions>, identity: &Identity, is_internal: bool) -> Self {
-        let (definitions, identity) = (definitions.clone(), identity.clone());
+        let definitions = definitions.clone();
+        let identity = identity.clone();
         RuleCache { definitions, identity, is_internal, targets: Vec::new(), tables: Mutex::default() }
     }
 

@@ -159,7 +159,8 @@ impl Union {
         if paths.is_empty() {
             return None;
         }
-        let (mut ranges, mut lookups) = (Vec::new(), 0_u64);
+        let mut ranges = Vec::new();
+        let mut lookups = 0_u64;
         for (path, domains) in paths.iter().zip(&alternatives) {
             let mut kept = stored.reduce(domains);
             kept.retain(|position| fragments.contains(position));
@@ -185,9 +186,12 @@ impl Union {
     /// Returns one finished part for each fragment, in the reader's order, or `None` if there are too many rows.
     async fn read(self, reader: &Reader) -> Result<Option<VecDeque<Part>>> {
         let mut found: BTreeMap<usize, Vec<Row>> = BTreeMap::new();
-        let (mut count, mut bytes, batch_size) = (0_usize, 0_usize, MAX_BATCH_ROWS.min(self.max_rows + 1));
+        let mut count = 0_usize;
+        let mut bytes = 0_usize;
+        let batch_size = MAX_BATCH_ROWS.min(self.max_rows + 1);
         for (position, index, range) in self.ranges {
-            let (fragment, columns) = (reader.stored.fragment(position), reader.positions.clone());
+            let fragment = reader.stored.fragment(position);
+            let columns = reader.positions.clone();
             let subject = Subject::Index(fragment.table.id, index);
             reader.source.counters().add_scans(subject, 1, 0);
             let request = site::ScanRequest { columns, index, range, reverse: false, limit: None, batch_size };
@@ -204,7 +208,8 @@ impl Union {
         }
         let mut parts = VecDeque::new();
         for (fragment, found) in found {
-            let (mut ids, mut rows) = (HashSet::new(), Vec::<Row>::new());
+            let mut ids = HashSet::new();
+            let mut rows = Vec::<Row>::new();
             for row in found {
                 if ids.insert(reader.id(fragment, &row)?) {
                     rows.push(row);
@@ -229,7 +234,9 @@ impl TableScan {
         if let Some(scan) = TableScan::start_at_prefix(cx, stored, request, is_eager) {
             return scan;
         }
-        let (table, visible, mut domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
+        let table = &stored.table;
+        let visible = &stored.visible;
+        let mut domains = domains(stored, &request.restrictions);
         let plan = choose_access(cx, stored, request, &mut domains);
         let fragments = stored.reduce(&domains);
         let union = Union::plan(cx, stored, request, &plan, &fragments);
@@ -330,7 +337,8 @@ impl TableScan {
             reverse: false,
             batch_size: request.expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(MIN_BATCH_ROWS, MAX_BATCH_ROWS)),
         };
-        let (parts, covers) = (VecDeque::from([Part::new(0, KeyRange::prefix(prefix))]), Vec::new());
+        let parts = VecDeque::from([Part::new(0, KeyRange::prefix(prefix))]);
+        let covers = Vec::new();
         Some(TableScan {
             reader,
             parts,
@@ -443,7 +451,8 @@ impl TableRows for TableScan {
             self.reader.source.counters().add_scans(subject, 1, 0);
         }
         self.has_started = true;
-        let (mut rows, mut usage) = (Vec::new(), Usage::default());
+        let mut rows = Vec::new();
+        let mut usage = Usage::default();
         loop {
             let batch = self.read().await?;
             let is_last = batch.is_empty();
@@ -493,7 +502,8 @@ impl Reader {
     }
 
     fn open(&self, fragment: &FragmentRef, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
-        let (columns, &Reader { index, batch_size, .. }) = (self.positions.clone(), self);
+        let columns = self.positions.clone();
+        let &Reader { index, batch_size, .. } = self;
         if let subject @ Subject::Index(..) = self.subject() {
             self.source.counters().add_scans(subject, 1, 0);
         }

@@ -56,7 +56,8 @@ impl StoredTable {
     /// Returns the table with its [earlier layout](Transaction::earlier_layout), if a transaction needs that.
     /// A named fragment may have no counterpart there. The transaction then rejects the read.
     pub(super) fn earlier_layout(&self, txn: &dyn Transaction) -> Option<Arc<StoredTable>> {
-        let (table, earlier) = (&self.table, txn.earlier_layout(&self.table)?);
+        let table = &self.table;
+        let earlier = txn.earlier_layout(&self.table)?;
         let has_same_bounds = earlier.fragmentation == table.fragmentation
             && earlier.fragments.iter().map(|own| &own.bounds).eq(table.fragments.iter().map(|own| &own.bounds));
         let fragment = if !self.is_fragment {

@@ -110,7 +110,8 @@ impl Summary {
     }
 
     fn add_change(&mut self, modify: &Modify) {
-        let (id, catalog) = (RelationId(modify.table.oid), self.rules.catalog().clone());
+        let id = RelationId(modify.table.oid);
+        let catalog = self.rules.catalog().clone();
         self.changes_scanned_rows |= modify.old_row.is_some();
         self.needs_row_rules |= self.rules.skips_foreign_keys(id);
         for (event, columns) in operations(modify) {
@@ -130,7 +131,8 @@ impl Summary {
     }
 
     fn add_referential_actions(&mut self, catalog: &Catalog, table: RelationId, event: TriggerEvent) {
-        let (mut pending, mut seen) = (vec![(table, event == TriggerEvent::Delete)], BTreeSet::new());
+        let mut pending = vec![(table, event == TriggerEvent::Delete)];
+        let mut seen = BTreeSet::new();
         while let Some((parent, deletes_parent)) = pending.pop() {
             for (child, key) in catalog.tags().references_to(parent) {
                 self.referencing.insert(child.id);

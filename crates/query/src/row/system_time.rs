@@ -57,7 +57,8 @@ async fn open(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<R
         ));
     }
     let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..cx.txn.options() };
-    let (mut result, mut times) = (RunContext { partials: None, ..cx.clone() }, Vec::new());
+    let mut result = RunContext { partials: None, ..cx.clone() };
+    let mut times = Vec::new();
     for clause in clauses {
         let time = evaluate(&clause.time, plan, cx, parameters).await?;
         let txn = match times.iter().position(|earlier| *earlier == time) {

@@ -79,7 +79,8 @@ impl Cover {
     }
 
     async fn count(&self, source: &RowSource, fragment: &FragmentRef, limit: usize) -> Result<usize> {
-        let (mut count, mut ranges) = (0, self.ranges.iter());
+        let mut count = 0;
+        let mut ranges = self.ranges.iter();
         while count < limit
             && let Some(range) = ranges.next()
         {

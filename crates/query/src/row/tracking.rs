@@ -86,7 +86,8 @@ impl RowTrackers {
     }
 
     fn add(&self, tracker: RowTracker) -> Arc<RowTracker> {
-        let (tracker, mut trackers) = (Arc::new(tracker), self.0.lock());
+        let tracker = Arc::new(tracker);
+        let mut trackers = self.0.lock();
         trackers.retain(|tracker| tracker.strong_count() > 0);
         trackers.push(Arc::downgrade(&tracker));
         tracker
@@ -153,7 +154,8 @@ fn skips_changed_rows(plan: &RowPlan) -> bool {
 impl RowTracker {
     /// Returns true if the session has updated or deleted the row with this ID since [`RowTrackers::track_tables`].
     pub(super) fn is_changed(&self, table: RelationId, id: &[u8]) -> Result<bool> {
-        let (key, state): (Key, _) = ((table, row_id::key_bytes(id)?.into()), self.state.lock());
+        let key: Key = (table, row_id::key_bytes(id)?.into());
+        let state = self.state.lock();
         Ok(state.by_first_key.get(&key).is_some_and(|index| state.rows[*index].is_changed))
     }
 
@@ -171,7 +173,8 @@ impl RowTracker {
 
     /// Adds a result row of a running query, given its IDs. Returns its index.
     pub(super) fn add_result_row(&self, ids: &[Value]) -> Result<usize> {
-        let (mut state, mut origins) = (self.state.lock(), vec![None; self.tables.len()]);
+        let mut state = self.state.lock();
+        let mut origins = vec![None; self.tables.len()];
         for ((id, table), origin) in ids.iter().zip(&self.tables).zip(&mut origins) {
             if let (Value::Bytea(id), Some(table)) = (id, table) {
                 *origin = Some(state.original((*table, row_id::key_bytes(id)?.into())));

@@ -26,7 +26,8 @@ pub fn redact_violation(error: Error, txn: &dyn Transaction, identity: &Identity
     if !is_violation || error.context_text().is_some() {
         return error;
     }
-    let (catalog, role) = (txn.latest_catalog(), &*identity.current_user);
+    let catalog = txn.latest_catalog();
+    let role = &*identity.current_user;
     let error = with_routine(with_table_schema(error, &catalog, identity, targets));
     if error.detail_text().is_none() || catalog.roles().is_superuser(role) {
         return error;

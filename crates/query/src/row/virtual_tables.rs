@@ -31,7 +31,8 @@ impl SystemTables {
         plan: &RowPlan,
         cx: &RunContext,
     ) -> Box<dyn TableRows> {
-        let (columns, restrictions) = (request.columns.to_vec(), request.restrictions);
+        let columns = request.columns.to_vec();
+        let restrictions = request.restrictions;
         let entry = self.0.entry((request.table.oid, columns.clone()));
         let rows = entry.or_insert_with(|| generate(table, request.table.oid, columns.clone(), plan, cx)).clone();
         Box::new(Streamed(stream::once(async move { rows.await?.select(&columns, &restrictions) }).boxed()))
@@ -43,7 +44,8 @@ fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowP
     let visible = plan.definitions.visible_part(&plan.identity, || rights.clone());
     let definitions = visible.unwrap_or_else(|| plan.definitions.clone());
     let user = plan.identity.current_user.clone();
-    let (cluster, session) = (cx.cluster.clone(), cx.session.clone());
+    let cluster = cx.cluster.clone();
+    let session = cx.session.clone();
     let path = crate::names::SearchPath::new(definitions.catalog(), &plan.identity);
     let rows = async move {
         let context = catalogs::Context {
@@ -63,8 +65,10 @@ fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowP
 }
 
 pub(super) fn scan_broker(request: &ScanRequest<'_>, plan: &RowPlan, cx: &RunContext) -> Result<Box<dyn TableRows>> {
-    let (table, columns) = (plan.table(request.table)?.clone(), request.columns.to_vec());
-    let (events, mut identify) = (broker::scan(&cx.external, &plan.catalog, &table.table), numbering(request));
+    let table = plan.table(request.table)?.clone();
+    let columns = request.columns.to_vec();
+    let events = broker::scan(&cx.external, &plan.catalog, &table.table);
+    let mut identify = numbering(request);
     let rows = events.map(move |rows| -> Result<Vec<StoredRow>> {
         rows?.into_iter().map(|row| table.project(row, columns.iter().copied()).map(&mut identify)).collect()
     });
@@ -92,7 +96,8 @@ pub(super) fn scan_input(request: &ScanRequest<'_>, cx: &RunContext) -> Result<B
 
 /// Returns a function that gives each row its number as its ID, if the request needs one.
 fn numbering(request: &ScanRequest<'_>) -> impl FnMut(Vec<Datum>) -> StoredRow + Send + use<> {
-    let (identifies_rows, mut number) = (request.identifies_rows, 0_u64);
+    let identifies_rows = request.identifies_rows;
+    let mut number = 0_u64;
     move |values| {
         number += 1;
         StoredRow { id: identifies_rows.then(|| RowId::from(number.to_be_bytes())), values }

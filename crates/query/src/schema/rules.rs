@@ -69,7 +69,8 @@ impl Rules for CatalogSchema<'_> {
 
     fn policies(&self, table: &Table, view: Option<&Table>) -> Result<Option<Vec<Arc<Policy>>>> {
         let Some(Caller { identity, is_replicated: false, .. }) = self.caller else { return Ok(None) };
-        let (catalog, id) = (self.catalog(), RelationId(table.oid));
+        let catalog = self.catalog();
+        let id = RelationId(table.oid);
         let role = view.map_or(&*identity.current_user, |view| catalog.security().owner_of(RelationId(view.oid)));
         let policies = applicable_policies(catalog, id, role);
         if policies.is_some() && !identity.row_security {

@@ -77,7 +77,8 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
             (None, Some(text)) => Some(ColumnDefault::Expression(stored_expression(text))),
             (None, None) => column.expression.as_deref().map(stored_expression).map(ColumnDefault::Generated),
         };
-        let (name, ty) = (Name::from(&column.name), user_types::column_type(catalog, column)?);
+        let name = Name::from(&column.name);
+        let ty = user_types::column_type(catalog, column)?;
         let collation = collations::of_column(catalog, column);
         translated.columns.push(algebra::Column { name, ty, collation, not_null: column.not_null, default });
     }

@@ -104,7 +104,8 @@ impl Address {
 
     /// Returns the object at this address. It need not exist.
     pub fn object(self, catalog: &Catalog) -> Option<ObjectId> {
-        let (oid, id) = (self.oid, RelationId(self.oid));
+        let oid = self.oid;
+        let id = RelationId(self.oid);
         Some(match self.class {
             class::DATABASE => ObjectId::Database(DatabaseId(oid)),
             class::ROLE => ObjectId::Role(role_by_oid(catalog, oid)?.to_owned()),

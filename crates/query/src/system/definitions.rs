@@ -109,7 +109,8 @@ pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values
         Value::Null => "NULL".to_string(),
         v => {
             let Some(key) = keys.get(position) else { return String::new() };
-            let (ty, text) = (&key.ty, crate::user_types::column_text(catalog, key, v));
+            let ty = &key.ty;
+            let text = crate::user_types::column_text(catalog, key, v);
             // NaN and the infinities need quotes.
             let is_decimal = matches!(ty.base(), SqlType::Numeric(_)) && text.ends_with(|c: char| c.is_ascii_digit());
             if v.as_i64().is_some() || is_decimal { text } else { format!("'{}'", text.replace('\'', "''")) }

@@ -10,7 +10,8 @@ use atoll_sql::catalog::TypeId;
 
 /// Implements `pg_describe_object`.
 pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> {
-    let (catalog, oid) = (reader.catalog, Some(address.oid).filter(|oid| *oid != 0)?);
+    let catalog = reader.catalog;
+    let oid = Some(address.oid).filter(|oid| *oid != 0)?;
     let routine_types = || {
         let routine = catalog.routines().get(&RelationId(oid))?;
         Some((routine, routine.parameters.iter().map(|own| reader.plain_type(own.ty)).collect::<Vec<_>>()))
@@ -44,7 +45,8 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
 }
 
 fn relation(reader: &Reader<'_>, oid: u32) -> Option<String> {
-    let (catalog, id) = (reader.catalog, RelationId(oid));
+    let catalog = reader.catalog;
+    let id = RelationId(oid);
     let kinds = [
         ("view", catalog.views().contains_key(&id)),
         ("materialized view", catalog.materialized().contains_key(&id)),

@@ -29,7 +29,8 @@ pub(super) fn qualified_name(text: &str) -> Result<QualifiedName> {
 /// Splits `name(type, …)` into the name and the types.
 pub(super) fn signature(text: &str) -> Result<(&str, Vec<&str>)> {
     let expected = |side| Error::new(ErrorKind::InvalidText, format!("expected a {side} parenthesis"));
-    let (mut is_quoted, mut depth) = (false, 0_usize);
+    let mut is_quoted = false;
+    let mut depth = 0_usize;
     let (name, list) = text
         .split_once(|c: char| {
             is_quoted ^= c == '"';

@@ -110,7 +110,8 @@ pub(crate) fn schema_name(catalog: &Catalog, oid: u32) -> Option<&str> {
 }
 
 fn find_relation(reader: &Reader<'_>, text: &str) -> Result<u32> {
-    let (catalog, name) = (reader.catalog, qualified_name(reader, text)?);
+    let catalog = reader.catalog;
+    let name = qualified_name(reader, text)?;
     let schema = name.qualifiers.last().map(|schema| schema.as_str());
     if let Some(oid) = reader.relations.system_oid(schema.unwrap_or(PG_CATALOG), &name.name) {
         return Ok(oid);

@@ -200,7 +200,8 @@ impl<'a> TableEntry<'a> {
     }
 
     pub fn constraints(self) -> Vec<ConstraintEntry<'a>> {
-        let (table, indexes) = (self.table, self.indexes());
+        let table = self.table;
+        let indexes = self.indexes();
         let keys = table.declared_indexes().filter(|index| index.constraint).map(|index| &index.name);
         let keys = table.primary_key.iter().chain(keys).map(|name| {
             let index = indexes.iter().find(|index| index.stored_name == name.as_str());
@@ -346,7 +347,9 @@ impl<'a> TriggerEntry<'a> {
     }
 
     fn of(owner: TableEntry<'a>) -> Vec<Self> {
-        let (table, relation, mut all) = (owner.table.id, owner.oid(), vec![]);
+        let table = owner.table.id;
+        let relation = owner.oid();
+        let mut all = vec![];
         for (number, trigger) in (0..).zip(owner.catalog.triggers().of(table)) {
             let oid_at = |entry: TableEntry<'_>| {
                 if entry.inherits_from(trigger.fragment())? {

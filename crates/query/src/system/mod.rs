@@ -75,7 +75,8 @@ pub(crate) fn with_context<T>(
     routine: Option<&Routine>,
     bind: impl Fn(Context<'_>) -> Result<T>,
 ) -> Result<T> {
-    let (mut result, settings) = (None, relations.definition_settings());
+    let mut result = None;
+    let settings = relations.definition_settings();
     relations.with_schema(path, routine, &mut |schema| result = Some(bind(Context { schema, settings, text: "" })));
     result.ok_or_else(|| Error::internal("the binder did not run"))?.map_err(Error::without_position)
 }

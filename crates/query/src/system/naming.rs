@@ -31,7 +31,8 @@ impl<'a> Naming<'a> {
 
     /// Names a column of a table or view, or an attribute of a composite type.
     fn attribute(&mut self, id: RelationId, index: usize) -> Option<Name> {
-        let (before, after) = (self.source.catalog, self.target.catalog);
+        let before = self.source.catalog;
+        let after = self.target.catalog;
         if let Some(table) = before.tables().get(&id) {
             let column = table.columns.iter().filter(|column| !column.hidden).nth(index)?.id;
             self.found.push(ObjectId::Column(id, column));
@@ -86,7 +87,9 @@ pub(crate) fn type_object(reader: &Reader<'_>, ty: TypeRef) -> Option<ObjectId> 
 
 impl Names for Naming<'_> {
     fn table(&mut self, table: &Table, is_hidden: &dyn Fn(&str) -> bool) -> Option<QualifiedName> {
-        let (before, after, id) = (self.source.catalog, self.target.catalog, RelationId(table.oid));
+        let before = self.source.catalog;
+        let after = self.target.catalog;
+        let id = RelationId(table.oid);
         let Some(old) = before.relation_name(id) else {
             return self.target.relation_by_oid(table.oid).filter(|name| !is_hidden(&name.name));
         };
@@ -149,7 +152,8 @@ impl Names for Naming<'_> {
     }
 
     fn literal(&mut self, ty: &Type, text: &str) -> Option<String> {
-        let (ty, catalog) = (ty.base(), self.source.catalog);
+        let ty = ty.base();
+        let catalog = self.source.catalog;
         self.found.extend(type_object(self.source, type_ref(ty.oid())));
         if let Some(element) = ty.element() {
             return self.array_literal(&element, text);

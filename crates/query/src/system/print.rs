@@ -208,7 +208,9 @@ fn foreign_key(reader: &Reader<'_>, table: &Table, key: &ForeignKey) -> String {
 /// Implements `pg_get_triggerdef`.
 pub(crate) fn trigger(reader: &Reader<'_>, entry: &TriggerEntry<'_>, pretty: bool) -> Option<String> {
     use TriggerEvent::{Delete, Insert, Truncate, Update};
-    let (table, name, trigger) = (entry.table, &entry.relation_name, entry.trigger);
+    let table = entry.table;
+    let name = &entry.relation_name;
+    let trigger = entry.trigger;
     let columns =
         trigger.columns.iter().filter_map(|id| reader.catalog.objects().column_name(table, *id)).map(quote_identifier);
     let columns = clause(" OF ", columns, "");

@@ -106,7 +106,8 @@ impl<'a> Reader<'a> {
             let is_visible = schema == "pg_catalog" || self.path.names().iter().any(|entry| entry == schema);
             return Some(if is_visible { build::name(name) } else { build::qualified_name(schema, name) });
         }
-        let (catalog, id) = (self.catalog, RelationId(oid));
+        let catalog = self.catalog;
+        let id = RelationId(oid);
         let name = catalog.relation_name(id).or_else(|| Some(&catalog.types().get(&id)?.name)).cloned();
         let index = || IndexEntry::find(catalog, oid).map(|index| index.owner.table.name.sibling(&index.name));
         Some(self.relation(&name.or_else(index).or_else(|| Some(TableEntry::find(catalog, oid)?.name()))?))
@@ -126,7 +127,8 @@ impl<'a> Reader<'a> {
 
     /// Names a type that is not in `pg_catalog`, or its elements.
     pub(crate) fn type_name(&self, ty: TypeRef) -> Option<QualifiedName> {
-        let (catalog, name) = (self.catalog, self.defined_type(ty)?);
+        let catalog = self.catalog;
+        let name = self.defined_type(ty)?;
         Some(self.shortest(&name, catalog::type_named(&name).is_some(), |other| {
             catalog.types().named(other).is_some() || catalog.table(other).is_some() || catalog.view(other).is_some()
         }))

@@ -38,7 +38,8 @@ pub(crate) fn built_in(function: &Function, schema: SchemaId) -> Routine {
         FunctionKind::Plain | FunctionKind::Window => RoutineKind::Function,
         _ => RoutineKind::Aggregate,
     };
-    let (name, body) = (RelationName::new(schema, function.name), RoutineBody::Sql(function.implementation.to_owned()));
+    let name = RelationName::new(schema, function.name);
+    let body = RoutineBody::Sql(function.implementation.to_owned());
     Routine {
         id: RelationId(function.oid),
         parameters: inputs.chain(outputs).collect(),
@@ -140,7 +141,8 @@ pub(crate) fn definition(reader: &Reader<'_>, routine: &Routine) -> String {
     .concat();
     let settings: Vec<String> = routine.settings.iter().map(setting).collect();
     let body = standard_body(reader, routine).unwrap_or_else(|| {
-        let (text, mut tag) = (source(routine), format!("${}", routine.kind.noun()));
+        let text = source(routine);
+        let mut tag = format!("${}", routine.kind.noun());
         while text.contains(&tag) {
             tag.push('x');
         }

@@ -50,7 +50,8 @@ pub(crate) fn database_of(catalog: &Catalog, id: RelationId) -> DatabaseId {
 impl<'a> StoredText<'a> {
     /// Parses the text that has the given index among those of `object`. The index matters only for a routine.
     pub fn new(relations: &'a dyn Relations, object: &ObjectId, index: usize, text: &str) -> Result<Self> {
-        let (catalog, missing) = (relations.stored(), || Error::internal(format!("{object:?} has no definition")));
+        let catalog = relations.stored();
+        let missing = || Error::internal(format!("{object:?} has no definition"));
         let id = object.root().ok_or_else(missing)?;
         let path = SearchPath::stored(catalog, database_of(catalog, id));
         let source = Reader::new(relations, path);
@@ -92,7 +93,8 @@ impl<'a> StoredText<'a> {
                 self.rows.push(row()?)
             }
             (ObjectId::Default(_, column) | ObjectId::Column(_, column), _) => {
-                let (row, number) = (row()?, super::definitions::column_number(catalog, id, *column)?);
+                let row = row()?;
+                let number = super::definitions::column_number(catalog, id, *column)?;
                 self.target = Some(row.columns.get(usize::try_from(number - 1).ok()?)?.ty.clone());
                 self.rows.extend(matches!(object, ObjectId::Column(..)).then_some(row));
             }

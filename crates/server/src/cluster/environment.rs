@@ -45,7 +45,8 @@ impl ClusterEnvironment {
 
     fn connect_remote(&self, node: NodeId, target: Target, incarnation: u32) -> Arc<RemoteNode> {
         let TermLinks { terms: manager, epoch, .. } = &*self.links;
-        let (consensus, caller) = (manager.consensus.clone(), Caller { epoch: *epoch, incarnation });
+        let consensus = manager.consensus.clone();
+        let caller = Caller { epoch: *epoch, incarnation };
         let address = move || consensus.address(node);
         let terms = manager.clone();
         // Count a node as having left if this node is shutting down too. When all nodes are stopped together, some exit

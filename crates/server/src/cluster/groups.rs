@@ -80,7 +80,8 @@ impl SiteHost for GroupHost {
     }
 
     async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall) -> CallOutcome {
-        let (node, database) = (self.term.read().1.upgrade(), self.database.read().as_ref().and_then(Weak::upgrade));
+        let node = self.term.read().1.upgrade();
+        let database = self.database.read().as_ref().and_then(Weak::upgrade);
         match node.zip(database) {
             Some((node, database)) => node.host_call(branch, call, &*database).await,
             None => CallOutcome::default(),

@@ -18,7 +18,8 @@ pub(super) const SITE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The coordinator's maintenance task, which ensures that every member has an embedded site. A new member gets its site
 /// once it is seen to be alive.
 pub(super) async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Node>, job: JobHandle) {
-    let (mut changes, mut views) = (terms.consensus.watch_members(), terms.members.changes());
+    let mut changes = terms.consensus.watch_members();
+    let mut views = terms.members.changes();
     loop {
         views.mark_unchanged();
         let members: Vec<NodeId> = changes.borrow_and_update().iter().map(|m| m.node).collect();
@@ -26,7 +27,8 @@ pub(super) async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Nod
         for member in members.into_iter().filter(|member| terms.members.is_alive(*member)) {
             result = ensure_site(&node, &terms.timestamps, member).await.and(result);
         }
-        let (all_created, delay) = (result.is_ok(), job.record_round(result, RETRY_DELAY));
+        let all_created = result.is_ok();
+        let delay = job.record_round(result, RETRY_DELAY);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = views.changed() => if changed.is_err() { return },

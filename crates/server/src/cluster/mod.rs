@@ -191,7 +191,8 @@ async fn start_without_listeners(
         let process = Arc::downgrade(&process);
         crate::scrub::start(config, Arc::downgrade(&engine), move || Some(process.upgrade()?.current()?.node()));
     }
-    let (this_node, needs_password) = (Arc::downgrade(&process), config.password_file.is_some());
+    let this_node = Arc::downgrade(&process);
+    let needs_password = config.password_file.is_some();
     let is_ready = move || this_node.upgrade().is_some_and(|node| node.is_set_up(needs_password));
     let bootstrap =
         Bootstrap::new(me, address.clone(), config.join.clone(), transport.clone(), marks.clone(), is_ready);

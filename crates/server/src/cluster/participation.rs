@@ -20,7 +20,8 @@ use super::term::{RETRY_DELAY, TermManager, no_coordinator};
 impl TermManager {
     /// Joins successive terms and serves clients in them, until the task is aborted.
     pub async fn run(self: Arc<Self>, availability: &watch::Sender<Availability>) {
-        let (mut role, mut begun_in) = (self.coordination.role(), None);
+        let mut role = self.coordination.role();
+        let mut begun_in = None;
         loop {
             if let Err(error) = self.disk.check() {
                 tracing::warn!("this node serves neither clients nor other nodes until its disk responds");
@@ -143,7 +144,8 @@ impl TermManager {
         let database = self.database(&node);
         self.groups.set_database(&database);
         self.joined_as.send_replace(writer);
-        let (terms, this_node) = (self.clone(), node.clone());
+        let terms = self.clone();
+        let this_node = node.clone();
         node.spawn_while_coordinator("member sites", move |job| {
             Box::pin(maintain_member_sites(terms.clone(), this_node.clone(), job))
         });

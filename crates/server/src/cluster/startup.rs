@@ -111,7 +111,8 @@ impl Startup {
             availability: &self.availability,
             set_cluster: &*self.set_cluster,
         };
-        let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
+        let has_cluster = stored.cluster().is_some();
+        let has_peers = stored.members().iter().any(|m| m.node != self.me);
         // Check the cluster ID only at addresses that do not belong to known members. At a member's address, a
         // different ID is not a configuration error: the founding node may have lost its disk and founded a new
         // cluster, and this node must still contact it.

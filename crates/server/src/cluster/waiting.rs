@@ -25,7 +25,8 @@ pub(super) async fn report_reason_while<T>(
     work: impl Future<Output = T>,
 ) -> T {
     let report = async {
-        let (mut next, mut logged) = (from, String::new());
+        let mut next = from;
+        let mut logged = String::new();
         loop {
             sleep_until(next).await;
             next = Instant::now() + REPORT_INTERVAL;

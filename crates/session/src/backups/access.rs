@@ -31,7 +31,8 @@ struct Location {
 
 impl Location {
     async fn read(engine: &EngineShared, repository: &Repository) -> Result<Location> {
-        let (catalog, records) = (engine.cluster.catalog(), engine.cluster.job_store());
+        let catalog = engine.cluster.catalog();
+        let records = engine.cluster.job_store();
         let named = catalog.repositories().values().find(|other| other.id == repository.id);
         let named = named.or_else(|| catalog.repositories().values().find(|other| other.has_location_of(repository)));
         // While the location is empty, only the catalog knows whether it is to be encrypted.
@@ -43,7 +44,8 @@ impl Location {
                 .hint("That repository has the same location. Refer to it by its name."));
         }
         let key = named.map(|named| format!("{CLAIM_PREFIX}{}", named.id));
-        let (mut recorded, mut has_backups) = (None, false);
+        let mut recorded = None;
+        let mut has_backups = false;
         if let Some((named, key)) = named.zip(key.as_ref()) {
             recorded = records.get(key).await?.and_then(|json| serde_json::from_slice::<Claim>(&json).ok());
             has_backups = recorded.is_none() && RepositoryState::load(&*records, named).await?.last_backup_at.is_some();
@@ -111,7 +113,8 @@ fn guarded(repository: &Repository, store: RepositoryStore, claim: Option<Claim>
 /// Records a backup to a directory that has no repository. Returns a warning if the earlier backups there
 /// have vanished. That is no error, because scripts empty such a directory. The caller must hold the backup lock.
 pub(super) async fn record_unnamed_backup(engine: &EngineShared, repository: &Repository) -> Result<Option<Notice>> {
-    let (records, path) = (engine.cluster.job_store(), repository.location());
+    let records = engine.cluster.job_store();
+    let path = repository.location();
     let stored = records.get(DIRECTORIES_KEY).await?;
     let mut paths: Vec<String> = stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
     let store = engine.repository(repository).await?;

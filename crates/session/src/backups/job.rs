@@ -60,7 +60,8 @@ impl Job {
         };
         let progress = Arc::<Progress>::default();
         let mut reporter = Reporter { cluster: cluster.clone(), progress: progress.clone(), record };
-        let ((outcome, finished), (announce, announced)) = (oneshot::channel(), oneshot::channel::<()>());
+        let (outcome, finished) = oneshot::channel();
+        let (announce, announced) = oneshot::channel::<()>();
         let reporter = tokio::spawn(async move {
             reporter.report().await;
             drop(announce);

@@ -36,11 +36,13 @@ pub(crate) async fn back_up(
     notices: &mut Vec<Notice>,
 ) -> Result<BackupSummary> {
     // Both belong to the current term, like the lock.
-    let (source, records) = (engine.cluster.backups(), engine.cluster.job_store());
+    let source = engine.cluster.backups();
+    let records = engine.cluster.job_store();
     progress.set_phase("waiting for another backup");
     let _lock = with_retries(|| source.lock()).await?;
     let state = RepositoryState::load(&*records, repository).await?;
-    let (mut opened, is_established) = (None::<RepositoryStore>, state.last_backup_at.is_some());
+    let mut opened = None::<RepositoryStore>;
+    let is_established = state.last_backup_at.is_some();
     let write = async {
         progress.set_phase("reading the repository");
         engine.check_repository(repository).await?;
@@ -115,7 +117,8 @@ impl BackupRun<'_> {
     async fn attempt(&self) -> Result<BackupSummary> {
         let options = BackupOptions { id: Some(self.reserve_id().await?), full: self.full, salvage: None };
         self.progress.set_phase("waiting for transactions that change definitions");
-        let (snapshot, blobs) = (self.source.snapshot().await?, self.engine.blob_stores());
+        let snapshot = self.source.snapshot().await?;
+        let blobs = self.engine.blob_stores();
         if let Some(position) = snapshot.moment().log {
             check_own_log(&*self.engine.cluster.change_log(), self.store.objects().clone(), position.log).await?;
         }

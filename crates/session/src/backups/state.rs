@@ -66,7 +66,8 @@ fn key(repository: &Repository) -> String {
 
 /// Returns the status of each repository. An overdue backup is due now.
 pub(crate) async fn repository_statuses(cluster: &dyn Cluster) -> Result<Vec<RepositoryStatus>> {
-    let (catalog, mut statuses) = (cluster.catalog(), vec![]);
+    let catalog = cluster.catalog();
+    let mut statuses = vec![];
     for repository in catalog.repositories().values() {
         let state = RepositoryState::load(&*cluster.job_store(), repository).await?;
         let log = if repository.is_logged() { cluster.change_log().status().await? } else { None };
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn next_backup_follows_schedule_gaps_and_failures() {
-        let (second, hour) = (1_000_000, Some(Duration::from_secs(3600)));
+        let second = 1_000_000;
+        let hour = Some(Duration::from_secs(3600));
         let good = RepositoryState { last_backup_at: Some(100 * second), ..RepositoryState::default() };
         assert_eq!(good.next_backup_at(None, false), None);
         assert_eq!(good.next_backup_at(hour, false), Some(3700 * second));

@@ -22,7 +22,8 @@ pub(crate) async fn rows(engine: &EngineShared, view: BackupView) -> Result<Vec<
 }
 
 async fn all_backups(engine: &EngineShared) -> Vec<Row> {
-    let (catalog, mut rows) = (engine.cluster.catalog(), vec![]);
+    let catalog = engine.cluster.catalog();
+    let mut rows = vec![];
     for repository in catalog.repositories().values() {
         let listed = access::list(engine, repository).await.unwrap_or_else(|error| {
             let problem = Some(describe(&error));

@@ -42,8 +42,8 @@ pub(super) struct BatchInsert {
 impl BatchInsert {
     pub(super) fn of(definitions: &Definitions, topic: &Table, text: &str) -> Option<BatchInsert> {
         let Statement::Dml(statement) = syntax::parse(text).ok()?.pop()?.statement else { return None };
-        let (schema, settings) =
-            (CatalogSchema::stored(definitions, atoll_model::DatabaseId::DEFAULT), Settings::default());
+        let schema = CatalogSchema::stored(definitions, atoll_model::DatabaseId::DEFAULT);
+        let settings = Settings::default();
         let analyzer = Analyzer { definitions, context: Context { schema: &schema, settings: &settings, text }, topic };
         let plan = analyzer.context.statement(&statement, &[]).ok()?;
         let Dml::Insert(mut insert) = statement else { return None };
@@ -114,7 +114,8 @@ impl Analyzer<'_> {
     fn sources(&self, query: &tree::Query) -> Option<(Name, Vec<RelationId>)> {
         let (None, QueryBody::Select(select)) = (&query.with, &query.body) else { return None };
         let [from] = select.from.as_slice() else { return None };
-        let (mut item, mut joined_tables) = (from, vec![]);
+        let mut item = from;
+        let mut joined_tables = vec![];
         while let FromItem::Join(join) = item
             && matches!(join.kind, JoinKind::Inner | JoinKind::Left)
             && join.condition != JoinCondition::Cross
@@ -141,7 +142,8 @@ impl Analyzer<'_> {
 fn separate_events(query: &mut tree::Query, alias: &str, is_grouped: bool, has_joins: bool) -> Option<()> {
     let QueryBody::Select(select) = &mut query.body else { return None };
     // Without a join, an event yields at most one row, so the per-event DISTINCT and ORDER BY have no effect.
-    let (distinct, order_by) = (select.distinct.take(), std::mem::take(&mut query.order_by));
+    let distinct = select.distinct.take();
+    let order_by = std::mem::take(&mut query.order_by);
     if has_joins && (distinct.is_some() || !order_by.is_empty()) {
         return None;
     }

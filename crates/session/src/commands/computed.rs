@@ -81,7 +81,8 @@ pub(super) fn start_build<'a>(
 /// Returns the column list of COPY. An empty list stays empty, unless the table has generated columns.
 pub(super) fn copied_columns(cx: &StatementContext, table: &QualifiedName, listed: &[Name]) -> Result<Vec<Name>> {
     // Binding the statement reports an invalid name.
-    let (catalog, name) = (cx.catalog(), cx.with_binder(|binder| binder.find_relation(table)).ok().flatten());
+    let catalog = cx.catalog();
+    let name = cx.with_binder(|binder| binder.find_relation(table)).ok().flatten();
     let table = name.and_then(|name| catalog.table(&name).or_else(|| Some(catalog.fragment(&name)?.0)));
     let visible = table.into_iter().flat_map(|table| &table.columns).filter(|column| !column.hidden);
     let (generated, others): (Vec<_>, Vec<_>) = visible.partition(|column| column.expression.is_some());

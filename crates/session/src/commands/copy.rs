@@ -152,7 +152,8 @@ async fn copy_from(
 
 /// Checks INSERT on each copied column. The plan has no values, so the privilege on any column satisfies it.
 fn check_columns(cx: &StatementContext, table: &Table, positions: &[usize]) -> Result<()> {
-    let (auth, role) = (cx.authorization(), &*cx.identity().current_user);
+    let auth = cx.authorization();
+    let role = &*cx.identity().current_user;
     positions.iter().try_for_each(|position| {
         let column = Securable::Column(table.id, table.columns[*position].id);
         auth.catalog_for(table.id).security().check_privileges(role, column, Privileges::INSERT)
@@ -196,7 +197,10 @@ fn file_format(options: &[UtilityOption], file: Option<&SitePath>) -> Result<(Co
 
 fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -> Result<CopyOptions> {
     let mut header = None;
-    let (mut delimiter, mut null, mut quote, mut escape) = (None, None, b'"', None);
+    let mut delimiter = None;
+    let mut null = None;
+    let mut quote = b'"';
+    let mut escape = None;
     for option in options {
         match option.name.as_str() {
             "format" | "compression" => {}
@@ -258,7 +262,9 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
 }
 
 fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[ResultColumn]) -> Result<CopyInput> {
-    let (mut input, mut ignores, mut limit) = (CopyInput { reports_count: true, ..CopyInput::default() }, false, None);
+    let mut input = CopyInput { reports_count: true, ..CopyInput::default() };
+    let mut ignores = false;
+    let mut limit = None;
     for option in options {
         match (option.name.as_str(), string(option).unwrap_or_default().to_lowercase().as_str()) {
             ("on_error", "ignore") if format == CopyFormat::Binary => {

@@ -86,7 +86,8 @@ pub(super) fn source(cx: &StatementContext, path: Option<SitePath>, allows_extra
         };
         files = Some(entries.into_iter().map(open).collect());
     }
-    let (canceller, timeout) = (cx.view.session.canceller.clone(), cx.settings().statement_timeout());
+    let canceller = cx.view.session.canceller.clone();
+    let timeout = cx.settings().statement_timeout();
     CopySource {
         files,
         total_bytes,
@@ -102,7 +103,9 @@ pub(super) fn source(cx: &StatementContext, path: Option<SitePath>, allows_extra
 
 /// Returns a stream that opens the file when it is first polled.
 fn contents(store: Arc<dyn ObjectStore>, entry: ObjectEntry) -> ObjectBytes {
-    let (reader, name, length) = (store.clone(), entry.name.clone(), entry.bytes);
+    let reader = store.clone();
+    let name = entry.name.clone();
+    let length = entry.bytes;
     let data: ObjectBytes = stream::once(async move { reader.read(&name, 0..length).await }).try_flatten().boxed();
     data.chain(stream::once(check_unchanged(store, entry)).map_ok(|()| Vec::<u8>::new().into())).boxed()
 }

@@ -92,7 +92,8 @@ pub(super) async fn copy(
     role: CopyRole,
 ) -> Result<()> {
     lock(cx, std::slice::from_ref(source)).await?;
-    let (catalog, plan) = (cx.catalog(), bind(cx, statement, cx.identity(), false)?);
+    let catalog = cx.catalog();
+    let plan = bind(cx, statement, cx.identity(), false)?;
     // A table that this statement has created takes the place of the source, and has no owner of its own yet.
     let existing = plan.targets.iter().map(|table| table.id).find(|id| initial_catalog.objects().has_relation(*id));
     let owned =
@@ -116,7 +117,8 @@ fn keeps_stored_values(from: &Table, to: &Table) -> bool {
     let is_same = |old: &Column, new: &Column| {
         old.id == new.id && old.ty == new.ty && old.declared == new.declared && new.expression.is_none()
     };
-    let (old, new) = (visible_positions(from), visible_positions(to));
+    let old = visible_positions(from);
+    let new = visible_positions(to);
     from.leaderless().is_none()
         && old.len() == new.len()
         && old.into_iter().zip(new).all(|(old, new)| is_same(&from.columns[old], &to.columns[new]))
@@ -155,7 +157,8 @@ pub(super) async fn restart_sequence(
     value: Option<i64>,
 ) -> Result<()> {
     let sequence = cx.catalog().sequence(name).cloned().ok_or_else(|| ddl::undefined_table(name))?;
-    let (counters, previous) = (cx.shared.cluster.sequences(), initial_catalog.sequence(name));
+    let counters = cx.shared.cluster.sequences();
+    let previous = initial_catalog.sequence(name);
     let (value, is_called) = match (value, previous) {
         (None, Some(previous)) => counters.sequence_position(previous.id).await?,
         _ => (value.unwrap_or(sequence.start), false),

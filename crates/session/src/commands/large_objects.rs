@@ -72,7 +72,8 @@ async fn store_access(store: LargeObjectStore<'_>, object: &LargeObject) -> Resu
 }
 
 fn change_owner(cx: &StatementContext, object: &mut LargeObject, owner: &RoleName) -> Result<()> {
-    let (catalog, old) = (cx.txn.latest_catalog(), object.access.owner.clone());
+    let catalog = cx.txn.latest_catalog();
+    let old = object.access.owner.clone();
     let new = ddl::role_name(owner, cx.identity())?;
     catalog.roles().require(&new)?;
     if new != old {
@@ -87,7 +88,9 @@ fn change_owner(cx: &StatementContext, object: &mut LargeObject, owner: &RoleNam
 
 /// Grants or revokes as many of the requested privileges as the role may.
 fn change_privileges(cx: &StatementContext, object: &mut LargeObject, grant: &Grant) -> Result<()> {
-    let (catalog, identity, change) = (cx.txn.latest_catalog(), cx.identity(), &grant.change);
+    let catalog = cx.txn.latest_catalog();
+    let identity = cx.identity();
+    let change = &grant.change;
     ddl::check_granted_by(change.granted_by.as_ref(), identity)?;
     if grant.privileges.iter().any(|privilege| !privilege.columns.is_empty()) {
         return Err(Error::new(ErrorKind::InvalidGrant, "column privileges are only valid for relations"));
@@ -154,7 +157,8 @@ async fn follow_in_group(
         _ if !access.mentions(role) => return Ok(()),
         CatalogCommand::DropRole { .. } => {
             let message = format!("role \"{role}\" cannot be dropped because some objects depend on it");
-            let (relation, id) = (if is_owner { "owner of" } else { "privileges for" }, group[1].get::<i64>()?);
+            let relation = if is_owner { "owner of" } else { "privileges for" };
+            let id = group[1].get::<i64>()?;
             let detail = format!(
                 "{relation} large object {id} in database {}",
                 store.cx.catalog().databases().name_of(store.database)

@@ -60,7 +60,8 @@ pub(super) async fn run(
     if no_wait {
         cx.txn.set_lock_timeout(NO_WAIT_TIMEOUT);
     }
-    let (can_restart, mut attempts) = (options.isolation == Isolation::ReadCommitted, 0);
+    let can_restart = options.isolation == Isolation::ReadCommitted;
+    let mut attempts = 0;
     loop {
         let targets = resolve(cx, tables, mode)?;
         if no_wait && let Some(lock) = lock {
@@ -155,10 +156,13 @@ fn not_available(target: &Target) -> Error {
 
 /// Returns the named relations and those that their views read, after checking the privileges on each.
 fn resolve(cx: &StatementContext, tables: &[TableReference], mode: TableLockMode) -> Result<Vec<Target>> {
-    let (catalog, auth, role) = (cx.catalog(), cx.authorization(), &*cx.identity().current_user);
+    let catalog = cx.catalog();
+    let auth = cx.authorization();
+    let role = &*cx.identity().current_user;
     let target = |id: RelationId, name: &RelationName, role: &str| -> Result<Target> {
         privileges::check_lock(&auth, role, name, mode)?;
-        let (table, is_temporary) = (catalog.tables().get(&id).cloned(), catalog.schemas().is_temporary(name.schema()));
+        let table = catalog.tables().get(&id).cloned();
+        let is_temporary = catalog.schemas().is_temporary(name.schema());
         Ok(Target { id, name: name.clone(), table, is_temporary })
     };
     let mut targets = Vec::new();

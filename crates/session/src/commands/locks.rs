@@ -62,7 +62,8 @@ fn footprint_of(before: &Catalog, after: Catalog, steps: &[DdlStep]) -> Footprin
 
 /// Locks the definitions of relations. Returns true if the transaction has switched to a newer catalog.
 pub(super) async fn lock_relations(cx: &StatementContext, ids: &[RelationId]) -> Result<bool> {
-    let (catalog, mut footprint) = (cx.catalog(), Footprint::default());
+    let catalog = cx.catalog();
+    let mut footprint = Footprint::default();
     ids.iter().for_each(|id| footprint.alter(&catalog, *id));
     cx.txn.lock_footprint(&footprint).await
 }

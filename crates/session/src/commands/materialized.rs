@@ -31,7 +31,8 @@ pub(crate) async fn create_table_as(
     plan: &Arc<RowPlan>,
     parameters: &[Datum],
 ) -> Result<Execution> {
-    let (mut cx, mut create) = (cx.clone(), create.clone());
+    let mut cx = cx.clone();
+    let mut create = create.clone();
     let clauses = super::temporary::prepare_table(&mut cx, &mut create).await?;
     let execution = Box::pin(create_and_populate(&cx, &create, text, plan, parameters)).await?;
     clauses.apply(&cx).await.map(|()| execution)
@@ -46,10 +47,8 @@ async fn create_and_populate(
 ) -> Result<Execution> {
     cx.with_binder(|binder| privileges::check_like_clauses(create, &cx.authorization(), binder))?;
     let query = create.query.as_ref().ok_or_else(|| Error::internal("CREATE TABLE AS has no query"))?;
-    let (name, is_view) = (
-        cx.with_binder(|binder| binder.new_relation_name(&create.name, create.if_not_exists))?,
-        create.kind == ObjectKind::MaterializedView,
-    );
+    let name = cx.with_binder(|binder| binder.new_relation_name(&create.name, create.if_not_exists))?;
+    let is_view = create.kind == ObjectKind::MaterializedView;
     let tag = if is_view { "CREATE MATERIALIZED VIEW" } else { "CREATE TABLE AS" };
     if cx.catalog().names().contains_key(&name) {
         let message = format!("relation \"{name}\" already exists");
@@ -102,7 +101,8 @@ fn warn_of_object_names(cx: &StatementContext, table: &RelationName, columns: &[
 /// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. The view is locked only while the
 /// new rows are written.
 pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<Execution> {
-    let (name, catalog) = (cx.with_binder(|binder| binder.relation_name(name))?, cx.catalog());
+    let name = cx.with_binder(|binder| binder.relation_name(name))?;
+    let catalog = cx.catalog();
     let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized_view(&name)) else {
         return Err(match catalog.names().contains_key(&name) {
             true => Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a materialized view")),

@@ -85,7 +85,8 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
 
 /// Creates the current database's tables of large objects in the session's transaction, unless they exist.
 pub(crate) async fn create_large_object_tables(cx: &StatementContext) -> Result<()> {
-    let (run, cx) = (cx.run_context(), cx.restricted_to(BOOTSTRAP_ROLE));
+    let run = cx.run_context();
+    let cx = cx.restricted_to(BOOTSTRAP_ROLE);
     run.nesting.begin_utility(&run).await?;
     steps::execute(&cx, steps::bind_with(&cx, "", large_objects::bind_tables).await?).await
 }

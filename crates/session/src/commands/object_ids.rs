@@ -38,7 +38,8 @@ pub(super) async fn update_stored(cx: &StatementContext, before: &Catalog) -> Re
 
 /// Updates the tables of one owner in a single statement, because foreign keys can connect them.
 async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oids: &Replacement) -> Result<()> {
-    let (catalog, as_owner) = (cx.catalog(), cx.restricted_to(owner));
+    let catalog = cx.catalog();
+    let as_owner = cx.restricted_to(owner);
     let identity = Identity { current_user: owner.into(), ..ddl::stored_path(cx.identity()) };
     let bind = |text: String| data_steps::bind(cx, &Dml::from(parse_query(&text)?), &identity, true);
     let mut updates = Vec::new();
@@ -50,7 +51,8 @@ async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oi
         let name = format!("{}.{}", quote_identifier(schema), quote_identifier(name));
         let (conditions, assignments): (Vec<_>, Vec<_>) =
             regclass_columns(table).into_iter().map(|column| oids.clauses(column)).unzip();
-        let (filter, set) = (conditions.join(" OR "), assignments.join(", "));
+        let filter = conditions.join(" OR ");
+        let set = assignments.join(", ");
         let search = bind(format!("SELECT 1 FROM {name} t WHERE {filter} LIMIT 1"))?;
         if !as_owner.rows(&search, &[]).await?.is_empty() {
             updates.push(format!("u{} AS (UPDATE {name} t SET {set} WHERE {filter})", table.id.0));
@@ -64,7 +66,8 @@ async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oi
 }
 
 fn can_update(catalog: &Catalog, owner: &Identity, table: &Table) -> bool {
-    let (schema, path) = (table.name.schema(), names::SearchPath::new(catalog, owner));
+    let schema = table.name.schema();
+    let path = names::SearchPath::new(catalog, owner);
     path.schema(catalog, catalog.schemas().name_of(schema)).is_ok_and(|found| found == Some(schema))
         && catalog.materialized().get(&table.id).is_none_or(|view| view.as_of.is_some())
 }
@@ -90,7 +93,8 @@ struct Replacement {
 impl Replacement {
     /// Returns the condition that a column of the table `t` has an old OID, and the assignment that replaces it.
     fn clauses(&self, column: &Column) -> (String, String) {
-        let (Replacement { old, new }, name) = (self, quote_identifier(&column.name));
+        let Replacement { old, new } = self;
+        let name = quote_identifier(&column.name);
         let replace = |id: &str| format!("coalesce({new}[array_position({old}, {id})], {id})::pg_catalog.regclass");
         let (condition, value) = if column.declared.is_some_and(|declared| declared.ty.array) {
             let ids = format!("t.{name}::pg_catalog.oid[]");

@@ -18,7 +18,8 @@ const SEPARATE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Adds the column for a client's statement in an open transaction, whose catalog then has it. A separate transaction
 /// is preferred, because it blocks writers only briefly, and no rollback undoes it.
 pub(crate) async fn add_in_block(cx: &StatementContext, table: &Arc<Table>) -> Result<()> {
-    let (txn, may_lock) = (&cx.txn, may_keep_lock(cx, table));
+    let txn = &cx.txn;
+    let may_lock = may_keep_lock(cx, table);
     if (may_lock && txn.has_writes()) || cx.catalog().schemas().is_temporary(table.name.schema()) {
         return add(cx, table.id).await;
     }
@@ -78,7 +79,8 @@ pub(crate) async fn add_separately(cx: &StatementContext, table: RelationId, loc
 async fn add(cx: &StatementContext, table: RelationId) -> Result<()> {
     let before = cx.catalog();
     apply(cx, table).await?;
-    let (after, hint) = (cx.catalog(), "Select xmin from the table once in an ordinary query.");
+    let after = cx.catalog();
+    let hint = "Select xmin from the table once in an ordinary query.";
     cx.view.session.nesting.check_unused(&before, &after, "add xmin to").map_err(|error| error.hint(hint))?;
     match after.tables().get(&table) {
         Some(table) if cx.txn.has_fixed_snapshot() => cx.txn.check_sees_all_rows(table).await,

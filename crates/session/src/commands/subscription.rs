@@ -93,8 +93,8 @@ async fn create(
 ) -> Result<()> {
     check_can_create(cx, name)?;
     check_nodes_support(cx, &given)?;
-    let (publisher, slot) =
-        (connect_to(&cx.shared, connection).await?, format!("atoll_{}", uuid::Uuid::new_v4().simple()));
+    let publisher = connect_to(&cx.shared, connection).await?;
+    let slot = format!("atoll_{}", uuid::Uuid::new_v4().simple());
     let mut subscription = Subscription {
         version: 0,
         database: cx.identity().database,
@@ -142,7 +142,8 @@ fn check_nodes_support(cx: &StatementContext, given: &Options) -> Result<()> {
 async fn list_tables(cx: &StatementContext, publisher: &dyn Publisher, subscription: &mut Subscription) -> Result<()> {
     subscription.listed_at = publisher.flushed().await?;
     let published = publisher.tables(&subscription.publications).await?;
-    let (catalog, mut previous) = (cx.catalog(), std::mem::take(&mut subscription.tables));
+    let catalog = cx.catalog();
+    let mut previous = std::mem::take(&mut subscription.tables);
     for table in published {
         target(&catalog, subscription.database, &table.schema, &table.name, &table.columns)?;
         let copied = previous.remove(&table.oid).and_then(|known| known.copied);

@@ -76,7 +76,8 @@ pub(super) async fn prepare_table(cx: &mut StatementContext, create: &mut Create
     }
     let has_placement = !create.options.is_empty() || create.partition_by.is_some() || create.partition_of.is_some();
     if is_temporary && !has_placement && create.tablespace.is_none() {
-        let (catalog, node) = (cx.catalog(), cx.view.session.temporary.get().and_then(|schema| schema.key.node));
+        let catalog = cx.catalog();
+        let node = cx.view.session.temporary.get().and_then(|schema| schema.key.node);
         let mut embedded = catalog.sites().values().filter(|site| site.engine == atoll_model::SiteEngine::Embedded);
         create.tablespace = embedded.find(|site| site.node() == node).map(|site| site.name.as_str().into());
     }
@@ -142,7 +143,8 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
         let message = "cannot create temporary table within security-restricted operation";
         return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
     }
-    let (catalog, database) = (cx.authorization().current().clone(), cx.identity().database);
+    let catalog = cx.authorization().current().clone();
+    let database = cx.identity().database;
     if !catalog
         .security()
         .privileges_of(&cx.identity().current_user, Securable::Database(database))
@@ -154,7 +156,8 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
     }
     let node = || cx.shared.cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
     let schema = cx.view.session.temporary.get_or_init(|| cx.shared.temporary_schemas.register(node()));
-    let (name, temporary) = (schema.name.to_string(), Some(schema.key));
+    let name = schema.name.to_string();
+    let temporary = Some(schema.key);
     cx.txn.attach_private(&schema.objects);
     // A new context has the schema in its identity.
     *cx = cx.with_settings(cx.settings().clone());
@@ -199,10 +202,12 @@ async fn drop_objects(cx: &StatementContext, objects: &[ObjectId]) -> Result<()>
 pub(crate) async fn before_commit(cx: &StatementContext) -> Result<()> {
     let Some(schema) = cx.view.session.temporary.get() else { return Ok(()) };
     // A table that this transaction has dropped returns if the commit fails.
-    let (catalog, committed) = (cx.catalog(), cx.view.session.committed_catalog());
+    let catalog = cx.catalog();
+    let committed = cx.view.session.committed_catalog();
     let exists = |id: &RelationId| catalog.tables().contains_key(id) || committed.tables().contains_key(id);
     schema.on_commit.lock().retain(|(id, _)| exists(id));
-    let (mut actions, mut dropped) = (schema.on_commit.lock().clone(), vec![]);
+    let mut actions = schema.on_commit.lock().clone();
+    let mut dropped = vec![];
     while let Some((id, action)) = actions.pop() {
         let Some(name) = catalog.relation_name(id) else { continue };
         if action == OnCommit::Drop {

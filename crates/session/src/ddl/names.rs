@@ -135,7 +135,8 @@ pub(crate) fn check_schema_create(catalog: &Catalog, role: &str, schema: SchemaI
         return catalog.security().check_privileges(role, Securable::Database(schema.database), Privileges::TEMPORARY);
     }
     catalog.security().check_privileges(role, Securable::Schema(schema.id), Privileges::CREATE).map_err(|error| {
-        let (schema, role) = (quote_identifier(&schema.name), quote_identifier(role));
+        let schema = quote_identifier(&schema.name);
+        let role = quote_identifier(role);
         error.hint(format!("A superuser can run GRANT CREATE ON SCHEMA {schema} TO {role}."))
     })
 }

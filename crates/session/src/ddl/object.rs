@@ -55,7 +55,8 @@ pub(super) fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) 
 }
 
 fn resolve_plain(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<ObjectId> {
-    let (catalog, bare) = (binder.catalog, name.name.as_str());
+    let catalog = binder.catalog;
+    let bare = name.name.as_str();
     let found = match kind {
         ObjectKind::Schema => Some(ObjectId::Schema(binder.schema_named(bare)?)),
         ObjectKind::Database => catalog.databases().named(bare).map(|database| ObjectId::Database(database.id)),

@@ -342,7 +342,8 @@ fn imports_foreign_schema() {
         let DdlStep::Apply(command) = step else { panic!("{step:?}") };
         catalog = catalog.apply(&command).expect("the catalog accepts the command");
     }
-    let (a, b) = (catalog.table("a").expect("a"), catalog.table("b").expect("b"));
+    let a = catalog.table("a").expect("a");
+    let b = catalog.table("b").expect("b");
     assert_eq!(a.fragments[0].adopted.values().collect::<Vec<_>>(), ["shop.a"]);
     assert_eq!(catalog.sequence("a_id_seq").map(|s| (s.start, s.max)), Some((8, 100)));
     assert!(a.columns[1].default.is_some() && a.indexes[0].unique);

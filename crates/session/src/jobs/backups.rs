@@ -33,7 +33,8 @@ async fn take_due_backups(engine: &Arc<EngineShared>) -> Result<()> {
         if !is_due || (status.last_backup_at.is_none() && awaits_restore(engine, repository).await) {
             continue;
         }
-        let (job, mut notices) = (Job::start(&engine.cluster, "backup", &repository.name, None).await, vec![]);
+        let job = Job::start(&engine.cluster, "backup", &repository.name, None).await;
+        let mut notices = vec![];
         let result = tokio::select! {
             biased;
             error = unscheduled(engine, repository) => Err(error),

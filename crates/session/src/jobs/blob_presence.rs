@@ -105,7 +105,8 @@ mod tests {
 
     #[tokio::test]
     async fn restarted_server_sweeps_immediately() -> Result<()> {
-        let (store, directory) = (FakeStore::default(), DataDirectory { id: 1, relocated_at: None });
+        let store = FakeStore::default();
+        let directory = DataDirectory { id: 1, relocated_at: None };
         assert!(may_sweep(&store, directory, 1).await?);
         assert!(may_sweep(&store, directory, 2).await?);
         Ok(())

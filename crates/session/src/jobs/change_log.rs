@@ -22,7 +22,8 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
     describe_counter!("atoll_change_log_archived_bytes_total", "Compressed bytes of archived changes");
     describe_counter!("atoll_change_log_gaps_total", "Times that unarchived changes were lost or discarded");
     counter!("atoll_change_log_gaps_total").increment(0);
-    let (mut archiver, mut rounds) = (Archiver::default(), tokio::time::interval(INTERVAL));
+    let mut archiver = Archiver::default();
+    let mut rounds = tokio::time::interval(INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
@@ -44,7 +45,8 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
 
 /// Runs one round. Returns false if this node has no log to archive.
 async fn archive(engine: &Arc<EngineShared>, repository: &Repository, archiver: &mut Archiver) -> Result<bool> {
-    let (term, capture) = (engine.cluster.term(), engine.cluster.change_log());
+    let term = engine.cluster.term();
+    let capture = engine.cluster.change_log();
     let Some(mut status) = capture.status().await? else { return Ok(false) };
     let log = engine.cluster.catalog().change_log().clone();
     let is_current = log.is_some_and(|log| (log.id, log.repository) == (status.id, repository.id));
@@ -70,7 +72,8 @@ fn blob_copier(engine: &Arc<EngineShared>, store: RepositoryStore) -> CopyBlob {
     Arc::new(move |row: Row| {
         let shared = shared.clone();
         let copied = async move {
-            let ((store, cluster, sources), blob) = (&*shared, blobs::from_row(&row)?);
+            let (store, cluster, sources) = &*shared;
+            let blob = blobs::from_row(&row)?;
             match blobs::copy(store, *cluster, &blob, &**sources).await {
                 // One blob that no longer exists must not stop the log of all tables.
                 Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::DataCorrupted) => {

@@ -54,7 +54,8 @@ pub(super) async fn pending_events(
 /// # Errors
 /// `SerializationFailure` if another transaction has dequeued one of them.
 pub(super) async fn take_events(txn: &Arc<dyn Transaction>, consumer: &Consumer, events: &[Event]) -> Result<Events> {
-    let (topic, queue_table) = (events_table(txn, consumer.topic)?, events_table(txn, consumer.queue_table)?);
+    let topic = events_table(txn, consumer.topic)?;
+    let queue_table = events_table(txn, consumer.queue_table)?;
     txn.lock_table(&queue_table, TableLock::Write).await?;
     let mut by_fragment: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
     events.iter().for_each(|event| by_fragment.entry(event.fragment_index).or_default().push(&event.id));

@@ -106,7 +106,8 @@ pub(crate) fn start(engine: &Arc<EngineShared>) {
 
 async fn schedule(engine: Weak<EngineShared>) {
     let mut running = RunningJobs { engine: engine.clone(), tasks: BTreeMap::new() };
-    let (mut previous_catalog, mut catalog_version) = (Arc::new(Catalog::initial()), None);
+    let mut previous_catalog = Arc::new(Catalog::initial());
+    let mut catalog_version = None;
     let mut subscribed = vec![];
     loop {
         {

@@ -33,7 +33,8 @@ pub(super) fn due_at(catalog: &Catalog, id: RelationId) -> Option<i64> {
 
 /// Refreshes a view whenever it is due and its inputs have changed, while this node is the coordinator.
 pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHandle) {
-    let (mut delay, mut last_inputs) = (Duration::ZERO, None::<RefreshInputs>);
+    let mut delay = Duration::ZERO;
+    let mut last_inputs = None::<RefreshInputs>;
     while let Some(engine) = next_round(&engine, delay).await {
         let catalog = engine.cluster.catalog();
         let (Some(table), Some(due)) = (catalog.tables().get(&id), due_at(&catalog, id)) else { return };

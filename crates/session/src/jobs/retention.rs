@@ -130,6 +130,7 @@ impl ExpiredRows {
 /// Builds `event_id IN (SELECT event_id FROM table)`.
 fn is_listed_in(table: &str) -> Expr {
     let ids = build::select([build::column(EVENT_ID)], build::table(public_name(table)), None);
-    let (left, operator) = (Box::new(build::column(EVENT_ID)), Box::new(build::name("=")));
+    let left = Box::new(build::column(EVENT_ID));
+    let operator = Box::new(build::name("="));
     ExprKind::Quantified { left, operator, all: false, right: QuantifiedSource::Subquery(Box::new(ids)) }.into()
 }

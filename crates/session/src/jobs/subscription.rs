@@ -128,7 +128,9 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, broker_topic:
     // are invalid.
     let is_recreated =
         (0..).zip(&extents).any(|(partition, extent)| stored.get(&partition).is_some_and(|old| extent.end < old.end));
-    let (mut positions, mut gaps, mut seeks) = (Positions::new(), vec![], vec![]);
+    let mut positions = Positions::new();
+    let mut gaps = vec![];
+    let mut seeks = vec![];
     for (partition, extent) in (0..).zip(extents) {
         let new = Position { next: extent.start, end: extent.start, since: clock::now() };
         let old = stored.get(&partition).copied().unwrap_or(new);
@@ -153,7 +155,9 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, broker_topic:
     if gaps.is_empty() {
         return Ok(positions);
     }
-    let (name, gaps, seeks) = (quote_identifier(&batch.consumer.definition.name), gaps.join("; "), seeks.join(", "));
+    let name = quote_identifier(&batch.consumer.definition.name);
+    let gaps = gaps.join("; ");
+    let seeks = seeks.join(", ");
     let remedy = if positions.values().any(|position| position.end == INVALIDATED) {
         " because it was recreated or truncated; to read all of its current records, run"
     } else {

@@ -18,7 +18,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
     let mut needs_purge = true;
     while let Some(engine) = engine.upgrade() {
-        let (catalog, registry) = (engine.cluster.catalog(), engine.temporary_schemas.clone());
+        let catalog = engine.cluster.catalog();
+        let registry = engine.temporary_schemas.clone();
         let mut result = Ok(());
         if needs_purge || !registry.is_empty() {
             let open = registry.clone();

@@ -22,7 +22,8 @@ pub(crate) fn check_accesses(
     context: &AuthorizationContext,
     role: &str,
 ) -> Result<()> {
-    let (mut uses, mut needs_new_grant) = (Vec::new(), false);
+    let mut uses = Vec::new();
+    let mut needs_new_grant = false;
     for access in accesses {
         let Some((relation, name)) = secured_relation(&access.table, definitions)? else { continue };
         let view = access.view.as_ref().map(|view| RelationId(view.oid));

@@ -30,7 +30,9 @@ impl RelationUse<'_> {
         if !needs_new_grant && !context.keeps_snapshot {
             return Ok(());
         }
-        let (id, old, new) = (self.relation, &*context.snapshot, context.catalog_for(self.relation));
+        let id = self.relation;
+        let old = &*context.snapshot;
+        let new = context.catalog_for(self.relation);
         let policies = applicable_policies(old, id, self.bound_role);
         let is_view = old.views().contains_key(&id);
         let calls_routines = || {
@@ -94,7 +96,9 @@ pub(crate) fn check_definer_current(context: &AuthorizationContext, role: &str, 
     if Arc::ptr_eq(&context.snapshot, &context.current) {
         return Ok(());
     }
-    let (old, new, object) = (&*context.snapshot, context.catalog_for(id), Securable::Relation(id));
+    let old = &*context.snapshot;
+    let new = context.catalog_for(id);
+    let object = Securable::Relation(id);
     let has_new_access = old.security().owner_of(id) != new.security().owner_of(id)
         || old.security().privileges_of(role, object) != new.security().privileges_of(role, object);
     let has_changed = if has_new_access {

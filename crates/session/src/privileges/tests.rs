@@ -111,7 +111,8 @@ fn lock_modes_require_a_matching_privilege() -> Result<()> {
     ] {
         let mut sufficient = Privileges::NONE;
         for (privileges, ..) in Privileges::TABLE.iter() {
-            let (object, grantees) = (atoll_model::GrantObject::Named("a".into()), vec![Some("ann".into())]);
+            let object = atoll_model::GrantObject::Named("a".into());
+            let grantees = vec![Some("ann".into())];
             let grant = Grant { object, privileges, grantees, grantor: BOOTSTRAP_ROLE.into(), grantable: false };
             let catalog = Arc::new(catalog().apply(&CatalogCommand::Grant(grant))?);
             if check_lock(&AuthorizationContext::new(catalog.clone(), catalog), "ann", &"a".into(), mode).is_ok() {

@@ -22,7 +22,8 @@ pub(super) struct Typed {
 impl Typed {
     /// Combines a value with its type. A `record` gets the fields of its value.
     pub fn new(value: impl Into<Datum>, ty: impl Into<Type>) -> Typed {
-        let (value, ty): (Datum, Type) = (value.into(), ty.into());
+        let value: Datum = value.into();
+        let ty: Type = ty.into();
         match &value {
             Datum::Record(record) if ty.row.is_none() => Typed { ty: Type::record(record.row_type().clone()), value },
             _ => Typed { value, ty },
@@ -81,7 +82,9 @@ fn change_type<'a>(frame: &'a Frame<'a>, mut source: Typed, target: &'a Type) ->
 }
 
 fn conversion(frame: &Frame<'_>, source: &Type, target: &Type) -> Result<Arc<RowPlan>> {
-    let (cx, catalog, key) = (&frame.cx, frame.cx.catalog(), (source.oid(), target.oid(), target.modifier));
+    let cx = &frame.cx;
+    let catalog = frame.cx.catalog();
+    let key = (source.oid(), target.oid(), target.modifier);
     let mut cache = cx.view.session.routine_cache.lock();
     if let Some(plan) = cache.for_catalog(&catalog).conversions.get(&key)
         && plan.is_valid_for(&catalog, cx.identity())
@@ -103,7 +106,8 @@ pub(super) fn check_structure<'t>(
     message: &'static str,
 ) -> Result<()> {
     let mismatch = |detail: String| Err(Error::new(ErrorKind::DatatypeMismatch, message).detail(detail));
-    let (count, expected_count) = (actual.fields.len(), expected.len());
+    let count = actual.fields.len();
+    let expected_count = expected.len();
     for (index, (ty, expected)) in actual.fields.iter().map(|field| &field.ty).zip(expected).enumerate() {
         if !ty.is_same(expected) || ![NO_MODIFIER, ty.modifier].contains(&expected.modifier) {
             let number = index + 1;

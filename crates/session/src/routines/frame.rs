@@ -68,7 +68,8 @@ impl<'a> Frame<'a> {
 
     /// Applies the changes of settings so far. A new context also learns of a new temporary schema.
     pub fn apply_pending_settings(&mut self) {
-        let (pending, version) = (self.cx.view.session.pending_settings.lock(), self.cx.view.settings_version);
+        let pending = self.cx.view.session.pending_settings.lock();
+        let version = self.cx.view.settings_version;
         let has_temporary_schema = self.cx.view.session.temporary.get().is_some();
         if pending.has_changes_since(version) || (has_temporary_schema && self.cx.identity().temporary_schema.is_none())
         {
@@ -131,7 +132,8 @@ impl<'a> Frame<'a> {
 
     pub async fn end_subtransaction(&mut self, subtransaction: Subtransaction, commit: bool) {
         let Subtransaction { savepoint, view, pending_settings, lock_timeout } = subtransaction;
-        let (session, index) = (&view.session, view.savepoints);
+        let session = &view.session;
+        let index = view.savepoints;
         if !commit {
             session.nesting.trackers.rollback_to(&*self.cx.txn, savepoint);
             session.pending_settings.lock().restore(pending_settings);

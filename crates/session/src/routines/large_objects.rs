@@ -109,10 +109,12 @@ async fn open(store: LargeObjectStore<'_>, id: u32, mode: i32) -> Result<i32> {
     if mode & (INV_READ | INV_WRITE) == 0 {
         return Err(invalid(format!("invalid flags for opening a large object: {mode}")));
     }
-    let (object, writes) = (store.find(id).await?, mode & INV_WRITE != 0);
+    let object = store.find(id).await?;
+    let writes = mode & INV_WRITE != 0;
     let required = if writes { Privileges::SELECT.union(Privileges::UPDATE) } else { Privileges::SELECT };
     store.authorize(&object, required).await?;
-    let (version, savepoint_depth) = ((!writes).then_some(object.version), store.cx.view.savepoints);
+    let version = (!writes).then_some(object.version);
+    let savepoint_depth = store.cx.view.savepoints;
     with_descriptors(store.cx, |all| all.open(Descriptor { object: id, position: 0, version, savepoint_depth }))
 }
 

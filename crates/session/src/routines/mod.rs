@@ -180,7 +180,8 @@ fn invoke<'a>(
 }
 
 fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Result<()> {
-    let (auth, object) = (cx.authorization(), Securable::Relation(routine.id));
+    let auth = cx.authorization();
+    let object = Securable::Relation(routine.id);
     cx.view.session.roles.check(auth.current().roles(), cx.settings())?;
     if auth
         .catalog_for(routine.id)
@@ -228,7 +229,8 @@ async fn run<'a>(
     arguments: Vec<Datum>,
     trigger: Option<&TriggerCall<'_>>,
 ) -> Result<Vec<Datum>> {
-    let (is_volatile, plans) = (frame.is_volatile, compiled.plans.as_slice());
+    let is_volatile = frame.is_volatile;
+    let plans = compiled.plans.as_slice();
     let result = match &compiled.code {
         Code::Sql { statements, text, is_stored } => {
             let body = sql_function::Body { statements, text, is_stored: *is_stored, plans };

@@ -14,7 +14,8 @@ pub(crate) fn client_columns(row: &RowType) -> Vec<ResultColumn> {
 }
 
 pub(crate) fn client_rows(row: &RowType, rows: &[Vec<Datum>], zone: &Zone, tag: &'static str) -> Result<Execution> {
-    let (columns, settings) = (client_columns(row), Settings::with_zone(zone));
+    let columns = client_columns(row);
+    let settings = Settings::with_zone(zone);
     let convert = |row: &Vec<Datum>| -> Result<Row> {
         row.iter().zip(&columns).map(|(value, column)| datums::to_result(value, &column.ty, &settings)).collect()
     };

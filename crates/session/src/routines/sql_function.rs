@@ -60,7 +60,8 @@ pub(super) async fn run(
 ) -> Result<Vec<Datum>> {
     let values: Vec<Typed> =
         arguments.into_iter().zip(routine.arguments()).map(|(value, own)| Typed::new(value, own.ty.clone())).collect();
-    let (names, is_void) = (Names::Parameters(routine, body.is_stored), routine.result.id == TypeId::VOID);
+    let names = Names::Parameters(routine, body.is_stored);
+    let is_void = routine.result.id == TypeId::VOID;
     let collations = &routine.collation.clone().map(|own| vec![Some(own); values.len()]).unwrap_or_default();
     let mut last = Output::default();
     frame.control = None;
@@ -84,7 +85,8 @@ pub(super) async fn run(
         return Ok(Vec::new());
     }
     let has_fields = routines::returns_fields(routine, last.columns.as_deref())?;
-    let (columns, mut results) = (last.columns.unwrap_or_default(), Vec::new());
+    let columns = last.columns.unwrap_or_default();
+    let mut results = Vec::new();
     for mut row in last.rows.into_iter().take(if routine.returns_set { usize::MAX } else { 1 }) {
         let value =
             if has_fields { Typed::row(&columns, row)? } else { Typed::new(row.pop(), columns.fields[0].ty.clone()) };

@@ -147,7 +147,8 @@ fn top_level_only(command: &str) -> Error {
 
 /// Returns the authorized plan of a statement, and the values of its parameters.
 pub(super) fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
-    let (cx, identity) = (&frame.cx, frame.cx.identity());
+    let cx = &frame.cx;
+    let identity = frame.cx.identity();
     let is_valid = |plan: &RowPlan| {
         plan.is_valid_for(&cx.catalog(), identity)
             && plan.algebra.variables.iter().all(|variable| source.values[variable.index].ty == variable.ty)
@@ -202,7 +203,8 @@ pub(super) async fn call(frame: &mut Frame<'_>, plan: &RowPlan, parameters: &[Da
 
 async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Output> {
     use Statement as S;
-    let (statement, cx) = (source.statement, frame.cx.clone());
+    let statement = source.statement;
+    let cx = frame.cx.clone();
     if !matches!(statement, S::Call(_) | S::Do { .. }) {
         cx.txn.require_own_node()?;
     }
@@ -231,8 +233,11 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
         }
         S::CloseCursor(Some(name)) => cx.view.session.cursors.lock().close(name)?,
         S::Analyze(arguments) => {
-            let (shared, session, identity) = (&cx.shared, &cx.view.session, cx.identity());
-            let (settings, catalog) = (cx.settings(), cx.txn.catalog());
+            let shared = &cx.shared;
+            let session = &cx.view.session;
+            let identity = cx.identity();
+            let settings = cx.settings();
+            let catalog = cx.txn.catalog();
             let analyzer = crate::commands::analyze::Analyzer { shared, session, settings, identity, catalog };
             Box::pin(analyzer.analyze(arguments)).await?;
         }

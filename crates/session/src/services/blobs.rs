@@ -108,7 +108,8 @@ async fn find_missing_after(engine: &Arc<EngineShared>, after_id: String) -> Res
             Err(error) => return Err(error),
         };
         let object = Some(format!("(id)=({})", blob.id));
-        let (table, site) = (Some(BLOBS_TABLE.to_owned()), blob.site.unwrap_or_default());
+        let table = Some(BLOBS_TABLE.to_owned());
+        let site = blob.site.unwrap_or_default();
         findings.push(Finding { table, fragment: None, site, kind, object, rows: Some(1), detail });
     }
     Ok(Some((findings, last)))

@@ -71,7 +71,8 @@ impl ConsumerStatement {
     }
 
     fn bind(&self, cx: &StatementContext, topic: &Arc<Table>) -> Result<Arc<BoundStatement>> {
-        let (catalog, mut cached) = (cx.catalog(), self.bound.lock());
+        let catalog = cx.catalog();
+        let mut cached = self.bound.lock();
         if let Some(bound) = &*cached
             && Arc::ptr_eq(&bound.topic, topic)
             && bound.plan.is_valid_for(&catalog, cx.identity())

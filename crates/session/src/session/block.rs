@@ -403,7 +403,8 @@ impl TransactionBlock {
         }
         // The commit completes the writes that preceded SET TRANSACTION READ ONLY, as for ON COMMIT DROP.
         txn.set_read_only(false);
-        let (has_events, reports_write) = (txn.has_events(), self.settings.reports_writes() && txn.has_writes());
+        let has_events = txn.has_events();
+        let reports_write = self.settings.reports_writes() && txn.has_writes();
         if self.state.temporary.get().is_some() && !self.current.is_failed() {
             let cx = self.context(txn.clone(), vec![]);
             let result = Box::pin(crate::commands::temporary::before_commit(&cx)).await;

@@ -18,7 +18,8 @@ pub(super) fn lookup(
     portal: Portal<'_>,
     plan: &RowPlan,
 ) -> Result<Option<CacheLookup>> {
-    let (session_ttl, catalog) = (block.settings().cache_ttl(), plan.definitions.catalog());
+    let session_ttl = block.settings().cache_ttl();
+    let catalog = plan.definitions.catalog();
     if session_ttl.map_or(catalog.cache_ttls().is_empty(), |ttl| ttl.is_zero())
         || plan.writes_or_locks()
         || plan.earlier_literals().is_some()

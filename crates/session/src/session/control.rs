@@ -125,7 +125,8 @@ async fn control_transaction(
             Ok(if matches!(control, Control::Begin(_)) { "BEGIN" } else { "START TRANSACTION" })
         }
         Control::Commit { chain } | Control::Rollback { chain } => {
-            let (commit, options) = (matches!(control, Control::Commit { .. }), block.options());
+            let commit = matches!(control, Control::Commit { .. });
+            let options = block.options();
             if !block.current.is_explicit() {
                 if *chain {
                     return Err(outside_block(if commit { "COMMIT AND CHAIN" } else { "ROLLBACK AND CHAIN" }));
@@ -162,7 +163,8 @@ async fn control_transaction(
             if block.is_open() {
                 return Err(inside_block(tag));
             }
-            let (maintenance, identity) = (block.shared().cluster.maintenance(), block.identity());
+            let maintenance = block.shared().cluster.maintenance();
+            let identity = block.identity();
             maintenance.finish_prepared(gid, &identity.current_user, identity.database, commit).await.map(|()| tag)
         }
     }

@@ -98,7 +98,8 @@ impl Cursors {
         let mut cursor = self.session.cursor(name)?;
         match &mut *cursor {
             Cursor::Declared(rows) => {
-                let (stream, columns) = (rows.fetch(direction).await?, rows.plan.columns.clone());
+                let stream = rows.fetch(direction).await?;
+                let columns = rows.plan.columns.clone();
                 Ok(Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag: "FETCH" })
             }
             Cursor::Routine(rows) => {

@@ -30,7 +30,8 @@ impl ForwardingPolicy {
         usage: &ReplicaUsage,
         execution: Execution,
     ) -> Result<Execution> {
-        let (forwarding, shared) = (block.settings().forwarding(), block.shared());
+        let forwarding = block.settings().forwarding();
+        let shared = block.shared();
         let Some(txn) = block.current.txn().filter(|_| forwarding != Forwarding::On) else { return Ok(execution) };
         let local_node = || shared.cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
         let check = ForwardingCheck {

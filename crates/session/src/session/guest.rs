@@ -63,7 +63,8 @@ impl CallHost {
         txn: Arc<dyn Transaction>,
         call: &CallStatement,
     ) -> (Option<CallAnswer>, SequenceDraws) {
-        let (started_at, deadline) = (tokio::time::Instant::now(), Arc::new(Mutex::new(None::<Instant>)));
+        let started_at = tokio::time::Instant::now();
+        let deadline = Arc::new(Mutex::new(None::<Instant>));
         let mut state = SessionState::new(shared, call.process_id, vec![]);
         state.poll_deadline = Some(deadline.clone());
         let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
@@ -109,7 +110,8 @@ impl CallHost {
     }
 
     fn prepare(&self, cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
-        let (sql, declared_types) = (Arc::<str>::from(call.sql.as_str()), call.declared_types.as_slice());
+        let sql = Arc::<str>::from(call.sql.as_str());
+        let declared_types = call.declared_types.as_slice();
         let key = cx.shared.plans.key(&cx.catalog(), &cx.shared.cluster.catalog(), cx.identity(), &sql, declared_types);
         if let Some(plan) = key.as_ref().and_then(|key| self.plans.get(key)) {
             return Some(Runnable::Plan(plan));

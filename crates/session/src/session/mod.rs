@@ -159,7 +159,8 @@ impl SqlSession {
         let SqlSession { state, block, .. } = self;
         block.activity.set_active(sql, block.settings(), block.transaction_start());
         block.start_timer();
-        let (is_first, timeout) = (block.current.txn().is_none(), block.settings().statement_timeout());
+        let is_first = block.current.txn().is_none();
+        let timeout = block.settings().statement_timeout();
         let txn = block.transaction()?;
         interruptible(pin!(plan.lock_for_reading(&*txn)), interrupted(&state.canceller, timeout)).await?;
         if is_first {
@@ -258,7 +259,8 @@ impl Session for SqlSession {
             Some(plan) => plan.is_likely_short(),
             None => control::is_short(&bound.syntax.statement),
         };
-        let (catalog, identity) = (self.block.catalog(), self.block.identity());
+        let catalog = self.block.catalog();
+        let identity = self.block.identity();
         if !self.cursors.is_empty() {
             false
         } else if bound.is_valid_for(&catalog, identity) {
@@ -296,7 +298,8 @@ impl Session for SqlSession {
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
-        let (portal, started_at) = (Portal::new(prepared, &params)?, Instant::now());
+        let portal = Portal::new(prepared, &params)?;
+        let started_at = Instant::now();
         let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
         block.received_at.get_or_insert_with(clock::now);

@@ -19,7 +19,8 @@ pub(super) fn parse(sql: &str, session: &SessionState, settings: &Settings) -> R
     }
     let parsed = syntax::parse(sql)?;
     let is_cacheable = matches!(&parsed[..], [only] if only.notices.is_empty());
-    let (text, mut statements) = (Arc::<str>::from(sql), Vec::with_capacity(parsed.len()));
+    let text = Arc::<str>::from(sql);
+    let mut statements = Vec::with_capacity(parsed.len());
     for syntax::Parsed { statement, span, notices } in parsed {
         for notice in notices {
             session.notice(settings, Notice::new(notice.severity, notice.sqlstate, notice.message));

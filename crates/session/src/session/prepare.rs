@@ -91,7 +91,8 @@ impl<'a> Preparer<'a> {
     ) -> Result<(Arc<Prepared>, Arc<RowPlan>)> {
         let target = self.block.state.statements.lock().get(&execute.name)?;
         let types = &Portal::new(&target, &[])?.bound.plan.as_ref().ok_or_else(foreign_statement)?.algebra.parameters;
-        let (expected, given) = (types.len(), execute.arguments.len());
+        let expected = types.len();
+        let given = execute.arguments.len();
         if expected != given {
             let message =
                 format!("wrong number of parameters for prepared statement: expected {expected}, got {given}");
@@ -187,7 +188,8 @@ impl<'a> Preparer<'a> {
         };
         let bound = Bound::new(syntax, plan, self.block.identity().clone());
         let columns = self.result_columns(&bound);
-        let (returns_rows, columns) = (columns.is_some(), columns.unwrap_or_default());
+        let returns_rows = columns.is_some();
+        let columns = columns.unwrap_or_default();
         let prepared =
             Arc::new(Prepared { sql, param_types, param_codecs, columns, returns_rows, plan: Arc::new(bound) });
         if let Some(key) = key {
@@ -210,7 +212,8 @@ impl<'a> Preparer<'a> {
         let built_ins_only = is_job || matches!(syntax.statement, Statement::ShowCreate(_));
         let options =
             BindOptions { text: &syntax.text, declared_types, built_ins_only, literals, ..BindOptions::default() };
-        let (definitions, identity) = (|| self.block.shared().definitions(&self.catalog), self.block.identity());
+        let definitions = || self.block.shared().definitions(&self.catalog);
+        let identity = self.block.identity();
         let plan = match (&syntax.statement, utility::dml_of(&syntax.statement)?) {
             (Statement::DeclareCursor(_), Some(dml)) => {
                 RowPlan::bind(&dml, &definitions(), identity, BindOptions { row_ids: RowIds::Locked, ..options })?

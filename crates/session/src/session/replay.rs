@@ -32,8 +32,10 @@ impl Replay {
 
     /// Runs the statement in a new transaction. Returns true if it has the same result.
     async fn repeat(&self, runner: &mut Runner<'_>) -> Result<bool> {
-        let (state, timeout) = (runner.block.state.clone(), runner.block.settings().statement_timeout());
-        let (portal, notices) = (Portal::new(&self.prepared, &self.params)?, state.notices.lock().len());
+        let state = runner.block.state.clone();
+        let timeout = runner.block.settings().statement_timeout();
+        let portal = Portal::new(&self.prepared, &self.params)?;
+        let notices = state.notices.lock().len();
         let result = interruptible(pin!(runner.run(portal)), interrupted(&state.canceller, timeout)).await;
         // The client has the notices of the first attempt.
         state.notices.lock().truncate(notices);

@@ -80,7 +80,8 @@ impl Runner<'_> {
             Preparer::new(self.block, self.cursors).bind_arguments(execute, &portal.bound.syntax.text, &declared)?;
         let target = Preparer::new(self.block, self.cursors).embed(target, portal)?;
         let txn = self.block.transaction()?;
-        let (cx, parameters) = (self.context(&txn), self.parameters(portal, &arguments)?);
+        let cx = self.context(&txn);
+        let parameters = self.parameters(portal, &arguments)?;
         cx.authorize(&arguments)?;
         let rows = cx.rows(&arguments, &parameters).await?;
         // The arguments are passed as text, which can carry every value of every type.

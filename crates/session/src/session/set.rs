@@ -91,7 +91,8 @@ pub(super) fn set_value(block: &mut TransactionBlock, name: &str, value: Option<
 
 fn set_role(block: &mut TransactionBlock, role: Option<&str>, local: bool) -> Result<()> {
     let auth = block.authorization(block.catalog());
-    let (catalog, user) = (auth.current(), &*block.identity().session_user);
+    let catalog = auth.current();
+    let user = &*block.identity().session_user;
     crate::privileges::check_set_role(catalog, user, role)?;
     if !local || block.is_open_or_warn("SET LOCAL") {
         let superuser = catalog.roles().is_superuser(role.unwrap_or(user));
@@ -102,9 +103,10 @@ fn set_role(block: &mut TransactionBlock, role: Option<&str>, local: bool) -> Re
 }
 
 fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: bool) -> Result<()> {
-    let (auth, authenticated) =
-        (block.authorization(block.catalog()), block.settings().authenticated_user().to_owned());
-    let (catalog, user) = (auth.current(), user.unwrap_or(&authenticated));
+    let auth = block.authorization(block.catalog());
+    let authenticated = block.settings().authenticated_user().to_owned();
+    let catalog = auth.current();
+    let user = user.unwrap_or(&authenticated);
     if user != authenticated {
         if catalog.roles().named(user).is_none() {
             return Err(Error::invalid_value(format!("role \"{user}\" does not exist")));

@@ -50,7 +50,9 @@ pub(super) fn has_local_state(state: &SessionState) -> bool {
 
 /// Returns the forecast for a statement that should run on another node now.
 pub(super) fn choose(block: &TransactionBlock, txn: &dyn Transaction, portal: Portal<'_>) -> Option<Arc<Forecast>> {
-    let (shared, catalog, identity) = (block.shared(), txn.catalog(), block.identity());
+    let shared = block.shared();
+    let catalog = txn.catalog();
+    let identity = block.identity();
     let bytes = portal.prepared.sql.len() + portal.values.iter().map(Value::size).sum::<usize>();
     if bytes > MAX_CALL_BYTES || !Arc::ptr_eq(&catalog, &shared.cluster.catalog()) {
         return None;
@@ -83,7 +85,8 @@ pub(super) async fn run(
     portal: Portal<'_>,
     forecast: &Forecast,
 ) -> Result<Option<Execution>> {
-    let (state, plan) = (&block.state, portal.bound.plan.as_ref());
+    let state = &block.state;
+    let plan = portal.bound.plan.as_ref();
     let statement = CallStatement {
         sql: portal.prepared.sql.to_string(),
         declared_types: plan.map(|plan| plan.declared_types.clone()).unwrap_or_default(),

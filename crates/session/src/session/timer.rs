@@ -16,7 +16,8 @@ impl TransactionTimer {
         if timeout.is_zero() {
             self.stop();
         } else if self.0.is_none() {
-            let (mailbox, canceller) = (session.mailbox.clone(), session.canceller.clone());
+            let mailbox = session.mailbox.clone();
+            let canceller = session.canceller.clone();
             self.0 = Some(tokio::spawn(async move {
                 tokio::time::sleep(timeout).await;
                 mailbox.close(Error::new(

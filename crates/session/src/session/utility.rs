@@ -18,7 +18,8 @@ pub(super) async fn run(
     cursors: &mut Cursors,
     portal: Portal<'_>,
 ) -> Result<Execution> {
-    let (syntax, plan) = (&portal.bound.syntax, portal.bound.plan.as_ref());
+    let syntax = &portal.bound.syntax;
+    let plan = portal.bound.plan.as_ref();
     let parameters = plan.map(|plan| plan.parameters(portal.values, portal.types, cx.view.transaction_start));
     let parameters = parameters.transpose()?.unwrap_or_default();
     let done = |tag| Ok(Execution::Done { tag, rows: None });

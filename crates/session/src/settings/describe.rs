@@ -10,7 +10,8 @@ use atoll_query::access::SettingDescription;
 impl Settings {
     /// Describes a built-in setting. `value` is what SHOW returns.
     pub(crate) fn describe(&self, name: &'static str, value: &str) -> SettingDescription {
-        let (boot, reset) = (BUILTIN.values[name].as_str(), self.defaults[name].as_str());
+        let boot = BUILTIN.values[name].as_str();
+        let reset = self.defaults[name].as_str();
         // A setting without effect accepts any value. It is a string while that value is no number.
         let numeric = numeric_type(name, boot).filter(|(_, unit)| to_number(value, *unit).is_some());
         let show = |text: &str| {

@@ -196,7 +196,8 @@ impl SessionEntry {
     /// Ends the current state, and logs the statement if it was slow. Its duration therefore includes sending its rows
     /// and an implicit commit.
     fn end_state(&self) -> MutexGuard<'_, Activity> {
-        let (now, mut activity) = (clock::now(), self.activity.lock());
+        let now = clock::now();
+        let mut activity = self.activity.lock();
         let micros = u64::try_from(now - activity.state_changed_at).unwrap_or(0);
         self.count_time(&mut activity, micros);
         let elapsed = Duration::from_micros(micros);

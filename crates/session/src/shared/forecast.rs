@@ -118,7 +118,8 @@ impl<'a> Search<'a> {
     }
 
     fn run(mut self) -> Option<Arc<Forecast>> {
-        let (catalog, mut visited) = (self.catalog, BTreeSet::new());
+        let catalog = self.catalog;
+        let mut visited = BTreeSet::new();
         while let Some((id, role)) = self.pending.pop() {
             if visited.len() > MAX_OBJECTS {
                 return None;
@@ -196,7 +197,9 @@ impl<'a> Search<'a> {
     }
 
     fn add_text(&mut self, text: &str, role: &'a str) -> Option<()> {
-        let (catalog, identity, folded) = (self.catalog, self.identity, text.to_lowercase());
+        let catalog = self.catalog;
+        let identity = self.identity;
+        let folded = text.to_lowercase();
         let all: BTreeSet<&str> = words(text).chain(words(&folded)).collect();
         let is_visible = |schema: SchemaId| {
             let name = catalog.schemas().get(&schema).map_or("public", |own| own.name.as_str());

@@ -135,7 +135,8 @@ impl ResultCache {
             let columns = columns.to_vec();
             return Ok(Some(match &result.rows {
                 CachedRows::Batches(schema, batches) => {
-                    let (schema, stream) = (schema.clone(), batch_stream(batches.clone()).boxed());
+                    let schema = schema.clone();
+                    let stream = batch_stream(batches.clone()).boxed();
                     Execution::Batches { columns, schema, stream, tag: "SELECT" }
                 }
                 CachedRows::Values(rows) => Execution::Rows { columns, rows: rows.clone(), tag: "SELECT" },
@@ -155,7 +156,8 @@ impl ResultCache {
     ) -> Result<Execution> {
         Ok(match execution {
             Execution::Batches { columns, schema, mut stream, tag } => {
-                let (mut batches, mut bytes) = (vec![], 0);
+                let mut batches = vec![];
+                let mut bytes = 0;
                 while let Some(batch) = stream.try_next().await? {
                     bytes += batch.get_array_memory_size() as u64;
                     batches.push(batch);
@@ -179,7 +181,8 @@ impl ResultCache {
     }
 
     async fn insert(&self, lookup: CacheLookup, txn: &dyn Transaction, rows: CachedRows, bytes: u64) {
-        let (created_at, fragments) = (clock::now(), txn.recorded_reads());
+        let created_at = clock::now();
+        let fragments = txn.recorded_reads();
         // The statement has already succeeded, so an error here only skips caching.
         let Ok(Some(versions)) = txn.versions(&fragments).await else { return };
         let result = CachedResult { rows, fragments, versions, created_at, bytes };

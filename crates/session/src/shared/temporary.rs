@@ -35,7 +35,8 @@ impl TemporarySchemas {
         let (time, random) = uuids::next().as_u64_pair();
         let number = time ^ random;
         self.numbers.lock().insert(number);
-        let (key, name) = (SessionKey { node, number }, format!("pg_temp_{number}").into());
+        let key = SessionKey { node, number };
+        let name = format!("pg_temp_{number}").into();
         let objects = Arc::new(PrivateObjects::new(number));
         TemporarySchema { registry: self.clone(), key, name, objects, on_commit: Mutex::default() }
     }

@@ -118,7 +118,8 @@ impl SessionAccess for SessionView {
     }
 
     fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess> {
-        let (auth, mut view) = (self.authorization_context(), self.clone());
+        let auth = self.authorization_context();
+        let mut view = self.clone();
         let owner = auth.catalog_for(table).security().owner_of(table);
         if self.settings.isolates_owners() {
             return self.restricted_to(owner);
@@ -173,7 +174,8 @@ impl SessionAccess for SessionView {
     }
 
     fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum> {
-        let (row, catalog) = (self.session.cursor(cursor)?.current_row()?, self.txn.catalog());
+        let row = self.session.cursor(cursor)?.current_row()?;
+        let catalog = self.txn.catalog();
         current_row::address(cursor, row, Some(table), catalog.relation_name(table).map_or("", |name| name.as_str()))
     }
 
@@ -183,7 +185,8 @@ impl SessionAccess for SessionView {
 
     fn can_monitor(&self, user: &str) -> bool {
         let auth = self.authorization_context();
-        let (catalog, role) = (auth.current(), self.role());
+        let catalog = auth.current();
+        let role = self.role();
         catalog.security().is_administrator(role) || catalog.security().has_privileges_of_role(role, user)
     }
 
@@ -421,11 +424,13 @@ impl SessionView {
             let message = "cannot set parameter \"role\" within security-definer function";
             return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
         }
-        let (auth, user) = (self.authorization_context(), &*self.settings.identity().session_user);
+        let auth = self.authorization_context();
+        let user = &*self.settings.identity().session_user;
         privileges::check_set_role(auth.current(), user, role)?;
         self.session.roles.record(auth.current().roles(), role);
         let is_superuser = if auth.current().roles().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
-        let (role, mut pending) = (role.unwrap_or("none"), self.session.pending_settings.lock());
+        let role = role.unwrap_or("none");
+        let mut pending = self.session.pending_settings.lock();
         pending.push("role", Some(role.into()), local, &self.settings);
         pending.push("is_superuser", Some(is_superuser.into()), local, &self.settings);
         Ok(role.into())

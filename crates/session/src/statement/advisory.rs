@@ -157,7 +157,8 @@ impl AdvisoryLocks {
         };
         // The guard releases the requested lock if the wait fails or is cancelled.
         let guard = LockRequestGuard { cluster: &*self.cluster, lock: Some(lock) };
-        let (started_at, mut retry_delay) = (Instant::now(), MIN_RETRY_DELAY);
+        let started_at = Instant::now();
+        let mut retry_delay = MIN_RETRY_DELAY;
         let mut awaited = None;
         while !self.cluster.advisory_locks().try_advisory_lock(lock).await? {
             let Some(timeout) = wait else { return Ok(false) };

@@ -174,7 +174,8 @@ impl CursorRows {
 
     /// Adds the rows in a range that have been produced.
     fn cover(&self, rows: RangeInclusive<usize>, covered: &mut Covered) -> Result<()> {
-        let (mut next, last) = (*rows.start().max(&1), self.produced.min(*rows.end()));
+        let mut next = *rows.start().max(&1);
+        let last = self.produced.min(*rows.end());
         while next <= last {
             let index = self.window.partition_point(|(first, _)| *first <= next).checked_sub(1);
             let (first, batch) = &self.window[index.ok_or_else(|| self.cannot_move_backward())?];

@@ -99,7 +99,8 @@ impl<'a> LargeObjectStore<'a> {
         if self.table().is_none() {
             return Ok(None);
         }
-        let (catalog, mut cache) = (self.cx.catalog(), self.cx.view.session.routine_cache.lock());
+        let catalog = self.cx.catalog();
+        let mut cache = self.cx.view.session.routine_cache.lock();
         let plans = &mut cache.for_catalog(&catalog).large_objects;
         let cached = plans.get(&(self.database, sql));
         if let Some(plan) = cached.filter(|plan| plan.is_valid_for(&catalog, self.cx.identity())) {
@@ -130,7 +131,8 @@ impl<'a> LargeObjectStore<'a> {
 
     /// Runs a statement as a volatile function does. Without the tables, it does nothing.
     pub(crate) async fn run(self, sql: &'static str, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
-        let (run, options) = (self.cx.run_context(), NestedOptions { is_volatile: true, max_rows: None });
+        let run = self.cx.run_context();
+        let options = NestedOptions { is_volatile: true, max_rows: None };
         let mut retries = if self.cx.txn.options().isolation == Isolation::ReadCommitted { MAX_ATTEMPTS } else { 0 };
         loop {
             let Some(plan) = self.plan(sql, parameters)? else { return Ok(Vec::new()) };
@@ -245,7 +247,8 @@ impl<'a> LargeObjectStore<'a> {
 
     /// Shortens or extends a locked object.
     pub(crate) async fn truncate(self, object: &LargeObject, size: i64) -> Result<()> {
-        let (page, bytes) = (size / PAGE_BYTES, self.page_before(object, size).await?);
+        let page = size / PAGE_BYTES;
+        let bytes = self.page_before(object, size).await?;
         self.run("DELETE FROM @pages WHERE id = $1 AND page > $2", &[object.key(), page.into()]).await?;
         self.store_pages(object, page, bytes, size).await
     }

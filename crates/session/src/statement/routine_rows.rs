@@ -32,7 +32,8 @@ impl RoutineRows {
         tracker: Option<Arc<RowTracker>>,
         no_scroll: bool,
     ) -> Self {
-        let (numbered, ahead) = (Vec::new(), 0..rows.len());
+        let numbered = Vec::new();
+        let ahead = 0..rows.len();
         RoutineRows { columns, rows, tracker, numbered, ahead, position: 0, no_scroll }
     }
 

@@ -105,7 +105,9 @@ impl CallStats {
 
     fn read(&self, get: impl Fn(&AtomicU64) -> u64) -> Totals {
         let histogram = self.histogram.each_ref().map(&get);
-        let (calls, longest, mut cumulative) = (histogram.iter().sum::<u64>(), get(&self.max_micros), 0);
+        let calls = histogram.iter().sum::<u64>();
+        let longest = get(&self.max_micros);
+        let mut cumulative = 0;
         let p95 = histogram.iter().position(|count| {
             cumulative += count;
             cumulative >= calls - calls / 20

@@ -30,7 +30,8 @@ pub(crate) struct History {
 impl History {
     /// Starts the next period if the current one has elapsed, and records the peak resource usage.
     pub(crate) fn tick(&self, now: i64, resources: &Resources) {
-        let (cpu_percent, memory_bytes) = (resources.cpu_percent, resources.memory_bytes);
+        let cpu_percent = resources.cpu_percent;
+        let memory_bytes = resources.memory_bytes;
         let sample = HistoryPeriod { started_at: now, cpu_percent, memory_bytes, ..HistoryPeriod::default() };
         let mut periods = self.periods.lock();
         match periods.back_mut() {
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn retains_one_day_and_summarizes_it_without_loss() {
-        let (history, end) = (History::default(), 25 * 3600);
+        let history = History::default();
+        let end = 25 * 3600;
         for second in 0..end {
             let resources =
                 Resources { memory_bytes: Some(if second == 3725 { 9 } else { 1 }), ..Resources::default() };

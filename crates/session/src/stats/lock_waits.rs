@@ -53,7 +53,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_lock_waits_count_even_if_they_are_cancelled() {
-        let (waits, pause) = (LockWaits::default(), Duration::from_millis(2));
+        let waits = LockWaits::default();
+        let pause = Duration::from_millis(2);
         for is_waiting in [true, false] {
             {
                 let work = pin!(std::future::pending::<()>());

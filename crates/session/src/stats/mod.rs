@@ -169,7 +169,8 @@ impl StatementStats {
             return result;
         }
         let StatementRun { slot, sql, plan: call_plan, identity, txn, replica_usage, started_at, lock_wait } = run;
-        let (CallPlan { plan, values, types }, call) = (call_plan, Call { lock_wait, ..Call::default() });
+        let CallPlan { plan, values, types } = call_plan;
+        let call = Call { lock_wait, ..Call::default() };
         let entry = slot.0.lock().upgrade();
         let entry = entry.unwrap_or_else(|| {
             let filter_columns = || if plan.writes() { Vec::new() } else { plan.filter_columns() };
@@ -181,7 +182,8 @@ impl StatementStats {
         let mut accesses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
         let rows = match result {
             Ok(Execution::Batches { columns, schema, stream, tag }) => {
-                let (stats, txn) = (self.clone(), txn.map(Arc::downgrade));
+                let stats = self.clone();
+                let txn = txn.map(Arc::downgrade);
                 let stream = CountingStream {
                     stream,
                     stats,

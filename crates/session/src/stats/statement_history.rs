@@ -200,7 +200,8 @@ mod tests {
 
     #[test]
     fn old_intervals_are_merged_without_loss_and_expire() {
-        let (recorder, end) = (StatementRecorder::default(), 30 * HOUR_MICROS);
+        let recorder = StatementRecorder::default();
+        let end = 30 * HOUR_MICROS;
         for number in 0..end / INTERVAL_MICROS {
             (0..60).for_each(|id| record(&recorder, 60 * number + id, 1, number * INTERVAL_MICROS));
         }

@@ -96,7 +96,8 @@ pub fn bounds<'a>(scan: &Scan, conditions: &[&'a Expr], is_known: &mut dyn FnMut
 /// Returns all [`bounds`], and those on the values of the computed indexes that have all rows of the scan. `parameters`
 /// is empty if their values are not known yet.
 pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datum]) -> Vec<Bound<'a>> {
-    let (mut found, prover) = (bounds(scan, conditions, &mut |_| true), Prover { row: &scan.columns, parameters });
+    let mut found = bounds(scan, conditions, &mut |_| true);
+    let prover = Prover { row: &scan.columns, parameters };
     let address = |expr: &Expr| (addressed_row(expr) == Some(scan.row_id)).then_some(ROW_ADDRESS);
     let mut finder = Finder { scan, is_known: &mut |_| true, column: &address };
     let parts = conditions.iter().filter(|_| scan.identifies_rows).flat_map(|condition| condition.conjuncts());
@@ -236,7 +237,8 @@ impl Finder<'_> {
 
     /// Combines equalities on the same column.
     fn alternatives<'a>(&mut self, alternatives: &'a [Expr]) -> Option<(usize, BoundKind<'a>)> {
-        let (mut common, mut values) = (None, Vec::new());
+        let mut common = None;
+        let mut values = Vec::new();
         for alternative in alternatives {
             let ExprKind::Call(call) = &alternative.kind else { return None };
             match self.comparison(call, false)? {
@@ -285,7 +287,8 @@ pub fn filtered_scan(mut relation: &Relation) -> Option<(&Scan, Vec<&Expr>)> {
 
 /// Returns all scans of a statement, including those in subqueries, each with the conditions that can bound it.
 pub fn scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
-    let (mut found, mut pending) = (Vec::new(), vec![(root, Vec::new())]);
+    let mut found = Vec::new();
+    let mut pending = vec![(root, Vec::new())];
     while let Some((relation, mut conditions)) = pending.pop() {
         relation.for_each_subquery(&mut |subquery| pending.push((&*subquery.relation, Vec::new())));
         match relation {

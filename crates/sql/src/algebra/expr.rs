@@ -293,7 +293,8 @@ impl Expr {
 
     /// Returns the conditions that all must hold for this one to hold, in order.
     pub fn conjuncts(&self) -> Vec<&Expr> {
-        let (mut conjuncts, mut pending) = (Vec::new(), vec![self]);
+        let mut conjuncts = Vec::new();
+        let mut pending = vec![self];
         while let Some(condition) = pending.pop() {
             match &condition.kind {
                 ExprKind::And(operands) => pending.extend(operands.iter().rev()),

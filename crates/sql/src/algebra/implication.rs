@@ -35,7 +35,8 @@ struct Comparison<'e> {
 impl Prover<'_> {
     /// Returns true if an expression of an index and one of the statement compute the same value.
     pub(crate) fn is_same(self, indexed: &Expr, expr: &Expr) -> bool {
-        let (indexed, expr) = (as_text(indexed), as_text(expr));
+        let indexed = as_text(indexed);
+        let expr = as_text(expr);
         if let ExprKind::Column(column) = indexed.kind {
             return self.row.get(column.index()).is_some_and(|own| expr.as_column() == Some(*own));
         }
@@ -46,7 +47,8 @@ impl Prover<'_> {
         if discriminant(&indexed.kind) != discriminant(&expr.kind) {
             return false;
         }
-        let (own, others) = (indexed.operands(), expr.operands());
+        let own = indexed.operands();
+        let others = expr.operands();
         own.len() == others.len()
             && stack::grow(|| own.iter().zip(others).all(|(own, other)| self.is_same(own, other)))
             && ((is_collation_key(indexed) && is_collation_key(expr)) || operation(indexed) == operation(expr))

@@ -19,7 +19,8 @@ pub(super) fn plan_joins(relation: &mut Relation) {
     stack::grow(|| {
         relation.for_each_expr_mut(&mut plan_subqueries);
         if (2..=MAX_ORDERED_INPUTS).contains(&count_inputs(relation, MAX_ORDERED_INPUTS)) {
-            let (mut inputs, mut conditions) = (Vec::new(), Vec::new());
+            let mut inputs = Vec::new();
+            let mut conditions = Vec::new();
             flatten(mem::take(relation), &mut inputs, &mut conditions);
             *relation = order(inputs, conditions);
             return;
@@ -98,7 +99,9 @@ fn order(mut inputs: Vec<Input>, mut conditions: Vec<Expr>) -> Relation {
         let right = inputs.remove(next).relation;
         joined = Some(match joined {
             Some(left) => {
-                let (left, right, condition) = (left.into(), right.into(), Expr::conjunction(ready));
+                let left = left.into();
+                let right = right.into();
+                let condition = Expr::conjunction(ready);
                 let mut join = Join { kind: JoinKind::Inner, left, right, condition, lateral: false, lookup: false };
                 join.lookup = can_look_up(&join);
                 Relation::Join(Box::new(join))

@@ -147,7 +147,8 @@ pub(super) fn move_subqueries_to_input(mut relation: &mut Relation, column_types
     let mut columns = Vec::new();
     for (_, value) in values.iter_mut().filter(|(_, value)| shared.is_empty() && !value.is_volatile()) {
         if value.any(&mut |part| matches!(&part.kind, ExprKind::Subquery(subquery) if subquery.correlated)) {
-            let (column, ty) = (ColumnId(column_types.len() as u32), value.ty.clone());
+            let column = ColumnId(column_types.len() as u32);
+            let ty = value.ty.clone();
             column_types.push(ty.clone());
             columns.push((column, std::mem::replace(value, Expr::column(column, ty))));
         }

@@ -110,7 +110,8 @@ fn push_into_join(join: &mut Join, mut above: Vec<Expr>, has_barrier: bool) -> V
 
 /// Splits a condition into the conjuncts that can move and those that cannot.
 fn split(condition: Expr) -> (Vec<Expr>, Vec<Expr>) {
-    let (mut movable, mut fixed) = (Vec::new(), Vec::new());
+    let mut movable = Vec::new();
+    let mut fixed = Vec::new();
     let mut pending = vec![condition];
     while let Some(mut condition) = pending.pop() {
         if let ExprKind::And(operands) = &mut condition.kind {

@@ -53,7 +53,8 @@ impl Table {
             .iter()
             .map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
         let row = Arc::new(RowType::new(fields.collect()));
-        let (schema, name) = (self.schema.clone(), self.name.clone());
+        let schema = self.schema.clone();
+        let name = self.name.clone();
         match self.row_type_oid.unwrap_or(self.oid) {
             // The table is not in the catalog.
             0 => Type::record(row),
@@ -63,7 +64,8 @@ impl Table {
 
     /// Returns the error for a row that has NULL in the NOT NULL column at `index`.
     pub fn not_null_violation(&self, index: usize, row: &[Datum], settings: &Settings) -> Error {
-        let (column, table) = (&self.columns[index].name, &self.name);
+        let column = &self.columns[index].name;
+        let table = &self.name;
         let message = format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
         let error = Error::new(ErrorKind::NotNullViolation, message).column(column.as_str());
         self.with_violating_row(error, row, settings)

@@ -236,7 +236,8 @@ impl Relation {
 
     /// Returns this operator and all below it, including those in subqueries.
     pub fn operators(&self) -> Vec<&Relation> {
-        let (mut operators, mut next) = (vec![self], 0);
+        let mut operators = vec![self];
+        let mut next = 0;
         while let Some(operator) = operators.get(next).copied() {
             operator.for_each_input(&mut |input| operators.push(input));
             operator.for_each_subquery(&mut |subquery| operators.push(&subquery.relation));

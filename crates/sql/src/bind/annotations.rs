@@ -95,7 +95,8 @@ impl Annotations {
         Annotations::record(context, |b| {
             b.in_query(|b| {
                 for table in rows {
-                    let (access, columns) = (b.new_access(table), from::new_row(b, table));
+                    let access = b.new_access(table);
+                    let columns = from::new_row(b, table);
                     let item = from::table_item(b, table, Some(access), &columns);
                     b.scopes.current().items.push(item);
                 }
@@ -252,7 +253,8 @@ fn describe(b: &Binder<'_>, position: Position, column: ColumnId) -> ColumnRefer
     let mut unqualified = None;
     for item in b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items()) {
         if item.row_version == Some(column) {
-            let (name, is_unaliased) = (Some("xmin".into()), item.table.is_some());
+            let name = Some("xmin".into());
+            let is_unaliased = item.table.is_some();
             return ColumnReference { item: item.name.clone(), is_unaliased, name, origin, field };
         }
         let Some((name, _)) = item.columns.iter().find(|(_, id)| *id == column) else { continue };

@@ -180,7 +180,10 @@ impl<'a> Binder<'a> {
     pub fn new_access(&mut self, table: &Arc<Table>) -> usize {
         let view =
             self.view.clone().filter(|view| self.schema.rules().is_none_or(|rules| !rules.runs_as_invoker(view)));
-        let (table, select, insert, update) = (Arc::clone(table), None, None, None);
+        let table = Arc::clone(table);
+        let select = None;
+        let insert = None;
+        let update = None;
         self.accesses.push(TableAccess { table, view, select, insert, update, delete: false, is_barrier: false });
         self.accesses.len() - 1
     }

@@ -224,7 +224,8 @@ pub(super) fn try_cast(b: &mut Binder<'_>, call: &tree::FunctionCall) -> Result<
         },
         _ => return Ok(None),
     };
-    let (mut value, position) = (expr::bind(b, operand)?, call.name.position);
+    let mut value = expr::bind(b, operand)?;
+    let position = call.name.position;
     coerce::resolve_unknown(b, &mut value)?;
     let cast = coerce::explicitly(b, Expr::new(ExprKind::Operand, value.ty.clone(), position), &target, position)?;
     let body = coerce::wrap(Conversion::NullOnError, cast, target.base().clone());

@@ -36,7 +36,9 @@ impl Policies {
         let (access, Some(rules)) = (&mut b.accesses[access], b.schema.rules()) else { return Ok(None) };
         let Some(policies) = rules.policies(&access.table, access.view.as_deref())? else { return Ok(None) };
         access.is_barrier = true;
-        let (table, view, reads) = (access.table.clone(), access.view.clone(), access.select.is_some());
+        let table = access.table.clone();
+        let view = access.view.clone();
+        let reads = access.select.is_some();
         Ok(Some(Policies { table, view, policies, reads }))
     }
 
@@ -44,8 +46,10 @@ impl Policies {
     pub fn restrict_change(mut self, b: &mut Binder<'_>, input: &mut Relation, modify: &mut Modify) -> Result<()> {
         let is_merge = modify.rejects_second_change;
         self.reads |= is_merge;
-        let (mut checked, mut command): (Vec<(CheckedRow, &[ColumnId])>, _) = (Vec::new(), None);
-        let (new_row, old_row) = (&modify.new_row[..], modify.old_row.as_ref());
+        let mut checked: Vec<(CheckedRow, &[ColumnId])> = Vec::new();
+        let mut command = None;
+        let new_row = &modify.new_row[..];
+        let old_row = modify.old_row.as_ref();
         // MERGE reports the rows that other statements skip.
         let merged_row = old_row.filter(|_| is_merge).map(|old| &old.columns[..]);
         for (_, action) in &modify.actions {
@@ -87,7 +91,8 @@ impl Policies {
     }
 
     fn restrict_scan(&self, b: &mut Binder<'_>, scan: &mut Relation, command: Option<PolicyCommand>) -> Result<()> {
-        let (columns, mut conditions) = (scan.columns(), Vec::new());
+        let columns = scan.columns();
+        let mut conditions = Vec::new();
         // A policy for all commands is evaluated only once.
         let is_covered = command.is_some() && self.policies.iter().all(|policy| policy.command == PolicyCommand::All);
         for command in command.into_iter().chain((self.reads && !is_covered).then_some(PolicyCommand::Select)) {
@@ -118,7 +123,8 @@ impl Policies {
             conditions.extend(self.conditions(b, PolicyCommand::Select, false, columns)?);
         }
         let subject = if is_merge && !is_new { "target" } else { "new" };
-        let (part, table) = (if is_new { "" } else { " (USING expression)" }, &self.table.name);
+        let part = if is_new { "" } else { " (USING expression)" };
+        let table = &self.table.name;
         let checks = conditions.into_iter().map(|(name, condition)| {
             let name = name.map(|name| format!(" \"{name}\"")).unwrap_or_default();
             let message = format!("{subject} row violates row-level security policy{name}{part} for table \"{table}\"");
@@ -135,7 +141,8 @@ impl Policies {
         is_new: bool,
         columns: &[ColumnId],
     ) -> Result<Vec<(Option<&str>, Expr)>> {
-        let (mut permissive, mut conditions) = (Vec::new(), Vec::new());
+        let mut permissive = Vec::new();
+        let mut conditions = Vec::new();
         for policy in self.policies.iter().filter(|policy| [command, PolicyCommand::All].contains(&policy.command)) {
             let Some(text) = policy.check.as_ref().filter(|_| is_new).or(policy.using.as_ref()) else { continue };
             let condition = self.bind(b, policy, text, columns)?;

@@ -31,7 +31,8 @@ pub fn procedure_call(context: Context<'_>, call: &tree::Expr, parameters: &[Opt
             let arguments = arguments.collect::<Result<Vec<_>>>()?;
             call::check_arguments(syntax, arguments.len())?;
             type_name::is_built_in(b.schema, &syntax.name)?;
-            let (actual, all) = (overload::types_of(&arguments), candidates::find(b.schema, syntax, arguments.len())?);
+            let actual = overload::types_of(&arguments);
+            let all = candidates::find(b.schema, syntax, arguments.len())?;
             let candidate = candidates::choose(context.schema, &all, &actual)
                 .map_err(|failure| call::unresolved_as("procedure", syntax, &actual, failure))?;
             let chosen = match &candidate.callee {
@@ -96,14 +97,17 @@ pub fn part_assignment(context: Context<'_>, part: &tree::Expr, value: &tree::Qu
     };
     let value = tree::ExprKind::Subquery(Box::new(value.clone())).into();
     single_value(context, |b| {
-        let (base, value) = (clause::bind_in(b, Clause::Update, base)?, clause::bind_in(b, Clause::Update, &value)?);
+        let base = clause::bind_in(b, Clause::Update, base)?;
+        let value = clause::bind_in(b, Clause::Update, &value)?;
         clause::within(b, Clause::Update, |b| replace(b, base, path, value))
     })
 }
 
 /// Returns `base` with `value` in place of the part at `path`.
 fn replace(b: &mut Binder<'_>, base: Expr, path: &[PathStep], value: Expr) -> Result<Expr> {
-    let (ty, plain, position) = (base.ty.clone(), base.ty.base().clone(), base.position);
+    let ty = base.ty.clone();
+    let plain = base.ty.base().clone();
+    let position = base.position;
     let kind = match path {
         [] => return convert(b, value, &ty),
         [PathStep::Star, ..] => return Err(Error::unsupported("row expansion via \"*\" is not supported here")),

@@ -97,7 +97,8 @@ pub(super) fn condition(
     b.in_query(|b| {
         let mut columns: Vec<ColumnId> = Vec::new();
         for name in rows {
-            let (row, access) = (from::new_row(b, table), b.new_access(table));
+            let row = from::new_row(b, table);
+            let access = b.new_access(table);
             let item = Item { name: Some((*name).into()), ..from::table_item(b, table, Some(access), &row) };
             b.scopes.current().items.push(item);
             columns.extend(row);

@@ -70,7 +70,8 @@ pub struct CatalogForeignKey {
 /// Returns the references among the tables of `pg_catalog`.
 pub fn foreign_keys() -> impl Iterator<Item = CatalogForeignKey> {
     rows::<6>(include_str!("../../data/foreign_keys.tsv")).map(|[from, columns, to, keys, is_array, is_optional]| {
-        let (from, to) = ((from, list(columns).collect()), (to, list(keys).collect()));
+        let from = (from, list(columns).collect());
+        let to = (to, list(keys).collect());
         CatalogForeignKey { from, to, is_array: is_array == "t", is_optional: is_optional == "t" }
     })
 }

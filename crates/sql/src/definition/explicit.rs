@@ -140,7 +140,8 @@ impl Expander<'_> {
             }
             // The binder has made the list one comparison.
             (K::InList { operand, list, negated }, _) if self.annotations.functions.contains_key(&position.0) => {
-                let (name, left) = (operator(if *negated { "<>" } else { "=" }, position), Box::new(take(operand)));
+                let name = operator(if *negated { "<>" } else { "=" }, position);
+                let left = Box::new(take(operand));
                 expr.kind = if let [only] = list.as_mut_slice() {
                     K::Operator { name, left: Some(left), right: Box::new(take(only)) }
                 } else {

@@ -48,7 +48,8 @@ pub(super) fn apply(resolved: Resolved, names: &mut dyn Names, qualifies: bool) 
         names.function(*oid);
     }
     annotations.keys.iter().for_each(|table| names.primary_key(table));
-    let (annotations, labels) = (&annotations, &labels);
+    let annotations = &annotations;
+    let labels = &labels;
     tree.accept(&mut Renamer { annotations, labels, names, qualifies, has_one_row: rows == 1, renames: 0 });
     tree
 }
@@ -232,7 +233,8 @@ impl Visitor for Renamer<'_> {
             },
             _ => None,
         };
-        let (old_name, annotations) = (function_name(item), self.annotations);
+        let old_name = function_name(item);
+        let annotations = self.annotations;
         walk_source(self, item);
         let old_name = old_name.filter(|name| Some(name) != function_name(item).as_ref());
         match item {
@@ -256,7 +258,8 @@ impl Visitor for Renamer<'_> {
     }
 
     fn name(&mut self, kind: NameKind, name: &mut QualifiedName) {
-        let (label, common_tables) = (name.position.0, &self.labels.common_tables);
+        let label = name.position.0;
+        let common_tables = &self.labels.common_tables;
         let function = self.annotations.functions.get(&label).copied();
         let new = match kind {
             NameKind::Table | NameKind::TargetTable => {

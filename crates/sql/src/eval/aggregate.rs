@@ -22,7 +22,9 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, input: Cursor<'a>, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
-    let (mut usage, mut collected, mut deferred) = (m.usage(), Collected::new(m), None::<Sorter>);
+    let mut usage = m.usage();
+    let mut collected = Collected::new(m);
+    let mut deferred = None::<Sorter>;
     let mut sets = read_groups(m, input, aggregate, &mut usage, &mut collected, &mut deferred).await?;
     if collected.sorter.is_some() {
         Box::pin(collected.take_all(m, aggregate, &mut sets)).await?;
@@ -77,7 +79,8 @@ impl<'a> Operator<'a> for AdjacentGroups<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         let (aggregate, Some((key, mut row))) = (self.aggregate, self.next_row(m).await?) else { return Ok(false) };
         let set = key.first_chunk().copied().map_or(0, usize::from_be_bytes);
-        let (mut group, mut collected) = (Group::new(aggregate, set, 0, row.keys.clone())?, Collected::new(m));
+        let mut group = Group::new(aggregate, set, 0, row.keys.clone())?;
+        let mut collected = Collected::new(m);
         loop {
             if group.add(m, aggregate, &row, &mut collected.usage)? {
                 Box::pin(collected.take(m, aggregate, &mut group)).await?;
@@ -282,7 +285,8 @@ async fn read_groups<'a>(
     deferred: &mut Option<Sorter>,
 ) -> Result<Vec<GroupTable>> {
     let mut sets: Vec<GroupTable> = aggregate.sets.iter().map(|_| Default::default()).collect();
-    let (mut row, mut key) = (InputRow::default(), Vec::<u8>::new());
+    let mut row = InputRow::default();
+    let mut key = Vec::<u8>::new();
     while input.advance(m).await? {
         row.read(m, aggregate).await?;
         let mut is_full = false;
@@ -441,7 +445,8 @@ async fn aggregate_sorted(
     if rows.is_spilled() && percentile::applies_to(call) {
         return Box::pin(percentile::compute(m, call, direct, rows, prefix)).await;
     }
-    let (mut running, mut previous) = (Running::new(&call.call)?, None::<Vec<u8>>);
+    let mut running = Running::new(&call.call)?;
+    let mut previous = None::<Vec<u8>>;
     while let Some((key, row)) = rows.next_if(m, |row| row.0.starts_with(prefix)).await? {
         if call.distinct && previous.as_ref() == Some(&key) {
             continue;
@@ -472,7 +477,10 @@ async fn hypothetical(
     prefix: &[u8],
     own: Vec<u8>,
 ) -> Result<Datum> {
-    let (mut total, mut before, mut peers, mut distinct_before) = (0_i64, 0_i64, 0_i64, 0_i64);
+    let mut total = 0_i64;
+    let mut before = 0_i64;
+    let mut peers = 0_i64;
+    let mut distinct_before = 0_i64;
     let mut previous = None::<Vec<u8>>;
     while let Some((key, _)) = rows.next_if(m, |row| row.0.starts_with(prefix)).await? {
         total += 1;

@@ -29,7 +29,8 @@ pub fn evaluate_rows(
 ) -> Result<Vec<Datum>> {
     let mut backend = Detached;
     let mut m = Machine::new(columns.len(), &[], &mut backend, environment);
-    let (mut results, mut usage) = (Vec::with_capacity(rows), m.usage());
+    let mut results = Vec::with_capacity(rows);
+    let mut usage = m.usage();
     let mut program = (rows > 1).then(|| Program::new(expr, columns.len(), environment));
     let mut uncounted = 0;
     for row in 0..rows {

@@ -87,7 +87,8 @@ impl<'a> Frames<'a> {
             self.start.position = self.start.locate(m, self.frame.unit, partition).await?;
             self.end.position = self.end.locate(m, self.frame.unit, partition).await?;
         }
-        let (start, end) = (self.start.position, self.end.position.max(self.start.position));
+        let start = self.start.position;
+        let end = self.end.position.max(self.start.position);
         let (excluded, kept) = match self.frame.exclusion {
             FrameExclusion::NoOthers => return Ok([start..end, 0..0, 0..0]),
             FrameExclusion::CurrentRow => (row..row + 1, 0..0),
@@ -102,7 +103,8 @@ impl<'a> Frames<'a> {
 impl<'a> Edge<'a> {
     async fn new(m: &mut Machine<'a>, frame: &'a Frame<FrameOffset>, is_end: bool) -> Result<Self> {
         let (bound, which) = if is_end { (&frame.end, "ending") } else { (&frame.start, "starting") };
-        let (mut distance, mut in_range) = (Datum::Null, None);
+        let mut distance = Datum::Null;
+        let mut in_range = None;
         if let FrameBound::Preceding(offset) | FrameBound::Following(offset) = bound {
             distance = evaluate(m, &offset.distance).await?;
             in_range = offset.in_range.and_then(functions::lookup);
@@ -147,9 +149,10 @@ impl<'a> Edge<'a> {
         let Some(Implementation::Scalar(in_range)) = self.in_range else {
             return Err(Error::internal("a RANGE frame has no in_range function"));
         };
-        let (descending, at) = (partition.order.descending, partition.sort_value);
-        let (subtract, less) =
-            (matches!(self.bound, FrameBound::Preceding(_)) != descending, self.is_end != descending);
+        let descending = partition.order.descending;
+        let at = partition.sort_value;
+        let subtract = matches!(self.bound, FrameBound::Preceding(_)) != descending;
+        let less = self.is_end != descending;
         let current = partition.rows.read(partition.current).await?[at].clone();
         let mut arguments = [Datum::Null, current, self.distance.clone(), subtract.into(), less.into()];
         for position in self.position..partition.rows.len() {

@@ -74,7 +74,8 @@ pub(super) struct FrameAggregate<'a> {
 
 impl<'a> FrameAggregate<'a> {
     pub fn new(call: &'a WindowCall) -> Result<Self> {
-        let (frame, state) = ([0..0, 0..0, 0..0], Running::new(&call.call)?);
+        let frame = [0..0, 0..0, 0..0];
+        let state = Running::new(&call.call)?;
         Ok(FrameAggregate { call, frame, state, result: None, parts: Default::default() })
     }
 
@@ -86,7 +87,8 @@ impl<'a> FrameAggregate<'a> {
         rows: &mut RowBuffer,
         frame: [Range<usize>; 3],
     ) -> Result<Datum> {
-        let (call, previous) = (self.call, std::mem::replace(&mut self.frame, frame.clone()));
+        let call = self.call;
+        let previous = std::mem::replace(&mut self.frame, frame.clone());
         if call.call.arguments.is_empty() && call.filter.is_none() && call.call.routine.is_none() {
             // Only `count(*)` has no arguments.
             return Ok(Datum::Int8(frame.iter().map(Range::len).sum::<usize>() as i64));
@@ -95,7 +97,9 @@ impl<'a> FrameAggregate<'a> {
             return Ok(result.clone());
         }
         let mut continues = frame[0].end >= previous[0].end && previous[1..].iter().all(Range::is_empty);
-        let (mut input, start, mut missing) = (Input { call, arguments, rows }, frame[0].start, frame);
+        let mut input = Input { call, arguments, rows };
+        let start = frame[0].start;
+        let mut missing = frame;
         if continues && start != previous[0].start {
             continues =
                 previous[0].contains(&start) && input.remove(m, &mut self.state, previous[0].start..start).await?;

@@ -39,7 +39,8 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
     let batch =
         if keeps_order && table.is_none() && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
-    let (sorted_keys, columns) = (left.sorted_keys, join.right.written_columns());
+    let sorted_keys = left.sorted_keys;
+    let columns = join.right.written_columns();
     let scan = join.lookup.then(|| algebra::filtered_scan(&join.right)).flatten().map(|(scan, _)| scan);
     let (indexed, key) = match scan {
         Some(scan) => (Some(&*scan.table), None),
@@ -120,7 +121,8 @@ impl<'a> Batch<'a> {
 
     /// Reads the next left rows, and returns the values to look up.
     async fn fill(&mut self, m: &mut Machine<'a>, left: &mut Cursor<'a>, value: &'a Expr) -> Result<Vec<Datum>> {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut bytes = 0;
         while values.len() < MAX_BATCH_ROWS && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
             let row = m.row(&self.columns);
             bytes += row.iter().map(Datum::memory_size).sum::<usize>();
@@ -374,7 +376,8 @@ impl<'a> HashTable<'a> {
         let mut key = Vec::new();
         let mut input = operators::open(m, &join.right, hints).await?;
         while table.is_complete && input.advance(m).await? {
-            let (index, has_key) = (table.rows.len(), read_key(m, &right_keys, &mut key).await?);
+            let index = table.rows.len();
+            let has_key = read_key(m, &right_keys, &mut key).await?;
             table.values.extend(columns.iter().map(|column| m.get(*column).clone()));
             let counted = table.usage.add_row(&key, &table.values[index * table.width..]);
             if max_bytes.is_some() {

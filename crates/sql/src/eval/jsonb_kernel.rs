@@ -203,7 +203,8 @@ fn built_in(call: &FunctionCall) -> Option<&'static str> {
 
 /// Recognizes one operator. Returns its `jsonb` operand, the step that it takes, and what it does there.
 fn operator(expr: &Expr) -> Option<(&Expr, Option<Step<'_>>, Operation<'_>)> {
-    let (jsonb, text) = (Operation::Return(Output::Json), Operation::Return(Output::Text));
+    let jsonb = Operation::Return(Output::Json);
+    let text = Operation::Return(Output::Text);
     let call = match &expr.kind {
         ExprKind::Call(call) => call,
         ExprKind::Subscript(operand, Subscripts::Element(path)) if operand.ty.id == TypeId::JSONB => {
@@ -257,8 +258,10 @@ mod tests {
     /// Applies each operator to an operand.
     fn operators(operand: &Expr, keys: &[String], index: i32, other: &Jsonb) -> Vec<Expr> {
         let path = Array::from_elements(TypeId::TEXT, keys.iter().map(|key| Datum::from(key.as_str())).collect());
-        let (key, path) = (Expr::constant(keys[0].as_str(), TypeId::TEXT), Expr::constant(path, TypeId::TEXT_ARRAY));
-        let (index, other) = (Expr::constant(index, TypeId::INT4), Expr::constant(other.clone(), TypeId::JSONB));
+        let key = Expr::constant(keys[0].as_str(), TypeId::TEXT);
+        let path = Expr::constant(path, TypeId::TEXT_ARRAY);
+        let index = Expr::constant(index, TypeId::INT4);
+        let other = Expr::constant(other.clone(), TypeId::JSONB);
         let groups = [
             ("jsonb_object_field jsonb_object_field_text jsonb_exists", Some(key)),
             ("jsonb_array_element jsonb_array_element_text", Some(index)),
@@ -288,7 +291,8 @@ mod tests {
     }
 
     fn run(expr: &Expr, value: &str, session: &Session) -> Result<Vec<Datum>> {
-        let (kernel, mut results) = (JsonbKernel::of(expr).expect("a kernel"), Vec::new());
+        let kernel = JsonbKernel::of(expr).expect("a kernel");
+        let mut results = Vec::new();
         kernel.apply(Some(value), &mut Encoder::default(), session, &mut |result| {
             results.push(match result {
                 JsonbResult::Null => Ok(Datum::Null),
@@ -305,8 +309,10 @@ mod tests {
     #[test]
     fn damaged_values_never_cause_a_panic() -> Result<()> {
         let text = r#"{"a": {"a": "é\n", "b": [1, "a"]}, "b": [[], 2.5]}"#;
-        let (intact, session) = (binary(text).expect("canonical text").into_bytes(), Session::default());
-        let (chains, mut errors) = (chains(&["a".to_owned(), "b".to_owned()], -1, &Jsonb::parse(text)?), Vec::new());
+        let intact = binary(text).expect("canonical text").into_bytes();
+        let session = Session::default();
+        let chains = chains(&["a".to_owned(), "b".to_owned()], -1, &Jsonb::parse(text)?);
+        let mut errors = Vec::new();
         for position in 0..intact.len() {
             for byte in [0, 2, b'"', b'[', b'\\', 127] {
                 let mut damaged = intact.clone();
@@ -333,7 +339,8 @@ mod tests {
             keys in prop::collection::vec("[ab]{0,2}|-?[01]", 1..3),
             index in -2_i32..2,
         ) {
-            let (text, session) = (tree.to_string(), Session::default());
+            let text = tree.to_string();
+            let session = Session::default();
             // Text with a leading space has no binary form.
             let forms = [binary(&text), Some(format!(" {text}")), Some(text)];
             for expr in chains(&keys, index, &other) {

@@ -32,7 +32,9 @@ pub(super) fn sorted_positions(keys: &[&[u8]]) -> Vec<u32> {
 
 /// Returns the first offsets at which the keys may differ.
 fn varying_offsets(keys: &[&[u8]]) -> Vec<usize> {
-    let (mut differences, mut shortest, mut longest) = ([0_u8; EXAMINED_BYTES], usize::MAX, 0);
+    let mut differences = [0_u8; EXAMINED_BYTES];
+    let mut shortest = usize::MAX;
+    let mut longest = 0;
     for key in keys {
         (shortest, longest) = (shortest.min(key.len()), key.len().max(longest));
         for ((difference, own), first) in differences.iter_mut().zip(*key).zip(keys[0]) {

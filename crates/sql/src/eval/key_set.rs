@@ -66,7 +66,8 @@ impl KeySet {
     }
 
     async fn write_run(&mut self, m: &mut Machine<'_>) -> Result<()> {
-        let (keys, mut writer) = (std::mem::take(&mut self.recent), new_writer(m).await?);
+        let keys = std::mem::take(&mut self.recent);
+        let mut writer = new_writer(m).await?;
         let mut order: Vec<(u64, usize)> = (0..keys.len()).map(|at| (key_table::hash(keys.key(at)), at)).collect();
         order.sort_unstable();
         for (hash, number) in order {
@@ -83,7 +84,9 @@ impl KeySet {
 
     async fn merge_last(&mut self, m: &mut Machine<'_>, count: usize) -> Result<()> {
         let runs = self.runs.split_off(self.runs.len() - count);
-        let (mut merge, mut writer, mut previous) = (Merge::new(runs).await?, new_writer(m).await?, Vec::<u8>::new());
+        let mut merge = Merge::new(runs).await?;
+        let mut writer = new_writer(m).await?;
+        let mut previous = Vec::<u8>::new();
         while let Some(entry) = merge.next().await? {
             if entry.0 != previous {
                 previous.clone_from(&entry.0);

@@ -50,7 +50,8 @@ impl KeyTable {
         if self.len() >= self.slots.len() / 4 * 3 {
             self.grow();
         }
-        let (hash, number) = (hash(key), self.len());
+        let hash = hash(key);
+        let number = self.len();
         match self.probe(hash, key) {
             Ok(existing) => (existing, false),
             Err(free) => {

@@ -17,7 +17,8 @@ pub(super) struct RowLocks<'a> {
 
 impl<'a> RowLocks<'a> {
     pub fn new(input: &'a Relation, locks: &'a [RowLock]) -> Self {
-        let (mut operators, mut pending) = (Vec::new(), vec![input]);
+        let mut operators = Vec::new();
+        let mut pending = vec![input];
         while let Some(operator) = pending.pop() {
             operators.push(operator);
             operator.for_each_input(&mut |input| pending.push(input));

@@ -133,8 +133,10 @@ impl Deferred {
 
     /// Returns the rows that are kept.
     pub async fn finish<'a>(self, m: &mut Machine<'a>) -> Result<Cursor<'a>> {
-        let (mut entries, mut kept) = (self.sorter.finish(m).await?, Sorter::new(m.usage()));
-        let (mut current, mut count) = (Vec::new(), 0_usize);
+        let mut entries = self.sorter.finish(m).await?;
+        let mut kept = Sorter::new(m.usage());
+        let mut current = Vec::new();
+        let mut count = 0_usize;
         while let Some((key, mut values)) = entries.next(m).await? {
             m.step().await?;
             if key != current {

@@ -33,7 +33,8 @@ pub(super) fn key(m: &mut Machine<'_>, subquery: &Subquery, address: usize) -> O
     if let Memo::Counting(runs) = m.memos.entry(address).or_insert(Memo::Counting(0)) {
         *runs += 1;
         (*runs >= MIN_RUNS).then_some(())?;
-        let (keys, usage) = (KeyTable::default(), m.usage());
+        let keys = KeyTable::default();
+        let usage = m.usage();
         let results = inputs(subquery).map(|columns| Results { columns, keys, values: Vec::new(), hits: 0, usage });
         m.memos.insert(address, results.map(Box::new).map_or(Memo::Off, Memo::Active));
     }
@@ -74,7 +75,8 @@ fn has_exact_key(value: &Datum) -> bool {
 /// Returns the columns of enclosing queries that a subquery reads, unless its result depends on anything else.
 fn inputs(subquery: &Subquery) -> Option<Vec<ColumnId>> {
     (subquery.value.as_column().is_some() || subquery.value.as_constant().is_some()).then_some(())?;
-    let (mut exprs, mut defined) = (vec![&subquery.value], BTreeSet::<ColumnId>::new());
+    let mut exprs = vec![&subquery.value];
+    let mut defined = BTreeSet::<ColumnId>::new();
     for operator in subquery.relation.operators() {
         match operator {
             Relation::Scan(scan) if scan.sample.is_some() => return None,

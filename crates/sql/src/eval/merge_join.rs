@@ -81,11 +81,15 @@ impl<'a> MergeJoin<'a> {
             JoinKind::Right => (false, true),
             JoinKind::Full => (true, true),
         };
-        let (mut left, mut right) = (self.left.sorter.finish(m).await?, self.right.sorter.finish(m).await?);
-        let (left_columns, right_columns) = (self.left.columns, self.right.columns);
-        let (columns, mut results) = ([left_columns.clone(), right_columns.clone()].concat(), Sorter::new(m.usage()));
+        let mut left = self.left.sorter.finish(m).await?;
+        let mut right = self.right.sorter.finish(m).await?;
+        let left_columns = self.left.columns;
+        let right_columns = self.right.columns;
+        let columns = [left_columns.clone(), right_columns.clone()].concat();
+        let mut results = Sorter::new(m.usage());
         while let Some(key) = least_key(m, &mut left, &mut right).await? {
-            let (mut group, mut matched) = (RowBuffer::new(m.usage()), Vec::new());
+            let mut group = RowBuffer::new(m.usage());
+            let mut matched = Vec::new();
             while let Some((_, row)) = right.next_if(m, |row| row.0 == key).await? {
                 group.push(m, row).await?;
                 matched.push(false);
@@ -94,7 +98,9 @@ impl<'a> MergeJoin<'a> {
             while let Some((_, mut row)) = left.next_if(m, |row| row.0 == key).await? {
                 let number = row.pop().unwrap_or_default().get::<i64>()?;
                 m.set_row(&left_columns, &row);
-                let (mut candidates, mut index, mut has_match) = (group.clone().read(right_columns.clone()), 0, false);
+                let mut candidates = group.clone().read(right_columns.clone());
+                let mut index = 0;
+                let mut has_match = false;
                 while candidates.advance(m).await? {
                     if is_true(m, &self.join.condition).await? {
                         matched[index] = true;

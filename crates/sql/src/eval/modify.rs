@@ -25,7 +25,10 @@ pub(super) async fn locking<'a>(
     }
     let locks_ahead = m.backend.locks_ahead() && modify.table.view.is_none();
     let Some(old) = modify.old_row.as_ref().filter(|_| locks_ahead) else { return Ok(cursor) };
-    let (columns, mut usage, mut rows, mut targets) = (input.columns(), m.usage(), Vec::new(), Vec::new());
+    let columns = input.columns();
+    let mut usage = m.usage();
+    let mut rows = Vec::new();
+    let mut targets = Vec::new();
     while cursor.advance(m).await? {
         let row = m.row(&columns);
         usage.add(&[], &row)?;
@@ -152,7 +155,8 @@ pub(super) async fn complete<'a>(
 async fn check_row<'a>(m: &mut Machine<'a>, modify: &'a Modify, kind: CheckedRow) -> Result<()> {
     for check in &modify.row_checks {
         if check.row == kind && !is_true(m, &check.condition).await? {
-            let (error, settings) = (check.error.clone(), m.environment.settings());
+            let error = check.error.clone();
+            let settings = m.environment.settings();
             return Err(match kind {
                 CheckedRow::Written => modify.table.with_failing_row(error, &m.row(&modify.new_row), settings),
                 _ => error,
@@ -168,7 +172,8 @@ async fn insert<'a>(
     mut row: Vec<Datum>,
     on_conflict: Option<&'a OnConflict>,
 ) -> Result<bool> {
-    let (table, has_triggers) = (&*modify.table, m.backend.has_triggers(&modify.table));
+    let table = &*modify.table;
+    let has_triggers = m.backend.has_triggers(&modify.table);
     if has_triggers {
         let event = RowEvent { table, old: None, new: Some(table.without_version(&row)), assigned: &[] };
         let Some(new) = m.backend.before_row(event).await? else { return Ok(false) };

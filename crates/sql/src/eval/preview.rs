@@ -113,7 +113,9 @@ fn preview<'a>(
 ) -> ScanPreview<'a> {
     let scan::ScanBounds { bounds, disjunction } = scan::ScanBounds::new(scan, hints, parameters);
     let (order, expected_rows) = scan::requested_order(scan, &bounds, hints, parameters);
-    let (mut restrictions, mut known, mut deferred) = (Vec::new(), Vec::new(), Vec::new());
+    let mut restrictions = Vec::new();
+    let mut known = Vec::new();
+    let mut deferred = Vec::new();
     for bound in bounds {
         let values: Option<Vec<Datum>> =
             bound.kind.values().iter().map(|value| constant_value(value, parameters, environment)).collect();
@@ -127,7 +129,9 @@ fn preview<'a>(
     }
     let key_column = hints.keys.first().and_then(|(column, _)| scan.columns.iter().position(|own| own == column));
     deferred.extend(key_column.zip(key).map(|(column, value)| Bound { column, kind: BoundKind::OneOf(vec![value]) }));
-    let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
+    let table = &*scan.table;
+    let columns = scan.read.as_slice();
+    let identifies_rows = scan.identifies_rows;
     let request =
         ScanRequest { table, columns, identifies_rows, restrictions, alternatives: Vec::new(), order, expected_rows };
     let conditions = hints.conditions.iter().copied().flat_map(Expr::conjuncts).collect();

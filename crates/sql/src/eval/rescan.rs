@@ -71,7 +71,8 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cu
     if let Some(cursor) = m.rescans[&run.key].index().and_then(|index| index.read(run.scan, &run.request)) {
         return Ok(cursor);
     }
-    let (keys, has_limit) = (run.request.order.len(), run.request.expected_rows.is_some());
+    let keys = run.request.order.len();
+    let has_limit = run.request.expected_rows.is_some();
     let mut rows = m.backend.scan(run.request)?;
     if let Some(Rescan::Counting(cost)) = m.rescans.get_mut(&run.key) {
         let free_rows = cost.start_run(has_limit && (keys == 0 || rows.sorted_prefix() > 0));
@@ -89,7 +90,8 @@ pub(super) fn indexed_rows(m: &Machine<'_>, scan: &Scan) -> u64 {
 
 /// Returns the number of rows that a build may read, if one is due.
 fn plan_build(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Option<u64> {
-    let (backend, table) = (&*m.backend, &*run.scan.table);
+    let backend = &*m.backend;
+    let table = &*run.scan.table;
     match m.rescans.entry(run.key).or_insert_with(|| Rescan::Counting(Cost::new(run, backend.lookup_cost(table)))) {
         Rescan::Counting(cost) => cost.allow_build(run.number, || backend.size(table).rows),
         _ => None,
@@ -127,7 +129,8 @@ pub(super) struct Cost {
 
 impl Cost {
     fn new(run: &Run<'_, '_>, lookup: LookupCost) -> Cost {
-        let (table, is_computed) = (&*run.scan.table, |column: &usize| *column >= run.scan.columns.len());
+        let table = &*run.scan.table;
+        let is_computed = |column: &usize| *column >= run.scan.columns.len();
         let mut varying = Vec::new();
         let mut is_union = !run.request.alternatives.is_empty() && !lookup.is_remote;
         for (nth, (column, restriction)) in run.request.restrictions.iter().enumerate() {

@@ -25,7 +25,8 @@ pub(super) async fn scalar<'a>(
     written: &'a FunctionCall,
 ) -> Result<Datum> {
     // The address is odd, so that it differs from that of a subquery which contains the call.
-    let (address, arguments) = (std::ptr::from_ref(written).addr() + 1, &written.arguments);
+    let address = std::ptr::from_ref(written).addr() + 1;
+    let arguments = &written.arguments;
     if let Some(result) = m.results.get(&address) {
         return Ok(result.clone());
     }

@@ -52,7 +52,8 @@ fn compare_integers(m: &Machine<'_>, call: &FunctionCall) -> Option<bool> {
         }
     };
     let [left, right] = call.arguments.as_slice() else { return None };
-    let (left, right) = (integer(left)?, integer(right)?);
+    let left = integer(left)?;
+    let right = integer(right)?;
     match call.function.implementation {
         "=" => Some(left == right),
         "<>" => Some(left != right),

@@ -40,7 +40,8 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     let (shared, runs) =
         m.scans.entry(key).or_insert_with(|| (Arc::new(ScanBounds::new(scan, &hints, m.parameters)), 0));
     *runs += 1;
-    let (shared, number) = (shared.clone(), *runs);
+    let shared = shared.clone();
+    let number = *runs;
     let bounds = shared.bounds.as_slice();
     for bound in bounds {
         let restriction = match &bound.kind {
@@ -66,7 +67,9 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
     let keys = order.len();
-    let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
+    let table = &*scan.table;
+    let columns = scan.read.as_slice();
+    let identifies_rows = scan.identifies_rows;
     let request = ScanRequest { table, columns, identifies_rows, restrictions, alternatives, order, expected_rows };
     if may_copy && number >= rescan::MIN_RUNS {
         return rescan::open(m, rescan::Run { key, scan, bounds, request, number }).await;

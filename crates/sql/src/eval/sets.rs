@@ -17,7 +17,8 @@ fn renamed<'a>(input: &'a Relation, columns: &'a [ColumnId]) -> Cursor<'a> {
 
 pub(super) async fn operation<'a>(m: &mut Machine<'a>, operation: &'a SetOperation) -> Result<Cursor<'a>> {
     let columns = operation.columns.as_slice();
-    let (left, mut right) = (renamed(&operation.left, columns), renamed(&operation.right, columns));
+    let left = renamed(&operation.left, columns);
+    let mut right = renamed(&operation.right, columns);
     let distinct = (!operation.all).then(|| Step::Match(Matcher::new(Rule::Distinct, columns, None, m.usage())));
     let deduplicated = |rows: Cursor<'a>| distinct.into_iter().fold(rows, Cursor::then);
     let rule = match operation.operator {
@@ -48,7 +49,8 @@ struct Iterations<'a> {
 #[dyn_async]
 impl<'a> Operator<'a> for Iterations<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        let (recursion, columns) = (self.recursion, self.recursion.columns.as_slice());
+        let recursion = self.recursion;
+        let columns = self.recursion.columns.as_slice();
         loop {
             while self.iteration.advance(m).await? {
                 if recursion.distinct {

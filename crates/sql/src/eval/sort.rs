@@ -55,7 +55,8 @@ struct Sort<'a> {
 impl<'a> Sort<'a> {
     async fn read_group(&mut self, m: &mut Machine<'a>) -> Result<()> {
         self.rows = Sorted::default();
-        let (mut sorter, mut first_key) = (Sorter::with_limit(m.usage(), self.kept), None::<Vec<u8>>);
+        let mut sorter = Sorter::with_limit(m.usage(), self.kept);
+        let mut first_key = None::<Vec<u8>>;
         if let Some((key, row)) = self.next_group.take() {
             // A join in the input expects its registers as it left them.
             m.set_row(&self.columns, &row);

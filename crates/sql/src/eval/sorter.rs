@@ -93,7 +93,8 @@ impl Sorter {
         self.file = None;
         let mut runs = std::mem::take(&mut self.runs);
         while fan_in(&runs) < runs.len() {
-            let (file, mut remaining) = (m.backend.create_spill_file().await?, std::mem::take(&mut runs));
+            let file = m.backend.create_spill_file().await?;
+            let mut remaining = std::mem::take(&mut runs);
             while !remaining.is_empty() {
                 let later = remaining.split_off(fan_in(&remaining));
                 let mut merge = Merge::new(std::mem::replace(&mut remaining, later)).await?;
@@ -244,7 +245,8 @@ impl Merge {
     /// Returns about a page of rows, or none at the end.
     async fn next_rows(&mut self, m: &mut Machine<'_>) -> Result<Vec<KeyedRow>> {
         m.environment.check_interrupt()?;
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while bytes < PAGE_BYTES {
             let Some(row) = self.next().await? else { break };
             bytes += memory_size(&row);

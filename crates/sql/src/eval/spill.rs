@@ -74,11 +74,12 @@ impl PageWriter {
     async fn flush(&mut self, m: &mut Machine<'_>) -> Result<()> {
         m.environment.check_interrupt()?;
         let (bytes, dictionary) = Dictionary::encode(&self.pending);
-        let (length, first_row) = (bytes.len(), self.written_rows);
+        let length = bytes.len();
+        let first_row = self.written_rows;
         let offset = self.file.append(bytes).await?;
         let memory = std::mem::take(&mut self.pending_bytes);
-        let (file, first_prefix) =
-            (Arc::clone(&self.file), self.pending[0].0.first_chunk().copied().map_or(0, u64::from_be_bytes));
+        let file = Arc::clone(&self.file);
+        let first_prefix = self.pending[0].0.first_chunk().copied().map_or(0, u64::from_be_bytes);
         self.pages.push(Page { file, offset, length, dictionary, first_row, first_prefix, memory });
         self.written_rows += self.pending.len();
         self.pending.clear();

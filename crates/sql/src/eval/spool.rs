@@ -85,7 +85,8 @@ impl RowBuffer {
         if let Some(row) = self.rows.get(index) {
             return Some(row.as_slice());
         }
-        let (index, writer) = (index - self.rows.len(), self.overflow.as_ref()?);
+        let index = index - self.rows.len();
+        let writer = self.overflow.as_ref()?;
         let mut loaded = self.loaded.iter().rev();
         let (_, row) = match index.checked_sub(writer.written_rows) {
             Some(index) => writer.pending.get(index)?,
@@ -96,7 +97,8 @@ impl RowBuffer {
 
     async fn load_page(&mut self, index: usize) -> Result<()> {
         let Some(writer) = &self.overflow else { return Ok(()) };
-        let (pages, index) = (&writer.pages, index - self.rows.len());
+        let pages = &writer.pages;
+        let index = index - self.rows.len();
         while self.loaded.iter().map(|(page, _)| pages[*page].memory).sum::<usize>() > self.max_loaded_bytes {
             self.loaded.pop_front();
         }

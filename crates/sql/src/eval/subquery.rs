@@ -32,7 +32,8 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
         SubqueryKind::Any | SubqueryKind::All => return quantified(m, subquery).await,
         SubqueryKind::Single => single(m, subquery).await?,
         SubqueryKind::Array => {
-            let (parts, nested) = (elements(m, subquery).await?, subquery.value.ty.id == ty.id);
+            let parts = elements(m, subquery).await?;
+            let nested = subquery.value.ty.id == ty.id;
             if nested {
                 parts.iter().try_for_each(check_subarray)?;
             }
@@ -51,7 +52,9 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
 }
 
 async fn elements<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Vec<Datum>> {
-    let (mut rows, mut values, mut usage) = (open(m, subquery), Vec::new(), m.usage());
+    let mut rows = open(m, subquery);
+    let mut values = Vec::new();
+    let mut usage = m.usage();
     while rows.advance(m).await? {
         values.push(expression::evaluate(m, &subquery.value).await?);
         usage.add(&[], &values[values.len() - 1..])?;
@@ -65,7 +68,9 @@ pub(super) async fn values<'a>(
     subquery: &'a Subquery,
     value: &'a Expr,
 ) -> Result<Option<Vec<Datum>>> {
-    let (mut rows, mut values, mut usage) = (open(m, subquery), Vec::new(), m.usage());
+    let mut rows = open(m, subquery);
+    let mut values = Vec::new();
+    let mut usage = m.usage();
     while rows.advance(m).await? {
         values.push(expression::evaluate(m, value).await?);
         let counted = usage.add(&[], &values[values.len() - 1..]);
@@ -84,7 +89,9 @@ pub(super) struct Members {
 
 impl Members {
     async fn read<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, value: &'a Expr) -> Result<Members> {
-        let (mut rows, mut keys, mut has_null) = (open(m, subquery), KeySet::new(m.usage()), false);
+        let mut rows = open(m, subquery);
+        let mut keys = KeySet::new(m.usage());
+        let mut has_null = false;
         while rows.advance(m).await? {
             match expression::evaluate(m, value).await? {
                 Datum::Null => has_null = true,
@@ -134,7 +141,8 @@ async fn quantified<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<D
         let value = expression::evaluate(m, outer).await?;
         return m.members[&address].test(&value).await;
     }
-    let (mut rows, mut result) = (open(m, subquery), Connective::new(subquery.kind == SubqueryKind::Any));
+    let mut rows = open(m, subquery);
+    let mut result = Connective::new(subquery.kind == SubqueryKind::Any);
     while rows.advance(m).await? && !result.is_decided_by(&expression::evaluate(m, &subquery.value).await?) {}
     Ok(result.value())
 }

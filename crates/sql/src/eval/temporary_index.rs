@@ -65,7 +65,9 @@ struct Layout {
 impl Layout {
     fn new(scan: &Scan, bounds: &[Bound<'_>], request: &ScanRequest<'_>) -> Layout {
         let position_of = |column: usize| scan.read.iter().position(|own| *own == column);
-        let (mut layout, mut lists, mut ranges) = (Layout::default(), Vec::new(), Vec::new());
+        let mut layout = Layout::default();
+        let mut lists = Vec::new();
+        let mut ranges = Vec::new();
         for (nth, (column, restriction)) in request.restrictions.iter().enumerate() {
             layout.columns.push(*column);
             let bound = bounds.get(nth);
@@ -163,7 +165,8 @@ impl TemporaryIndex {
         max_bytes: usize,
     ) -> Result<Option<TemporaryIndex>> {
         let layout = Layout::new(scan, bounds, request);
-        let (mut restrictions, mut checks) = (Vec::new(), Vec::<(usize, Check)>::new());
+        let mut restrictions = Vec::new();
+        let mut checks = Vec::<(usize, Check)>::new();
         for (nth, restriction) in &layout.fixed {
             let column = layout.columns[*nth];
             checks.extend(scan.read.iter().position(|own| *own == column).zip(Check::new(restriction)));
@@ -181,9 +184,12 @@ impl TemporaryIndex {
             extents: Vec::new(),
             usage: m.usage(),
         };
-        let (mut row_groups, mut key, mut count) = (Vec::new(), Vec::new(), 0_u64);
+        let mut row_groups = Vec::new();
+        let mut key = Vec::new();
+        let mut count = 0_u64;
         loop {
-            let (batch, mut bytes) = (input.next_rows().await?, 0);
+            let batch = input.next_rows().await?;
+            let mut bytes = 0;
             if batch.is_empty() {
                 break;
             }
@@ -239,7 +245,8 @@ impl TemporaryIndex {
 
     /// Lists the rows by group. Those of a group keep their order.
     fn arrange(&mut self, row_groups: &[usize]) {
-        let (mut sizes, mut start) = (vec![0_usize; self.groups.len()], 0);
+        let mut sizes = vec![0_usize; self.groups.len()];
+        let mut start = 0;
         for group in row_groups {
             sizes[*group] += 1;
         }
@@ -287,7 +294,8 @@ impl TemporaryIndex {
 
     /// Returns the rows for one run of the scan, or `None` if the backend must read them.
     pub fn read<'a>(self: &Arc<Self>, scan: &'a Scan, request: &ScanRequest<'_>) -> Option<Cursor<'a>> {
-        let (layout, restrictions) = (&self.layout, request.restrictions.as_slice());
+        let layout = &self.layout;
+        let restrictions = request.restrictions.as_slice();
         if !layout.serves(restrictions) {
             return None;
         }
@@ -324,7 +332,8 @@ impl TemporaryIndex {
     /// Returns the extent of each group that satisfies the equalities.
     fn find_groups(&self, restrictions: &[(usize, Restriction)]) -> Option<Vec<Range<usize>>> {
         let Some((last, leading)) = self.layout.equalities.split_last() else { return Some(self.extents.clone()) };
-        let (mut key, mut extents) = (Vec::with_capacity(buffer::INITIAL_KEY_BYTES), Vec::<Range<usize>>::new());
+        let mut key = Vec::with_capacity(buffer::INITIAL_KEY_BYTES);
+        let mut extents = Vec::<Range<usize>>::new();
         for equality in leading {
             let Restriction::OneOf(values) = &restrictions[equality.nth].1 else { return None };
             match values.as_slice() {

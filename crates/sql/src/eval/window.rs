@@ -24,7 +24,9 @@ const IGNORING_NULLS: &str = "_ignoring_nulls";
 const READERS_PER_CALL: usize = 8;
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &'a Window) -> Result<Cursor<'a>> {
-    let (columns, mut frames, mut computations) = (input.written_columns(), Vec::<Frames<'a>>::new(), Vec::new());
+    let columns = input.written_columns();
+    let mut frames = Vec::<Frames<'a>>::new();
+    let mut computations = Vec::new();
     let mut width = columns.len() + 2;
     for (_, call) in &window.calls {
         let frame = frames.iter().position(|own| *own.frame == call.frame).unwrap_or(frames.len());
@@ -35,7 +37,8 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &
         width = width.max(computation.arguments.positions.end);
         computations.push(computation);
     }
-    let (mut sorter, mut key) = (Sorter::new(m.usage()), Vec::new());
+    let mut sorter = Sorter::new(m.usage());
+    let mut key = Vec::new();
     let mut input = operators::open(m, input, Hints::default()).await?;
     while input.advance(m).await? {
         let mut values = Vec::with_capacity(columns.len() + 2);
@@ -68,7 +71,9 @@ impl<'a> Partitions<'a> {
     async fn start(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         self.partition.clear();
         let Some(first) = self.sorted.peek(m).await? else { return Ok(false) };
-        let (prefix, mut previous, mut group) = (partition_key(first).to_vec(), None::<Vec<u8>>, 0_i64);
+        let prefix = partition_key(first).to_vec();
+        let mut previous = None::<Vec<u8>>;
+        let mut group = 0_i64;
         self.frames.iter_mut().for_each(Frames::reset);
         self.computations.iter_mut().try_for_each(Computation::reset)?;
         while let Some((key, mut row)) = self.sorted.next_if(m, |row| partition_key(row) == prefix.as_slice()).await? {
@@ -117,7 +122,8 @@ async fn read_key<'a>(m: &mut Machine<'a>, window: &'a Window, key: &mut Vec<u8>
     for expr in &window.partition_by {
         evaluate(m, expr).await?.append_key(key)?;
     }
-    let (length, mut first_sort_value) = (key.len(), Datum::Null);
+    let length = key.len();
+    let mut first_sort_value = Datum::Null;
     for (index, sort_key) in window.order_by.iter().enumerate() {
         let value = evaluate(m, &sort_key.expr).await?;
         buffer::append_sort_key(&value, sort_key.order, key)?;
@@ -150,8 +156,8 @@ struct Computation<'a> {
 impl<'a> Computation<'a> {
     /// If the arguments must be computed, they are placed after the first `width` values of a row.
     fn new(m: &Machine<'_>, call: &'a WindowCall, frame: usize, columns: &[ColumnId], width: usize) -> Self {
-        let (exprs, ignores_nulls) =
-            (call.call.arguments.as_slice(), call.call.function.name.ends_with(IGNORING_NULLS));
+        let exprs = call.call.arguments.as_slice();
+        let ignores_nulls = call.call.function.name.ends_with(IGNORING_NULLS);
         let stored = match exprs {
             _ if call.filter.is_some() || ignores_nulls => None,
             [] => Some(0),
@@ -200,7 +206,9 @@ impl<'a> Computation<'a> {
             let frame = frames.of(m, partition).await?;
             return aggregate.next(m, &self.arguments, &mut partition.rows, frame).await;
         }
-        let (row, peers, rows) = (partition.current, partition.peers.clone(), partition.rows.len());
+        let row = partition.current;
+        let peers = partition.peers.clone();
+        let rows = partition.rows.len();
         let name = self.call.call.function.name;
         match name {
             "row_number" => return Ok(Datum::Int8(row as i64 + 1)),
@@ -247,7 +255,8 @@ impl<'a> Computation<'a> {
     ) -> Result<Option<Datum>> {
         let skipped = count.and_then(|count| usize::try_from(count - 1).ok());
         let skipped = skipped.ok_or_else(|| Error::unsupported("IGNORE NULLS requires a positive offset"))?;
-        let (row, rows) = (partition.current, &mut partition.rows);
+        let row = partition.current;
+        let rows = &mut partition.rows;
         for part in &mut frame {
             *part = self.present_before(part.start, rows).await?..self.present_before(part.end, rows).await?;
         }
@@ -282,6 +291,7 @@ impl<'a> Computation<'a> {
 
 /// Returns the result of `ntile` for one of `rows` rows, which are counted from 0.
 pub fn ntile(buckets: usize, row: usize, rows: usize) -> usize {
-    let (size, larger) = (rows / buckets, rows % buckets);
+    let size = rows / buckets;
+    let larger = rows % buckets;
     1 + if row < larger * (size + 1) { row / (size + 1) } else { (row - larger) / size }
 }

@@ -35,7 +35,8 @@ fn lower(text: &str, language: &str) -> String {
 /// Capitalizes the first letter or digit of a word.
 fn title(word: &str, language: &str) -> String {
     let Some((start, first)) = word.char_indices().find(|(_, c)| c.is_alphanumeric()) else { return word.to_owned() };
-    let (prefix, lowered) = (&word[..start], lower(&word[start..], language));
+    let prefix = &word[..start];
+    let lowered = lower(&word[start..], language);
     // The whole word is mapped, because the form of a sigma depends on its neighbors.
     let rest = &lowered[lower(&first.to_string(), language).len()..];
     let capital = match first {
@@ -58,7 +59,8 @@ fn words(mut text: &str) -> impl Iterator<Item = &str> {
     let is_part = move |c: char| is_letter(c) || c.is_ascii_digit() || c == '_';
     std::iter::from_fn(move || {
         let mut previous = text.chars().next()?;
-        let (mut end, is_word) = (previous.len_utf8(), is_part(previous));
+        let mut end = previous.len_utf8();
+        let is_word = is_part(previous);
         while let Some(next) = text[end..].chars().next().filter(|_| is_word) {
             let after = text[end + next.len_utf8()..].chars().next().unwrap_or_default();
             let joins_letters = "'‘’.·".contains(next) && is_letter(previous) && is_letter(after);

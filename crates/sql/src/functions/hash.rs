@@ -114,7 +114,8 @@ fn hash_numeric(number: &Numeric, seed: i64) -> i64 {
 fn hash_spans(ranges: &Ranges, seed: i64) -> Result<Vec<i64>> {
     let mut hashes = Vec::new();
     for span in ranges.spans() {
-        let (lower, upper) = (&span.lower.value, &span.upper.value);
+        let lower = &span.lower.value;
+        let upper = &span.upper.value;
         let flags = [upper.is_null(), lower.is_null(), span.includes_upper(), span.includes_lower(), false];
         let flags = flags.into_iter().fold(0, |all, flag| 2 * all + i64::from(flag));
         hashes.push(rotate_halves(hash(&fold(flags), seed) ^ hash_value(lower, seed)?) ^ hash_value(upper, seed)?);

@@ -61,7 +61,8 @@ pub fn of_condition(implementation: &str, operand: &Datum, environment: &dyn Env
 
 /// Returns one term for each scalar, which covers the object keys on the path to it.
 fn scalars(value: &Jsonb) -> Vec<String> {
-    let (mut terms, mut pending) = (Vec::new(), vec![(value, Hash::EMPTY)]);
+    let mut terms = Vec::new();
+    let mut pending = vec![(value, Hash::EMPTY)];
     while let Some((value, path)) = pending.pop() {
         match value {
             Jsonb::Array(elements) => pending.extend(elements.iter().map(|element| (element, path))),

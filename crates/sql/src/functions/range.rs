@@ -67,7 +67,8 @@ fn register_predicates(registry: &mut Registry) {
 fn construct(call: &Call<'_>, lower: &Datum, upper: &Datum, flags: Option<&str>) -> Result<Datum> {
     match flags.map(str::as_bytes) {
         Some(&[opening @ (b'[' | b'('), closing @ (b']' | b')')]) => {
-            let (lower, upper) = ((lower.clone(), opening == b'['), (upper.clone(), closing == b']'));
+            let lower = (lower.clone(), opening == b'[');
+            let upper = (upper.clone(), closing == b']');
             Ranges::new(call.result_type, lower, upper).map(Datum::Range)
         }
         Some(_) => Err(Error::new(ErrorKind::Syntax, "invalid range bound flags")

@@ -17,8 +17,11 @@ pub fn split_body(body: &str) -> Result<Vec<EndpointStatement>> {
     if let Some(error) = tokens.error {
         return Err(error);
     }
-    let (mut statements, mut current) = (Vec::new(), StatementBuilder::default());
-    let (mut copied, mut brackets, mut previous) = (0, 0_usize, T::Symbol(';'));
+    let mut statements = Vec::new();
+    let mut current = StatementBuilder::default();
+    let mut copied = 0;
+    let mut brackets = 0_usize;
+    let mut previous = T::Symbol(';');
     for (index, token) in tokens.list.iter().enumerate() {
         match token.kind {
             T::Parameter(_) => {

@@ -48,7 +48,9 @@ impl Template {
         let stores_values = matches!(tokens[0].kind, T::Keyword(K::Insert | K::Update));
         let span = tokens[0].range().start..tokens[length - 1].range().end;
         let mut template = Template { text: String::with_capacity(span.len()), constants: Vec::new(), span };
-        let (mut copied, mut is_in_clause, mut lists) = (template.span.start, false, Vec::new());
+        let mut copied = template.span.start;
+        let mut is_in_clause = false;
+        let mut lists = Vec::new();
         for (index, token) in tokens.iter().enumerate().skip(1) {
             let constant = match token.kind {
                 T::Parameter(_) | T::Symbol(';') | T::Keyword(K::Rollup | K::Cube | K::Grouping) => return None,

@@ -62,11 +62,13 @@ fn arrays(element: &'static str) -> impl Strategy<Value = String> {
 fn check(column: &SqlType, arguments: &[i32], inputs: impl Strategy<Value = String>) {
     let id = TypeId::from_oid(column.pg_oid()).expect("a known type");
     let ty = Type::from_arguments(id, arguments).expect("a valid modifier");
-    let (settings, mut runner) = (Settings::default(), TestRunner::deterministic());
+    let settings = Settings::default();
+    let mut runner = TestRunner::deterministic();
     let mut samples: Vec<(Datum, Vec<u8>, u64)> = Vec::new();
     for _ in 0..SAMPLES {
         let input = inputs.new_tree(&mut runner).expect("a valid pattern").current();
-        let (datum, value) = (Datum::parse(&input, &ty, &settings).ok(), text::parse(column, &input).ok());
+        let datum = Datum::parse(&input, &ty, &settings).ok();
+        let value = text::parse(column, &input).ok();
         let expected = datum.as_ref().map(|datum| datum.to_text(&settings));
         assert_eq!(value.as_ref().map(|value| text::to_text(column, value)), expected, "{input} as {column}");
         if let (Some(datum), Some(Value::Exact(exact))) = (datum, value) {

@@ -133,7 +133,8 @@ impl Dictionary {
     }
 
     pub fn decode(&self, bytes: &[u8]) -> Result<Vec<KeyedRow>> {
-        let (mut decoder, mut rows) = (Decoder { input: Reader::new(bytes), kinds: &self.0 }, Vec::new());
+        let mut decoder = Decoder { input: Reader::new(bytes), kinds: &self.0 };
+        let mut rows = Vec::new();
         for _ in 0..decoder.number()? {
             rows.push((decoder.bytes()?.to_vec(), decoder.values()?));
         }
@@ -261,7 +262,8 @@ impl<'a> Decoder<'a> {
     }
 
     fn value(&mut self) -> Result<Datum> {
-        let (kinds, index) = (self.kinds, self.number()?);
+        let kinds = self.kinds;
+        let index = self.number()?;
         Ok(match kinds.get(index).ok_or_else(malformed)? {
             Kind::Null => Datum::Null,
             Kind::Bool => Datum::Bool(u8::from_be_bytes(self.fixed()?) != 0),

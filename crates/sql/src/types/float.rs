@@ -115,7 +115,8 @@ mod tests {
 
         #[test]
         fn text_round_trips_and_keys_keep_the_order(a in any::<u64>(), b in any::<u64>()) {
-            let (a, b) = (f64::from_bits(a), f64::from_bits(b));
+            let a = f64::from_bits(a);
+            let b = f64::from_bits(b);
             prop_assert!(compare(parse_f64(&text(a, 1)).unwrap(), a).is_eq());
             prop_assert_eq!(key(a).cmp(&key(b)), compare(a, b));
         }

@@ -220,9 +220,12 @@ fn compare_records(left: &Record, right: &Record, purpose: Purpose) -> Result<Or
     let fields = left.row_type().fields.iter().zip(&right.row_type().fields);
     let values = left.values().iter().zip(right.values());
     for (index, ((left_field, right_field), (a, b))) in fields.zip(values).enumerate() {
-        let (left_type, right_type) = (left_field.ty.base(), right_field.ty.base());
+        let left_type = left_field.ty.base();
+        let right_type = right_field.ty.base();
         if !left_type.is_same(right_type) && (left_type.id, right_type.id) != (TypeId::RECORD, TypeId::RECORD) {
-            let (left_type, right_type, column) = (left_type.name(), right_type.name(), index + 1);
+            let left_type = left_type.name();
+            let right_type = right_type.name();
+            let column = index + 1;
             let message = format!(
                 "cannot compare dissimilar column types {left_type} and {right_type} at record column {column}"
             );

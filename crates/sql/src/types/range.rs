@@ -104,7 +104,8 @@ impl PartialEq for Ranges {
 impl Ranges {
     /// Creates a value of the range type `ty`. Each bound is a value, or NULL for none, and whether it is included.
     pub(crate) fn new(ty: &Type, lower: (Datum, bool), upper: (Datum, bool)) -> Result<Ranges> {
-        let (has_lower, has_upper) = (!lower.0.is_null(), !upper.0.is_null());
+        let has_lower = !lower.0.is_null();
+        let has_upper = !upper.0.is_null();
         if has_lower && has_upper && lower.0.compare(&upper.0)?.is_gt() {
             let message = "range lower bound must be less than or equal to range upper bound";
             return Err(Error::new(ErrorKind::DataException, message));
@@ -138,7 +139,8 @@ impl Ranges {
 
     /// Returns the union of range values, which are read only while they are within the size limit.
     pub(super) fn collect(ranges: impl Iterator<Item = Result<Ranges>>) -> Result<Ranges> {
-        let (mut spans, mut size) = (Vec::new(), 0);
+        let mut spans = Vec::new();
+        let mut size = 0;
         for range in ranges {
             let range = range?;
             size += range.size();
@@ -254,7 +256,8 @@ mod tests {
                 assert_eq!(left.intersection(right), sets[a & b]);
                 assert_eq!(left.difference(right), sets[a & !b]);
                 assert_eq!((left.overlaps(right), left.contains(right)), (a & b != 0, a & b == b));
-                let (mut left_key, mut right_key) = (Vec::new(), Vec::new());
+                let mut left_key = Vec::new();
+                let mut right_key = Vec::new();
                 left.append_key(&mut left_key);
                 right.append_key(&mut right_key);
                 assert_eq!(left_key.cmp(&right_key), left.spans().cmp(right.spans()));
@@ -266,8 +269,10 @@ mod tests {
     #[test]
     fn mutated_input_is_rejected_or_round_trips() -> Result<()> {
         const REPLACEMENTS: &[u8] = b"[](){},\"\\ e19\x00\x01\x02\x18\xff";
-        let (ty, settings) = (Type::from(type_named("int4multirange").expect("a built-in type")), Settings::default());
-        let (text, mut binary) = (r#"{ (,-1], empty, ["3",\5), (7,) }"#, Vec::new());
+        let ty = Type::from(type_named("int4multirange").expect("a built-in type"));
+        let settings = Settings::default();
+        let text = r#"{ (,-1], empty, ["3",\5), (7,) }"#;
+        let mut binary = Vec::new();
         Datum::parse(text, &ty, &settings)?.encode(&mut binary);
         let mut seed = 1_u32;
         let mut mutate = |input: &[u8]| {

@@ -29,7 +29,8 @@ struct Contents {
 impl Record {
     /// Creates a record. If the values come from a query, call [`Record::check_limits`] afterwards.
     pub fn new(row_type: Arc<RowType>, values: Vec<Datum>) -> Record {
-        let (size, depth) = (Datum::total_size(&values), max_depth(&values) + 1);
+        let size = Datum::total_size(&values);
+        let depth = max_depth(&values) + 1;
         Record(Arc::new(Contents { row_type, values, size, depth }))
     }
 

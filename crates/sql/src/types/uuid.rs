@@ -48,7 +48,9 @@ impl Uuid {
     pub fn unix_micros(self) -> Option<i64> {
         let high = (u128::from_be_bytes(self.0) >> 64) as u64;
         // The fraction counts 4096ths of a millisecond.
-        let (millis, version, fraction) = (high >> 16, (high >> 12) & 0xf, high & 0xfff);
+        let millis = high >> 16;
+        let version = (high >> 12) & 0xf;
+        let fraction = high & 0xfff;
         (version == 7).then(|| (millis * 1000 + fraction * 1000 / 4096).cast_signed())
     }
 

@@ -54,7 +54,8 @@ impl Chunk {
     pub(super) fn parse(bytes: Vec<u8>, rows: usize) -> Result<Chunk> {
         let stored_bytes = bytes.capacity();
         let input = &mut Buffer::from_vec(bytes);
-        let (valid, missing) = (parse_bitmap(input, rows)?, parse_bitmap(input, rows)?);
+        let valid = parse_bitmap(input, rows)?;
+        let missing = parse_bitmap(input, rows)?;
         let first = take_array::<1>(input)?;
         let is_jsonb = first == [JSONB];
         let encoding = if is_jsonb { take_array::<1>(input)? } else { first };
@@ -66,7 +67,8 @@ impl Chunk {
             }
             [DICTIONARY] => {
                 let count = usize::from(u16::from_le_bytes(take_array(input)?));
-                let (entries, codes) = (Strings::parse(input, count)?, Integers::parse(input, rows)?);
+                let entries = Strings::parse(input, count)?;
+                let codes = Integers::parse(input, rows)?;
                 if codes.max() >= count as u64 {
                     return Err(corrupt("invalid dictionary code"));
                 }

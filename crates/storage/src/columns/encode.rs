@@ -74,7 +74,8 @@ fn write_offsets<const N: usize>(cells: &[Cell<'_>], out: &mut Vec<u8>) -> Optio
         bytes[8 - N..].copy_from_slice(<&[u8; N]>::try_from(cell).ok()?);
         Some(i64::from_le_bytes(bytes) >> (64 - 8 * N))
     };
-    let (mut min, mut max) = (i64::MAX, i64::MIN);
+    let mut min = i64::MAX;
+    let mut max = i64::MIN;
     for cell in cells.iter().filter_map(value_of) {
         let value = integer(cell)?;
         (min, max) = (min.min(value), max.max(value));
@@ -89,9 +90,12 @@ fn write_offsets<const N: usize>(cells: &[Cell<'_>], out: &mut Vec<u8>) -> Optio
 
 /// Writes each value in its binary form, if it has one. Writes nothing if a cell could not be restored from that.
 fn write_jsonb(cells: &[Cell<'_>], has_nulls: bool, out: &mut Vec<u8>) -> Option<Bounds> {
-    let (mut encoder, mut values, mut spans) = (Encoder::default(), String::new(), Vec::with_capacity(cells.len()));
+    let mut encoder = Encoder::default();
+    let mut values = String::new();
+    let mut spans = Vec::with_capacity(cells.len());
     for cell in cells {
-        let (value, start) = (value_of(cell).unwrap_or_default(), values.len());
+        let value = value_of(cell).unwrap_or_default();
+        let start = values.len();
         (value.len() <= MAX_JSONB_BYTES && !jsonb::is_binary(value)).then_some(())?;
         let text = std::str::from_utf8(value).ok()?;
         match encoder.encode(text) {

@@ -115,7 +115,8 @@ impl ValueFilter {
                 if min > max {
                     *rows = Selection::List(Vec::new());
                 } else {
-                    let (first, span) = ((min - i128::from(*base)) as u64, (max - min) as u64);
+                    let first = (min - i128::from(*base)) as u64;
+                    let span = (max - min) as u64;
                     offsets.retain(rows, move |offset| offset.wrapping_sub(first) <= span);
                 }
             }

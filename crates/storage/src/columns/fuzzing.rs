@@ -51,12 +51,14 @@ impl Fixture {
             table.columns.iter_mut().for_each(|column| column.missing = generator.value(&column.ty, true));
             TableCodec::new(Arc::new(table)).map(Arc::new)
         };
-        let (writer, reader) = (define(&slots[..stored])?, define(&slots)?);
+        let writer = define(&slots[..stored])?;
+        let reader = define(&slots)?;
         let mut rows = BTreeMap::new();
         for _ in 0..generator.below(120) {
             let row: Row = pools[..stored].iter().map(|pool| pool[generator.below(pool.len())].clone()).collect();
             // Some rows predate the last column.
-            let (width, mut payload) = (stored - usize::from(generator.below(16) == 0), Vec::new());
+            let width = stored - usize::from(generator.below(16) == 0);
+            let mut payload = Vec::new();
             encode_row(&slots[..width], &row[..width], &mut payload)?;
             rows.insert(writer.key_of(7, &row)?, payload);
         }
@@ -104,7 +106,8 @@ impl Fixture {
 fn check_segment(generator: &mut Generator<'_>) -> Result<()> {
     let fixture = Fixture::new(generator)?;
     let directory = tempfile::tempdir().expect("a temporary directory should be available");
-    let (path, cache) = (directory.path().join("segment"), ColumnCache::new([0, 1 << 20][generator.below(2)]));
+    let path = directory.path().join("segment");
+    let cache = ColumnCache::new([0, 1 << 20][generator.below(2)]);
     let block_rows = [1, 5, 40, 128][generator.below(4)];
     let mut writer = SegmentWriter::create(path.clone(), fixture.writer.clone(), block_rows)?;
     fixture.keys.iter().zip(&fixture.payloads).try_for_each(|(key, payload)| writer.push(key, payload))?;
@@ -134,7 +137,8 @@ fn check_scan(generator: &mut Generator<'_>, fixture: &Fixture, segment: &Segmen
         (0..generator.below(3)).filter_map(|_| fixture.filter(generator)).unzip();
     let scan = ColumnScan::new(&fixture.reader, &columns, &filters)?;
     let deleted: Vec<u32> = (u32::from(generator.byte())..segment.rows()).step_by(1 + generator.below(9)).collect();
-    let (skip_first, skip_last) = (generator.below(4) == 0, generator.below(4) == 0);
+    let skip_first = generator.below(4) == 0;
+    let skip_last = generator.below(4) == 0;
     for block in (0..segment.blocks()).map(|block| segment.block_rows(block)) {
         let rows = block.start + u32::from(skip_first)..block.end - u32::from(skip_last);
         let live = || rows.clone().filter(|position| deleted.binary_search(position).is_err());
@@ -211,17 +215,21 @@ mod tests {
             let texts = [(key % 3).to_string(), format!("category {}", key % 700), format!("the comment of row {key}")];
             std::iter::once(Value::Int8(key)).chain(texts.map(Value::Text)).collect::<Row>()
         };
-        let (table, directory) = (Arc::new(codec(&slots, Vec::new())), tempfile::tempdir().expect("a directory"));
+        let table = Arc::new(codec(&slots, Vec::new()));
+        let directory = tempfile::tempdir().expect("a directory");
         let mut writer = SegmentWriter::create(directory.path().join("segment"), table.clone(), BLOCK_ROWS)?;
-        let (mut keys, mut payloads) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut payloads = Vec::new();
         for row in (0..10_000).map(row) {
-            let (key, mut payload) = (table.key_of(1, &row)?, Vec::new());
+            let key = table.key_of(1, &row)?;
+            let mut payload = Vec::new();
             encode_row(&slots, &row, &mut payload)?;
             writer.push(&key, &payload)?;
             keys.push(key);
             payloads.push(payload);
         }
-        let (row_bytes, segment) = (writer.row_bytes(), writer.finish(&ColumnCache::new(1 << 20))?);
+        let row_bytes = writer.row_bytes();
+        let segment = writer.finish(&ColumnCache::new(1 << 20))?;
         assert!(segment.file_bytes() < row_bytes / 3, "{} of {row_bytes} bytes", segment.file_bytes());
 
         let wider = Arc::new(codec(&[(0, SqlType::Int8), (4, SqlType::Text)], Vec::new()));

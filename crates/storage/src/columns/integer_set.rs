@@ -25,8 +25,10 @@ pub(super) struct IntegerSet {
 
 impl IntegerSet {
     pub(super) fn new(values: &[i64]) -> Self {
-        let (min, max) = (values.iter().copied().min().unwrap_or(0), values.iter().copied().max().unwrap_or(0));
-        let (count, span) = (values.len() as u64, max.abs_diff(min));
+        let min = values.iter().copied().min().unwrap_or(0);
+        let max = values.iter().copied().max().unwrap_or(0);
+        let count = values.len() as u64;
+        let span = max.abs_diff(min);
         let is_dense = span <= (count * SMALL_BITS_PER_VALUE).min(SMALL_BITMAP_BITS).max(count * BITS_PER_VALUE);
         // A dense bitmap ends with an empty word, which stands for all values outside it.
         let mut words = vec![0u64; if is_dense { span as usize / 64 + 2 } else { values.len() }];
@@ -47,7 +49,8 @@ impl IntegerSet {
 
     /// Keeps the rows for which `base` plus the offset is in the set.
     pub(super) fn retain(&self, base: i64, offsets: &Integers, rows: &mut Selection) {
-        let (words, shift) = (self.words.as_slice(), base.wrapping_sub(self.min) as u64);
+        let words = self.words.as_slice();
+        let shift = base.wrapping_sub(self.min) as u64;
         match self.sparse {
             None => offsets.retain(rows, move |offset| is_set(words, offset.wrapping_add(shift))),
             Some(_) => offsets.retain(rows, move |offset| self.contains(base.wrapping_add_unsigned(offset))),
@@ -56,7 +59,8 @@ impl IntegerSet {
 
     /// Returns false only if the set has no value from `min` to `max`.
     pub(super) fn may_intersect(&self, min: i64, max: i64) -> bool {
-        let (min, max) = (min.max(self.min), max.min(self.max));
+        let min = min.max(self.min);
+        let max = max.min(self.max);
         let word = |value: i64| value.abs_diff(self.min) as usize / 64;
         match &self.sparse {
             _ if min > max => false,

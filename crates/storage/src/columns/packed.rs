@@ -140,19 +140,22 @@ impl Strings {
 
     /// Copies the strings at `indexes`.
     pub(super) fn gather(&self, indexes: &[u16]) -> Result<StringBuffers> {
-        let (source, starts): (&[u8], &[i32]) = (self.bytes.as_slice(), &self.offsets);
+        let source: &[u8] = self.bytes.as_slice();
+        let starts: &[i32] = &self.offsets;
         if self.are_single_bytes {
             let bytes: Vec<u8> = indexes.iter().map(|index| source[usize::from(*index)]).collect();
             return Ok((OffsetBuffer::from_repeated_length(1, indexes.len()), Buffer::from_vec(bytes)));
         }
         let span = |index: &u16| {
-            let (start, end) = (starts[usize::from(*index)], starts[usize::from(*index) + 1]);
+            let start = starts[usize::from(*index)];
+            let end = starts[usize::from(*index) + 1];
             (start as u32 as usize, end.wrapping_sub(start) as u32)
         };
         let (offsets, total) = offsets_of(indexes.iter().map(|index| span(index).1))?;
         let mut bytes = vec![0u8; total + SHORT_STRING];
         for ((from, length), to) in indexes.iter().map(span).zip(offsets.iter()) {
-            let (length, to) = (length as usize, *to as u32 as usize);
+            let length = length as usize;
+            let to = *to as u32 as usize;
             bytes[to..to + SHORT_STRING].copy_from_slice(&source[from..from + SHORT_STRING]);
             if length > SHORT_STRING {
                 bytes[to..to + length].copy_from_slice(&source[from..from + length]);
@@ -165,7 +168,8 @@ impl Strings {
 
 /// Returns the offsets and the total length of strings with the given lengths.
 fn offsets_of(lengths: impl ExactSizeIterator<Item = u32>) -> Result<(OffsetBuffer<i32>, usize)> {
-    let (mut offsets, mut total) = (vec![0i32; lengths.len() + 1], 0u64);
+    let mut offsets = vec![0i32; lengths.len() + 1];
+    let mut total = 0u64;
     for (end, length) in offsets[1..].iter_mut().zip(lengths) {
         total = total.wrapping_add(u64::from(length));
         *end = total as i32;

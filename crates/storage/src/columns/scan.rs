@@ -64,7 +64,8 @@ impl ColumnScan {
     /// # Errors
     /// Returns `Internal` if a position is out of range.
     pub fn new(codec: &Arc<TableCodec>, columns: &[usize], filters: &[Filter]) -> Result<Self> {
-        let (table, schema) = (codec.table().clone(), Arc::new(codec.schema_of(columns)?));
+        let table = codec.table().clone();
+        let schema = Arc::new(codec.schema_of(columns)?);
         let mut input_columns = columns.to_vec();
         let mut input_of = |column: &usize| {
             input_columns.iter().position(|input| input == column).unwrap_or_else(|| {

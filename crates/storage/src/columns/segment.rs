@@ -106,7 +106,8 @@ impl Segment {
         }
         let mut reader = BlockReader::new(self, block);
         let chunks = self.footer.key.iter().map(|(column, _)| reader.load(*column)).collect::<Result<Vec<_>>>()?;
-        let (mut candidates, mut probe) = (block.rows.clone(), Vec::with_capacity(key.len()));
+        let mut candidates = block.rows.clone();
+        let mut probe = Vec::with_capacity(key.len());
         while !candidates.is_empty() {
             let middle = candidates.start.midpoint(candidates.end);
             probe.clone_from(&self.footer.key_prefix);
@@ -193,7 +194,8 @@ impl<'a> BlockReader<'a> {
     /// Returns false only if the stored row `row` has the same cell in `column` as the row at `position`. The segment
     /// must [cover](Segment::covers) the column.
     pub(crate) fn differs(&mut self, position: u32, column: ColumnId, row: &[u8]) -> Result<bool> {
-        let (chunk, mut scratch) = (self.chunk(column)?, [0; 8]);
+        let chunk = self.chunk(column)?;
+        let mut scratch = [0; 8];
         let own = match &chunk {
             Some(chunk) => chunk.cell((position - self.block.rows.start) as usize, &mut scratch)?,
             None => Cell::Missing,
@@ -209,7 +211,8 @@ impl<'a> BlockReader<'a> {
         if let Some(chunk) = &self.loaded[index] {
             return Ok(chunk.clone());
         }
-        let (segment, block) = (self.segment, self.block);
+        let segment = self.segment;
+        let block = self.block;
         let (extent, _) = &block.chunks[index];
         let chunk = segment.cache.get_or_load((segment.id, extent.offset), || {
             let file = self.file.take().map_or_else(|| SegmentFile::open(&segment.path), Ok)?;

@@ -99,7 +99,8 @@ impl Selection {
     /// Removes the rows in `removed`, which must ascend.
     pub(super) fn remove(&mut self, removed: impl Iterator<Item = usize>) {
         let rows = self.to_vec();
-        let (mut rest, mut kept) = (rows.as_slice(), Vec::with_capacity(rows.len()));
+        let mut rest = rows.as_slice();
+        let mut kept = Vec::with_capacity(rows.len());
         for row in removed {
             let (before, after) = rest.split_at(rest.partition_point(|selected| usize::from(*selected) < row));
             kept.extend_from_slice(before);

@@ -138,7 +138,8 @@ mod tests {
     fn collect(keys: Range<i64>, padding: usize) -> Result<Statistics> {
         let mut statistics = Statistics::default();
         for key in keys {
-            let (row, mut payload) = ([Value::Int8(key / 2), Value::Bytea(vec![0; padding])], Vec::new());
+            let row = [Value::Int8(key / 2), Value::Bytea(vec![0; padding])];
+            let mut payload = Vec::new();
             encode_row(&[(0, SqlType::Int8), (1, SqlType::Bytea)], &row, &mut payload)?;
             statistics.push(&key.to_be_bytes(), &payload)?;
         }

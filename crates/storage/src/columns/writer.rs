@@ -143,7 +143,8 @@ impl SegmentWriter {
     fn write_block(&mut self) -> Result<()> {
         let payloads = self.payloads.as_slice();
         let rows = self.spans.drain(..).map(|span| RowReader::new(&payloads[span])).collect::<Result<Vec<_>>>()?;
-        let (mut cells, mut chunks) = (Vec::with_capacity(rows.len()), Vec::with_capacity(self.codec.slots.len()));
+        let mut cells = Vec::with_capacity(rows.len());
+        let mut chunks = Vec::with_capacity(self.codec.slots.len());
         for (slot, ty) in &self.codec.slots {
             cells.clear();
             for row in &rows {

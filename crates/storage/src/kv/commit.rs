@@ -443,9 +443,11 @@ impl Committer {
 
     /// Adds a round to the undo log. See [`Recorder::finish`] for the result.
     fn record_undo(&mut self, shared: &Shared, round: &Round) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
-        let (first_stamp, free_bytes) = (round.accepted[0].0, self.space_left);
+        let first_stamp = round.accepted[0].0;
+        let free_bytes = self.space_left;
         let Shared { db, metadata, undo, options, .. } = shared;
-        let (context, before) = (RecorderContext { db, metadata, undo, options }, shared.published.load_full());
+        let context = RecorderContext { db, metadata, undo, options };
+        let before = shared.published.load_full();
         let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
             self.renew_lease(shared, &mut batch);
             shared.journal.commit(batch, false)

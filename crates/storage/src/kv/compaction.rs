@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn compactions_pause_unless_they_are_awaited() -> TestResult {
-        let (dir, all) = (tempfile::tempdir()?, Compactions::new(4));
+        let dir = tempfile::tempdir()?;
+        let all = Compactions::new(4);
         let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
         let keyspace = db.keyspace("site", KeyspaceCreateOptions::default)?;
         all.register(&keyspace);
@@ -232,10 +233,12 @@ mod tests {
 
     #[test]
     fn compactions_of_a_site_report_their_steps_and_keep_all_entries() -> TestResult {
-        let (dir, (steps, reported)) = (tempfile::tempdir()?, mpsc::channel());
+        let dir = tempfile::tempdir()?;
+        let (steps, reported) = mpsc::channel();
         let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         store.set_compaction_pacer(move |worked| steps.send(()).map_or(Duration::ZERO, |()| worked));
-        let (space, mut keys) = (store.space("site")?, 10_000);
+        let space = store.space("site")?;
+        let mut keys = 10_000;
         while reported.try_recv().is_err() {
             keys *= 2;
             assert!(keys < 5_000_000, "no compaction has reported a step");

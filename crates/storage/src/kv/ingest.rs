@@ -82,7 +82,8 @@ impl Job {
     /// Writes key ranges until none is left, drops `writing`, and waits for the decision.
     fn run(&self, db: &Database, threads: usize, writing: Arc<()>) -> fjall::Result<()> {
         let ranges = self.ranges.get_or_init(|| self.divide(threads));
-        let (mut writers, mut scratch) = (Vec::new(), Vec::new());
+        let mut writers = Vec::new();
+        let mut scratch = Vec::new();
         while let Some(range) = ranges.get(self.next_range.fetch_add(1, Ordering::Relaxed)) {
             let SiteWriteSet { space, map, bulk_load, .. } = &self.parts[range.part];
             let lower = range.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
@@ -120,10 +121,13 @@ impl Ingestion {
     /// Starts to write all entries of `parts`, with `stamp` as their timestamp.
     pub(crate) fn start(db: &Database, stamp: u64, parts: Vec<SiteWriteSet>, priority: Priority) -> Ingestion {
         let (ranges, next_range, decision) = Default::default();
-        let (job, writing) = (Arc::new(Job { stamp, parts, priority, ranges, next_range, decision }), Arc::new(()));
+        let job = Arc::new(Job { stamp, parts, priority, ranges, next_range, decision });
+        let writing = Arc::new(());
         let count = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
         let spawn = |_| {
-            let (db, job, writing) = (db.clone(), job.clone(), writing.clone());
+            let db = db.clone();
+            let job = job.clone();
+            let writing = writing.clone();
             thread::Builder::new().name("atoll-ingest".into()).spawn(move || job.run(&db, count, writing))
         };
         let threads = Mutex::new((0..count).map(spawn).collect());
@@ -195,7 +199,8 @@ mod tests {
     fn crowded_level_0_is_compacted_without_the_engines_workers() -> fjall::Result<()> {
         let dir = tempfile::tempdir()?;
         let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
-        let (keyspace, mut snapshots) = (db.keyspace("main", KeyspaceCreateOptions::default)?, Vec::new());
+        let keyspace = db.keyspace("main", KeyspaceCreateOptions::default)?;
+        let mut snapshots = Vec::new();
         for run in 0..=MAX_L0_RUNS {
             assert!(!relieve_level_0(&db, &keyspace, MAX_L0_RUNS)?);
             let mut writer = keyspace.start_ingestion()?;

@@ -293,7 +293,8 @@ mod tests {
 
     #[test]
     fn any_damage_to_last_batch_is_a_torn_tail() {
-        let (first, last) = (batch(1, b"first"), batch(2, &noise(10 * PAGE)));
+        let first = batch(1, b"first");
+        let last = batch(2, &noise(10 * PAGE));
         let whole = [first.clone(), last.clone()].concat();
         assert_eq!(classify_tail(&whole), TailState::Clean);
         assert_eq!(classify_tail(&[whole.clone(), vec![0; 100]].concat()), TailState::Clean, "unused space");

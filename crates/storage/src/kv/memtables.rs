@@ -83,7 +83,9 @@ fn drop_unread_versions(keyspace: &Keyspace, snapshots: &Snapshots) -> fjall::Re
     }
     _oldest = history.get_version_for_snapshot(0);
     // A snapshot that is taken from here on reads the latest version.
-    let (mut retained, mut previous_length, mut deletion) = (Vec::new(), 0, Ok(()));
+    let mut retained = Vec::new();
+    let mut previous_length = 0;
+    let mut deletion = Ok(());
     for seqno in snapshots.in_use().into_iter().chain([u64::MAX]) {
         if let Err(error) = history.maintenance(keyspace.path(), seqno) {
             deletion = Err(error);

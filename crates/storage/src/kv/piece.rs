@@ -130,7 +130,8 @@ pub(super) fn read<'a>(piece: &'a [u8], mut visit: impl FnMut(Item<&'a [u8]>) ->
 
 fn take_item<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8], &'a [u8])> {
     let tag = *rest.split_off_first()?;
-    let (key_length, payload_length) = (take_length(rest)?, take_length(rest)?);
+    let key_length = take_length(rest)?;
+    let payload_length = take_length(rest)?;
     Some((tag, rest.split_off(..key_length)?, rest.split_off(..payload_length)?))
 }
 
@@ -157,7 +158,8 @@ fn decode<'a>(tag: u8, key: &'a [u8], payload: &'a [u8]) -> Option<Item<&'a [u8]
             Item::Size(u32::from_le_bytes(key.try_into().ok()?), delta)
         }
         (HORIZON, Some((micros, counter))) => {
-            let (micros, counter) = (u64::from_le_bytes(*micros), u64::from_le_bytes(counter.try_into().ok()?));
+            let micros = u64::from_le_bytes(*micros);
+            let counter = u64::from_le_bytes(counter.try_into().ok()?);
             Item::Horizon(u32::from_le_bytes(key.try_into().ok()?), CommitTime { micros, counter })
         }
         (LOCK, Some((space, [number]))) => Item::Lock(u64::from_le_bytes(*space), key, mode(number)?),
@@ -172,7 +174,8 @@ mod tests {
     use super::*;
 
     fn sample() -> Vec<u8> {
-        let (key, mut writer) = (|| Slice::new(b"k"), PieceWriter::new());
+        let key = || Slice::new(b"k");
+        let mut writer = PieceWriter::new();
         writer.push(&Item::Put(key(), Slice::new(&[7; 130])));
         writer.write(FIRST_OPTIONAL_TAG, b"k", b"old", &[]);
         writer.push(&Item::Insert(key(), Slice::new(b"v")));
@@ -195,7 +198,8 @@ mod tests {
             b"\x06\x01\x08k\x05\0\0\0\0\0\0\0",
             b"\x07\x01\x09k\x05\0\0\0\0\0\0\0\x01",
         ];
-        let (piece, mut items) = (sample(), 0);
+        let piece = sample();
+        let mut items = 0;
         assert_eq!(expected.concat(), &piece[..piece.len() - 4]);
         assert_eq!(MODES.map(|mode| mode as u8), [0, 1, 2, 3]);
         read(&piece, |_| {

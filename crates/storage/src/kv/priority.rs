@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn work_yields_only_within_its_bounds() {
-        let (priority, mut yielder) = (Priority::low(), Yielder::start());
+        let priority = Priority::low();
+        let mut yielder = Yielder::start();
         assert!(yielder.is_due(QUANTUM) && !yielder.is_due(QUANTUM / 2));
         yielder.waited = QUANTUM * MAX_WAIT_FACTOR;
         assert!(!yielder.is_due(QUANTUM) && yielder.is_due(QUANTUM * 2));

@@ -149,10 +149,14 @@ impl<'a> Purge<'a> {
     }
 
     async fn next_keys(&self) -> Result<Vec<Slice>> {
-        let (txn, space, from) = (self.begin(), self.space.clone(), self.from.clone());
-        let (prefix, priority) = (self.prefix.to_vec(), self.priority.clone());
+        let txn = self.begin();
+        let space = self.space.clone();
+        let from = self.from.clone();
+        let prefix = self.prefix.to_vec();
+        let priority = self.priority.clone();
         let read = move || -> Result<Vec<Slice>> {
-            let (mut keys, mut yielder) = (Vec::new(), Yielder::start());
+            let mut keys = Vec::new();
+            let mut yielder = Yielder::start();
             for key in txn.keys_from(&space, from).take(CHUNK_KEYS) {
                 let key = key?;
                 if !key.starts_with(&prefix) {
@@ -174,7 +178,8 @@ impl<'a> Purge<'a> {
 
     /// Deletes the next keys. Returns false if there are none.
     async fn delete_chunk(&mut self) -> Result<bool> {
-        let (txn, before) = (self.begin(), self.deleted);
+        let txn = self.begin();
+        let before = self.deleted;
         for key in self.next_keys().await? {
             txn.delete(self.space, &key)?;
             self.from = Bound::Excluded(key);
@@ -283,7 +288,8 @@ impl FilePurge {
         if !self.has_free_space || entries > MAX_COMPACTED_ENTRIES || self.keyspace.disk_space() > MAX_COMPACTED_BYTES {
             return false;
         }
-        let (published, mut yielder) = (self.shared.published.load_full(), Yielder::start());
+        let published = self.shared.published.load_full();
+        let mut yielder = Yielder::start();
         let remaining = published.snapshot.range(&self.keyspace, self.keys.clone());
         remaining.inspect(|_| yielder.step(&self.priority)).nth(MIN_COMPACTED_KEYS.max(entries / DELETE_COST)).is_some()
     }
@@ -339,7 +345,8 @@ mod tests {
     async fn many_small_rows_are_not_deleted_one_by_one() -> Result<(), Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
-        let (space, txn) = (store.space("main")?, store.begin(TxnOptions::default()));
+        let space = store.space("main")?;
+        let txn = store.begin(TxnOptions::default());
         (0..MIN_LARGE_ROWS as u32).try_for_each(|row| txn.put(&space, &key(5, row), b"x"))?;
         txn.record_size_change(&space, 5, MIN_LARGE_ROWS as i64, MIN_LARGE_ROWS as i64);
         txn.commit().await?;

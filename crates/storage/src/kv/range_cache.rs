@@ -194,7 +194,8 @@ impl RangeCache {
 
     /// Caches the start of a gap. Returns the end of that part, or `None` if the cache is full.
     fn add(&self, ranges: &mut Ranges, gap: &Range<Slice>, entries: &[Entry], valid_from: u64) -> Option<Slice> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < entries.len() && bytes < RANGE_BYTES {
             bytes += entry_bytes(&entries[count]);
             count += 1;
@@ -347,8 +348,10 @@ mod tests {
     /// Scans nested prefixes and overlapping ranges in both directions, and abandons some scans.
     fn check(view: &View, model: &Model, random: &mut SmallRng) -> Result<()> {
         for _ in 0..8 {
-            let (key, length) = (random_key(random), random.random_range(5..=8_usize));
-            let (prefix, reverse) = (&key[..length], random.random_bool(0.5));
+            let key = random_key(random);
+            let length = random.random_range(5..=8_usize);
+            let prefix = &key[..length];
+            let reverse = random.random_bool(0.5);
             let mut expected: Vec<(Vec<u8>, u8)> = model.clone().into_iter().collect();
             let scan = if random.random_bool(0.3) {
                 expected.retain(|(key, _)| key.starts_with(prefix));
@@ -378,11 +381,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("should create a directory");
         let options = StoreOptions { disk_reserve: 0, bulk_keys: 10, ..StoreOptions::default() };
         let store = Store::open(dir.path(), options)?;
-        let (space, other) = (store.space("s")?, store.space("other")?);
-        let (mut random, mut model, mut views) = (SmallRng::seed_from_u64(1), Model::new(), Vec::new());
+        let space = store.space("s")?;
+        let other = store.space("other")?;
+        let mut random = SmallRng::seed_from_u64(1);
+        let mut model = Model::new();
+        let mut views = Vec::new();
         for round in 0..200_u8 {
             let txn = store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() });
-            let (key, is_stamped) = (random_key(&mut random), round % 10 == 5);
+            let key = random_key(&mut random);
+            let is_stamped = round % 10 == 5;
             if round % 70 == 9 {
                 for number in 0..20_u8 {
                     let key = [key.as_slice(), &[round, number]].concat();
@@ -414,7 +421,8 @@ mod tests {
             }
             check(&store.view(other.clone()), &Model::new(), &mut random)?;
         }
-        let (cache, absent) = (&store.shared.snapshots.range_cache, [0_u8, 0, 0, 1, 0, 0, 9]);
+        let cache = &store.shared.snapshots.range_cache;
+        let absent = [0_u8, 0, 0, 1, 0, 0, 9];
         cache.clear(0);
         assert_eq!(store.view(space.clone()).scan_prefix(&absent, false).count(), 0);
         let txn = store.begin(TxnOptions::default());

@@ -168,7 +168,8 @@ impl Writer<'_> {
                 self.add(tag::READ, 0, key, &[])?;
             }
             for (lower, upper) in ranges {
-                let ((lower_kind, lower), (upper_kind, upper)) = (bound_parts(lower), bound_parts(upper));
+                let (lower_kind, lower) = bound_parts(lower);
+                let (upper_kind, upper) = bound_parts(upper);
                 self.add(tag::READ_RANGE, lower_kind << 8 | upper_kind, lower, upper)?;
             }
         }

@@ -60,7 +60,8 @@ pub(crate) struct Request {
 impl Request {
     /// Creates a request without writes or reads.
     pub(crate) fn empty(task: Task, locks: LockOwner, reply: oneshot::Sender<Result<u64>>) -> Request {
-        let (writes, locks) = (WriteSet::default(), Arc::new(locks));
+        let writes = WriteSet::default();
+        let locks = Arc::new(locks);
         Request { task, writes, reads: None, durability: Durability::Periodic, uses_reserve: false, locks, reply }
     }
 

@@ -114,7 +114,8 @@ impl RowCache {
             return Ok(cached);
         }
         let Some(value) = read()? else { return Ok(None) };
-        let (bytes, mut shard) = (entry_bytes(key, &value), shard.lock());
+        let bytes = entry_bytes(key, &value);
+        let mut shard = shard.lock();
         if bytes > MAX_ENTRY_BYTES || snapshot < shard.changed_at {
             return Ok(Some(value));
         }
@@ -177,7 +178,8 @@ mod tests {
     async fn each_snapshot_reads_its_own_version() -> Result<()> {
         let dir = tempfile::tempdir().expect("should create a directory");
         let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
-        let (space, other) = (store.space("s")?, store.space("other")?);
+        let space = store.space("s")?;
+        let other = store.space("other")?;
         let mut views = vec![(store.view(space.clone()), None)];
         for version in [Some(1_u8), Some(2), None, Some(3)] {
             let txn = store.begin(TxnOptions::default());

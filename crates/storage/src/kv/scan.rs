@@ -124,7 +124,9 @@ impl Scan {
     /// Continues with the next cached range. If there is none, the tree supplies all remaining entries.
     fn open_remaining_keys(&mut self) {
         let Base::Cached(entries, keys, snapshot) = &mut self.base else { return };
-        let (cache, space, timestamp) = (&snapshot.range_cache, self.space.index, snapshot.timestamp);
+        let cache = &snapshot.range_cache;
+        let space = self.space.index;
+        let timestamp = snapshot.timestamp;
         if keys.start >= keys.end {
             self.base = Base::Ended;
         } else if let Some(next) = cache.read(space, keys, self.reverse, timestamp) {

@@ -42,7 +42,8 @@ impl Snapshots {
             let in_use = all.len();
             all.reserve(in_use);
         }
-        let (row_cache, range_cache) = (self.row_cache.clone(), self.range_cache.clone());
+        let row_cache = self.row_cache.clone();
+        let range_cache = self.range_cache.clone();
         let published = Arc::new(Published { timestamp, snapshot: db.snapshot(), row_cache, range_cache });
         all.push((published.snapshot.seqno(), Arc::downgrade(&published)));
         published

@@ -50,7 +50,9 @@ impl Spill {
     ) -> io::Result<Spill> {
         let mut file = BufWriter::with_capacity(64 * BLOCK_BYTES, tempfile::tempfile_in(dir)?);
         let mut filter = vec![0; count / KEYS_PER_WORD + 1];
-        let (mut blocks, mut bytes, mut offset) = (Vec::new(), Vec::new(), 0);
+        let mut blocks = Vec::new();
+        let mut bytes = Vec::new();
+        let mut offset = 0;
         let mut entries = entries.peekable();
         while let Some(&(first, _)) = entries.peek() {
             let mut last = first;
@@ -62,7 +64,8 @@ impl Spill {
                 last = key;
             }
             file.write_all(&bytes)?;
-            let (length, checksum) = (bytes.len(), crc32fast::hash(&bytes));
+            let length = bytes.len();
+            let checksum = crc32fast::hash(&bytes);
             blocks.push(Block { first: Slice::new(first), last: Slice::new(last), offset, length, checksum });
             offset += length as u64;
         }
@@ -160,7 +163,8 @@ mod tests {
 
     #[test]
     fn spill_is_anonymous_and_rarely_read_for_absent_keys() -> io::Result<()> {
-        let (dir, keys) = (tempfile::tempdir()?, Vec::from_iter((0..2000_u32).map(u32::to_be_bytes)));
+        let dir = tempfile::tempdir()?;
+        let keys = Vec::from_iter((0..2000_u32).map(u32::to_be_bytes));
         let even = keys.iter().step_by(2).map(|key| (key.as_slice(), key.as_slice()));
         let spill = Spill::write(even, 1000, dir.path())?;
         assert_eq!(dir.path().read_dir()?.count(), 0);

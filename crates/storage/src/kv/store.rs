@@ -104,7 +104,8 @@ impl Store {
         let inventory = InventoryWriter::new(dir.clone(), survey.inventory);
         let journal = Journal::new(db.clone(), metadata.clone(), last_batch);
         inventory.open(&db, &journal);
-        let (clock, epoch) = (read_u64(&metadata, CLOCK_KEY, &lsm)?, read_u64(&metadata, EPOCH_KEY, &lsm)?);
+        let clock = read_u64(&metadata, CLOCK_KEY, &lsm)?;
+        let epoch = read_u64(&metadata, EPOCH_KEY, &lsm)?;
         bulk::recover(&db, &metadata).map_err(|e| lsm_error("undoing an unfinished load in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
         let snapshots = Snapshots::new(options.cache_bytes);

@@ -255,7 +255,8 @@ impl Txn {
     }
 
     fn check_locks(&self) -> Result<()> {
-        let (bytes, limit) = (self.locks.bytes(), self.shared.options.transaction_bytes);
+        let bytes = self.locks.bytes();
+        let limit = self.shared.options.transaction_bytes;
         if bytes > limit.min(MIN_SHARE_BYTES) / 4 {
             let mut state = self.state.lock();
             if state.writes.has_bulk_load() && bytes > state.writes.share(&self.shared.write_limits) / 4 {

@@ -67,7 +67,8 @@ mod tests {
     async fn only_a_committed_value_has_a_timestamp() -> Result<()> {
         let dir = tempfile::tempdir().expect("should create a directory");
         let store = Store::open(dir.path(), StoreOptions::default())?;
-        let (space, writer) = (store.space("s")?, store.begin(TxnOptions::default()));
+        let space = store.space("s")?;
+        let writer = store.begin(TxnOptions::default());
         writer.put(&space, b"key", b"a long payload")?;
         let own = writer.get(&space, b"key")?.expect("the key was written");
         let timestamp = writer.commit().await?;

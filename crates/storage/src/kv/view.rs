@@ -93,13 +93,15 @@ impl View {
 
     /// Scans a range in key order.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
-        let (lower, upper) = (lower_bound(lower), upper_bound(upper));
+        let lower = lower_bound(lower);
+        let upper = upper_bound(upper);
         self.start_scan(lower, upper, reverse, false)
     }
 
     /// Like [`View::scan`], through the range cache. Use it for scans that are usually short.
     pub(crate) fn scan_cached(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
-        let (lower, upper) = (lower_bound(lower), upper_bound(upper));
+        let lower = lower_bound(lower);
+        let upper = upper_bound(upper);
         self.start_scan(lower, upper, reverse, true)
     }
 

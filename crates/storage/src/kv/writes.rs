@@ -185,8 +185,10 @@ impl WriteSet {
         limit: usize,
     ) -> Result<()> {
         check_lengths(key, payload)?;
-        let (memory, transaction_bytes) = (self.share(limits), limits.transaction_bytes);
-        let (fresh, size) = (state != KeyState::Unknown, key.len() + payload.map_or(0, <[u8]>::len));
+        let memory = self.share(limits);
+        let transaction_bytes = limits.transaction_bytes;
+        let fresh = state != KeyState::Unknown;
+        let size = key.len() + payload.map_or(0, <[u8]>::len);
         invariant!(!(fresh && is_stamped(key)), "a stamped key is never bulk-loaded");
         if fresh {
             // SSTables that were started early would lack the key.
@@ -264,7 +266,8 @@ impl WriteSet {
         if fs4::available_space(&limits.dir).is_ok_and(|free| free < needed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (dir, mut buffers) = (limits.dir.clone(), Vec::new());
+        let dir = limits.dir.clone();
+        let mut buffers = Vec::new();
         for part in &mut self.parts {
             part.bulk_load.freeze();
             buffers.push(part.bulk_load.clone());

@@ -57,7 +57,8 @@ pub(super) struct Position {
 impl ActiveFile {
     /// Durably creates the file that starts with frame `number`, and the directory for the first file.
     pub(super) fn create(dir: &Path, number: u64, first: &mut Frame) -> Result<ActiveFile, WriteFailure> {
-        let (temporary, path) = (dir.join(NEW_FILE), file_path(dir, number));
+        let temporary = dir.join(NEW_FILE);
+        let path = file_path(dir, number);
         let salt = RandomState::new().hash_one(number);
         let marker = end_marker(number + 1, salt);
         let contents = [&MAGIC[..], &salt.to_le_bytes()[..], first.finish(number, salt), &marker[..]].concat();
@@ -66,7 +67,8 @@ impl ActiveFile {
                 fs::create_dir_all(dir)?;
                 File::open(dir.join(".."))?.sync_all()?;
             }
-            let (directory, file) = (File::open(dir)?, File::create(&temporary)?);
+            let directory = File::open(dir)?;
+            let file = File::create(&temporary)?;
             file.write_all_at(&contents, 0)?;
             flush(&file)?;
             Ok((directory, file))

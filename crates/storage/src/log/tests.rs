@@ -98,8 +98,10 @@ fn random_change(rng: &mut StdRng, model: &mut Option<(StoredLog, Vec<Bytes>)>) 
 #[tokio::test]
 async fn random_changes_match_a_model() -> TestResult {
     for seed in 0..4 {
-        let (dir, mut rng) = (LogDir::new()?, StdRng::seed_from_u64(seed));
-        let (mut log, mut models) = (open(dir.path(), 1000)?, BTreeMap::new());
+        let dir = LogDir::new()?;
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut log = open(dir.path(), 1000)?;
+        let mut models = BTreeMap::new();
         for step in 0..100 {
             let mut writes = vec![];
             for _ in 0..4 {
@@ -153,7 +155,8 @@ async fn power_loss_keeps_all_or_none_of_the_last_round() -> TestResult {
     let dir = LogDir::new()?;
     let path = file_path(dir.path(), 1);
     write(&open(dir.path(), 1 << 20)?, A, [set(0, 0), append(1, 50)]).await?;
-    let (before, log) = (fs::read(&path)?, open(dir.path(), 1 << 20)?);
+    let before = fs::read(&path)?;
+    let log = open(dir.path(), 1 << 20)?;
     let start = log.disk_bytes() as usize;
     let record = fs::read(dir.record())?;
     // Stored data that contains a later frame of another file does not count as one.
@@ -371,7 +374,8 @@ async fn only_failure_with_unknown_effect_disables_writes() -> TestResult {
 fn arbitrary_payloads_are_read_or_rejected() {
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..20_000 {
-        let (mut frame, start) = (Frame::new(), if rng.random() { 0 } else { u64::MAX - 2 });
+        let mut frame = Frame::new();
+        let start = if rng.random() { 0 } else { u64::MAX - 2 };
         frame.push_state(A, Some(StoredLog { trimmed: start, last: start, metadata: vec![1_u8, 2].into() }));
         frame.push_batch(A, start + 1, b"one");
         frame.push_batch(A, start + 2, b"two");

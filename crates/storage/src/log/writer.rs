@@ -170,7 +170,8 @@ impl Writer {
     fn reclaimable_file(&self) -> Option<u64> {
         self.obsolete_file.or_else(|| {
             let index = self.shared.index.lock();
-            let ((file, oldest), all) = (index.oldest_file()?, index.usage());
+            let (file, oldest) = index.oldest_file()?;
+            let all = index.usage();
             (oldest.live == 0 || all.total > 2 * (all.live + self.shared.options.file_bytes)).then_some(file)
         })
     }

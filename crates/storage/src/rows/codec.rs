@@ -184,7 +184,8 @@ impl TableCodec {
 
     /// Encodes the payload of an entry in a covering index.
     pub(crate) fn covered_values(&self, index: &IndexCodec, row: &[Value]) -> Result<Vec<u8>> {
-        let (mut values, mut payload) = (vec![Value::Null; row.len()], Vec::new());
+        let mut values = vec![Value::Null; row.len()];
+        let mut payload = Vec::new();
         index.covered.iter().for_each(|position| values[*position] = row[*position].clone());
         encode_row(&self.slots, &values, &mut payload).map(|()| payload)
     }

@@ -46,7 +46,8 @@ impl Generator<'_> {
 
     /// Generates an integer that is small, near a limit of the range, or arbitrary.
     fn integer(&mut self, bits: u32) -> i128 {
-        let (low, high) = (i128::MIN >> (128 - bits), i128::MAX >> (128 - bits));
+        let low = i128::MIN >> (128 - bits);
+        let high = i128::MAX >> (128 - bits);
         match self.below(8) {
             0..4 => i128::from(self.byte() as i8) % 4,
             4 => low + i128::from(self.byte() % 2),
@@ -382,7 +383,8 @@ pub fn key_encoding_properties_hold(data: &[u8]) {
             _ => Bound::Excluded(values),
         }
     };
-    let (lower, upper) = (bound(&tuples[1]), bound(&tuples[2]));
+    let lower = bound(&tuples[1]);
+    let upper = bound(&tuples[2]);
     let (from, to) =
         byte_range(&prefix, &types, nullable, &lower, &upper).expect("the bounds should match the key types");
     for (values, key) in tuples.iter().zip(&encoded) {
@@ -422,7 +424,8 @@ fn check_index_entries(generator: &mut Generator<'_>) {
     };
     assert_eq!(codec.row_key_of_entry(index, 7, &entry.key, &entry.payload).ok().as_ref(), Some(&row_key));
     assert_eq!(entry.exclusive, index.unique && !row.iter().any(Value::is_null));
-    let (mut key, mut payload) = (entry.key, entry.payload);
+    let mut key = entry.key;
+    let mut payload = entry.payload;
     generator.mutate(&mut key);
     generator.mutate(&mut payload);
     if let Err(error) = codec.row_key_of_entry(index, 7, &key, &payload) {

@@ -74,7 +74,8 @@ impl IndexBuild<'_> {
 
     /// Visits the index entries of all rows. Columns that the entries do not depend on are NULL in the row.
     async fn for_each_entry(&self, mut visit: impl FnMut(IndexEntry, &[Value]) -> Result<()>) -> Result<()> {
-        let (codec, index) = (self.codec, self.index);
+        let codec = self.codec;
+        let index = self.index;
         let is_leaderless = codec.table.leaderless().is_some();
         let positions: Vec<usize> =
             (0..codec.slots.len()).filter(|position| is_leaderless || index.reads(*position)).collect();
@@ -106,7 +107,8 @@ impl IndexBuild<'_> {
     }
 
     fn duplicate_error(&self, row: &[Value]) -> Error {
-        let (table, index) = (&self.codec.table, self.index);
+        let table = &self.codec.table;
+        let index = self.index;
         let columns = index.columns.iter().map(|(i, ty)| (table.columns[*i].name.as_str(), ty, &row[*i]));
         Error::new(ErrorKind::UniqueViolation, format!("could not create unique index \"{}\"", index.name))
             .detail(format!("Key {} is duplicated.", describe(columns)))

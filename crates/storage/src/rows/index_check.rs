@@ -22,7 +22,8 @@ impl TableCodec {
         if expected.is_empty() {
             return Ok(vec![]);
         }
-        let (mut hashes, mut damaged) = (Vec::<u64>::new(), vec![]);
+        let mut hashes = Vec::<u64>::new();
+        let mut damaged = vec![];
         for (position, stored) in self.scan_whole_index(view, fragment, 0)?.enumerate() {
             let (key, stored) = stored?;
             let row = self.decode(stored.payload())?;

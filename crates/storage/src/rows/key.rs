@@ -193,7 +193,8 @@ pub(crate) fn byte_range(
 
 /// Formats columns as `(a, b)=(1, x)` for the DETAIL of a constraint violation.
 pub(crate) fn describe<'a>(columns: impl Iterator<Item = (&'a str, &'a SqlType, &'a Value)>) -> String {
-    let (mut names, mut values) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut values = Vec::new();
     for (name, ty, value) in columns {
         names.push(name);
         values.push(text::to_text(ty, value));

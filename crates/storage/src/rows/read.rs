@@ -121,7 +121,8 @@ impl TableCodec {
             })?;
             columns.push((*position, missing_value(column)?));
         }
-        let (source, max_rows) = (self.stored_rows(view, fragment, plan, true)?, plan.max_batch_rows());
+        let source = self.stored_rows(view, fragment, plan, true)?;
+        let max_rows = plan.max_batch_rows();
         Ok(DecodedRows { source, columns, row_limit: max_rows.min(FIRST_ROWS), max_rows })
     }
 
@@ -159,7 +160,8 @@ impl TableCodec {
         columns: &[usize],
         batch_size: usize,
     ) -> Result<RowBatches> {
-        let (builder, scan) = (BatchBuilder::new(self, columns, batch_size)?, Some(view.scan_span(span)));
+        let builder = BatchBuilder::new(self, columns, batch_size)?;
+        let scan = Some(view.scan_span(span));
         let source =
             StoredRows { codec: self.clone(), fragment, rows: None, scan, only_row: None, remaining: usize::MAX };
         Ok(RowBatches { source, builder })
@@ -244,7 +246,9 @@ impl DecodedRows {
     }
 
     fn read(&mut self) -> Result<Vec<Row>> {
-        let (mut rows, mut bytes, byte_limit) = (Vec::with_capacity(self.row_limit.min(16)), 0, max_bytes());
+        let mut rows = Vec::with_capacity(self.row_limit.min(16));
+        let mut bytes = 0;
+        let byte_limit = max_bytes();
         while rows.len() < self.row_limit
             && bytes < byte_limit
             && let Some(stored) = self.source.next_row()?
@@ -257,7 +261,8 @@ impl DecodedRows {
     }
 
     fn decode(&self, payload: &[u8]) -> Result<Row> {
-        let (reader, mut row) = (RowReader::new(payload)?, Vec::with_capacity(self.columns.len()));
+        let reader = RowReader::new(payload)?;
+        let mut row = Vec::with_capacity(self.columns.len());
         for (position, missing) in &self.columns {
             let column = &self.source.codec.table.columns[*position];
             let value = reader.value(column.id.0, &column.ty, missing)?;

@@ -147,7 +147,8 @@ impl TableCodec {
         let mut encoder = RowEncoder::default();
         let mut payload = Vec::with_capacity(128);
         let mut pending_rows = Vec::with_capacity(changes.len());
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         for change in changes {
             match change {
                 Change::Insert(row) => {
@@ -156,7 +157,8 @@ impl TableCodec {
                     rows += 1;
                 }
                 Change::Update { old, new } => {
-                    let (from, to) = (self.key_of(fragment, old)?, self.key_of(fragment, new)?);
+                    let from = self.key_of(fragment, old)?;
+                    let to = self.key_of(fragment, new)?;
                     let new_key = from != to;
                     if new_key
                         || self.indexes.iter().any(|index| index.unique && self.entry_keys_differ(index, old, new))

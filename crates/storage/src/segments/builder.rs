@@ -54,7 +54,8 @@ impl Builder {
 
     /// Decides whether an automatic build is worthwhile now.
     fn examine(&self, demand: Demand) {
-        let (replica, scheduler) = (&demand.replica, &self.directory.scheduler);
+        let replica = &demand.replica;
+        let scheduler = &self.directory.scheduler;
         let rows = self.store.fragment_size(&replica.space, replica.fragment).rows;
         let uncovered = rows.saturating_sub(self.directory.covered_rows(replica.key()));
         if demand.scanned == 0 && uncovered <= demand.loaded / 2 {
@@ -92,7 +93,8 @@ impl Builder {
 
     /// Builds the missing and stale segments of a replica. Returns false if it gave way to other work.
     fn build_replica(&self, demand: &Demand) -> Result<bool> {
-        let (replica, planned_at) = (&demand.replica, self.store.timestamp());
+        let replica = &demand.replica;
+        let planned_at = self.store.timestamp();
         for run in self.runs(replica)? {
             let mut remaining = self.occupied_span(replica, &run)?;
             while let Some(span) = remaining {
@@ -115,7 +117,8 @@ impl Builder {
 
     /// Returns the spans to build. Each consists of consecutive outdated pieces and their small neighbors.
     fn runs(&self, replica: &Replica) -> Result<Vec<KeySpan>> {
-        let (options, view) = (&self.directory.options, self.view(replica));
+        let options = &self.directory.options;
+        let view = self.view(replica);
         let all_columns = ColumnScan::new(&replica.codec, &replica.all_columns(), &[])?;
         let mut runs: Vec<(KeySpan, bool)> = Vec::new();
         for Piece { span, segment } in self.directory.pieces(replica.key(), &replica.span()) {
@@ -159,7 +162,8 @@ impl Builder {
     fn write_segment(&self, replica: &Replica, span: &KeySpan, range: &Arc<TrackedRange>) -> Result<Option<Slice>> {
         let Directory { tracker, options, scheduler, blocks, .. } = &*self.directory;
         self.store.await_round()?;
-        let (view, path) = (self.view(replica), self.directory.file_path(range));
+        let view = self.view(replica);
+        let path = self.directory.file_path(range);
         let mut writer = SegmentWriter::create(path, replica.codec.clone(), options.block_rows)?;
         let mut next_key = None;
         for (rows, row) in view.scan_span(span).enumerate() {

@@ -52,7 +52,8 @@ pub(super) struct Directory {
 impl Directory {
     /// Opens the segments whose ranges the store has restored, unless `cache_bytes` is 0, and removes all other files.
     pub(super) fn open(store: &Store, cache_bytes: u64) -> Directory {
-        let (options, patch_bytes) = (store.options().segments, cache_bytes / PATCH_CACHE_DIVISOR);
+        let options = store.options().segments;
+        let patch_bytes = cache_bytes / PATCH_CACHE_DIVISOR;
         let directory = Directory {
             replicas: RwLock::default(),
             path: store.dir().join(DIRECTORY),
@@ -127,7 +128,8 @@ impl Directory {
 
     /// Divides a span into consecutive pieces at the bounds of a replica's segments.
     pub(super) fn pieces(&self, replica: ReplicaKey, span: &KeySpan) -> Vec<Piece> {
-        let (mut pieces, mut lower) = (Vec::new(), &span.lower);
+        let mut pieces = Vec::new();
+        let mut lower = &span.lower;
         if span.lower >= span.upper {
             return pieces;
         }

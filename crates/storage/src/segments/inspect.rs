@@ -29,7 +29,8 @@ pub(super) fn split_keys(
     for segment in directory.pieces(replica.key(), span).into_iter().filter_map(|piece| piece.segment) {
         starts.extend(segment.blocks_within(span).map(|block| segment.block_span(block).lower));
     }
-    let (parts, mut keys) = (parts.min(starts.len()), Vec::new());
+    let parts = parts.min(starts.len());
+    let mut keys = Vec::new();
     for part in 1..parts {
         // Keys cannot be decoded, so the block must still begin with a row.
         let candidates = &starts[part * starts.len() / parts..(part + 1) * starts.len() / parts];
@@ -43,7 +44,8 @@ pub(super) fn split_keys(
 
 /// See [`Segments::summary`](super::Segments::summary).
 pub(super) fn summary(directory: &Directory, replica: &Replica, view: &View) -> Result<Statistics> {
-    let (mut total, mut gaps) = (Statistics::default(), Vec::new());
+    let mut total = Statistics::default();
+    let mut gaps = Vec::new();
     for Piece { span, segment } in directory.pieces(replica.key(), &replica.span()) {
         let stored = segment.and_then(|segment| {
             segment.file.statistics().inspect_err(|error| directory.discard_damaged(&segment.range, error)).ok()
@@ -72,7 +74,8 @@ pub(super) fn verify(directory: &Directory, replica: &Replica, view: &View) -> R
     for segment in directory.pieces(replica.key(), &replica.span()).into_iter().filter_map(|piece| piece.segment) {
         if let Err(error) = verify_segment(directory, replica, view, &reader, &segment) {
             // If the rows cannot be read, the segment is not at fault.
-            let (span, columns) = (KeySpan::new(segment.lower(), segment.upper()), reader.scan.input_columns());
+            let span = KeySpan::new(segment.lower(), segment.upper());
+            let columns = reader.scan.input_columns();
             let mut rows =
                 replica.codec.scan_span(view, replica.fragment, &span, columns, directory.options.block_rows)?;
             rows.try_for_each(|batch| batch.map(drop))?;
@@ -97,7 +100,8 @@ fn verify_segment(
     let differs = || {
         Error::new(ErrorKind::DataCorrupted, format!("{} differs from the stored rows", segment.file.path().display()))
     };
-    let (columns, batch_size) = (reader.scan.input_columns(), directory.options.block_rows);
+    let columns = reader.scan.input_columns();
+    let batch_size = directory.options.block_rows;
     for block in 0..segment.file.blocks() {
         let Some(mut unmatched) = reader.read(&directory.patches, segment, block, view)? else { continue };
         for rows in replica.codec.scan_span(view, replica.fragment, &segment.block_span(block), columns, batch_size)? {

@@ -63,7 +63,8 @@ impl BlockReader {
 
 /// Plans a merge. Each insertion is a row of the patch, and the number of the block's rows that precede it.
 fn runs(insertions: impl Iterator<Item = (usize, usize)>, block_rows: usize) -> Vec<Run> {
-    let (mut runs, mut copied) = (Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut copied = 0;
     for (row, rank) in insertions {
         if rank > copied {
             runs.push((BLOCK, copied..rank));
@@ -82,7 +83,8 @@ fn runs(insertions: impl Iterator<Item = (usize, usize)>, block_rows: usize) -> 
 fn merge(block: &RecordBatch, patch: &RecordBatch, runs: &[Run]) -> Result<RecordBatch, ArrowError> {
     let count: usize = runs.iter().map(|(_, rows)| rows.len()).sum();
     let merge_column = |(block, patch): (&ArrayRef, &ArrayRef)| -> Result<ArrayRef, ArrowError> {
-        let (block, patch) = (block.to_data(), patch.to_data());
+        let block = block.to_data();
+        let patch = patch.to_data();
         let mut merged = MutableArrayData::new(vec![&block, &patch], false, count);
         runs.iter().try_for_each(|(input, rows)| merged.try_extend(*input, rows.start, rows.end))?;
         Ok(make_array(merged.freeze()))

@@ -120,7 +120,9 @@ impl Patch {
     pub(super) fn edits(&self, file: &Segment, block: usize, scan: &ColumnScan) -> Result<Edits> {
         let columns = scan.column_ids().try_fold(0, |bits, id| Some(bits | 1_u64.checked_shl(id.0.into())?));
         let Some(columns) = columns.filter(|_| !self.changes.is_empty()) else { return Ok(self.edits_where(|_| true)) };
-        let (mut comparisons, mut cells, mut is_affected) = (self.comparisons.lock(), file.block(block), false);
+        let mut comparisons = self.comparisons.lock();
+        let mut cells = file.block(block);
+        let mut is_affected = false;
         for (change, comparison) in self.changes.iter().zip(comparisons.iter_mut()) {
             while comparison.known & columns != columns
                 && !comparison.affects(columns)
@@ -136,7 +138,8 @@ impl Patch {
     }
 
     fn edits_where(&self, applies: impl Fn(usize) -> bool) -> Edits {
-        let (mut edits, mut row) = (Edits::default(), 0);
+        let mut edits = Edits::default();
+        let mut row = 0;
         for (index, change) in self.changes.iter().enumerate() {
             if applies(index) {
                 let (Ok(position) | Err(position)) = change.position;
@@ -196,7 +199,9 @@ impl PatchCache {
 
     /// Returns the patch of a block for a view, or `None` if the block's span must be read from rows.
     pub(super) fn get(&self, segment: &TrackedSegment, block: usize, view: &View) -> Result<Option<Arc<Patch>>> {
-        let (span, snapshot, cache_key) = (segment.block_span(block), view.timestamp(), (segment.range.id, block));
+        let span = segment.block_span(block);
+        let snapshot = view.timestamp();
+        let cache_key = (segment.range.id, block);
         if view.complete_through() < segment.descriptor.built_at {
             return Ok(None);
         }

@@ -126,7 +126,8 @@ impl MergedScan {
             self.add_rows(span, true);
             return Ok(());
         }
-        let (first, last) = (segment.block_span(blocks.start), segment.block_span(blocks.end - 1));
+        let first = segment.block_span(blocks.start);
+        let last = segment.block_span(blocks.end - 1);
         self.add_rows(KeySpan { lower: span.lower, upper: first.lower }, false);
         self.steps.extend(blocks.map(|block| Step::Block(segment.clone(), block)));
         self.add_rows(KeySpan { lower: last.upper, upper: span.upper }, false);

@@ -89,7 +89,8 @@ impl Scheduler {
 
     /// Records that rows were scanned without a current segment, or loaded.
     pub(super) fn add(&self, replica: &Replica, scanned: u64, loaded: u64) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         if state.is_stopped {
             return;
         }
@@ -119,7 +120,8 @@ impl Scheduler {
 
     /// Requests an immediate build. The sender is dropped if the builder stops.
     pub(super) fn request_build(&self, replica: &Replica) -> oneshot::Receiver<Result<()>> {
-        let (mut state, (sender, receiver)) = (self.state.lock(), oneshot::channel());
+        let mut state = self.state.lock();
+        let (sender, receiver) = oneshot::channel();
         if !state.is_stopped {
             let demand = state.demand(replica);
             demand.replica.codec = replica.codec.clone();

@@ -39,7 +39,8 @@ async fn only_outdated_segments_and_their_small_neighbors_are_rebuilt() -> TestR
 async fn scans_of_some_columns_see_each_change_of_a_row() -> TestResult {
     for text_id in [3, 67] {
         let dir = tempfile::tempdir()?;
-        let (mut fixture, mut table) = (Fixture::open(dir.path(), manual())?, crate::table());
+        let mut fixture = Fixture::open(dir.path(), manual())?;
+        let mut table = crate::table();
         (table.columns[2].id, table.next_column) = (ColumnId(text_id), text_id + 1);
         fixture.define(table)?;
         fixture.commit(0..256, Some(100)).await?;
@@ -87,7 +88,8 @@ async fn builds_leave_the_disk_reserve_free() -> TestResult {
 async fn serializable_scans_read_the_blocks_that_they_skip() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::built(dir.path(), manual()).await?;
-    let (a, b) = (fixture.begin(Isolation::Serializable), fixture.begin(Isolation::Serializable));
+    let a = fixture.begin(Isolation::Serializable);
+    let b = fixture.begin(Isolation::Serializable);
     for (txn, id) in [(&a, 10), (&b, 20)] {
         let filters = Vec::from_iter(Filter::domain(1, &SqlType::Int8, &Domain::Values(vec![Value::Int8(7)])));
         assert!(rows_of(fixture.scan(txn, &full_scan(&[0]), filters)?)?.is_empty());

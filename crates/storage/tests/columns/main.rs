@@ -94,7 +94,8 @@ struct Fixture {
 impl Fixture {
     fn open(dir: &Path, options: StoreOptions) -> TestResult<Fixture> {
         let store = Arc::new(Store::open(dir, options)?);
-        let (segments, space) = (Segments::open(store.clone(), 16 << 20), store.space("main")?);
+        let segments = Segments::open(store.clone(), 16 << 20);
+        let space = store.space("main")?;
         Ok(Fixture { segments, space, store, codec: Arc::new(TableCodec::new(Arc::new(table()))?), fragment: 1 })
     }
 
@@ -154,7 +155,8 @@ impl Fixture {
 
     /// Compares a full scan with the rows, and returns the number of rows that it did not find in segments.
     fn check(&self) -> TestResult<u64> {
-        let (txn, plan) = (self.begin(Isolation::ReadCommitted), full_scan(&[0, 1, 2]));
+        let txn = self.begin(Isolation::ReadCommitted);
+        let plan = full_scan(&[0, 1, 2]);
         let before = self.segments.counters().rows_from_store;
         let actual = rows_of(self.scan(&txn, &plan, vec![])?)?;
         assert_eq!(actual, rows_of(self.codec.scan(&txn, &self.space, self.fragment, &plan)?)?);

@@ -84,7 +84,8 @@ fn altered(mut table: Table, random: &mut SmallRng) -> Table {
 
 /// Runs one transaction. `committed` is the committed definition of the table.
 async fn transaction(fixture: &mut Fixture, committed: &mut Table, random: &mut SmallRng) -> TestResult {
-    let (txn, commits) = (fixture.begin(Isolation::ReadCommitted), random.random_bool(0.7));
+    let txn = fixture.begin(Isolation::ReadCommitted);
+    let commits = random.random_bool(0.7);
     if random.random_bool(if commits { 0.03 } else { 0.5 }) {
         fixture.define(altered(committed.clone(), random))?;
     }
@@ -115,7 +116,9 @@ async fn transaction(fixture: &mut Fixture, committed: &mut Table, random: &mut 
 }
 
 async fn run(seed: u64) -> TestResult {
-    let (dir, mut random, mut committed) = (tempfile::tempdir()?, SmallRng::seed_from_u64(seed), table());
+    let dir = tempfile::tempdir()?;
+    let mut random = SmallRng::seed_from_u64(seed);
+    let mut committed = table();
     let mut options = StoreOptions { bulk_keys: 10, ..if seed.is_multiple_of(2) { manual() } else { automatic() } };
     if seed % 3 == 2 {
         options.segments.log_bytes = 1000;

@@ -5,7 +5,9 @@ use atoll_storage::Isolation;
 
 #[tokio::test]
 async fn scan_at_a_past_time_uses_only_segments_that_precede_its_changes() -> TestResult {
-    let (dir, plan, mut states) = (tempfile::tempdir()?, full_scan(&[0, 1, 2]), Vec::new());
+    let dir = tempfile::tempdir()?;
+    let plan = full_scan(&[0, 1, 2]);
+    let mut states = Vec::new();
     let fixture = Fixture::built(dir.path(), manual()).await?;
     fixture.store.use_local_clock(true);
     for (ids, n) in [([5, 70], Some(1)), ([5, 6], None), ([6, 7], Some(2))] {
@@ -15,7 +17,8 @@ async fn scan_at_a_past_time_uses_only_segments_that_precede_its_changes() -> Te
     }
     for is_rebuilt in [false, true] {
         for (time, rows) in &states {
-            let (txn, before) = (fixture.begin(Isolation::RepeatableRead), fixture.segments.counters());
+            let txn = fixture.begin(Isolation::RepeatableRead);
+            let before = fixture.segments.counters();
             txn.read_at(*time);
             let view = txn.past_view(&fixture.space, fixture.fragment).ok_or("no time is set")?.open().await?;
             assert_eq!(rows_of(fixture.segments.scan(fixture.replica(), view, &plan, vec![])?)?, *rows);

@@ -27,7 +27,8 @@ fn files(fixture: &Fixture, dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn a_crash_loses_only_the_segments_that_were_written_since_they_were_saved() -> TestResult {
-    let (dir, crashed) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let dir = tempfile::tempdir()?;
+    let crashed = tempfile::tempdir()?;
     Fixture::built(dir.path(), manual()).await?.commit([1, 70], None).await?;
     let fixture = Fixture::open(dir.path(), manual())?;
     assert_eq!(fixture.check()?, 0, "an orderly stop keeps the segments and their logs");
@@ -46,7 +47,8 @@ async fn a_write_by_an_older_release_discards_all_segments() -> TestResult {
     let dir = tempfile::tempdir()?;
     let lease = Fixture::built(dir.path(), manual()).await?.store.timestamp() + 1_000_000;
     {
-        let (db, mut key) = (Database::builder(dir.path().join("lsm")).open()?, key_prefix(1, 0));
+        let db = Database::builder(dir.path().join("lsm")).open()?;
+        let mut key = key_prefix(1, 0);
         encode_value(&SqlType::Int8, &Value::Int8(7), false, &mut key)?;
         db.keyspace("site:main", KeyspaceCreateOptions::default)?.remove(key)?;
         db.keyspace("atoll", KeyspaceCreateOptions::default)?.insert("clock", lease.to_le_bytes())?;

@@ -237,7 +237,8 @@ const KEYS_PER_LOAD: i64 = 2_000;
 async fn load_child() -> TestResult {
     let Some(dir) = std::env::var_os("ATOLL_CRASH_DIR") else { return Ok(()) };
     let store = Store::open(dir, options())?;
-    let (sites, count) = ([store.space("north")?, store.space("south")?], store.space("count")?);
+    let sites = [store.space("north")?, store.space("south")?];
+    let count = store.space("count")?;
     let mut n = read_number(&store.begin(TxnOptions::default()), &count, b"n")?;
     loop {
         n += 1;
@@ -263,7 +264,8 @@ async fn killed_loads_are_atomic() -> TestResult {
         tokio::time::sleep(Duration::from_millis(200 + 61 * round)).await;
         acknowledged = child.kill()?.unwrap_or(acknowledged);
         let store = Store::open(dir.path(), options())?;
-        let (sites, count) = ([store.space("north")?, store.space("south")?], store.space("count")?);
+        let sites = [store.space("north")?, store.space("south")?];
+        let count = store.space("count")?;
         let txn = store.begin(TxnOptions::default());
         let recovered = read_number(&txn, &count, b"n")?;
         assert!(

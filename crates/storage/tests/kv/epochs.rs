@@ -19,7 +19,8 @@ async fn put(store: &Store, space: &Arc<Space>, value: i64, epoch: u64) -> Resul
 /// Returns true if the operation failed with the expected fencing error.
 fn is_fenced<T>(outcome: Result<T>) -> bool {
     outcome.is_err_and(|error| {
-        let (kind, outcome) = (error.kind(), error.outcome());
+        let kind = error.kind();
+        let outcome = error.outcome();
         kind == ErrorKind::CoordinatorChanged && outcome == Outcome::Determinate && error.hint_text().is_some()
     })
 }
@@ -79,7 +80,8 @@ async fn releases_locks_of_older_epochs() -> TestResult {
     }
     old_holder.lock_run(0, &[b"run a", b"run b"], WAIT).await?;
     old_holder.put(&space, b"k", b"")?;
-    let (waiter, new_holder) = (begin(&store, 1), begin(&store, 2));
+    let waiter = begin(&store, 1);
+    let new_holder = begin(&store, 2);
     let (wait_result, granted, admit_result) = tokio::join!(
         biased;
         waiter.lock(0, b"k", LockMode::Exclusive, LockWait::Timeout(Default::default())),
@@ -121,7 +123,8 @@ async fn epochs_change_under_load() -> TestResult {
         store.admit(epoch).await?;
         let clients: Vec<_> = (0..CLIENTS)
             .map(|client| {
-                let (store, space) = (store.clone(), space.clone());
+                let store = store.clone();
+                let space = space.clone();
                 tokio::spawn(async move {
                     for commits in 0i64.. {
                         let txn = begin(&store, epoch);

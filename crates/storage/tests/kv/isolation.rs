@@ -22,7 +22,8 @@ async fn transfers_preserve_the_sum_in_every_snapshot() -> TestResult {
         let deadline = Instant::now() + Duration::from_millis(700);
         let mut tasks = Vec::new();
         for client in 0..6u64 {
-            let (store, sites) = (store.clone(), sites.clone());
+            let store = store.clone();
+            let sites = sites.clone();
             tasks.push(tokio::spawn(async move {
                 let mut committed = 0;
                 let mut random = client + 1;
@@ -31,14 +32,16 @@ async fn transfers_preserve_the_sum_in_every_snapshot() -> TestResult {
                         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                         (random >> 33) % bound
                     };
-                    let (from, to) = ((next(2), next(ACCOUNTS)), (next(2), next(ACCOUNTS)));
+                    let from = (next(2), next(ACCOUNTS));
+                    let to = (next(2), next(ACCOUNTS));
                     if from == to {
                         continue;
                     }
                     let txn = store.begin(write_context(isolation));
                     let step = async {
                         for (account, change) in [(from, -1), (to, 1)] {
-                            let (site, key) = (&sites[account.0 as usize], account.1.to_be_bytes());
+                            let site = &sites[account.0 as usize];
+                            let key = account.1.to_be_bytes();
                             txn.begin_statement();
                             txn.lock(account.0, &key, LockMode::Exclusive, WAIT).await?;
                             txn.changed(site, &key)?;
@@ -80,7 +83,8 @@ async fn lost_update_per_level() -> TestResult {
     let (store, space) = open(dir.path())?;
     put(&store, &space, b"k", 10).await?;
     for isolation in [Isolation::RepeatableRead, Isolation::Serializable] {
-        let (a, b) = (store.begin(write_context(isolation)), store.begin(write_context(isolation)));
+        let a = store.begin(write_context(isolation));
+        let b = store.begin(write_context(isolation));
         assert_eq!(read_number(&a, &space, b"k")?, read_number(&b, &space, b"k")?);
         a.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
         assert!(!a.changed(&space, b"k")?);
@@ -91,7 +95,8 @@ async fn lost_update_per_level() -> TestResult {
         assert_eq!(error.kind(), ErrorKind::SerializationFailure);
     }
     // Under `ReadCommitted`, the second transaction detects the change and reads the latest version.
-    let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+    let a = store.begin(TxnOptions::default());
+    let b = store.begin(TxnOptions::default());
     a.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
     a.put(&space, b"k", &20i64.to_le_bytes())?;
     a.commit().await?;
@@ -102,7 +107,8 @@ async fn lost_update_per_level() -> TestResult {
     b.begin_statement();
     assert_eq!(read_number(&b, &space, b"k")?, 20);
     // A deletion also counts as a change.
-    let (a, b) = (store.begin(TxnOptions::default()), store.begin(write_context(Isolation::RepeatableRead)));
+    let a = store.begin(TxnOptions::default());
+    let b = store.begin(write_context(Isolation::RepeatableRead));
     a.delete(&space, b"k")?;
     a.commit().await?;
     assert!(b.changed(&space, b"k").is_err());
@@ -119,7 +125,8 @@ async fn write_skew_per_level() -> TestResult {
         for by_range in [false, true] {
             put(&store, &space, b"alice", 1).await?;
             put(&store, &space, b"bob", 1).await?;
-            let (a, b) = (store.begin(write_context(isolation)), store.begin(write_context(isolation)));
+            let a = store.begin(write_context(isolation));
+            let b = store.begin(write_context(isolation));
             for (txn, doctor) in [(&a, b"alice".as_slice()), (&b, b"bob")] {
                 let on_call: i64 = if by_range {
                     full_scan_plan(txn, &space, false).iter().map(|(_, v)| parse(v)).sum()
@@ -144,8 +151,8 @@ async fn write_skew_per_level() -> TestResult {
 async fn serializable_prevents_phantoms() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let (a, b) =
-        (store.begin(write_context(Isolation::Serializable)), store.begin(write_context(Isolation::Serializable)));
+    let a = store.begin(write_context(Isolation::Serializable));
+    let b = store.begin(write_context(Isolation::Serializable));
     for txn in [&a, &b] {
         assert_eq!(txn.scan(&space, Bound::Included(b"m"), Bound::Excluded(b"n"), false).count(), 0);
     }
@@ -154,8 +161,8 @@ async fn serializable_prevents_phantoms() -> TestResult {
     a.commit().await?;
     assert_eq!(b.commit().await.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
     // Transactions on disjoint ranges do not conflict.
-    let (a, b) =
-        (store.begin(write_context(Isolation::Serializable)), store.begin(write_context(Isolation::Serializable)));
+    let a = store.begin(write_context(Isolation::Serializable));
+    let b = store.begin(write_context(Isolation::Serializable));
     assert_eq!(a.scan(&space, Bound::Included(b"p"), Bound::Excluded(b"q"), false).count(), 0);
     assert_eq!(b.scan(&space, Bound::Included(b"r"), Bound::Excluded(b"s"), false).count(), 0);
     a.put(&space, b"p1", b"x")?;
@@ -175,7 +182,8 @@ async fn serializable_histories_are_serial() -> TestResult {
     put(&store, &space, b"y", 1).await?;
     let mut tasks = Vec::new();
     for client in 0..4 {
-        let (store, space) = (store.clone(), space.clone());
+        let store = store.clone();
+        let space = space.clone();
         tasks.push(tokio::spawn(async move {
             let (from, to) = if client % 2 == 0 { (b"x", b"y") } else { (b"y", b"x") };
             let mut commits = 0;

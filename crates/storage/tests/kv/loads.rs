@@ -40,7 +40,8 @@ fn assert_contents(txn: &Txn, space: &Arc<Space>, expected: &Map) -> Result<()> 
     for key in (0..2 * ROWS).step_by(97).map(key) {
         assert_eq!(txn.get(space, &key)?.map(|stored| stored.payload().to_vec()).as_ref(), expected.get(&key));
     }
-    let (lower, upper) = (key(70_000).min(key(80_000)), key(70_000).max(key(80_000)));
+    let lower = key(70_000).min(key(80_000));
+    let upper = key(70_000).max(key(80_000));
     let bounds = (Bound::Excluded(&lower[..]), Bound::Included(&upper[..]));
     assert_eq!(txn.scan(space, bounds.0, bounds.1, false).count(), expected.range::<[u8], _>(bounds).count());
     Ok(())
@@ -88,8 +89,10 @@ async fn escalated_locks_block_others_and_respect_existing_locks() -> TestResult
     use LockMode::{Exclusive, Shared};
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let (loader, other) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
-    let (other_key, loaded) = (key(ROWS + 1), key(ROWS - 1));
+    let loader = store.begin(TxnOptions::default());
+    let other = store.begin(TxnOptions::default());
+    let other_key = key(ROWS + 1);
+    let loaded = key(ROWS - 1);
     assert!(other.lock(1, &other_key, Exclusive, WAIT).await?);
     load(&loader, &space, 0..ROWS).await?;
     assert!(store.locked_keys() < ROWS as usize / 2);
@@ -134,10 +137,12 @@ fn append(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map> {
 async fn appended_keys_support_reads_deletes_savepoints_and_commit() -> TestResult {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { transaction_bytes: 8 << 20, ..options() })?;
-    let (space, txn) = (store.space("main")?, store.begin(TxnOptions::default()));
+    let space = store.space("main")?;
+    let txn = store.begin(TxnOptions::default());
     // There are enough keys to divide them among threads.
     let mut expected = append(&txn, &space, 10_000..3 * ROWS)?;
-    let (earlier_view, earlier_count) = (txn.view(&space), expected.len());
+    let earlier_view = txn.view(&space);
+    let earlier_count = expected.len();
     for round in 0..50 {
         let mut added = append(&txn, &space, round * 100..(round + 1) * 100)?;
         let (key, payload) = added.pop_first().ok_or("no key")?;
@@ -182,7 +187,8 @@ async fn small_commit_overtakes_a_load_without_seeing_part_of_it() -> TestResult
 async fn closing_completes_all_waiting_loads() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let (mut expected, mut loaders) = (Map::new(), Vec::new());
+    let mut expected = Map::new();
+    let mut loaders = Vec::new();
     for n in 0..7 {
         let loader = store.begin(TxnOptions::default());
         expected.extend(append(&loader, &space, n * 3000..(n + 1) * 3000)?);

@@ -90,7 +90,8 @@ async fn upgrade_does_not_wait_for_another_upgrade() -> TestResult {
 async fn rollback_undoes_each_upgrade_and_wakes_waiters() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
-    let (holder, waiter) = (begin(&store), begin(&store));
+    let holder = begin(&store);
+    let waiter = begin(&store);
     let mut savepoints = vec![];
     for mode in MODES {
         savepoints.push(holder.savepoint());
@@ -136,7 +137,8 @@ async fn rollback_releases_only_newer_bulk_locks() -> TestResult {
 async fn rollback_withdraws_a_queued_request() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
-    let (holder, waiter) = (begin(&store), begin(&store));
+    let holder = begin(&store);
+    let waiter = begin(&store);
     holder.lock(0, b"k", Exclusive, WAIT).await?;
     let savepoint = waiter.savepoint();
     let mut request = pin!(waiter.lock(0, b"k", Exclusive, WAIT));

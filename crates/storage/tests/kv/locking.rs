@@ -40,7 +40,8 @@ async fn detects_deadlock_immediately() -> TestResult {
 async fn two_upgrades_are_a_deadlock() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
-    let (a, b) = (Arc::new(store.begin(TxnOptions::default())), store.begin(TxnOptions::default()));
+    let a = Arc::new(store.begin(TxnOptions::default()));
+    let b = store.begin(TxnOptions::default());
     assert!(a.lock(0, b"k", LockMode::Shared, WAIT).await?);
     assert!(b.lock(0, b"k", LockMode::Shared, WAIT).await?);
     let upgrade = tokio::spawn({
@@ -60,7 +61,8 @@ async fn two_upgrades_are_a_deadlock() -> TestResult {
 async fn rollback_ends_the_waits_of_its_transaction() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
-    let (holder, waiter) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+    let holder = store.begin(TxnOptions::default());
+    let waiter = store.begin(TxnOptions::default());
     assert!(holder.lock(7, b"k", LockMode::Exclusive, WAIT).await?);
     let rollbacks = async {
         assert_eq!(waiter.blocked_by(), [holder.id()]);
@@ -77,7 +79,8 @@ async fn rollback_ends_the_waits_of_its_transaction() -> TestResult {
 async fn lock_waits_time_out_or_are_cancelled() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
-    let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+    let a = store.begin(TxnOptions::default());
+    let b = store.begin(TxnOptions::default());
     assert!(a.lock(7, b"k", LockMode::Exclusive, WAIT).await?);
     let short_timeout = LockWait::Timeout(Duration::from_millis(30));
     let error = b.lock(7, b"k", LockMode::Shared, short_timeout).await.expect_err("held");
@@ -109,7 +112,8 @@ async fn lock_key_range(txn: &Txn, from: u8, to: u8, wait: LockWait) -> atoll_mo
 async fn bulk_locks_behave_like_single_locks() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
-    let (a, b) = (Arc::new(store.begin(TxnOptions::default())), Arc::new(store.begin(TxnOptions::default())));
+    let a = Arc::new(store.begin(TxnOptions::default()));
+    let b = Arc::new(store.begin(TxnOptions::default()));
     assert!(b.lock(0, &[7], LockMode::Shared, WAIT).await?);
     let load = tokio::spawn({
         let a = a.clone();
@@ -159,7 +163,8 @@ async fn bulk_locks_detect_conflicting_single_locks() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     for held in [1, 200] {
-        let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+        let a = store.begin(TxnOptions::default());
+        let b = store.begin(TxnOptions::default());
         for key in 100..100 + held {
             // The same keys in another namespace cause no conflict.
             assert!(b.lock(0, &[(key % 256) as u8], LockMode::Exclusive, LockWait::Never).await?);

@@ -125,7 +125,8 @@ async fn orders_requests_for_same_name_within_group_commit() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
     for n in 0..50i64 {
-        let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+        let a = store.begin(TxnOptions::default());
+        let b = store.begin(TxnOptions::default());
         a.put(&space, b"a", &n.to_le_bytes())?;
         b.put(&space, b"b", &n.to_le_bytes())?;
         let (first, finish_result, second) = tokio::join!(a.prepare("t"), store.finish("t", true, 0), b.prepare("t"));
@@ -432,13 +433,15 @@ async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
     // A read-write dependency in only one direction is rejected too, whichever transaction is prepared first, because
     // the commit order is not known yet.
     for (first, second) in [((b"x", b"y"), (b"y", b"x")), ((b"p", b"q"), (b"z", b"p")), ((b"z", b"p"), (b"p", b"q"))] {
-        let (a, b) = (begin_read_write(first.0, first.1)?, begin_read_write(second.0, second.1)?);
+        let a = begin_read_write(first.0, first.1)?;
+        let b = begin_read_write(second.0, second.1)?;
         a.prepare("a").await?;
         assert_eq!(error_kind(b.prepare("b").await), Some(ErrorKind::SerializationFailure));
         store.finish("a", true, 0).await?;
     }
     // A one-phase commit serializes before a prepared transaction whose writes it did not see.
-    let (a, b) = (begin_read_write(b"m", b"n")?, begin_read_write(b"n", b"o")?);
+    let a = begin_read_write(b"m", b"n")?;
+    let b = begin_read_write(b"n", b"o")?;
     a.prepare("a").await?;
     b.commit().await?;
     // A transaction that started before the prepared transaction committed did not see its writes either. Because it
@@ -454,7 +457,8 @@ async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
 async fn prepare_validates_and_protects_read_only_branch() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let (stale, current) = (store.begin(write_context(SERIALIZABLE)), store.begin(write_context(SERIALIZABLE)));
+    let stale = store.begin(write_context(SERIALIZABLE));
+    let current = store.begin(write_context(SERIALIZABLE));
     stale.get(&space, b"x")?;
     current.get(&space, b"y")?;
     let write = async |key: &[u8]| {

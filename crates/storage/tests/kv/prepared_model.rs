@@ -24,7 +24,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (client, key) = (0..CLIENTS, 0..KEYS);
+    let client = 0..CLIENTS;
+    let key = 0..KEYS;
     let mode = prop_oneof![Just(LockMode::Shared), Just(LockMode::Exclusive)];
     prop_oneof![
         4 => (client.clone(), key.clone(), mode).prop_map(|(c, k, m)| Step::Lock(c, k, m)),

@@ -10,7 +10,8 @@ use std::sync::Arc;
 const PIECE_BYTES: usize = 4096;
 
 fn pieces(txn: &Txn, space: &Space) -> Result<Vec<Vec<u8>>> {
-    let (mut pieces, mut rest) = (vec![], Some(txn.export(space, true)));
+    let mut pieces = vec![];
+    let mut rest = Some(txn.export(space, true));
     while let Some(export) = rest {
         let piece;
         (piece, rest) = export.split_piece(PIECE_BYTES)?;
@@ -22,7 +23,8 @@ fn pieces(txn: &Txn, space: &Space) -> Result<Vec<Vec<u8>>> {
 
 fn write_randomly(txn: &Txn, space: &Arc<Space>, rng: &mut StdRng) -> Result<()> {
     for _ in 0..rng.random_range(0..60) {
-        let (key, payload) = (rng.random_range(0..200_u32).to_be_bytes(), rng.random::<u64>().to_le_bytes());
+        let key = rng.random_range(0..200_u32).to_be_bytes();
+        let payload = rng.random::<u64>().to_le_bytes();
         match (txn.get(space, &key)?.is_some(), rng.random::<bool>()) {
             (true, true) => txn.put(space, &key, &payload)?,
             (true, false) => txn.delete(space, &key)?,
@@ -36,11 +38,13 @@ fn write_randomly(txn: &Txn, space: &Arc<Space>, rng: &mut StdRng) -> Result<()>
 
 #[tokio::test]
 async fn imports_reproduce_random_transactions() -> TestResult {
-    let (dir, rng) = (tempfile::tempdir()?, &mut StdRng::seed_from_u64(1));
+    let dir = tempfile::tempdir()?;
+    let rng = &mut StdRng::seed_from_u64(1);
     let leader = Store::open(dir.path().join("a"), StoreOptions { bulk_keys: 10, ..options() })?;
     // The follower's limit is too low for most of the transactions, and makes it spill.
     let follower = Store::open(dir.path().join("b"), StoreOptions { transaction_bytes: 1000, ..options() })?;
-    let (from, to) = (leader.space("from")?, follower.space("to")?);
+    let from = leader.space("from")?;
+    let to = follower.space("to")?;
     let contents = |store: &Store, space: &Arc<Space>| {
         let size = store.fragment_size(space, 1);
         (full_scan_plan(&store.begin(TxnOptions::default()), space, false), size.rows, size.bytes)
@@ -69,9 +73,12 @@ async fn spilled_load_is_imported_with_its_locks() -> TestResult {
     let dir = tempfile::tempdir()?;
     let open =
         |name: &str| Store::open(dir.path().join(name), StoreOptions { transaction_bytes: 1 << 20, ..options() });
-    let (old, new) = (open("a")?, open("b")?);
-    let (from, to) = (old.space("from")?, new.space("to")?);
-    let (txn, recreated) = (old.begin(TxnOptions::default()), new.begin(TxnOptions::default()));
+    let old = open("a")?;
+    let new = open("b")?;
+    let from = old.space("from")?;
+    let to = new.space("to")?;
+    let txn = old.begin(TxnOptions::default());
+    let recreated = new.begin(TxnOptions::default());
     txn.lock(2, b"parent", LockMode::KeyShared, WAIT).await?;
     // The first locks form a run, and the last ones are escalated to a range.
     let keys: Vec<[u8; 4]> = (0..20_000_u32).map(u32::to_be_bytes).collect();

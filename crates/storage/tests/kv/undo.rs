@@ -127,7 +127,8 @@ impl Model {
     fn load(&mut self, fixture: &Fixture, rng: &mut StdRng, now: u64) -> Result<(Txn, u64)> {
         let count = if rng.random_bool(0.3) { 1100 } else { 150 };
         let mut rows: Vec<u32> = (2..).filter(|row| self.get(&key(*row), u64::MAX).is_none()).take(count).collect();
-        let (updated, value) = (rng.random_bool(0.5).then_some(0), rng.random::<i64>());
+        let updated = rng.random_bool(0.5).then_some(0);
+        let value = rng.random::<i64>();
         let txn = fixture.write(updated, Some(value))?;
         rows.iter().try_for_each(|row| txn.put_new(&fixture.space, &key(*row), &value.to_le_bytes()))?;
         rows.extend(updated);
@@ -161,7 +162,9 @@ impl Model {
 #[tokio::test]
 async fn reads_at_past_times_match_the_model() -> TestResult {
     for seed in 0..3 {
-        let (dir, mut rng, mut model) = (tempfile::tempdir()?, StdRng::seed_from_u64(seed), Model::default());
+        let dir = tempfile::tempdir()?;
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut model = Model::default();
         // After the store is reopened, its times continue beyond the bound that it has saved.
         for start in [100_u64, 1_000_000] {
             let fixture = Fixture::open(dir.path())?;
@@ -198,7 +201,8 @@ async fn inserted_keys_keep_their_committed_versions() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::open(dir.path())?;
     fixture.commit([0], 10).await?;
-    let (txn, value) = (fixture.write([0], None)?, 30_i64.to_le_bytes());
+    let txn = fixture.write([0], None)?;
+    let value = 30_i64.to_le_bytes();
     let savepoint = txn.savepoint();
     txn.put_new(&fixture.space, &key(1), &value)?;
     txn.rollback_to(savepoint);
@@ -336,7 +340,8 @@ async fn oversized_change_fails_only_earlier_reads_of_its_fragment() -> TestResu
 #[tokio::test]
 async fn copied_or_purged_fragment_rejects_earlier_times() -> TestResult {
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
-    let (source, copy) = (Fixture::open(dirs[0].path())?, Fixture::open(dirs[1].path())?);
+    let source = Fixture::open(dirs[0].path())?;
+    let copy = Fixture::open(dirs[1].path())?;
     source.commit([0], 10).await?;
     let range = CopiedRange { keys: key(0)..key(2), rows_of: Some(FRAGMENT) };
     let export = source.begin(Isolation::ReadCommitted).export_ranges(&source.space, vec![range]);
@@ -352,7 +357,8 @@ async fn copied_or_purged_fragment_rejects_earlier_times() -> TestResult {
 
 #[tokio::test]
 async fn local_clock_gives_times_that_survive_reopening() -> TestResult {
-    let (dir, mut times) = (tempfile::tempdir()?, Vec::new());
+    let dir = tempfile::tempdir()?;
+    let mut times = Vec::new();
     for value in 0..3 {
         let (store, space) = open(dir.path())?;
         store.use_local_clock(true);

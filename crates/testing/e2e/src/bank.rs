@@ -187,7 +187,8 @@ impl Teller {
     pub fn transfer(&mut self, client: &mut Client) -> Result<(), Error> {
         let id = self.next_transfer_id;
         self.next_transfer_id += 1;
-        let (source, target) = (self.rng.between(0, ACCOUNTS - 1), self.rng.between(0, ACCOUNTS - 1));
+        let source = self.rng.between(0, ACCOUNTS - 1);
+        let target = self.rng.between(0, ACCOUNTS - 1);
         let amount = self.rng.between(1, 50);
         let text = |n: i64| n.to_string();
         client.query(self.begin)?;
@@ -280,7 +281,8 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
     for teller in tellers {
         let missing: Vec<_> = teller.acknowledged.iter().filter(|id| !journal.contains_key(id)).collect();
         if !missing.is_empty() {
-            let (n, first) = (missing.len(), missing[0]);
+            let n = missing.len();
+            let first = missing[0];
             violations
                 .push(format!("client {}: {n} acknowledged transfers are lost, starting with {first}", teller.number));
         }

@@ -246,7 +246,8 @@ impl Cluster {
         settings: &dyn Fn(&Node) -> Settings,
     ) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
-        let (nodes, next_node) = (vec![], AtomicUsize::new(0));
+        let nodes = vec![];
+        let next_node = AtomicUsize::new(0);
         let mut cluster = Cluster { nodes, next_node, network, starts_earlier_version, _directory: directory };
         // Node 1 serves first. Otherwise another node can briefly host its group, which no view shows.
         cluster.start_node(settings)?;
@@ -268,7 +269,8 @@ impl Cluster {
     /// Any operating system error.
     pub fn unstarted(count: usize) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
-        let (nodes, next_node) = (vec![], AtomicUsize::new(0));
+        let nodes = vec![];
+        let next_node = AtomicUsize::new(0);
         let mut cluster =
             Cluster { nodes, next_node, network: None, starts_earlier_version: false, _directory: directory };
         (0..count).try_for_each(|_| cluster.prepare_node(&|_| vec![]))?;
@@ -386,7 +388,8 @@ impl Cluster {
     /// # Errors
     /// Fails if the process cannot be spawned.
     pub fn launch(&mut self, id: usize) -> io::Result<()> {
-        let (first, first_name) = (self.nodes[0].peers, self.network.as_ref().and_then(|network| network.host_name(1)));
+        let first = self.nodes[0].peers;
+        let first_name = self.network.as_ref().and_then(|network| network.host_name(1));
         let join_address = first_name.map_or_else(|| first.to_string(), |name| format!("{name}:{}", first.port()));
         let node = &mut self.nodes[id - 1];
         let output = File::options().create(true).append(true).open(node.log_path())?;
@@ -505,7 +508,8 @@ impl Cluster {
     /// # Errors
     /// Fails with the node's log if no such line appears within [`CLUSTER_TIMEOUT`].
     pub fn wait_for_log_line(&self, id: usize, words: &[&str]) -> io::Result<String> {
-        let (node, started) = (self.node(id), Instant::now());
+        let node = self.node(id);
+        let started = Instant::now();
         loop {
             let output = node.log_output();
             if let Some(line) = output.lines().find(|line| words.iter().all(|word| line.contains(word))) {

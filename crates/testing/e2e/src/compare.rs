@@ -83,7 +83,8 @@ pub fn same_rows(kinds: &[ColumnKind], a: &[String], b: &[String], ordered: bool
     if a.len() != b.len() {
         return false;
     }
-    let (mut a, mut b) = (a.to_vec(), b.to_vec());
+    let mut a = a.to_vec();
+    let mut b = b.to_vec();
     if !ordered {
         // Sort by the columns that are compared exactly first, so that a rounding difference cannot change the order.
         let key = |row: &String| {
@@ -99,7 +100,8 @@ pub fn same_rows(kinds: &[ColumnKind], a: &[String], b: &[String], ordered: bool
         b.sort_by_cached_key(|r| -> (Vec<String>, Vec<String>, String) { key(r) });
     }
     a.iter().zip(&b).all(|(a, b)| {
-        let (xs, ys): (Vec<&str>, Vec<&str>) = (a.split(" | ").collect(), b.split(" | ").collect());
+        let xs: Vec<&str> = a.split(" | ").collect();
+        let ys: Vec<&str> = b.split(" | ").collect();
         xs.len() == ys.len()
             && xs.iter().zip(&ys).enumerate().all(|(i, (x, y))| {
                 // A text value that contains the separator shifts the positions, so compare exactly in that case.
@@ -124,14 +126,13 @@ mod tests {
 
     #[test]
     fn row_order_matters_only_when_requested() {
-        let (a, b) = (vec!["1".to_string(), "2".to_string()], vec!["2".to_string(), "1".to_string()]);
+        let a = vec!["1".to_string(), "2".to_string()];
+        let b = vec!["2".to_string(), "1".to_string()];
         assert!(same_rows(&[ColumnKind::Integer], &a, &b, false));
         assert!(!same_rows(&[ColumnKind::Integer], &a, &b, true));
         assert!(!same_rows(&[ColumnKind::Integer], &a, &a[..1], false));
-        let (a, b) = (
-            vec!["5000000018".to_string(), "5000000027".to_string()],
-            vec!["5000000027".to_string(), "5000000018".to_string()],
-        );
+        let a = vec!["5000000018".to_string(), "5000000027".to_string()];
+        let b = vec!["5000000027".to_string(), "5000000018".to_string()];
         assert!(same_rows(&[ColumnKind::Real], &a, &b, false), "numbers that differ only in their last digits");
     }
 }

@@ -39,7 +39,8 @@ impl Forwarder {
     /// If no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
-        let (target, open_streams) = (Some(target), vec![]);
+        let target = Some(target);
+        let open_streams = vec![];
         let state = ForwarderState {
             target,
             break_trigger: None,
@@ -142,7 +143,9 @@ impl Forwarder {
         for (from, to, is_request) in [(&client, &server, true), (&server, &client, false)] {
             from.set_nodelay(true)?;
             state.open_streams.push(from.try_clone()?);
-            let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
+            let this = self.clone();
+            let from = from.try_clone()?;
+            let to = to.try_clone()?;
             std::thread::spawn(move || {
                 let _ = this.forward(&from, &to, is_request);
                 this.wait_while_partitioned();

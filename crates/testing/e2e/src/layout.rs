@@ -236,11 +236,13 @@ impl CreateTable {
             }
             _ => return None,
         };
-        let (mut columns, mut key) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut key = Vec::new();
         for item in top_level_items(body) {
             let upper = item.to_ascii_uppercase();
             let mut words = item.split_whitespace();
-            let (first, second) = (words.next()?, words.next().unwrap_or_default());
+            let first = words.next()?;
+            let second = words.next().unwrap_or_default();
             if let Some(offset) = upper.find("PRIMARY KEY")
                 && (is_keyword(first, "PRIMARY") || is_keyword(first, "CONSTRAINT"))
             {
@@ -297,7 +299,10 @@ fn is_keyword(word: &str, keyword: &str) -> bool {
 
 /// Splits at commas outside parentheses and string literals.
 fn top_level_items(body: &str) -> Vec<String> {
-    let (mut items, mut item, mut depth, mut quoted) = (Vec::new(), String::new(), 0, false);
+    let mut items = Vec::new();
+    let mut item = String::new();
+    let mut depth = 0;
+    let mut quoted = false;
     for c in body.chars() {
         match c {
             '\'' => quoted = !quoted,

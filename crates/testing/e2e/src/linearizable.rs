@@ -81,7 +81,8 @@ pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
         state
     };
     let mut furthest = add_candidates(SearchState { value: initial, candidates: vec![], next: 0 });
-    let (mut stack, mut visited) = (vec![furthest.clone()], HashSet::new());
+    let mut stack = vec![furthest.clone()];
+    let mut visited = HashSet::new();
     while let Some(state) = stack.pop() {
         let (completed, unknown): (Vec<usize>, Vec<usize>) =
             state.candidates.iter().partition(|index| calls[**index].completed_at.is_some());
@@ -177,9 +178,12 @@ mod tests {
 
     #[test]
     fn finds_one_stale_read_in_long_history() {
-        let (mut rng, mut value, mut history) = (Rng::new(1), 0, vec![]);
+        let mut rng = Rng::new(1);
+        let mut value = 0;
+        let mut history = vec![];
         for n in 1..=3000 {
-            let (time, new) = (100 + 10 * n, n as i64);
+            let time = 100 + 10 * n;
+            let new = n as i64;
             let op = *rng.pick(&[Read(value), Write(new), Swap { from: value, to: new }, Mismatch(value - 1)]);
             value = op.apply_to(value).expect("the operation should be valid for the current value");
             let completed_at = if n % 700 == 0 { NEVER } else { time + rng.bits() % 30 };

@@ -55,8 +55,9 @@ impl Bucket {
     /// If the store does not start.
     pub fn start_minio(programs: &Path) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-s3-").tempdir()?;
-        let (mut command, address, secret) =
-            (Command::new(programs.join("minio")), loopback(free_port()?), "long-secret");
+        let mut command = Command::new(programs.join("minio"));
+        let address = loopback(free_port()?);
+        let secret = "long-secret";
         command.args(["server", "--quiet", "--address", &address.to_string(), "data"]);
         command.envs([("MINIO_ROOT_USER", "key"), ("MINIO_ROOT_PASSWORD", secret)]);
         command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);

@@ -32,7 +32,8 @@ impl Proxy {
     /// If no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Proxy> {
         let listener = TcpListener::bind(loopback(0))?;
-        let (is_corrupting, flipped_bits) = (Arc::default(), Arc::default());
+        let is_corrupting = Arc::default();
+        let flipped_bits = Arc::default();
         let proxy = Proxy { address: listener.local_addr()?, is_corrupting, flipped_bits };
         let this = proxy.clone();
         std::thread::spawn(move || {
@@ -65,7 +66,9 @@ impl Proxy {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         for (from, to, preface_len) in [(client, server, GREETING_LEN + 1), (server, client, GREETING_LEN)] {
-            let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
+            let this = self.clone();
+            let from = from.try_clone()?;
+            let to = to.try_clone()?;
             std::thread::spawn(move || {
                 let _ = this.forward(&from, &to, preface_len);
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
@@ -77,7 +80,8 @@ impl Proxy {
     /// Forwards one direction of a connection frame by frame until it closes.
     fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, preface_len: usize) -> io::Result<()> {
         const CORRUPTION_INTERVAL: Duration = Duration::from_millis(400);
-        let (mut frame, mut last_flip) = (vec![0; preface_len], Instant::now());
+        let mut frame = vec![0; preface_len];
+        let mut last_flip = Instant::now();
         from.read_exact(&mut frame)?;
         to.write_all(&frame)?;
         loop {

@@ -71,7 +71,8 @@ impl Script {
         let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         let mut script = Script { path: path.to_path_buf(), excluded_layouts: Vec::new(), items: Vec::new() };
         let mut lines = text.lines().enumerate().peekable();
-        let (mut conditions, mut connection) = (Vec::new(), None);
+        let mut conditions = Vec::new();
+        let mut connection = None;
         while let Some((index, line)) = lines.next() {
             let location = || format!("{}:{}", path.display(), index + 1);
             let words: Vec<&str> = line.split_whitespace().collect();
@@ -154,7 +155,8 @@ impl Script {
         urls: &[String],
     ) -> (usize, Vec<Failure>) {
         let mut session = Session::new(server, layout, protocol);
-        let (mut count, mut failures) = (0, Vec::new());
+        let mut count = 0;
+        let mut failures = Vec::new();
         let mut fail = |line: usize, sql: &str, difference: String| {
             let file = self.path.file_name().unwrap_or_default().to_string_lossy();
             failures.push(Failure { location: format!("{file}:{line}"), sql: sql.to_string(), difference });
@@ -257,7 +259,8 @@ impl<'a> Session<'a> {
     }
 
     fn run(&mut self, record: &Record) -> Result<Reply, Error> {
-        let (layout, protocol) = (self.layout, self.protocol);
+        let layout = self.layout;
+        let protocol = self.protocol;
         let connection = self.connection(record.connection.as_deref().unwrap_or_default())?;
         let mut reply = Reply::default();
         for (n, sql) in layout.rewrite(&record.sql).iter().enumerate() {
@@ -300,7 +303,9 @@ fn to_expectation(result: &Result<Reply, Error>, sql: &str) -> Expected {
 
 /// Returns true if the row order is defined: for SHOW, FETCH BACKWARD, and an ORDER BY outside all parentheses.
 fn is_ordered(sql: &str) -> bool {
-    let (mut depth, mut quoted, mut outside) = (0, false, String::new());
+    let mut depth = 0;
+    let mut quoted = false;
+    let mut outside = String::new();
     for c in sql.chars() {
         match c {
             '\'' => quoted = !quoted,

@@ -48,7 +48,8 @@ impl Standby {
     /// Panics if this takes longer than a minute.
     pub fn catch_up(&self, primary: &PostgreSql) {
         let flushed_lsn = rows(&mut connect(primary), "SELECT pg_current_wal_flush_lsn()").remove(0);
-        let (mut standby, deadline) = (connect(self), Instant::now() + Duration::from_secs(60));
+        let mut standby = connect(self);
+        let deadline = Instant::now() + Duration::from_secs(60);
         while rows(&mut standby, &format!("SELECT pg_last_wal_replay_lsn() >= '{flushed_lsn}'")) != ["t"] {
             assert!(Instant::now() < deadline, "timed out waiting for the standby to catch up");
             std::thread::sleep(Duration::from_millis(10));

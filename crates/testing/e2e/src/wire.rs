@@ -258,7 +258,8 @@ impl Client {
     pub fn copy_out(&mut self, sql: &str) -> Result<Vec<u8>, Error> {
         frontend::query(sql, &mut self.output)?;
         self.flush()?;
-        let (mut data, mut error) = (Vec::new(), None);
+        let mut data = Vec::new();
+        let mut error = None;
         loop {
             match self.receive()? {
                 backend::Message::CopyData(body) => data.extend_from_slice(body.data()),
@@ -275,7 +276,8 @@ impl Client {
     /// Returns a function that cancels this connection's current statement by sending a cancel request on a new
     /// connection.
     pub fn cancel_handle(&self) -> Option<impl FnOnce() -> io::Result<()> + Send + use<>> {
-        let ((process, secret), address) = (self.cancel_key?, self.address);
+        let (process, secret) = self.cancel_key?;
+        let address = self.address;
         Some(move || {
             let mut message = BytesMut::new();
             frontend::cancel_request(process, secret, &mut message);
@@ -365,7 +367,8 @@ impl Client {
     }
 
     fn parse_error_response(&mut self, body: &backend::ErrorResponseBody) -> io::Result<Error> {
-        let (mut sqlstate, mut message) = (String::new(), String::new());
+        let mut sqlstate = String::new();
+        let mut message = String::new();
         self.detail_and_hint.clear();
         self.constraint = None;
         let mut fields = body.fields();

@@ -84,8 +84,8 @@ impl Workload {
     /// # Panics
     /// Panics if this takes longer than [`CLUSTER_TIMEOUT`].
     pub fn wait_for_progress(&self) {
-        let (started, before) =
-            (Instant::now(), self.completed_transactions.iter().map(|steps| steps.load(Ordering::Relaxed)));
+        let started = Instant::now();
+        let before = self.completed_transactions.iter().map(|steps| steps.load(Ordering::Relaxed));
         for (index, before) in before.collect::<Vec<_>>().into_iter().enumerate() {
             while self.completed_transactions[index].load(Ordering::Relaxed) < before + 2 {
                 assert!(started.elapsed() < CLUSTER_TIMEOUT, "client {index} made no progress");
@@ -100,7 +100,9 @@ impl Workload {
         worker: &mut dyn Worker,
         connect: &dyn Fn(usize) -> Result<Client, Error>,
     ) -> Vec<String> {
-        let (mut session, mut unexpected, mut errors) = (None, BTreeSet::new(), BTreeMap::new());
+        let mut session = None;
+        let mut unexpected = BTreeSet::new();
+        let mut errors = BTreeMap::new();
         let mut pacer = Pacer::one_of(self.completed_transactions.len());
         while !self.stop.load(Ordering::Relaxed) {
             pacer.pause();
@@ -225,7 +227,8 @@ impl Worker for RegisterClient<'_> {
         let first = self.registers.generation.load(Ordering::Relaxed) * Registers::ACTIVE_KEYS;
         let key = first + self.rng.below(Registers::ACTIVE_KEYS);
         self.last_value += 1;
-        let (from, to) = (self.last_observed.get(&key).copied().unwrap_or(0), self.last_value);
+        let from = self.last_observed.get(&key).copied().unwrap_or(0);
+        let to = self.last_value;
         let write = format!("UPDATE registers SET value = {to} WHERE id = {key}");
         let invoked_at = self.registers.start.elapsed();
         let (attempted, result) = if self.reads_from_followers || self.rng.chance(40) {
@@ -233,7 +236,8 @@ impl Worker for RegisterClient<'_> {
         } else if self.rng.chance(40) {
             (Some(Op::Write(to)), client.query(&write).map(|_| Op::Write(to)))
         } else {
-            let (swap, reply) = (Op::Swap { from, to }, client.query(&format!("{write} AND value = {from}")));
+            let swap = Op::Swap { from, to };
+            let reply = client.query(&format!("{write} AND value = {from}"));
             (Some(swap), reply.map(|reply| if reply.tag == "UPDATE 0" { Op::Mismatch(from) } else { swap }))
         };
         let call = match &result {

@@ -110,7 +110,8 @@ pub fn explore<C: Default + AddAssign + Debug>(
     let configured_seconds = env_number("ATOLL_SIM_SECONDS")?;
     let limit = Duration::from_secs(configured_seconds.unwrap_or(campaign.seconds));
     let first = if configured_seconds.is_some() { Rng::fresh_seed() } else { 1 };
-    let (started, mut seed) = (Instant::now(), first);
+    let started = Instant::now();
+    let mut seed = first;
     while !attempt(seed, Trace::Off)? || started.elapsed() < limit {
         seed += 1;
     }

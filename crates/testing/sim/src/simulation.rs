@@ -344,7 +344,8 @@ impl<P: Process> Simulation<P> {
                 Effect::Write(name, bytes) => self.nodes[usize::from(id.0)].disk.write(name, bytes),
                 Effect::Sync(number) => {
                     let node = &self.nodes[usize::from(id.0)];
-                    let (incarnation, last_write) = (node.incarnation, node.disk.last_write());
+                    let incarnation = node.incarnation;
+                    let last_write = node.disk.last_write();
                     let delay = random_duration_between(
                         self.faults.min_sync_duration,
                         self.faults.max_sync_duration,
@@ -479,8 +480,8 @@ impl<P: Process> Simulation<P> {
     /// is empty in a single-node cluster.
     fn random_links(&mut self, node: NodeId) -> Vec<(NodeId, NodeId)> {
         let others: Vec<NodeId> = self.node_ids().filter(|other| *other != node).collect();
-        let (incoming, outgoing) =
-            (others.iter().map(|other| (*other, node)), others.iter().map(|other| (node, *other)));
+        let incoming = others.iter().map(|other| (*other, node));
+        let outgoing = others.iter().map(|other| (node, *other));
         match self.rng.below(4) {
             0 => incoming.chain(outgoing).collect(),
             1 => incoming.collect(),

@@ -61,7 +61,8 @@ fn start_simulation(seed: u64, faults: Faults) -> Simulation<EchoProcess> {
 
 /// Runs the simulation for `duration` and returns the reports with their timestamps.
 fn run_for(simulation: &mut Simulation<EchoProcess>, duration: Duration) -> Vec<(SimTime, NodeId, String)> {
-    let (end, mut reports) = (simulation.now() + duration, vec![]);
+    let end = simulation.now() + duration;
+    let mut reports = vec![];
     while simulation.step(end) {
         while let Some(observation) = simulation.next_observation() {
             if let Observation::Report(node, text) = observation {
@@ -142,7 +143,8 @@ fn restart_loses_memory_but_retains_disk() {
 
 #[test]
 fn crash_preserves_synced_writes_and_others_at_random() {
-    let (mut survived, mut lost) = (0, 0);
+    let mut survived = 0;
+    let mut lost = 0;
     for seed in 0..50 {
         let sync = Duration::from_millis(20);
         let mut simulation =
@@ -172,7 +174,8 @@ fn alarms_follow_drifting_local_clocks() {
     (0..3).for_each(|node| simulation.send_command(NodeId(node), 1000));
     let reports = run_for(&mut simulation, 2 * SECOND);
     assert_eq!(texts(&reports), ["alarm"; 3]);
-    let (first, last) = (reports[0].0, reports[2].0);
+    let first = reports[0].0;
+    let last = reports[2].0;
     assert!(
         first >= SimTime(750_000) && last <= SimTime(1_450_000) && last - first > Duration::from_millis(20),
         "{reports:?}"
@@ -241,7 +244,9 @@ fn links_are_cut_and_restored() {
 
 /// Runs the simulation for `duration` and returns the length of each outage.
 fn outages(simulation: &mut Simulation<EchoProcess>, duration: Duration) -> Vec<Duration> {
-    let (end, mut down, mut outages) = (simulation.now() + duration, [None; 3], vec![]);
+    let end = simulation.now() + duration;
+    let mut down = [None; 3];
+    let mut outages = vec![];
     while simulation.step(end) {
         while let Some(observation) = simulation.next_observation() {
             match observation {

@@ -55,7 +55,8 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
             let known =
                 [("--programs", "200"), ("--seed", "1"), ("--server", ""), ("--set", ""), ("--table-options", "")];
             let [programs, seed, server, settings, table_options] = options(rest, known)?;
-            let (programs, seed): (u64, u64) = (parse(programs)?, parse(seed)?);
+            let programs: u64 = parse(programs)?;
+            let seed: u64 = parse(seed)?;
             let seeds = seed..seed.saturating_add(programs);
             match (server, settings, table_options) {
                 ("", "", "") => random::run(&Reference::create(parse(address)?)?, seeds)?,

@@ -223,7 +223,8 @@ impl fmt::Display for Report {
             differences.examples.iter().try_for_each(|example| writeln!(f, "{example}"))?;
         }
         let Report { same, skipped, known, .. } = self;
-        let (different, missing) = (self.different(), self.missing.len());
+        let different = self.different();
+        let missing = self.missing.len();
         write!(f, "\n-- {same} same, {different} different, {known} known, {skipped} skipped, {missing} missing")
     }
 }

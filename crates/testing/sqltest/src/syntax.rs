@@ -47,7 +47,8 @@ struct Rejection {
 
 impl From<&Error> for Rejection {
     fn from(error: &Error) -> Self {
-        let (sqlstate, message) = (error.kind().sqlstate().to_owned(), error.message().to_owned());
+        let sqlstate = error.kind().sqlstate().to_owned();
+        let message = error.message().to_owned();
         Rejection { sqlstate, position: error.position_in_statement(), message }
     }
 }
@@ -186,7 +187,8 @@ fn token_length(text: &str) -> usize {
 }
 
 fn comment_length(bytes: &[u8]) -> usize {
-    let (mut length, mut depth) = (2, 1);
+    let mut length = 2;
+    let mut depth = 1;
     while depth > 0 && length < bytes.len() {
         (length, depth) = match bytes[length..] {
             [b'/', b'*', ..] => (length + 2, depth + 1),

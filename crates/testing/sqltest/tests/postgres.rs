@@ -35,9 +35,11 @@ fn generated_statements_match() -> TestResult {
 
 #[test]
 fn definitions_transactions_and_settings_match() -> TestResult {
-    let (postgres, server) = (PostgreSql::start(), TestServer::start(0)?);
+    let postgres = PostgreSql::start();
+    let server = TestServer::start(0)?;
     let reference = Reference::create(postgres.address())?;
-    let (mut expected, mut actual) = (reference.connect()?, server.connect()?);
+    let mut expected = reference.connect()?;
+    let mut actual = server.connect()?;
     for sql in SCRIPT.lines().filter(|line| !line.is_empty() && !line.starts_with("--")) {
         assert_eq!(outcome(&mut actual, sql), outcome(&mut expected, sql), "{sql}");
     }

@@ -8,7 +8,8 @@ use atoll_sqltest::report::Report;
 use std::ops::Range;
 
 fn compare(settings: &str, table_options: &str, seeds: Range<u64>) -> Result<Report, Error> {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
     let reference = Reference::create(postgres.address())?;
     random::run_on_server(&reference, Target { address: atoll.address(), settings, table_options }, seeds)
 }

@@ -29,8 +29,10 @@ impl PartialEq for Token<'_> {
 /// Returns the ALTER TABLE statements, one per line. Returns `None` if they cannot express the whole change, or if the
 /// inputs do not define tables.
 pub(super) fn suggest_alter(old: &str, new: &str) -> Option<String> {
-    let (old, new) = (tokenize(old), tokenize(new));
-    let (old, new) = (Table::of(&old)?, Table::of(&new)?);
+    let old = tokenize(old);
+    let new = tokenize(new);
+    let old = Table::of(&old)?;
+    let new = Table::of(&new)?;
     if old.clauses != new.clauses {
         return None;
     }
@@ -95,7 +97,8 @@ fn is_constraint(item: &[Token<'_>]) -> bool {
 /// DEFAULT.
 fn column_changes<'a>(old: &[Token<'a>], new: &[Token<'a>]) -> Option<Vec<String>> {
     let column = format!("ALTER COLUMN {}", new[0].text);
-    let (old, new) = (Column::of(old), Column::of(new));
+    let old = Column::of(old);
+    let new = Column::of(new);
     let mut changes = vec![];
     if old.default != new.default {
         changes.push(match &new.default[..] {
@@ -140,8 +143,11 @@ fn text(words: &[Token<'_>]) -> String {
 
 /// Splits SQL into tokens, skipping comments.
 fn tokenize(sql: &str) -> Vec<Token<'_>> {
-    let (mut tokens, mut offset, mut has_space_before) = (vec![], 0, false);
-    let (mut depth, mut token_start) = (0usize, 0);
+    let mut tokens = vec![];
+    let mut offset = 0;
+    let mut has_space_before = false;
+    let mut depth = 0usize;
+    let mut token_start = 0;
     while let Some(first) = sql[offset..].chars().next() {
         let rest = &sql[offset..];
         let through = |from: usize, end: &str| rest[from..].find(end).map_or(rest.len(), |n| from + n + end.len());

@@ -61,7 +61,8 @@ pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>)
     })?;
     checks.truncate(last + 1);
     let mut captures = BTreeMap::new();
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for check in &checks {
         let outcome = run_with_retries(check, server, &mut captures).await;
         match &outcome {
@@ -123,7 +124,8 @@ fn parse_checks(text: &str) -> Result<Vec<Check>> {
             Some(status) => status,
             None => return invalid(number, "missing expected response, add a line such as `HTTP 200`"),
         };
-        let (mut expected, mut line_number) = (String::new(), number);
+        let mut expected = String::new();
+        let mut line_number = number;
         while let Some((line, current_line)) = lines.next_if(|(line, _)| !line.starts_with("###")) {
             line_number = if expected.trim().is_empty() { current_line } else { line_number };
             expected.push_str(line);
@@ -153,7 +155,8 @@ type Captures = BTreeMap<String, Value>;
 
 /// Replaces each `{{name}}` in a text with its captured value.
 fn substitute(text: &str, captures: &Captures) -> std::result::Result<String, String> {
-    let (mut out, mut rest) = (String::new(), text);
+    let mut out = String::new();
+    let mut rest = text;
     while let Some((before, (name, after))) =
         rest.split_once("{{").and_then(|(before, remainder)| Some((before, remainder.split_once("}}")?)))
     {
@@ -211,7 +214,8 @@ async fn run_check(check: &Check, server: SocketAddr, captures: &mut Captures) -
     let timed_response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
     let response = timed_response.map_err(|_| format!("no response after {} s", RESPONSE_TIMEOUT.as_secs()))?;
     let response = response.map_err(|e| format!("{address}: {e}"))?;
-    let (status, text) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
+    let status = response.status().as_u16();
+    let text = String::from_utf8_lossy(response.body());
     let excerpt = || text.chars().take(500).collect::<String>();
     if status != check.status {
         return Err(format!("got HTTP {status}, expected {}: {}", check.status, excerpt()));

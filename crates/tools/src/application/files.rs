@@ -54,7 +54,8 @@ impl fmt::Display for Changes {
 /// Reads the files that `atoll.toml` lists.
 pub(super) fn read(folder: &Folder, manifest: &Manifest) -> Result<Vec<File>> {
     let file = |path: &std::path::PathBuf| {
-        let (name, text) = (path.display().to_string(), folder.read(Path::new(path))?);
+        let name = path.display().to_string();
+        let text = folder.read(Path::new(path))?;
         let statements = statements(&name, &text)?;
         Ok(File { name, statements })
     };
@@ -167,7 +168,8 @@ fn created_object(sql: &str) -> Option<CreatedObject> {
     });
     let kind = rest.next().filter(|_| first.eq_ignore_ascii_case("CREATE"))?.to_ascii_uppercase();
     if kind == "ENDPOINT" {
-        let (method, path) = (rest.next()?.to_ascii_uppercase(), rest.next()?);
+        let method = rest.next()?.to_ascii_uppercase();
+        let path = rest.next()?;
         return Some(CreatedObject::Replaceable(format!("{kind} {method} {path}")));
     }
     if kind == "CONSUMER" {

@@ -89,7 +89,8 @@ fn load_application(dir: Option<PathBuf>, sites: &[SiteArg]) -> Result<Applicati
     let manifest = folder.manifest()?;
     let files = files::read(&folder, &manifest)?;
     let site_names = files::sites(&files);
-    let (placement, redirects) = (manifest.placement(&site_names, sites)?, Placement::of(sites, &site_names)?);
+    let placement = manifest.placement(&site_names, sites)?;
+    let redirects = Placement::of(sites, &site_names)?;
     let config = folder.config(&manifest)?;
     Ok(Application { folder, files, placement, redirects, config })
 }

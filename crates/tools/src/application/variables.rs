@@ -33,7 +33,8 @@ impl Variables {
 
     /// Expands the variables in a string. `key` is its location in the file, for error messages.
     pub(super) fn expand(&self, key: &str, text: &str) -> Result<String, String> {
-        let (mut expanded, mut rest) = (String::new(), text);
+        let mut expanded = String::new();
+        let mut rest = text;
         while let Some((before, reference)) = rest.split_once("${") {
             let (name, after) = reference.split_once('}').ok_or_else(|| format!("{key}: `${{` is never closed"))?;
             expanded.push_str(before);
@@ -146,7 +147,8 @@ fn parse_dotenv(text: &str) -> BTreeMap<String, String> {
     let line = |line: &str| {
         let line = line.trim();
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
-        let (name, value) = (name.trim(), value.trim());
+        let name = name.trim();
+        let value = value.trim();
         let quoted = ['"', '\''].iter().find_map(|quote| {
             let inner = value.strip_prefix(*quote)?;
             let before_comment = || inner.split_once(*quote).filter(|(_, rest)| rest.trim_start().starts_with('#'));

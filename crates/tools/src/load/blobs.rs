@@ -141,7 +141,8 @@ pub(super) async fn load(
             "table {table} must have two columns, for the file name and the blob"
         )));
     };
-    let (name, blob) = (quote_ident(&name.name), quote_ident(&blob.name));
+    let name = quote_ident(&name.name);
+    let blob = quote_ident(&blob.name);
     let files = list_files(directory)?;
     if files.is_empty() {
         return Err(LoadCommandError::Message(format!("{}: no files found", directory.display())));
@@ -188,7 +189,8 @@ pub(super) async fn load(
 /// Lists the files under a directory recursively, sorted and without hidden ones. Symbolic links to directories are not
 /// followed, because they may form a cycle.
 fn list_files(directory: &Path) -> Result<Vec<PathBuf>, LoadCommandError> {
-    let (mut files, mut pending_dirs) = (vec![], vec![directory.to_owned()]);
+    let mut files = vec![];
+    let mut pending_dirs = vec![directory.to_owned()];
     while let Some(directory) = pending_dirs.pop() {
         let unreadable = |e| LoadCommandError::File(directory.display().to_string(), e);
         for entry in std::fs::read_dir(&directory).map_err(unreadable)? {

@@ -111,7 +111,9 @@ impl CsvRows {
     /// over the row.
     fn may_need_conversion(&self, row: &[u8]) -> bool {
         let Some(&first) = self.kinds.first() else { return false };
-        let (mut kind, mut field, mut quoted) = (first, 0usize, false);
+        let mut kind = first;
+        let mut field = 0usize;
+        let mut quoted = false;
         let needs_marker = |kind: Kind| kind != Kind::Text && !self.rules.null.is_empty();
         let mut is_empty = true;
         for &byte in row {

@@ -122,7 +122,8 @@ impl<R: Read> Read for Transcoder<R> {
                 State::Open => self.advance()?,
                 State::Ended => return Ok(0),
                 State::Malformed => {
-                    let (line, name) = (self.line, self.decoder.encoding().name());
+                    let line = self.line;
+                    let name = self.decoder.encoding().name();
                     let reason =
                         format!("line {line} is not valid {name}; the file is damaged or needs another --encoding");
                     return Err(io::Error::new(io::ErrorKind::InvalidData, reason));

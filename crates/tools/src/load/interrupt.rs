@@ -21,7 +21,8 @@ pub struct Interrupt {
 impl Interrupt {
     /// Listens for signals until the program exits.
     pub fn listen() -> Self {
-        let (graceful, immediate) = (CancellationToken::new(), CancellationToken::new());
+        let graceful = CancellationToken::new();
+        let immediate = CancellationToken::new();
         let interrupt = Self { graceful: graceful.clone(), immediate: immediate.clone() };
         // If the handlers cannot be installed, signals terminate the program as usual.
         if let Ok(mut signals) = StopSignals::listen() {

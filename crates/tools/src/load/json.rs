@@ -56,7 +56,8 @@ impl<R: BufRead> Objects<R> {
             }
             self.input.consume(1);
         }
-        let (start, number) = (out.len(), self.number);
+        let start = out.len();
+        let number = self.number;
         let mut scan = ValueScanner::default();
         while !scan.ended {
             let buffer = self.input.fill_buf()?;

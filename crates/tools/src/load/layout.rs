@@ -75,7 +75,9 @@ impl Layout {
             _ => header_of(options.columns.to_vec()),
         };
         let delimiter = options.delimiter.unwrap_or(delimiter);
-        let (mut columns, mut loaded, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut loaded = Vec::new();
+        let mut skipped = Vec::new();
         for name in &names {
             // A loose match does not count if another field has the column's name. For example, `_id` is an extra
             // column if the file also has `id`.
@@ -154,7 +156,8 @@ pub fn separator_line(record: &[u8]) -> Option<u8> {
 /// Returns the number of the line in `head`, from `first_line` on, that names the most columns of the table.
 pub fn find_header(head: &[u8], first_line: u64, table: &[TableColumn], delimiter: Option<u8>) -> Option<u64> {
     let lines = (1u64..).zip(head.split(|byte| *byte == b'\n')).skip_while(|&(line, _)| line < first_line);
-    let (mut best, mut best_match_count) = (None, 0);
+    let mut best = None;
+    let mut best_match_count = 0;
     for (line, text) in lines.take(HEADER_SEARCH_LINES) {
         let match_count = read_header(text, table, delimiter).map_or(0, |header| header.count_matching_columns(table));
         if match_count > best_match_count {

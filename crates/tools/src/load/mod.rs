@@ -188,7 +188,9 @@ async fn load_file(
         let args = args.clone();
         let columns = columns.to_vec();
         let input = input.clone();
-        let (bytes_read, counters, rejects) = (bytes_read.clone(), counters.clone(), rejects.clone());
+        let bytes_read = bytes_read.clone();
+        let counters = counters.clone();
+        let rejects = rejects.clone();
         move || Reader::open(args, &columns, &input, check_dates, bytes_read, counters, rejects)
     });
     let opened = tokio::select! {

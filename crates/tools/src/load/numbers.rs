@@ -197,7 +197,8 @@ pub fn hint(text: &str, integer: bool) -> Option<String> {
         ("--decimal comma --thousands space", Some(D::Comma), Some(T::Space)),
         ("--decimal comma --thousands apostrophe", Some(D::Comma), Some(T::Apostrophe)),
     ];
-    let (mut values, mut options) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut options = Vec::new();
     for (flags, decimal, thousands) in formats {
         let format = NumberFormat { decimal, thousands };
         if integer && format.parse(text).is_some_and(|number| number.may_be_rounded()) {

@@ -66,7 +66,8 @@ pub fn open(
 /// Returns the file itself, or a temporary copy of a pipe or of a compressed file.
 fn seekable(path: &Path, mut input: Input) -> io::Result<File> {
     if path.as_os_str() != "-" && path.is_file() {
-        let (file, mut head) = (File::open(path)?, [0; SIGNATURE.len()]);
+        let file = File::open(path)?;
+        let mut head = [0; SIGNATURE.len()];
         if file.read_exact_at(&mut head, 0).is_ok() && head == SIGNATURE {
             return Ok(file);
         }

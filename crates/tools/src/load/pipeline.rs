@@ -230,7 +230,8 @@ impl Loader {
         });
         let mut workers = tokio::task::JoinSet::new();
         for _ in 0..self.jobs.max(1) {
-            let (shared, target) = (shared.clone(), self.target.clone());
+            let shared = shared.clone();
+            let target = self.target.clone();
             workers.spawn(async move {
                 if let Err(error) = shared.work(&target).await {
                     shared.fail(error);
@@ -389,7 +390,8 @@ impl Shared {
         in_flight: &mut InFlight,
     ) -> Result<Result<u64, ClientError>, LoadError> {
         let rows = in_flight.rows.clone();
-        let (first, last) = (batch.lines[rows.start], batch.lines[rows.end - 1]);
+        let first = batch.lines[rows.start];
+        let last = batch.lines[rows.end - 1];
         let sent = rows.len() as u64;
         let mut delay = INITIAL_RETRY_DELAY;
         for attempt in 0.. {

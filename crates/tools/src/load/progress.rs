@@ -47,8 +47,10 @@ impl Progress {
             bar.set_style(style.progress_chars("━╸─"));
         }
         bar.set_prefix(label.to_owned());
-        let (started_at, task_bar, task_counters, label) =
-            (Instant::now(), bar.clone(), counters.clone(), label.to_owned());
+        let started_at = Instant::now();
+        let task_bar = bar.clone();
+        let task_counters = counters.clone();
+        let label = label.to_owned();
         let task = tokio::spawn(async move {
             let hidden = task_bar.is_hidden();
             let mut ticks = tokio::time::interval(if hidden { LINE_INTERVAL } else { BAR_INTERVAL });

@@ -161,7 +161,8 @@ impl Reader {
             quote_literal(&delimiter.to_string()),
             quote_literal(null)
         );
-        let (statement, batch) = (statement.into(), Batch::default());
+        let statement = statement.into();
+        let batch = Batch::default();
         let must_load_all = args.max_errors == 0 && args.from_line <= 1 && args.to_line.is_none();
         let reader = Self {
             args,

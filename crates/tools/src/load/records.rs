@@ -56,7 +56,8 @@ impl<R: BufRead> Records<R> {
             self.line += 1;
             return Ok(Some(self.line - 1));
         }
-        let (start, line) = (out.len(), self.line);
+        let start = out.len();
+        let line = self.line;
         let mut quotes = 0;
         loop {
             let from = out.len();
@@ -101,7 +102,8 @@ mod tests {
 
     fn read_with_buffer(text: &str, quote: Option<u8>, buffer: usize) -> Vec<(u64, String)> {
         let input = io::BufReader::with_capacity(buffer, text.as_bytes());
-        let (mut reader, mut records) = (Records::new(input, quote), Vec::new());
+        let mut reader = Records::new(input, quote);
+        let mut records = Vec::new();
         loop {
             let mut record = Vec::new();
             match reader.next(&mut record).expect("reading from memory should succeed") {

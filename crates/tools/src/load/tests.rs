@@ -68,7 +68,9 @@ async fn every_row_is_loaded_or_rejected() {
     let fixture = Fixture::start().await;
     for (seed, batch_rows, jobs) in [(1u64, "1", "1"), (2, "7", "3"), (3, "1000", "2"), (4, "100000", "1")] {
         fixture.query("TRUNCATE t").await;
-        let (mut text, mut good, mut bad) = ("v,id,name\n".to_owned(), BTreeSet::new(), Vec::new());
+        let mut text = "v,id,name\n".to_owned();
+        let mut good = BTreeSet::new();
+        let mut bad = Vec::new();
         for id in 0..1000u64 {
             let line = id + 2;
             // A hash chooses the defect, so that bad rows occur both alone and in runs.
@@ -110,7 +112,8 @@ async fn stopped_load_can_be_resumed() {
     }
     let file = fixture.write("rows.csv", &text);
     assert!(!fixture.load(&["--batch-rows", "100", "--jobs", "2", &file]).await);
-    let (loaded, rejects) = (fixture.ids().await, fixture.rejects(&file));
+    let loaded = fixture.ids().await;
+    let rejects = fixture.rejects(&file);
     // Line 2 is row 0. The rows that are neither loaded nor rejected form one range at the end of the file.
     let processed: BTreeSet<u64> = loaded.iter().map(|id| id + 2).chain(rejects.iter().map(|r| r.0)).collect();
     assert_eq!(processed.len(), loaded.len() + rejects.len(), "no row should be both loaded and rejected");

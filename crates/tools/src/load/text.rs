@@ -77,7 +77,8 @@ fn peek(mut input: impl Read + Send + 'static) -> io::Result<(Vec<u8>, Input)> {
 
 /// Returns true for classic Mac line endings: there are unquoted carriage returns, but no unquoted line feeds.
 fn ends_lines_with_cr(head: &[u8]) -> bool {
-    let (mut quoted, mut has_cr) = (false, false);
+    let mut quoted = false;
+    let mut has_cr = false;
     for byte in head {
         match byte {
             b'"' => quoted = !quoted,

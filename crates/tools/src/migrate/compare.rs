@@ -46,11 +46,15 @@ impl Migration {
         let sql = format!("{RELATIONS} SELECT name FROM relations WHERE is_table AND NOT relispartition ORDER BY 1");
         let tables = self.source.column(&sql).await?;
         self.take_snapshots().await?;
-        let (bar, key, mut rows, mut differences) = (step("compare"), RandomState::new(), 0_u64, vec![]);
+        let bar = step("compare");
+        let key = RandomState::new();
+        let mut rows = 0_u64;
+        let mut differences = vec![];
         bar.set_length(tables.len() as u64);
         for table in &tables {
             bar.set_message(table.clone());
-            let (old, new) = (Digest::of(&mut self.source, table, &key), Digest::of(&mut self.target, table, &key));
+            let old = Digest::of(&mut self.source, table, &key);
+            let new = Digest::of(&mut self.target, table, &key);
             let (old, new) = futures::future::try_join(old, new).await?;
             if old != new {
                 differences.push(format!("  {table}: {} rows in the source, {} in the target", old.rows, new.rows));

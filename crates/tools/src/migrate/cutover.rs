@@ -62,7 +62,8 @@ impl Migration {
     }
 
     pub(super) async fn cut_over(&mut self) -> Result<()> {
-        let (bar, mut copied) = (step("cutover"), BTreeSet::new());
+        let bar = step("cutover");
+        let mut copied = BTreeSet::new();
         for _ in 0..MAX_PAUSES {
             // This leaves only the busy large objects and sequences for the pause.
             self.copy_large_objects().await?;

@@ -159,6 +159,7 @@ async fn has_marker(address: &Target, state: &State) -> Result<bool> {
 }
 
 async fn drop_marker(target: &mut Connection, state: &State) -> Result<()> {
-    let (table, schema) = (large_objects::version_table(state), quote_ident(&state.name));
+    let table = large_objects::version_table(state);
+    let schema = quote_ident(&state.name);
     target.run(&format!("DROP TABLE IF EXISTS {table}; DROP SCHEMA IF EXISTS {schema}")).await
 }

@@ -24,7 +24,8 @@ pub(super) async fn check_and_restore(source: &mut Connection, address: &Target,
     if let Some(target) = Connection::open_if_exists(address).await? {
         return restore(source, target, args).await;
     }
-    let (mut default, database) = (Connection::open_default(address).await?, quote_ident(address.database()));
+    let mut default = Connection::open_default(address).await?;
+    let database = quote_ident(address.database());
     let [options, _] = locale(source).await?;
     if let Err(error) = default.run(&format!("CREATE DATABASE {database} {options}")).await {
         default.run(&format!("CREATE DATABASE {database}")).await?;
@@ -101,7 +102,8 @@ async fn locale(database: &mut Connection) -> Result<[String; 2]> {
 
 /// Warns if the target may sort text differently.
 async fn compare_collations(source: &mut Connection, target: &mut Connection) -> Result<()> {
-    let ([_, old], [_, new]) = (locale(source).await?, locale(target).await?);
+    let [_, old] = locale(source).await?;
+    let [_, new] = locale(target).await?;
     if old != new {
         warn(format_args!("the default collation changes from {old} to {new}, which can sort text differently."));
     } else if old.starts_with("libc") {
@@ -120,7 +122,8 @@ async fn new_roles(source: &mut Connection, target: &mut Connection) -> Result<V
     for name in target.column("SELECT rolname FROM pg_roles").await? {
         // The source quotes the name as the dump does.
         let role = source.value(&format!("SELECT quote_ident({})", quote_literal(&name))).await?;
-        let (create, alter) = (format!("CREATE ROLE {role};"), format!("ALTER ROLE {role} "));
+        let create = format!("CREATE ROLE {role};");
+        let alter = format!("ALTER ROLE {role} ");
         if statements.contains(&create) {
             warn(format_args!("role {role} exists in the target, and keeps its attributes and its password."));
             statements.retain(|sql| *sql != create && !sql.starts_with(alter.as_str()));
@@ -139,7 +142,8 @@ fn warn_of_missing_passwords(statements: &[String]) {
 
 /// Runs statements in a transaction, which stays open, and describes those that have failed.
 async fn try_statements(target: &mut Connection, statements: &[String]) -> Result<Vec<String>> {
-    let (bar, mut problems) = (step("schema"), Vec::<String>::new());
+    let bar = step("schema");
+    let mut problems = Vec::<String>::new();
     bar.set_length(statements.len() as u64);
     target.run("BEGIN; SAVEPOINT attempt").await?;
     for sql in statements {

@@ -79,7 +79,8 @@ async fn dump(program: &str, source: &Target, options: &[&str]) -> Result<Vec<St
 
 /// Returns the statements of a dump, without the comments before them and without psql's commands.
 fn split(script: &str) -> Vec<String> {
-    let (mut splitter, mut statements) = (Splitter::default(), vec![]);
+    let mut splitter = Splitter::default();
+    let mut statements = vec![];
     for line in script.split('\n') {
         if splitter.is_empty() && line.starts_with("--") {
             continue;

@@ -76,7 +76,8 @@ impl State {
             remove(source, &earlier).await?;
         }
         let install = include_str!("install.sql").replace("GATE_LOCK", GATE_LOCK);
-        let (target, script) = (quote_literal(target), quote_literal(script));
+        let target = quote_literal(target);
+        let script = quote_literal(script);
         let name = source.value("SELECT 'migration_' || left(gen_random_uuid()::text, 8)").await?;
         let values = format!("text '{name}', text {target}, text {script}");
         let view = format!("CREATE VIEW atoll_migration.state (name, target, script) AS SELECT {values}");

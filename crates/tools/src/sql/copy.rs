@@ -21,7 +21,8 @@ struct Command {
 
 /// Finds `from FILE` or `to FILE` outside parentheses and quotes, and replaces the file with STDIN or STDOUT.
 fn parse(text: &str) -> Option<Command> {
-    let (mut depth, mut quoted) = (0usize, None);
+    let mut depth = 0usize;
+    let mut quoted = None;
     let bytes = text.as_bytes();
     for (i, &b) in bytes.iter().enumerate() {
         match (quoted, b) {

@@ -253,7 +253,8 @@ mod tests {
 
     #[test]
     fn saved_history_has_no_passwords() -> Result<(), Box<dyn std::error::Error>> {
-        let (file, mut history) = (tempfile::NamedTempFile::new()?, FileHistory::new());
+        let file = tempfile::NamedTempFile::new()?;
+        let mut history = FileHistory::new();
         for entry in ["ALTER ROLE a\nPassword 'hunter2';", "SELECT 1;", "\\connect postgres://a:hunter2@host/d"] {
             history.add(entry)?;
         }

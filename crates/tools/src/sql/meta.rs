@@ -86,7 +86,8 @@ impl Shell {
                 return Ok(false);
             }
         };
-        let (outer, position) = (self.script.replace(path.to_owned()), (self.line, self.copy_lines));
+        let outer = self.script.replace(path.to_owned());
+        let position = (self.line, self.copy_lines);
         self.copy_lines = 0;
         let ok = Box::pin(script(self, io::BufReader::new(file))).await;
         (self.script, (self.line, self.copy_lines)) = (outer, position);

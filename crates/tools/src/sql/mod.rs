@@ -170,7 +170,9 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<ShellExit, ShellErro
 /// in the script, up to `\.`.
 async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellError> {
     let mut input = text_file::reader(input).map_err(|error| shell.input_error(&error))?;
-    let (mut splitter, mut bytes, mut all_ok) = (Splitter::default(), Vec::new(), true);
+    let mut splitter = Splitter::default();
+    let mut bytes = Vec::new();
+    let mut all_ok = true;
     let mut lines_read = 0;
     loop {
         bytes.clear();

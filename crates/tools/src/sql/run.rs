@@ -73,7 +73,8 @@ impl Shell {
 
     async fn print_responses(&mut self, sql: &str, copy: &mut dyn BufRead) -> Result<bool, ShellError> {
         let style = self.style.clone();
-        let (mut printer, mut ok): (Option<Printer<'_>>, bool) = (None, true);
+        let mut printer: Option<Printer<'_>> = None;
+        let mut ok: bool = true;
         loop {
             match next_or_cancel(&mut self.client).await? {
                 Event::Columns(columns) => printer = Some(Printer::begin(&style, columns, &mut self.out)?),

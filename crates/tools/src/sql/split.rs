@@ -91,7 +91,8 @@ impl Splitter {
 
     /// Advances the lexer state over the next characters, and returns how many were consumed.
     fn step(&mut self, remaining: &[char]) -> usize {
-        let (c, next) = (remaining[0], remaining.get(1).copied());
+        let c = remaining[0];
+        let next = remaining.get(1).copied();
         match &mut self.mode {
             Mode::Plain => match (c, next) {
                 ('\'', _) => {

@@ -113,7 +113,8 @@ impl S3 {
 
     /// Uploads `first` and the remaining parts, and completes the upload.
     async fn write_parts(&self, path: &Path, upload: &MultipartId, first: Bytes, mut parts: Parts) -> Result<()> {
-        let (mut uploaded, mut part) = (vec![], first);
+        let mut uploaded = vec![];
+        let mut part = first;
         while !part.is_empty() {
             if uploaded.len() == MAX_PARTS {
                 let message = format!("object is larger than {MAX_PARTS} parts of {PART_BYTES} bytes");
@@ -208,9 +209,11 @@ impl ObjectStore for S3 {
     }
 
     fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
-        let (this, prefix) = (self.clone(), prefix.to_owned());
+        let this = self.clone();
+        let prefix = prefix.to_owned();
         let pages = stream::try_unfold(Some(PaginatedListOptions::default()), move |next| {
-            let (this, prefix) = (this.clone(), prefix.clone());
+            let this = this.clone();
+            let prefix = prefix.clone();
             async move {
                 let Some(request) = next else { return Ok(None) };
                 let page = this.list_page(&prefix, request).await.map_err(|e| this.error(&e))?;

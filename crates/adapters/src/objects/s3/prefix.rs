@@ -33,7 +33,8 @@ pub enum Contents {
 /// `InvalidParameterValue` if an option is invalid.
 pub fn open(site: &Site, contents: Contents) -> Result<Arc<dyn ObjectStore>> {
     let prefix = format!("{}/", site.options.get("prefix").map_or("", String::as_str));
-    let (literal, normalized) = (S3::open(site, prefix.clone())?, normalize_prefix(&prefix));
+    let literal = S3::open(site, prefix.clone())?;
+    let normalized = normalize_prefix(&prefix);
     // The sweep of blobs must not reach the objects of other programs at the top of a bucket.
     if normalized == prefix || (contents == Contents::Blobs && normalized.is_empty()) {
         return Ok(Arc::new(literal));
@@ -110,7 +111,8 @@ impl ObjectStore for AmbiguousPrefix {
     }
 
     fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
-        let (this, prefix) = (self.clone(), prefix.to_owned());
+        let this = self.clone();
+        let prefix = prefix.to_owned();
         stream::once(async move { this.client().await.map(|client| client.list(&prefix)) }).try_flatten().boxed()
     }
 }

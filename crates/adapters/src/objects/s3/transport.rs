@@ -55,7 +55,8 @@ impl Transport {
     }
 
     async fn read_text(&self, body: HttpResponseBody) -> Result<String, HttpError> {
-        let (mut chunks, mut bytes) = (body.bytes_stream(), BytesMut::new());
+        let mut chunks = body.bytes_stream();
+        let mut bytes = BytesMut::new();
         while let Some(chunk) = timeout(self.timeout, chunks.try_next()).await.map_err(|_| timed_out())?? {
             if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
                 return Err(invalid_response("the response is too large"));

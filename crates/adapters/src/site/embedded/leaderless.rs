@@ -44,8 +44,10 @@ impl EmbeddedEngine {
     }
 
     pub(super) fn leaderless_replica(&self, replica: &Replica) -> Result<LeaderlessReplica> {
-        let (space, codec) = (self.storage.space(replica.site)?, self.storage.codec(&replica.table)?);
-        let (store, stale_mark) = (self.storage.store.clone(), self.stale_mark.load(Ordering::Acquire));
+        let space = self.storage.space(replica.site)?;
+        let codec = self.storage.codec(&replica.table)?;
+        let store = self.storage.store.clone();
+        let stale_mark = self.stale_mark.load(Ordering::Acquire);
         Ok(LeaderlessReplica { store, space, codec, site: replica.site, fragment: replica.fragment.0, stale_mark })
     }
 }
@@ -136,7 +138,8 @@ impl LeaderlessStore for EmbeddedEngine {
     }
 
     async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()> {
-        let (exists, shared) = (|table| tables.contains(&table), |fragment| shared.get(&fragment).copied());
+        let exists = |table| tables.contains(&table);
+        let shared = |fragment| shared.get(&fragment).copied();
         LeaderlessReplica::delete_expired_records(&self.storage.store, &self.storage.space(site)?, &exists, &shared)
             .await
     }

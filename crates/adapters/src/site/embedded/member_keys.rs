@@ -130,7 +130,9 @@ impl MemberKeys {
 
     /// Decodes all entries of an index from their payloads and the rest of their keys.
     fn list<T>(&self, txn: &Txn, index: u16, decode: impl Fn(&[u8], &[u8]) -> Option<T>) -> Result<Vec<T>> {
-        let (lower, upper, mut items) = (self.key(index, &[]), self.key(index + 1, &[]), vec![]);
+        let lower = self.key(index, &[]);
+        let upper = self.key(index + 1, &[]);
+        let mut items = vec![];
         for entry in txn.scan(&self.space, Bound::Included(lower.as_slice()), Bound::Excluded(upper.as_slice()), false)
         {
             let (key, stored) = entry?;

@@ -10,7 +10,8 @@ use atoll_storage::kv::Export;
 
 impl EmbeddedBranch {
     pub(super) async fn serve_physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
-        let (txn, keys) = (&self.txn, MemberKeys::new(&self.engine.storage, member)?);
+        let txn = &self.txn;
+        let keys = MemberKeys::new(&self.engine.storage, member)?;
         let done = |outcome: Result<()>| self.record_failure(outcome).map(|()| PhysicalResponse::Done);
         match request {
             PhysicalRequest::Export { marker, definitions, with_locks } => {

@@ -30,7 +30,8 @@ pub(super) struct ReplicaSegments {
 
 impl ReplicaSegments {
     pub(super) fn new(storage: &Arc<SiteStorage>, replica: &Replica) -> Result<Self> {
-        let (space, codec) = (storage.space(replica.site)?, storage.codec(&replica.table)?);
+        let space = storage.space(replica.site)?;
+        let codec = storage.codec(&replica.table)?;
         Ok(ReplicaSegments { storage: storage.clone(), space, codec, fragment: replica.fragment.0 })
     }
 
@@ -121,7 +122,8 @@ fn range_plan(KeyRange { lower, upper }: KeyRange) -> ScanPlan {
 
 /// Adds up the segments of each replica on a site.
 pub(super) fn usage(segments: &Segments, site: SiteId) -> Vec<SegmentUsage> {
-    let (space, mut replicas) = (site.to_string(), BTreeMap::new());
+    let space = site.to_string();
+    let mut replicas = BTreeMap::new();
     for segment in segments.list().into_iter().filter(|segment| segment.space == space) {
         let fragment = FragmentId(segment.fragment);
         let empty = SegmentUsage { fragment, segments: 0, rows: 0, bytes: 0, changed_rows: 0 };
@@ -159,7 +161,8 @@ mod tests {
         let table = Table::new(RelationId(MEMBER_TABLE_BIT), RelationName::public("t"), columns);
         let table = Arc::new(Table { next_column: 2, key: [ColumnId(1)].into(), ..table });
         let replica = |id| Replica { site: SiteId(1), fragment: FragmentId(id), table: table.clone() };
-        let (follower, leader) = (replica(1), replica(2));
+        let follower = replica(1);
+        let leader = replica(2);
         for (replica, ids) in [(&follower, 0..10), (&leader, 10..20)] {
             let branch = site.begin(BranchOptions::default()).await?;
             branch.apply(replica, ids.map(|id| RowChange::Insert(vec![Value::Int8(id)])).collect()).await?;

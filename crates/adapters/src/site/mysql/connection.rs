@@ -192,14 +192,16 @@ impl pool::Connector for Connector {
         }
         conn.query_drop(session_setup_sql(flavor)).await.map_err(to_error)?;
         if let Some(owner) = &self.owner {
-            let (cluster_prefix, incarnation_prefix) = (owner.cluster_prefix(), owner_lock_prefix(&owner.own_marker()));
+            let cluster_prefix = owner.cluster_prefix();
+            let incarnation_prefix = owner_lock_prefix(&owner.own_marker());
             let locks = format!(
                 "DO GET_LOCK(CONCAT('{cluster_prefix}', CONNECTION_ID()), 0), GET_LOCK(CONCAT('{incarnation_prefix}', CONNECTION_ID()), 0)"
             );
             conn.query_drop(locks).await.map_err(to_error)?;
         }
         self.packet_limit.store(max_packet, Ordering::Relaxed);
-        let (packet_limit, server_run) = (self.packet_limit.clone(), ServerRun(uuid));
+        let packet_limit = self.packet_limit.clone();
+        let server_run = ServerRun(uuid);
         Ok(Connection { conn, flavor, server_run, rollback_on_timeout, max_packet, packet_limit, is_broken: false })
     }
 

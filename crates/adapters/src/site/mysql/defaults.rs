@@ -109,7 +109,8 @@ impl SiteDefault<'_> {
 
     /// Reads a `float` literal with DEFAULT(), because a copy of the column would round it to six digits.
     async fn float_literal(&self, conn: &SiteConnection) -> Result<Value> {
-        let (column, relation) = (quote(self.column), self.relation);
+        let column = quote(self.column);
+        let relation = self.relation;
         let first_row = format!("(SELECT {column} FROM {relation} LIMIT 1) atoll_first");
         // On MySQL, the first query returns NULL for a NOT NULL column of an empty table.
         for sql in [
@@ -126,8 +127,9 @@ impl SiteDefault<'_> {
 
     /// Inserts a row into a temporary copy of the column, and returns its value.
     async fn compute(&self, conn: &SiteConnection, own_schema: &str) -> Result<Value> {
-        let (copy, column, relation) =
-            (format!("{}.atoll_default", quote(own_schema)), quote(self.column), self.relation);
+        let copy = format!("{}.atoll_default", quote(own_schema));
+        let column = quote(self.column);
+        let relation = self.relation;
         if *self.ty == SqlType::Float4
             && self.shown.parse::<f32>().is_ok()
             && (conn.flavor == Flavor::MariaDb || !self.is_expression)

@@ -46,7 +46,8 @@ pub(super) async fn range_digest(
 /// Returns an SQL expression for the canonical text of a row.
 fn canonical_row_expression(layout: &Layout) -> Option<String> {
     let column_expression = |position: usize| {
-        let (column, text) = (layout.column(position), text_expression(layout.ty(position), &layout.column(position))?);
+        let column = layout.column(position);
+        let text = text_expression(layout.ty(position), &layout.column(position))?;
         // Casting to binary allows concatenating text of different collations.
         Some(format!(
             "CASE WHEN {column} IS NULL THEN 'N' ELSE CONCAT(LENGTH({text}), ':', CAST({text} AS BINARY)) END"

@@ -56,7 +56,8 @@ pub(super) async fn tables(conn: &SiteConnection, schema: &str, own_schema: &str
         let name = column_string(&row, 13);
         let mut column = parse_column(&row);
         if let (Some(Value::Bytes(_)), Some(ty), None) = (row.as_ref(11), &column.ty, &column.sequence) {
-            let (relation, shown) = (format!("{}.{}", quote(schema), quote(&name)), column_string(&row, 11));
+            let relation = format!("{}.{}", quote(schema), quote(&name));
+            let shown = column_string(&row, 11);
             let is_expression = conn.flavor == Flavor::MariaDb || column_string(&row, 10).contains("DEFAULT_GENERATED");
             let default = SiteDefault { relation: &relation, column: &column.name, ty, shown: &shown, is_expression };
             match default.translate(conn, own_schema).await? {
@@ -112,7 +113,8 @@ async fn other_relations(conn: &SiteConnection, schema: &str) -> Result<Vec<Site
 }
 
 fn parse_column(row: &Row) -> SiteColumn {
-    let (declared, extra) = (parse_declared_type(row), column_string(row, 10));
+    let declared = parse_declared_type(row);
+    let extra = column_string(row, 10);
     let ty = types::from_site_type(&declared);
     let is_auto_increment = extra.to_lowercase().contains("auto_increment");
     // The next AUTO_INCREMENT value, or 1 if the table has none yet.

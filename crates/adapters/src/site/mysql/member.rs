@@ -192,10 +192,8 @@ async fn grant_statement(conn: &SiteConnection, privilege: &str) -> Result<Strin
 pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()> {
     let conn = site.control("").await?;
     let mut problems = trigger_problems(&conn, layout).await?;
-    let (from, to) = (
-        table_condition(layout, "TABLE_SCHEMA", "TABLE_NAME"),
-        table_condition(layout, "REFERENCED_TABLE_SCHEMA", "REFERENCED_TABLE_NAME"),
-    );
+    let from = table_condition(layout, "TABLE_SCHEMA", "TABLE_NAME");
+    let to = table_condition(layout, "REFERENCED_TABLE_SCHEMA", "REFERENCED_TABLE_NAME");
     let sql = format!(
         "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, {from} FROM information_schema.KEY_COLUMN_USAGE \
          WHERE REFERENCED_TABLE_NAME IS NOT NULL AND ({from} OR {to}) ORDER BY 1, 2, 3"

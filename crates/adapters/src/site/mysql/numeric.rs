@@ -59,7 +59,8 @@ pub(super) fn sort_key(number: &str) -> String {
 
 /// Encodes a number's canonical text for storage.
 pub(super) fn encode(number: &str) -> String {
-    let (mut text, fraction) = (sort_key(number), digits(number).1);
+    let mut text = sort_key(number);
+    let fraction = digits(number).1;
     let zeros = fraction.len() - fraction.trim_end_matches('0').len();
     let padding = if text.len() + zeros > INDEXED_LENGTH { LONG_PADDING } else { ' ' };
     text.extend(std::iter::repeat_n(padding, zeros));
@@ -92,7 +93,8 @@ pub(super) fn decode(stored: &str) -> Result<String> {
 
 /// Locates a number that an adopted column cannot hold among those that it can.
 pub(super) fn outside_decimal(number: &str) -> Option<Unstorable> {
-    let (number, is_negative) = (without_trailing_zeros(number), number.starts_with('-'));
+    let is_negative = number.starts_with('-');
+    let number = without_trailing_zeros(number);
     let (whole, fraction) = digits(number);
     if whole.len() > DECIMAL_DIGITS.0 || SPECIAL_VALUES.iter().any(|(text, _)| *text == number) {
         return Some(if is_negative { Unstorable::BelowAll } else { Unstorable::AboveAll });

@@ -49,7 +49,9 @@ async fn read(site: &SharedSite) -> Result<Option<Markers>> {
 
 pub(super) async fn swap(site: &SharedSite, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
     let conn = site.control(SET_SHORT_LOCK_TIMEOUTS).await?;
-    let (table, name, new) = (markers_table(site), literal(name), literal(new));
+    let table = markers_table(site);
+    let name = literal(name);
+    let new = literal(new);
     if let Some(old) = old {
         // Avoid a prepared statement, because the server may have reached its limit on them.
         conn.execute(&format!("UPDATE {table} SET mark = {new} WHERE name = {name} AND mark = {}", literal(old)))

@@ -522,7 +522,8 @@ fn precision_and_scale(ty: &SqlType) -> (i32, i32) {
 fn check_product(left: &SqlType, right: &SqlType) -> Result<()> {
     let words = |digits: i32| (digits + DIGITS_PER_WORD - 1) / DIGITS_PER_WORD;
     let words_needed = |(precision, scale): (i32, i32)| words(precision - scale) + words(scale);
-    let (left, right) = (precision_and_scale(left), precision_and_scale(right));
+    let left = precision_and_scale(left);
+    let right = precision_and_scale(right);
     let is_scale_supported = left.1.min(right.1) >= 0 && left.1 + right.1 <= MAX_SCALE;
     if is_scale_supported && words_needed(left) + words_needed(right) <= MAX_DECIMAL_WORDS {
         return Ok(());

@@ -48,7 +48,8 @@ pub(super) enum PriorRead {
 /// Returns the hash under which a row's values are recorded. It distinguishes equal values with different texts, such as
 /// `1.0` and `1.00`.
 pub(super) fn row_hash(row: &Row) -> u64 {
-    let (mut hasher, mut others) = (DefaultHasher::new(), Vec::with_capacity(row.len()));
+    let mut hasher = DefaultHasher::new();
+    let mut others = Vec::with_capacity(row.len());
     for (position, value) in row.iter().enumerate() {
         match value {
             Value::Exact(exact) => (position, exact.text()).hash(&mut hasher),

@@ -286,8 +286,11 @@ impl Cursor {
     }
 
     fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Page>> + Send + use<> {
-        let (conn, plan, last) = (self.conn.clone(), self.plan.clone(), progress.last_sort_key.clone());
-        let (page_rows, lock_rows) = (progress.next_page_rows, self.inner.locks_reads());
+        let conn = self.conn.clone();
+        let plan = self.plan.clone();
+        let last = progress.last_sort_key.clone();
+        let page_rows = progress.next_page_rows;
+        let lock_rows = self.inner.locks_reads();
         async move {
             let request =
                 FetchRequest { start_after: last.as_ref(), limit: Some(page_rows), max_bytes: usize::MAX, lock_rows };
@@ -423,7 +426,8 @@ impl OpenScan for Cursor {
         if progress.is_done {
             return Ok(());
         }
-        let (last, remaining) = (progress.last_sort_key.clone(), progress.remaining);
+        let last = progress.last_sort_key.clone();
+        let remaining = progress.remaining;
         let lock_rows = self.inner.locks_reads();
         let request =
             FetchRequest { start_after: last.as_ref(), limit: remaining, max_bytes: MAX_BUFFERED_BYTES, lock_rows };

@@ -409,7 +409,8 @@ impl SiteConnection {
             return;
         }
         // Deferred commands are discarded. If they include the start of the transaction, there is nothing to roll back.
-        let (kind, rollback) = (self.kind.clone(), self.rollback.lock().take());
+        let kind = self.kind.clone();
+        let rollback = self.rollback.lock().take();
         lease.is_broken = true;
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => {

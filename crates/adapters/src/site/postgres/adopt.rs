@@ -76,7 +76,8 @@ pub(super) async fn have_different_collations(inner: &BranchInner, tables: &[Arc
 async fn differences(inner: &BranchInner, conn: &SiteConnection, layout: &Layout) -> Result<Vec<Drift>> {
     let rows = inner.record_failure(conn.query(COLUMNS_SQL, &[(&layout.relation, Type::TEXT)]).await)?;
     let decode = |row: &tokio_postgres::Row| -> Result<ExistingColumn, tokio_postgres::Error> {
-        let (oid, modifier): (u32, i32) = (row.try_get(1)?, row.try_get(2)?);
+        let oid: u32 = row.try_get(1)?;
+        let modifier: i32 = row.try_get(2)?;
         Ok(ExistingColumn {
             name: row.try_get(0)?,
             ty: types::from_site_type(oid, modifier),

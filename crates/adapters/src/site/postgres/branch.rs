@@ -273,7 +273,8 @@ impl BranchInner {
     /// Rolls back the transaction unless it has already ended.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
-        let (conn, has_locks) = (state.end(), state.has_locks());
+        let conn = state.end();
+        let has_locks = state.has_locks();
         drop(state);
         if let Some(conn) = conn {
             self.track_rollback(&conn, has_locks);

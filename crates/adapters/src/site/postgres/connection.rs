@@ -325,7 +325,8 @@ impl SiteConnection {
     pub(super) async fn await_response<T>(&self, response: impl Future<Output = T>) -> Result<T> {
         let mut guard = InFlightGuard { conn: self, completed: false };
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        let (mut response, mut pending_begin) = (pin!(response), self.pending_begin.lock().clone());
+        let mut response = pin!(response);
+        let mut pending_begin = self.pending_begin.lock().clone();
         // Check on every poll, because a driver future may send at any poll, for example once its statement is
         // prepared.
         let within_transaction = poll_fn(|context| {
@@ -352,10 +353,12 @@ impl SiteConnection {
         &self,
         request: impl Future<Output = Result<T>> + Send + 'static,
     ) -> JoinHandle<Result<T>> {
-        let (mut request, (ended, end)) = (request.boxed(), oneshot::channel());
+        let mut request = request.boxed();
+        let (ended, end) = oneshot::channel();
         // The lock keeps the chain in the order in which the requests are sent.
         let mut last = self.last_prefetch.lock();
-        let (ready, previous) = ((&mut request).now_or_never(), last.replace(end.shared()));
+        let ready = (&mut request).now_or_never();
+        let previous = last.replace(end.shared());
         tokio::spawn(async move {
             let outcome = match ready {
                 Some(outcome) => outcome,
@@ -438,8 +441,9 @@ impl SiteConnection {
     /// Cancels the running statement in the background.
     fn spawn_cancel(&self) {
         let connection = self.connection();
-        let (token, tls, pending_begin) =
-            (connection.client.cancel_token(), connection.tls.clone(), self.pending_begin.lock().clone());
+        let token = connection.client.cancel_token();
+        let tls = connection.tls.clone();
+        let pending_begin = self.pending_begin.lock().clone();
         let cancel = async move {
             OptionFuture::from(pending_begin).await;
             token.cancel_query(tls).await

@@ -132,7 +132,8 @@ fn create_index_command(layout: &Layout, index: &Index, concurrently: bool) -> R
     let mode = if concurrently { "CONCURRENTLY " } else { "" };
     let unique = if index.unique { "UNIQUE " } else { "" };
     let name = quote(&layout.index_name(Some(index.id)));
-    let (table, definition) = (&layout.table, index.declared());
+    let table = &layout.table;
+    let definition = index.declared();
     // Pushed-down queries use the declared order. They name no hidden column.
     let is_plain = index.columns.iter().all(|id| definition.columns().any(|own| own == id));
     let key = |position: usize| {
@@ -159,7 +160,8 @@ fn create_index_command(layout: &Layout, index: &Index, concurrently: bool) -> R
 fn alter_commands(layout: &Layout, before: &Table) -> Result<Vec<String>> {
     let table = &layout.table;
     ddl_checks::check_types_unchanged(before, table)?;
-    let (mut commands, relation) = (vec![], &layout.relation);
+    let mut commands = vec![];
+    let relation = &layout.relation;
     for index in before.indexes.iter().filter(|i| table.index(i.id).is_none()) {
         let name = format!("{}_i{}", table_name(layout.fragment), index.id);
         commands.push(format!("DROP INDEX IF EXISTS {}.{}", quote(&layout.schema), quote(&name)));
@@ -191,7 +193,8 @@ fn alter_commands(layout: &Layout, before: &Table) -> Result<Vec<String>> {
 }
 
 fn add_column_commands(relation: &str, column: &Column) -> Result<Vec<String>> {
-    let (name, ty) = (quote(&column.name), types::site_column_type(column)?);
+    let name = quote(&column.name);
+    let ty = types::site_column_type(column)?;
     let null = if column.not_null { " NOT NULL" } else { "" };
     if column.missing.is_null() {
         return Ok(vec![format!("ALTER TABLE {relation} ADD COLUMN {name} {ty}{null}")]);

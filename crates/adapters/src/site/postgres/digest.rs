@@ -53,7 +53,8 @@ pub(super) async fn range_digest(
 /// Returns an SQL expression for the canonical text of a row.
 fn canonical_row_expression(layout: &Layout) -> Option<String> {
     let column_expression = |position: usize| {
-        let (column, text) = (layout.column(position), text_expression(layout.ty(position), layout.column(position))?);
+        let column = layout.column(position);
+        let text = text_expression(layout.ty(position), layout.column(position))?;
         Some(format!("CASE WHEN {column} IS NULL THEN 'N' ELSE octet_length({text})::text || ':' || {text} END"))
     };
     let column_expressions: Option<Vec<String>> = (0..layout.table.columns.len()).map(column_expression).collect();

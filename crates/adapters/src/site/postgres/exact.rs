@@ -54,7 +54,8 @@ fn number_words(text: &str) -> Option<Vec<u16>> {
     let group = |digits: &[u8], places: &[u16]| -> u16 {
         digits.iter().zip(places).map(|(digit, place)| u16::from(digit - b'0') * place).sum()
     };
-    let (before, after) = (whole.as_bytes().rchunks(PLACES.len()), fraction.as_bytes().chunks(PLACES.len()));
+    let before = whole.as_bytes().rchunks(PLACES.len());
+    let after = fraction.as_bytes().chunks(PLACES.len());
     let count = u16::try_from(before.len() + after.len()).ok()?;
     let weight = i16::try_from(before.len().checked_sub(1)?).ok()?;
     let mut words = vec![count, weight.cast_unsigned(), sign, u16::try_from(fraction.len()).ok()?];

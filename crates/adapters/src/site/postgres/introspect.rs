@@ -67,9 +67,11 @@ pub(super) async fn tables(conn: &SiteConnection, schema: &str) -> Result<Vec<Si
 }
 
 fn parse_column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error> {
-    let (oid, modifier): (u32, i32) = (row.try_get(2)?, row.try_get(3)?);
-    let (is_generated, is_identity_always, is_deterministic): (bool, bool, bool) =
-        (row.try_get(6)?, row.try_get(7)?, row.try_get(8)?);
+    let oid: u32 = row.try_get(2)?;
+    let modifier: i32 = row.try_get(3)?;
+    let is_generated: bool = row.try_get(6)?;
+    let is_identity_always: bool = row.try_get(7)?;
+    let is_deterministic: bool = row.try_get(8)?;
     let problem = match (is_generated || is_identity_always, is_deterministic) {
         (true, _) => Some("the site generates its values"),
         (_, false) => Some("its collation is nondeterministic"),

@@ -90,7 +90,8 @@ async fn lock_chunk(
         }
     };
     for row in &rows {
-        let (n, xid) = (read_i64(row, 0)?, read_xid(row, 1)?);
+        let n = read_i64(row, 0)?;
+        let xid = read_xid(row, 1)?;
         if let Some(attempt) = usize::try_from(n - 1).ok().and_then(|n| attempts.get_mut(n)) {
             *attempt = LockAttempt { locked: true, row: Some(decode_row(layout, row, 2)?), xmin: xid };
         }

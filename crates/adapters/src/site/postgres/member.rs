@@ -47,7 +47,8 @@ pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
     if cell(row, 1)? {
         // The fix sets the parameter for this role in this database, which overrides all other defaults. It uses BEGIN
         // READ WRITE because the session that runs it may be read-only too.
-        let (role, database) = (quote(cell(row, 3)?), quote(cell(row, 4)?));
+        let role = quote(cell(row, 3)?);
+        let database = quote(cell(row, 4)?);
         problems.push(UnmetRequirement::new("it is read-only (default_transaction_read_only)").with_fix(format!(
             "BEGIN READ WRITE; SET default_transaction_read_only = off; \
              ALTER ROLE {role} IN DATABASE {database} SET default_transaction_read_only = off; COMMIT"

@@ -55,7 +55,9 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
         let pair = bytes.get(index * 2..index * 2 + 2).ok_or_else(malformed)?;
         Ok(u16::from_be_bytes([pair[0], pair[1]]))
     };
-    let (count, weight, sign) = (usize::from(word(0)?), i32::from(word(1)? as i16), word(2)?);
+    let count = usize::from(word(0)?);
+    let weight = i32::from(word(1)? as i16);
+    let sign = word(2)?;
     if sign != POSITIVE && sign != NEGATIVE {
         return Err(out_of_range("NaN and infinity are not supported"));
     }

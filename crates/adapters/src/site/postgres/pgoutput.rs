@@ -31,11 +31,14 @@ fn decode(bytes: &[u8]) -> Result<Message> {
     let mut reader = Reader(bytes);
     let message = match reader.byte()? {
         b'B' => {
-            let (commit, _time) = (reader.lsn()?, reader.array::<8>()?);
+            let commit = reader.lsn()?;
+            let _time = reader.array::<8>()?;
             Message::Begin { commit, xid: reader.u32()? }
         }
         b'C' => {
-            let (_flags, _start, end) = (reader.byte()?, reader.lsn()?, reader.lsn()?);
+            let _flags = reader.byte()?;
+            let _start = reader.lsn()?;
+            let end = reader.lsn()?;
             Message::Commit { end, time: reader.time()? }
         }
         b'R' => Message::Relation(reader.relation()?),
@@ -47,7 +50,8 @@ fn decode(bytes: &[u8]) -> Result<Message> {
         }
         b'D' => Message::Change(reader.u32()?, SourceChange::Delete(reader.old_row()?)),
         b'T' => {
-            let (count, _options) = (reader.u32()?, reader.byte()?);
+            let count = reader.u32()?;
+            let _options = reader.byte()?;
             Message::Truncate((0..count).map(|_| reader.u32()).collect::<Result<_>>()?)
         }
         // The origin of a transaction, and the name of a type.
@@ -105,10 +109,16 @@ impl Reader<'_> {
     }
 
     fn relation(&mut self) -> Result<SourceRelation> {
-        let (oid, schema, name, identity) = (self.u32()?, self.name()?, self.name()?, self.byte()?);
-        let (mut columns, mut key) = (vec![], vec![]);
+        let oid = self.u32()?;
+        let schema = self.name()?;
+        let name = self.name()?;
+        let identity = self.byte()?;
+        let mut columns = vec![];
+        let mut key = vec![];
         for index in 0..usize::from(self.u16()?) {
-            let (flags, column, _type_and_modifier) = (self.byte()?, self.name()?, self.array::<8>()?);
+            let flags = self.byte()?;
+            let column = self.name()?;
+            let _type_and_modifier = self.array::<8>()?;
             if flags & 1 == 1 && identity != b'f' {
                 key.push(index);
             }

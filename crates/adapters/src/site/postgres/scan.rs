@@ -224,7 +224,9 @@ impl Cursor {
             if page.rows == self.requested_rows {
                 let size = (page.bytes / page.rows).max(1);
                 self.requested_rows = (PAGE_BYTES / size).clamp(1, MAX_PAGE_ROWS);
-                let (conn, plan, name) = (self.conn.clone(), self.plan.clone(), self.name.clone());
+                let conn = self.conn.clone();
+                let plan = self.plan.clone();
+                let name = self.name.clone();
                 let count = self.requested_rows;
                 self.prefetch = Some(self.conn.prefetch(async move { fetch(&conn, &plan, &name, count).await }));
             } else {

@@ -81,7 +81,8 @@ impl SharedSite {
             let number: i64 = rows.first().and_then(|row| row.try_get(column).ok()).unwrap_or_default();
             u64::try_from(number).unwrap_or_default()
         };
-        let (rows, bytes) = (read(0), read(1));
+        let rows = read(0);
+        let bytes = read(1);
         self.statistics.update(fragment, rows, bytes);
         Ok(())
     }

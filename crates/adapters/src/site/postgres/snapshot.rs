@@ -34,7 +34,8 @@ impl Snapshot {
     /// Parses `xmin:xmax:xip,xip`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(':');
-        let (xmin, xmax) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let xmin = parts.next()?.parse().ok()?;
+        let xmax = parts.next()?.parse().ok()?;
         let in_progress = parts.next()?.split(',').filter(|x| !x.is_empty());
         Some(Snapshot { xmin, xmax, in_progress: in_progress.map(|x| x.parse().ok()).collect::<Option<_>>()? })
     }

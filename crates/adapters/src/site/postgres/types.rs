@@ -60,7 +60,8 @@ pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
         SqlType::Numeric(_) => match type_modifier {
             None => SqlType::Numeric(None),
             Some(packed) => {
-                let (precision, scale) = (packed >> 16 & 0xffff, (packed & 0x7ff ^ 1024) - 1024);
+                let precision = packed >> 16 & 0xffff;
+                let scale = (packed & 0x7ff ^ 1024) - 1024;
                 if precision > MAX_PRECISION || !(0..=precision).contains(&scale) {
                     let limits = (u16::try_from(precision).ok()?, i16::try_from(scale).ok()?);
                     return Some(SqlType::Exact(ExactType::Numeric(Some(limits))));

@@ -135,7 +135,8 @@ pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<
             out.put_i64(text::timestamp_to_postgres(*v));
         }
         (SqlType::Array(item), Value::Array(items)) => {
-            let (dimensions, items) = (one_dimension(items.len())?, items.iter().collect::<Vec<_>>());
+            let dimensions = one_dimension(items.len())?;
+            let items = items.iter().collect::<Vec<_>>();
             encode_array(item.pg_oid(), &dimensions, &items, out, |value, out| encode(item, value, out))?;
         }
         (SqlType::Exact(ty), Value::Exact(v)) => exact::encode(ty, v.text(), out)?,

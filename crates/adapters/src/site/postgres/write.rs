@@ -235,7 +235,8 @@ pub(super) async fn update_returning(
         let rows = conn.query(&sql, &with_pg_types(&params)).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let new = decode_row(layout, row, positions.len())?;
-        let (mut old, mut replaced) = (new.clone(), decode_columns(layout, row, 0, positions.iter().copied())?);
+        let mut old = new.clone();
+        let mut replaced = decode_columns(layout, row, 0, positions.iter().copied())?;
         positions.iter().for_each(|position| std::mem::swap(&mut old[*position], &mut replaced[*position]));
         inner.last_write.store(layout, key, Some(new.clone()));
         Ok(Some(RowChange::Update { old, new }))

@@ -140,7 +140,8 @@ impl RemoteBranch {
         scan: ScanRequest,
         request: fn(ReplicaRef, ScanRequest) -> Request<'static>,
     ) -> Result<Scan> {
-        let (table, batch_size) = (self.numbered_definition(replica), scan.batch_size);
+        let table = self.numbered_definition(replica);
+        let batch_size = scan.batch_size;
         let number = self.stream.enqueue_request(request(table.replica_ref(replica, &self.node.peer), scan))?;
         Ok(Scan::new(self.stream.clone(), number, vec![table], Some(batch_size)))
     }
@@ -158,7 +159,8 @@ impl RemoteBranch {
 
     /// Takes changes and queues them for the next request. Leaves them and returns false if they need a response.
     fn try_buffer(&self, replica: &Replica, changes: &mut Vec<RowChange>) -> bool {
-        let (table, peer) = (self.numbered_definition(replica), &self.node.peer);
+        let table = self.numbered_definition(replica);
+        let peer = &self.node.peer;
         let mut state = self.state.lock();
         if state.written_bytes <= buffering::MAX_BRANCH_BYTES {
             state.written_bytes += changes.iter().map(buffering::size).sum::<usize>();
@@ -321,7 +323,8 @@ impl Branch for RemoteBranch {
             return Ok(rows);
         }
         self.node.peer.rollbacks.wait_before_locking(wait).await;
-        let (table, generation) = (self.numbered_definition(replica), self.state.lock().locked_rows.generation());
+        let table = self.numbered_definition(replica);
+        let generation = self.state.lock().locked_rows.generation();
         let request = |replica| Request::Lock(replica, Cow::Borrowed(keys), mode, wait);
         let rows: Vec<LockedRow> = self.call_with_definition(replica, &table, request).await?;
         let mut state = self.state.lock();

@@ -159,7 +159,8 @@ mod tests {
     }
 
     fn frames(messages: impl IntoIterator<Item = Bytes>) -> Result<Vec<Vec<u8>>> {
-        let (mut inbox, mut frames) = (Inbox::default(), vec![]);
+        let mut inbox = Inbox::default();
+        let mut frames = vec![];
         for mut message in messages {
             while let Some(frame) = inbox.next_frame(&mut message)? {
                 frames.push(frame.to_vec());

@@ -50,7 +50,8 @@ impl LockedRowCache {
 
     /// Adds the row that an update has returned, if the cache is still in `generation`.
     pub(super) fn insert_written(&mut self, generation: u64, replica: &Replica, row: Row) {
-        let (key, result) = (replica.table.key_of(&row), LockedRow { locked: true, row: Some(row), changed: false });
+        let key = replica.table.key_of(&row);
+        let result = LockedRow { locked: true, row: Some(row), changed: false };
         self.insert(generation, replica, LockMode::NoKeyExclusive, &result);
         if let Some(position) = self.position(replica, &key).filter(|_| generation == self.generation) {
             self.entries[position].is_written = true;

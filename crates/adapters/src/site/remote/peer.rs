@@ -249,7 +249,8 @@ impl Peer {
         let mut request = vec![];
         wire::write(&self.sender, &mut request)?;
         wire::write(&*self.incarnations.borrow(), &mut request)?;
-        let (address, timeout) = (self.address()?, self.timing.outcome_timeout.min(PROBE_TIMEOUT));
+        let address = self.address()?;
+        let timeout = self.timing.outcome_timeout.min(PROBE_TIMEOUT);
         let start = Instant::now();
         let outcome = self.transport.call(&address, self.service, request.into(), timeout).await;
         let response = outcome.map_err(RpcError::error)?;

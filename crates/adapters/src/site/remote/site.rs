@@ -82,7 +82,8 @@ impl Site for RemoteSite {
     }
 
     async fn insert_guarded(&self, replica: &Replica, insert: GuardedInsert) -> Result<bool> {
-        let (peer, bytes) = (&self.node.peer, insert.rows.iter().flatten().map(Value::size).sum::<usize>());
+        let peer = &self.node.peer;
+        let bytes = insert.rows.iter().flatten().map(Value::size).sum::<usize>();
         peer.check_ready().await?;
         if bytes > MAX_SHARED_INSERT_BYTES {
             return insert.execute(self, replica).await;
@@ -121,7 +122,8 @@ impl Site for RemoteSite {
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let cached = self.node.statistics.get_or_refresh(fragment, |runtime| {
-            let (node, site) = (self.node.clone(), self.id);
+            let node = self.node.clone();
+            let site = self.id;
             // Ignore errors. A later call retries.
             runtime.spawn(async move { node.fetch_statistics(site, fragment).await });
         });

@@ -33,7 +33,8 @@ async fn send(
     replicas: &[Replica],
     plan_format: &str,
 ) -> Result<Option<BranchViews>> {
-    let (mut tables, mut references) = (vec![], vec![]);
+    let mut tables = vec![];
+    let mut references = vec![];
     for fragments in replicas.chunk_by(|a, b| Arc::ptr_eq(&a.table, &b.table)) {
         // Only the first reference to a table needs its definition.
         let numbered = node.peer.definition_numbers.get_or_assign(&fragments[0].table);

@@ -126,7 +126,8 @@ impl Transport for TcpTransport {
         check_message_size(service, &first_message).map_err(RpcError::Unreachable)?;
         let class = TrafficClass::of(service, CallKind::Streaming);
         for _ in 0..MAX_ATTEMPTS {
-            let (connection, opening) = (self.0.connection(address, class).await?, first_message.clone());
+            let connection = self.0.connection(address, class).await?;
+            let opening = first_message.clone();
             let stream = match connection {
                 Connection::Framed(framed) => framed.open_stream(&self.0.identity, service, opening).await,
                 Connection::Grpc(grpc) => Some(grpc.open_stream(&self.0, address, service, opening)),
@@ -196,9 +197,12 @@ impl ConnectionCache {
 
     /// Connects in a separate task, so that the attempt can complete even if every caller times out first.
     async fn spawn_connect(self: Arc<Self>, address: String, class: TrafficClass) -> Result<Connection, RpcError> {
-        let (to, table) = (address.clone(), self.table(class));
+        let to = address.clone();
+        let table = self.table(class);
         let runtime = self.runtime.clone().filter(|_| current_event_loop().is_none()).unwrap_or_else(Handle::current);
-        let (cache, weak_cache, target) = (self.clone(), Arc::downgrade(&self), address.clone());
+        let cache = self.clone();
+        let weak_cache = Arc::downgrade(&self);
+        let target = address.clone();
         // Evict the connections, so that the next connection resolves the host name again.
         let on_misdirected = move || {
             if let Some(cache) = weak_cache.upgrade() {

@@ -160,8 +160,8 @@ mod tests {
 
     #[test]
     fn compressed_messages_round_trip() -> Result<(), InvalidEnvelope> {
-        let (repetitive, noise) =
-            (Bytes::from(vec![7; 10_000]), (0..=255_u8).map(|n| n.wrapping_mul(181)).collect::<Bytes>());
+        let repetitive = Bytes::from(vec![7; 10_000]);
+        let noise = (0..=255_u8).map(|n| n.wrapping_mul(181)).collect::<Bytes>();
         let (kind, compressed) = compress_if_smaller(repetitive.clone());
         assert!(kind == COMPRESSED && compressed.len() < 100);
         assert_eq!(decompress(&compressed)?, repetitive);

@@ -63,7 +63,10 @@ impl Identity {
 
     /// Parses another node's identity. Unknown keys come from a later version and are ignored.
     pub fn parse(text: &str) -> Option<Self> {
-        let (mut node, mut address, mut versions, mut cluster) = (None, "", None, None);
+        let mut node = None;
+        let mut address = "";
+        let mut versions = None;
+        let mut cluster = None;
         for (key, value) in text.split(' ').filter_map(|part| part.split_once('=')) {
             match key {
                 "node" => node = Some(NodeId(value.parse().ok()?)),

@@ -54,7 +54,8 @@ pub(super) async fn as_server(mut socket: Box<dyn Connection>, options: &Options
 
 /// Reads the greeting, or stops as soon as the input differs from it.
 async fn read_first_bytes(socket: &mut Box<dyn Connection>) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut length) = ([0_u8; GREETING.len()], 0);
+    let mut bytes = [0_u8; GREETING.len()];
+    let mut length = 0;
     while length < GREETING.len() && GREETING.starts_with(&bytes[..length]) {
         let read = socket.read(&mut bytes[length..]).await?;
         if read == 0 {

@@ -73,7 +73,8 @@ mod tests {
         let length = bytes.len() as u64;
         let file = ParquetFile::open(length, move |offset, length| Ok(bytes[offset as usize..][..length].to_vec()))?;
         let columns: Vec<_> = (0..file.names().len()).map(|index| (index, ColumnKind::Other)).collect();
-        let (mut rows, mut count) = (file.into_rows(&columns)?, 0);
+        let mut rows = file.into_rows(&columns)?;
+        let mut count = 0;
         while rows.write_next(&mut Vec::new())? {
             count += 1;
         }

@@ -84,7 +84,8 @@ impl Values {
     pub(super) fn new(array: &ArrayRef, kind: ColumnKind, leaves: &mut Leaves<'_>) -> Result<Values> {
         let shape = match array.data_type() {
             DataType::List(_) => {
-                let (list, is_array) = (array.as_list::<i32>(), kind == ColumnKind::Array);
+                let list = array.as_list::<i32>();
+                let is_array = kind == ColumnKind::Array;
                 let items = Box::new(Values::new(list.values(), kind, leaves)?);
                 Shape::List { offsets: list.offsets().clone(), items, is_array }
             }
@@ -250,20 +251,24 @@ fn scalar_printer(array: &ArrayRef, kind: ColumnKind, leaf: &ColumnDescriptor) -
         }),
         DataType::Time32(unit) | DataType::Time64(unit) | DataType::Duration(unit) | DataType::Timestamp(unit, _) => {
             let is_utc = matches!(leaf.logical_type_ref(), Some(LogicalType::Time(time)) if time.is_adjusted_to_u_t_c);
-            let (ty, ticks) = (array.data_type().clone(), cast(DataType::Int64)?.as_primitive::<Int64Type>().clone());
+            let ty = array.data_type().clone();
+            let ticks = cast(DataType::Int64)?.as_primitive::<Int64Type>().clone();
             Box::new(move |row: usize, out: &mut Vec<u8>| write_time(&ty, micros(ticks.value(row), unit), is_utc, out))
         }
         DataType::Utf8View => {
-            let (array, write) = (array.as_string_view().clone(), bytes_writer(true, kind, leaf));
+            let array = array.as_string_view().clone();
+            let write = bytes_writer(true, kind, leaf);
             infallible(move |row, out| write(array.value(row).as_bytes(), out))
         }
         DataType::BinaryView => {
             let is_string = leaf.converted_type() == ConvertedType::ENUM;
-            let (array, write) = (array.as_binary_view().clone(), bytes_writer(is_string, kind, leaf));
+            let array = array.as_binary_view().clone();
+            let write = bytes_writer(is_string, kind, leaf);
             infallible(move |row, out| write(array.value(row), out))
         }
         DataType::FixedSizeBinary(_) => {
-            let (array, write) = (array.as_fixed_size_binary().clone(), bytes_writer(false, kind, leaf));
+            let array = array.as_fixed_size_binary().clone();
+            let write = bytes_writer(false, kind, leaf);
             infallible(move |row, out| write(array.value(row), out))
         }
         ref ty => return Err(Error::unsupported(format!("type {ty} of column {} is not supported", leaf.path()))),

@@ -36,7 +36,8 @@ pub(in crate::copy) struct ParquetWriter {
 
 impl ParquetWriter {
     pub(in crate::copy) fn new(columns: &[ResultColumn], compression: Compression) -> Result<Self> {
-        let (mut types, mut fields) = (Vec::new(), Vec::<Field>::new());
+        let mut types = Vec::new();
+        let mut fields = Vec::<Field>::new();
         for ResultColumn { name, ty, codec, .. } in columns {
             if fields.iter().any(|field| field.name() == name) {
                 let message = format!("column \"{name}\" specified more than once");
@@ -127,7 +128,8 @@ fn convert(array: &ArrayRef, ty: &SqlType, to: &DataType) -> Result<ArrayRef> {
     if is_plain && array.data_type() == to {
         return Ok(array.clone());
     }
-    let (column, mut builder) = (Column::new(array)?, Builder::new(&value_type(ty)));
+    let column = Column::new(array)?;
+    let mut builder = Builder::new(&value_type(ty));
     for row in 0..array.len() {
         builder.push_value(file_value(ty, column.cell(row))?)?;
     }
@@ -193,7 +195,9 @@ fn decimal(literal: &str, (precision, scale): (u8, i8)) -> Result<Value> {
 
 /// Converts PostgreSQL's binary format to Parquet's unsigned months, days and milliseconds.
 fn interval(mut binary: &[u8]) -> Result<Vec<u8>> {
-    let (micros, days, months) = (binary.get_i64(), binary.get_i32(), binary.get_i32());
+    let micros = binary.get_i64();
+    let days = binary.get_i32();
+    let months = binary.get_i32();
     match (u32::try_from(months), u32::try_from(days), u32::try_from(micros / 1_000), micros % 1_000) {
         (Ok(months), Ok(days), Ok(millis), 0) => Ok([months, days, millis].map(u32::to_le_bytes).concat()),
         _ => Err(Error::new(ErrorKind::IntervalOverflow, "value does not fit Parquet type INTERVAL")

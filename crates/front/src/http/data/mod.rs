@@ -51,7 +51,8 @@ impl<'a> Target<'a> {
 
 /// Handles a request under `/data`.
 pub(super) async fn call(caller: &Caller<'_>, target: Target<'_>, request: Request) -> Result<Response, HttpError> {
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let mut parameters = Parameters::from_uri(&uri)?;
     let table = match target {
         Target::Rows { table, .. } | Target::Range { table } => table_with_primary_key(caller, Some(table))?,

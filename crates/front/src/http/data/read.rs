@@ -145,7 +145,8 @@ pub(super) async fn range(mut read_request: ReadRequest<'_>) -> Result<Response,
 )]
 pub(super) async fn index(mut read_request: ReadRequest<'_>) -> Result<Response, HttpError> {
     let ReadRequest { statement, parameters, .. } = &mut read_request;
-    let (table, first_key_column) = (statement.table, statement.key[0]);
+    let table = statement.table;
+    let first_key_column = statement.key[0];
     let column = statement.column(&parameters.required::<String>("field")?)?;
     if column.id != first_key_column.id && table.indexes.iter().all(|index| index.columns.first() != Some(&column.id)) {
         let message = format!("table \"{}\" has no index whose first column is \"{}\"", table.name, column.name);
@@ -178,7 +179,8 @@ impl ReadRequest<'_> {
             return Err(error.hint("Use the \"next\" URL of the previous page."));
         }
         statement.start_after(after);
-        let (table, filter) = (statement.table_name(), statement.filter());
+        let table = statement.table_name();
+        let filter = statement.filter();
         // Fetch one extra row to detect whether there is another page.
         let sql = format!("SELECT * FROM {table}{filter} ORDER BY {} LIMIT {}", statement.key_names(), limit + 1);
         let result = caller

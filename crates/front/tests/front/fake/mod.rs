@@ -39,7 +39,8 @@ pub struct Fake {
 
 impl Fake {
     pub fn new() -> Arc<Fake> {
-        let (alice, catalog) = (scram::verifier("sécret").unwrap(), Catalog::initial());
+        let alice = scram::verifier("sécret").unwrap();
+        let catalog = Catalog::initial();
         Arc::new(Fake {
             copied: Mutex::default(),
             committed: AtomicU64::new(0),

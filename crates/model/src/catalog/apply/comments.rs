@@ -21,7 +21,8 @@ pub(super) fn copy_comment(catalog: &mut Catalog, from: &ObjectId, to: &ObjectId
 }
 
 pub(super) fn copy_comments(catalog: &mut Catalog, from: &RelationName, to: &RelationName) -> Result<()> {
-    let (from, to) = (catalog.table_named(from)?, catalog.table_named(to)?);
+    let from = catalog.table_named(from)?;
+    let to = catalog.table_named(to)?;
     for column in &from.columns {
         if let Some(copy) = to.columns.iter().find(|copy| copy.name == column.name) {
             copy_comment(catalog, &ObjectId::Column(from.id, column.id), &ObjectId::Column(to.id, copy.id));
@@ -38,8 +39,8 @@ pub(super) fn copy_comments(catalog: &mut Catalog, from: &RelationName, to: &Rel
 pub(super) fn remove_orphaned_comments(catalog: &mut Catalog, checked: &Catalog) {
     let mut changed = catalog.relations_changed_since(checked);
     changed.extend(catalog.comments.keys_changed_since(&checked.comments));
-    let (mut comments, mut annotations) =
-        (std::mem::take(&mut catalog.comments), std::mem::take(&mut catalog.annotations));
+    let mut comments = std::mem::take(&mut catalog.comments);
+    let mut annotations = std::mem::take(&mut catalog.annotations);
     for id in &changed {
         comments.retain_entry(id, |comments| {
             let columns = catalog.objects().columns_of(*id);

@@ -29,7 +29,8 @@ impl LargeObjectAccess {
         if catalog.roles.is_superuser(role) {
             return Self::applicable();
         }
-        let (roles, mut entries) = (catalog.security().inherited_roles(role), self.entries());
+        let roles = catalog.security().inherited_roles(role);
+        let mut entries = self.entries();
         entries.retain(|entry| entry.grantee.as_deref().is_none_or(|grantee| roles.contains(grantee)));
         entries.iter().fold(Privileges::NONE, |sum, entry| sum.union(entry.privileges))
     }
@@ -56,7 +57,9 @@ impl LargeObjectAccess {
     /// # Errors
     /// `DependentObjects`.
     pub fn revoke(&mut self, entry: &AccessEntry, cascade: bool) -> Result<()> {
-        let (entries, grantee, option_only) = (self.entries(), entry.grantee.as_deref(), !entry.grantable.is_empty());
+        let entries = self.entries();
+        let grantee = entry.grantee.as_deref();
+        let option_only = !entry.grantable.is_empty();
         let list = self.list.insert(entries);
         revoke_recursively(list, &self.owner, grantee, &entry.grantor, entry.privileges, option_only, cascade)
     }

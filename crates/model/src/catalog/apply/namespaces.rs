@@ -23,7 +23,8 @@ pub(super) fn change_namespace(catalog: &mut Catalog, command: &NamespaceCommand
         NamespaceCommand::CreateDatabase { name, owner, allows_connections, connection_limit, locale } => {
             limits::check("databases", catalog.databases.len(), MAX_NAMESPACES)?;
             let id = DatabaseId(catalog.fresh_id()?);
-            let (allows_connections, connection_limit) = (*allows_connections, *connection_limit);
+            let allows_connections = *allows_connections;
+            let connection_limit = *connection_limit;
             catalog.databases.put(Database {
                 id,
                 name: name.clone(),

@@ -23,7 +23,8 @@ pub(super) fn apply_object_command(catalog: &mut Catalog, command: &ObjectComman
         }
         ObjectCommand::DisownSequence(name) => {
             let sequence = sequences::sequence_mut(catalog, name)?;
-            let (id, owned_by) = (sequence.id, sequence.owned_by.take());
+            let id = sequence.id;
+            let owned_by = sequence.owned_by.take();
             if let Some((table, _)) = owned_by {
                 match catalog.access.owners.get(&table).cloned() {
                     Some(owner) => catalog.access.owners.insert(id, owner),

@@ -28,7 +28,8 @@ fn save_acl(catalog: &mut Catalog, grant: &Grant, mut entries: Vec<AccessEntry>)
         }
         GrantObject::Existing(object) => catalog.access.store_acl(object, entries),
         GrantObject::Future(database, schema, kind) => {
-            let (defaults, role) = (&mut catalog.access.defaults, grant.grantor.clone());
+            let defaults = &mut catalog.access.defaults;
+            let role = grant.grantor.clone();
             defaults.retain(|d| (&d.role, d.database, d.schema, d.kind) != (&role, database, schema, kind));
             limits::check("default privileges", defaults.len(), limits::MAX_ACCESS_ENTRIES)?;
             entries.sort_by_key(|entry| entry.grantee.is_some());
@@ -53,7 +54,8 @@ fn default_acl(
 /// Gives a new object the default privileges of its owner.
 pub(super) fn apply_default_privileges(catalog: &mut Catalog, object: Securable) {
     let Some(kind) = catalog.security().default_kind(object) else { return };
-    let (owner, (database, schema)) = (catalog.security().owner(object), catalog.objects().location_of(object));
+    let owner = catalog.security().owner(object);
+    let (database, schema) = catalog.objects().location_of(object);
     let mut list = default_acl(&catalog.access, owner, database, None, kind);
     if schema.is_some() {
         list.extend(default_acl(&catalog.access, owner, database, schema, kind));
@@ -212,7 +214,8 @@ pub(super) fn revoke_recursively(
             return Err(Error::new(ErrorKind::DependentObjects, "dependent privileges exist")
                 .hint("Use CASCADE to revoke them too."));
         }
-        let (to, granted) = (next.grantee.clone(), next.privileges.intersection(lost));
+        let to = next.grantee.clone();
+        let granted = next.privileges.intersection(lost);
         revoke_recursively(list, owner, to.as_deref(), grantee, granted, false, true)?;
     }
     Ok(())
@@ -224,7 +227,8 @@ fn check_circularity(list: &[AccessEntry], owner: &str, grantee: Option<&str>, g
     // The grantor must still hold the grant option once everything that derives from the grantee is removed.
     let mut rest = list.to_vec();
     while let Some(entry) = rest.iter().find(|e| e.grantee.as_deref() == Some(grantee) && !e.grantable.is_empty()) {
-        let (grantor, options) = (entry.grantor.clone(), entry.grantable);
+        let grantor = entry.grantor.clone();
+        let options = entry.grantable;
         revoke_recursively(&mut rest, owner, Some(grantee), &grantor, options, true, true)?;
     }
     let grantor_entries = rest.iter().filter(|e| e.grantee.as_deref() == Some(&grant.grantor));

@@ -177,7 +177,8 @@ pub(super) fn truncate(catalog: &mut Catalog, tables: &[RelationName], restart_i
     }
     for id in &truncated {
         if let Some((child, _)) = catalog.tags().references_to(*id).find(|(child, _)| !truncated.contains(&child.id)) {
-            let (c, p) = (&child.name, catalog.tables.get(id).map_or("", |t| t.name.as_str()));
+            let c = &child.name;
+            let p = catalog.tables.get(id).map_or("", |t| t.name.as_str());
             return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
                 .detail(format!("Table \"{c}\" references \"{p}\"."))
                 .hint(format!("Truncate table \"{c}\" at the same time, or use TRUNCATE ... CASCADE.")));

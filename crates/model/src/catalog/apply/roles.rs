@@ -92,7 +92,8 @@ fn dependents_of_role(catalog: &Catalog, role: &str) -> Vec<String> {
         catalog.access.defaults.iter().filter(|d| d.role == role || d.entries.iter().any(|e| e.mentions(role)))
     {
         let reason = if default.role == role { "owner of" } else { "privileges for" };
-        let (kind, owner) = (default.kind.noun(), &default.role);
+        let kind = default.kind.noun();
+        let owner = &default.role;
         dependents.push(format!("{reason} default privileges on new {kind}s belonging to role {owner}"));
     }
     for (table, security) in catalog.row_security.iter() {
@@ -185,7 +186,8 @@ pub(super) fn change_owner(catalog: &mut Catalog, object: Securable, owner: &str
     if is_predefined(owner) {
         return Err(Error::unsupported(format!("predefined role \"{owner}\" cannot own objects")));
     }
-    let (id, old_owner) = (object.key(), catalog.security().owner(object).to_owned());
+    let id = object.key();
+    let old_owner = catalog.security().owner(object).to_owned();
     if old_owner == owner {
         return Ok(());
     }

@@ -27,7 +27,8 @@ pub(super) fn restart_owned_sequences(catalog: &mut Catalog, table: RelationId) 
 }
 
 fn renumber_sequence(catalog: &mut Catalog, sequence: &Sequence) -> Result<()> {
-    let (old, new) = (sequence.id, RelationId(catalog.fresh_id()?));
+    let old = sequence.id;
+    let new = RelationId(catalog.fresh_id()?);
     catalog.sequences.remove(&old);
     catalog.sequences.insert(new, Arc::new(Sequence { id: new, ..sequence.clone() }));
     catalog.names.insert(sequence.name.clone(), NamedObject::Sequence(new));

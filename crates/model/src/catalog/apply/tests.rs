@@ -123,7 +123,8 @@ fn table(name: &str, columns: &str) -> NewTable {
     let mut key = vec![];
     for column in columns.split(',') {
         let mut words = column.split_whitespace();
-        let (name, ty) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let name = words.next().unwrap_or_default();
+        let ty = words.next().unwrap_or_default();
         let mut identity = None;
         for word in words {
             match word {

@@ -96,7 +96,8 @@ fn check_nesting(catalog: &Catalog, path: &mut Vec<RelationId>, remaining: &mut 
 }
 
 fn check_components(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Result<()> {
-    let (old, new) = (previous.objects().type_components(id), catalog.objects().type_components(id));
+    let old = previous.objects().type_components(id);
+    let new = catalog.objects().type_components(id);
     let mut added = new.iter().filter(|ty| ty.object().is_some() && !old.contains(ty)).filter_map(TypeRef::object);
     if let Some(missing) = added.find(|part| name_of(catalog, *part).is_none()) {
         return Err(undefined(missing));
@@ -166,7 +167,8 @@ fn check_foreign_keys(catalog: &Catalog, table: &Table) -> Result<()> {
         for (own, referenced) in columns(table, &key.columns).zip(columns(parent, &key.parent_columns)) {
             if printed_type(&catalog.types, own) != printed_type(&catalog.types, referenced) {
                 let message = format!("foreign key constraint \"{}\" cannot be implemented", key.name);
-                let (own, referenced) = (&own.name, &referenced.name);
+                let own = &own.name;
+                let referenced = &referenced.name;
                 return Err(Error::new(ErrorKind::DatatypeMismatch, message)
                     .detail(format!("Key columns \"{own}\" and \"{referenced}\" are of incompatible types.")));
             }

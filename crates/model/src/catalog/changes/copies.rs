@@ -29,7 +29,8 @@ impl Catalog {
         let keeps = |name: &RelationName| {
             !large_objects.contains(name) && (name.system_name().is_some() || keeps_schema(name.schema()))
         };
-        let (mut part, mut removed) = (self.clone(), BTreeSet::new());
+        let mut part = self.clone();
+        let mut removed = BTreeSet::new();
         part.schemas.retain(|id, _| keeps_schema(*id));
         part.names.retain(|name, _| keeps(name));
         retain(&mut part.tables, &mut removed, |table| keeps(&table.name));

@@ -114,7 +114,8 @@ impl<K: Ord + Clone, V: PartialEq> ComparedMap<K> for BTreeMap<K, V> {
 
 impl<K: Ord + Clone, V: Revision + Clone> ComparedMap<K> for PersistentMap<K, V> {
     fn subtract(&mut self, base: &Self) -> Vec<K> {
-        let (next, mut removed) = (std::mem::take(self), vec![]);
+        let next = std::mem::take(self);
+        let mut removed = vec![];
         for (key, _, new) in next.changes_since(base).filter(|(_, old, new)| old != new) {
             match new {
                 Some(value) => _ = self.insert(key.clone(), value.clone()),

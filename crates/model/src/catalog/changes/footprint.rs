@@ -78,7 +78,8 @@ impl Footprint {
         ));
         defined.extend(after.unlogged.symmetric_difference(&before.unlogged));
         defined.extend(after.unchecked_tables.symmetric_difference(&before.unchecked_tables));
-        let (old, new) = (&before.annotations.comments, &after.annotations.comments);
+        let old = &before.annotations.comments;
+        let new = &after.annotations.comments;
         for (object, _) in missing_from(old, new).into_iter().chain(missing_from(new, old)) {
             match object {
                 ObjectId::Database(DatabaseId(id)) | ObjectId::Schema(SchemaId(id)) => {
@@ -107,8 +108,10 @@ impl Footprint {
         if before.roles != after.roles || before.access.members != after.access.members {
             footprint.lock(DdlLock::Roles, true);
         }
-        let (old, new) = (extract(before, &defined), extract(after, &defined));
-        let (old, new) = (old.texts().all(), new.texts().all());
+        let old = extract(before, &defined);
+        let new = extract(after, &defined);
+        let old = old.texts().all();
+        let new = new.texts().all();
         for (object, texts) in missing_from(&new, &old) {
             footprint.texts.push((object.clone(), texts.iter().copied().cloned().collect()));
         }
@@ -123,7 +126,8 @@ impl Footprint {
 
     /// Adds a new dependency on an object, and on the types and relations that make it up.
     pub fn require(&mut self, before: &Catalog, id: RelationId) {
-        let (mut pending, mut seen) = (vec![id], BTreeSet::new());
+        let mut pending = vec![id];
+        let mut seen = BTreeSet::new();
         while let Some(id) = pending.pop() {
             if !seen.insert(id) {
                 continue;
@@ -198,7 +202,8 @@ impl Footprint {
 
     /// Locks the names that an object takes or frees, and keeps their schemas or databases from being dropped.
     fn lock_names(&mut self, before: &Catalog, after: &Catalog, id: RelationId) {
-        let (old, new) = (names_of(before, id), names_of(after, id));
+        let old = names_of(before, id);
+        let new = names_of(after, id);
         for (container, name) in old.symmetric_difference(&new) {
             self.lock(DdlLock::Name(*container, (*name).to_owned()), true);
             self.lock_object(before, RelationId(*container), false);

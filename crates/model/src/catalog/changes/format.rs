@@ -84,7 +84,8 @@ fn uses_rules(catalog: &Catalog) -> bool {
 
 /// Returns true if a reader of an earlier format would discard or fail to enforce some privileges.
 fn uses_namespace_privileges(catalog: &Catalog) -> bool {
-    let (schema, database) = (Securable::Schema(SchemaId::PUBLIC), Securable::Database(DatabaseId::DEFAULT));
+    let schema = Securable::Schema(SchemaId::PUBLIC);
+    let database = Securable::Database(DatabaseId::DEFAULT);
     let mut on_database = catalog.access.stored_acl(database).into_iter().flatten();
     !catalog.access.columns.is_empty()
         || !catalog.access.defaults.is_empty()

@@ -85,7 +85,8 @@ impl Catalog {
             set.retain(|id| new.contains(id) || !old.contains(id));
             set.extend(new.difference(old));
         }
-        let (old, new) = (&base.annotations.comments, &annotations.comments);
+        let old = &base.annotations.comments;
+        let new = &annotations.comments;
         let removed = missing_from(old, new);
         merged.annotations.comments.retain(|comment| !removed.contains(&comment));
         merged.annotations.comments.extend(missing_from(new, old).into_iter().cloned());

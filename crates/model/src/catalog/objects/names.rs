@@ -41,11 +41,13 @@ pub(crate) fn no_column(table: &Table, name: &str) -> Error {
 fn compose(first: &str, second: &str, label: &str) -> String {
     let separators = 1 + usize::from(!second.is_empty());
     let max_bytes = MAX_IDENTIFIER_BYTES.saturating_sub(label.len() + separators);
-    let (mut a, mut b) = (first.len(), second.len());
+    let mut a = first.len();
+    let mut b = second.len();
     while a + b > max_bytes {
         if a > b { a -= 1 } else { b -= 1 }
     }
-    let (a, b) = (truncate_bytes(first, a), truncate_bytes(second, b));
+    let a = truncate_bytes(first, a);
+    let b = truncate_bytes(second, b);
     if second.is_empty() { format!("{a}_{label}") } else { format!("{a}_{b}_{label}") }
 }
 

@@ -203,7 +203,8 @@ impl<'a> Placement<'a> {
         {
             root = *parent;
         }
-        let (mut group, mut next) = (vec![root], 0);
+        let mut group = vec![root];
+        let mut next = 0;
         while let Some(parent) = group.get(next).copied() {
             group.extend(self.catalog.tags().derived_from(parent).iter().map(|t| t.id));
             next += 1;
@@ -329,7 +330,8 @@ impl<'a> Placement<'a> {
         }
         let paired =
             |c: ColumnId, p: ColumnId| key.columns.iter().zip(&key.parent_columns).any(|(a, b)| (*a, *b) == (c, p));
-        let (child_location, parent_location) = (self.location(child), self.location(parent));
+        let child_location = self.location(child);
+        let parent_location = self.location(parent);
         if let RowLocation::WithParentRow { parent: parent_id, parent_column, column } = child_location
             && parent_id == parent.id
             && paired(column, parent_column)

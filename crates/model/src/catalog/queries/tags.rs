@@ -90,7 +90,8 @@ pub(crate) fn newest(formats: &[(u32, bool)]) -> u32 {
 
 /// Returns the oldest format that can represent a table, apart from its collations and declared types.
 fn table_format(catalog: &Catalog, table: &Table) -> u32 {
-    let (allocation, repartitioning) = (catalog.allocations.get(&table.id), &table.repartitioning);
+    let allocation = catalog.allocations.get(&table.id);
+    let repartitioning = &table.repartitioning;
     newest(&[
         (11, table.columns.iter().any(|column| column.not_null_name.is_some() || column.holds_object_ids())),
         (11, table.has_subpartitions() || table.has_key_expressions()),

@@ -57,7 +57,8 @@ pub(super) fn parse_clock(text: &str, minutes_first: bool, lenient: bool) -> Inp
 pub fn parse_offset(text: &str) -> InputResult<i32> {
     let unsigned = text.strip_prefix(['+', '-']).ok_or(InputError::Syntax)?;
     let (mut hours, mut rest) = read_int4(unsigned).map_err(|_| InputError::OffsetRange)?;
-    let (mut minutes, mut seconds) = (0, 0);
+    let mut minutes = 0;
+    let mut seconds = 0;
     if rest.is_empty() && unsigned.len() > 2 {
         (hours, minutes) = (hours / 100, hours % 100);
     }

@@ -42,7 +42,9 @@ pub fn abbreviations() -> &'static [Abbreviation] {
 impl Abbreviation {
     fn from_row(row: &'static str) -> Option<Abbreviation> {
         let mut columns = row.split('\t');
-        let (name, offset, daylight) = (columns.next()?, columns.next()?, columns.next()?);
+        let name = columns.next()?;
+        let offset = columns.next()?;
+        let daylight = columns.next()?;
         let meaning = match offset.parse::<i32>() {
             Ok(offset) => Meaning::Fixed { offset, is_daylight: daylight == "t" },
             Err(_) => Meaning::History(columns.next()?),

@@ -179,7 +179,8 @@ impl<'a> Parser<'a> {
     fn element(&mut self, depth: usize) -> Result<()> {
         let element = match self.peek() {
             Some('{') if self.keeps_lists => {
-                let (start, count) = (self.rest, self.elements.len());
+                let start = self.rest;
+                let count = self.elements.len();
                 self.level(depth + 1)?;
                 self.elements.truncate(count);
                 Some(Cow::Borrowed(&start[..start.len() - self.rest.len()]))

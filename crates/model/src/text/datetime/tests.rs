@@ -119,7 +119,8 @@ fn data_may_have_repeated_and_long_fields() -> Result<()> {
         assert!(TimestampTz::parse(&text, &Settings::default()).is_err(), "{text}");
     }
     assert!(parse_time("10:11 pm am", &Zone::UTC).is_err());
-    let (many, padded) = ("1 day ".repeat(20), format!("{}1 d", "0".repeat(300)));
+    let many = "1 day ".repeat(20);
+    let padded = format!("{}1 d", "0".repeat(300));
     for (text, days) in [
         (many.as_str(), 20),
         (padded.as_str(), 1),

@@ -69,7 +69,8 @@ fn ipv6(address: &str, prefix: Option<&str>) -> Option<Inet> {
     let octets: [u8; 16] = match address.split_once("::") {
         Some((head, _)) if head.contains('.') => return None,
         Some((head, tail)) => {
-            let (head, tail) = (ipv6_groups(head)?, ipv6_groups(tail)?);
+            let head = ipv6_groups(head)?;
+            let tail = ipv6_groups(tail)?;
             if head.len() + tail.len() >= 16 {
                 return None;
             }

@@ -224,7 +224,8 @@ impl<'a, 'b> Parser<'a, 'b> {
 
     fn end_span(&mut self, index: usize) {
         if let Some(spans) = &mut self.spans {
-            let (start, next) = (spans[index].start, spans.len() as u32);
+            let start = spans[index].start;
+            let next = spans.len() as u32;
             spans[index] = Span { start, end: self.previous_end as u32, next };
         }
     }

@@ -24,7 +24,8 @@ pub(super) struct ClusterSnapshot {
 
 impl ClusterSnapshot {
     pub(super) async fn take(allocator: &Allocator, balances: bool) -> Result<ClusterSnapshot> {
-        let (catalog, mut groups) = (allocator.node.catalog.latest(), Groups::new());
+        let catalog = allocator.node.catalog.latest();
+        let mut groups = Groups::new();
         let home = allocator.node.home.branch().await?;
         for group in catalog.sites().groups() {
             let Some(owner) = group.default_for() else { continue };
@@ -53,7 +54,8 @@ impl ClusterSnapshot {
     /// # Errors
     /// The last error, if all steps fail.
     pub(super) async fn change_members(&self, node: &Arc<NodeContext>) -> Result<bool> {
-        let (steps, mut outcome) = (self.planner().steps(), Ok(false));
+        let steps = self.planner().steps();
+        let mut outcome = Ok(false);
         for step in steps {
             match self.commit(node, self.command(&step)).await {
                 Ok(is_applied) => {
@@ -117,7 +119,8 @@ impl ClusterSnapshot {
     }
 
     fn command(&self, step: &GroupStep) -> CatalogCommand {
-        let (catalog, group) = (&*self.catalog, self.catalog.sites().default_group_of(step.owner));
+        let catalog = &*self.catalog;
+        let group = self.catalog.sites().default_group_of(step.owner);
         let current = group.map_or_else(Vec::new, |group| catalog.sites().storage_sites(group.id));
         let site_on = |node: &NodeId| {
             let member = current.iter().copied().find(|site| node_of(catalog, *site) == Some(*node));

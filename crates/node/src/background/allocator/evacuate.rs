@@ -57,7 +57,8 @@ pub(super) async fn settle_default_groups(
     epoch: u64,
     balances: bool,
 ) -> Result<ClusterSnapshot> {
-    let (node, mut last_progress) = (&allocator.node, Instant::now());
+    let node = &allocator.node;
+    let mut last_progress = Instant::now();
     loop {
         node.role.confirm_coordinator(epoch).await?;
         let snapshot = ClusterSnapshot::take(allocator, balances).await?;
@@ -84,7 +85,8 @@ fn replacement(
         let members = catalog.sites().groups().flat_map(|other| catalog.sites().storage_sites(other.id));
         members.filter(|member| node_of(catalog, *member) == Some(node)).count()
     };
-    let (mut members, mut is_changed) = (catalog.sites().storage_sites(group), false);
+    let mut members = catalog.sites().storage_sites(group);
+    let mut is_changed = false;
     while let Some(position) = members.iter().position(|member| node_of(catalog, *member) == Some(leaving)) {
         let nodes = members.iter().filter_map(|member| node_of(catalog, *member));
         let others: Vec<NodeId> = nodes.filter(|node| *node != leaving).collect();
@@ -114,7 +116,8 @@ fn no_spare_node_error(group: &str, leaving: NodeId) -> Error {
 /// Waits until the group no longer needs the sites of `leaving`, and has removed its data from them if they are
 /// reachable.
 async fn wait_until_left(allocator: &Allocator, epoch: u64, group: SiteId, leaving: NodeId) -> Result<()> {
-    let (node, mut last_progress) = (&allocator.node, Instant::now());
+    let node = &allocator.node;
+    let mut last_progress = Instant::now();
     loop {
         node.role.confirm_coordinator(epoch).await?;
         let catalog = node.catalog.latest();
@@ -145,8 +148,8 @@ async fn pause(progress: Result<()>, last_progress: &mut Instant) -> Result<()> 
 async fn check_progress(node: &NodeContext, group: SiteId) -> Result<()> {
     let Some(info) = node.sites.hosts.info(group).await else { return Ok(()) };
     let roster = Roster::read(&*node.home.branch().await?, group)?;
-    let (catalog, voters) =
-        (node.catalog.latest(), roster.map(|roster| roster.quorum_config.members).unwrap_or_default());
+    let catalog = node.catalog.latest();
+    let voters = roster.map(|roster| roster.quorum_config.members).unwrap_or_default();
     let is_failing = |member: &&MemberInfo| {
         let is_new = catalog.sites().named(&member.name).is_some_and(|site| !voters.contains(&site.id));
         is_new && (member.role == Role::Down || member.is_stuck())

@@ -64,7 +64,8 @@ struct Healer {
 impl Healer {
     /// Starts the next change, if there is one. Returns the time until the next call.
     async fn step(&mut self, allocator: &Allocator) -> Result<Duration> {
-        let (node, catalog) = (&allocator.node, allocator.node.catalog.latest());
+        let node = &allocator.node;
+        let catalog = allocator.node.catalog.latest();
         let topology = allocator.topology(&catalog);
         // A coordinator that is stopping or was removed would leave in the middle of a change, with its locks held.
         let is_leaving = !topology.is_up(node.coordinator.me().node);
@@ -154,16 +155,20 @@ fn running_moves(allocator: &Allocator, catalog: &Catalog) -> usize {
 }
 
 async fn start_move(node: &Arc<NodeContext>, snapshot: &ClusterSnapshot, step: MoveStep) -> Result<()> {
-    let (catalog, source) = (&snapshot.catalog, step.unit.replicas[&step.from]);
+    let catalog = &snapshot.catalog;
+    let source = step.unit.replicas[&step.from];
     let (table, position) = catalog.placement().fragment_named(Some(&step.unit.table), &step.unit.fragment)?;
-    let (from, to) = (catalog.sites().name_of(source), catalog.sites().name_of(step.to));
+    let from = catalog.sites().name_of(source);
+    let to = catalog.sites().name_of(step.to);
     tracing::info!(table = %table.name, fragment = step.unit.fragment, from, to, "moving a fragment automatically");
     let is_down = node_of(catalog, source).is_some_and(|node| !snapshot.topology.is_up(node));
     if is_down && table.fragments[position].replicas.contains(&source) {
-        let (table, fragment) = (table.name.clone(), step.unit.fragment.clone());
+        let table = table.name.clone();
+        let fragment = step.unit.fragment.clone();
         replicas::apply_replica_change(node, CatalogCommand::RebuildReplica { table, fragment, site: from }).await?;
     }
-    let (command, id) = (moves::begin_command(catalog, &step), table.id);
+    let command = moves::begin_command(catalog, &step);
+    let id = table.id;
     // A move would abort a layout change that has started since the snapshot.
     change_catalog(node, |latest| {
         Ok(Vec::from_iter(latest.placement().changing_tables(id).is_empty().then_some(command)))
@@ -189,10 +194,12 @@ fn move_to_lost_node(snapshot: &ClusterSnapshot) -> Option<CatalogCommand> {
 impl Allocator {
     /// Creates the allocator. In a cluster, its background task runs whenever this node is the coordinator.
     pub(crate) fn start(node: Arc<NodeContext>, replicas: Arc<ReplicaManager>, splits: Arc<SplitManager>) -> Arc<Self> {
-        let (outages, statements) = (Mutex::default(), RwLock::default());
+        let outages = Mutex::default();
+        let statements = RwLock::default();
         let allocator = Arc::new(Allocator { node, replicas, splits, started_at: Instant::now(), outages, statements });
         if allocator.node.role.term.is_some() {
-            let (watched, healed) = (Arc::downgrade(&allocator), Arc::downgrade(&allocator));
+            let watched = Arc::downgrade(&allocator);
+            let healed = Arc::downgrade(&allocator);
             supervisor::spawn("outage tracking", move |_| watch_outages(watched.clone()));
             allocator.node.role.spawn_while_coordinator("healing", move |job, _| run(healed.clone(), job));
         }

@@ -56,7 +56,8 @@ pub(crate) struct Allocator {
 impl Allocator {
     /// Observes the nodes. A node is up if its heartbeats arrive, and it is in the term and not shutting down.
     fn topology(&self, catalog: &Catalog) -> Topology {
-        let (mut topology, settings) = (Topology::default(), catalog.cluster_settings());
+        let mut topology = Topology::default();
+        let settings = catalog.cluster_settings();
         let Some(term) = &self.node.role.term else { return topology };
         let view = term.watch_view().borrow().clone();
         for NodeInfo { node, state, zone, .. } in self.node.sites.nodes() {

@@ -88,7 +88,8 @@ impl<'a> MovePlanner<'a> {
             let is_worthwhile = spread_gain.is_some_and(|gain| gain > 0 || gap > mean / IMBALANCE_DIVISOR);
             (zone_gain > 0 || (is_allowed && is_worthwhile)).then_some((zone_gain, spread_gain, gap.min(unit.bytes)))
         };
-        let (mut best_gain, mut best) = (None, None);
+        let mut best_gain = None;
+        let mut best = None;
         for unit in self.units.iter().filter(|unit| unit.is_movable && unit.is_hashed && unit.home.is_none()) {
             let nodes: Vec<NodeId> = unit.replicas.keys().copied().collect();
             for from in nodes.iter().copied().filter(|from| self.targets.contains_key(from)) {

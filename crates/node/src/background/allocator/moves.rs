@@ -29,7 +29,8 @@ pub(crate) async fn move_fragment(allocator: &Allocator, request: MoveRequest) -
         MoveMethod::Repartition(site) => {
             let (table, position) = catalog.placement().fragment_named(Some(&request.table), &request.fragment)?;
             let root = catalog.tables().root_of(table);
-            let (fragment, to) = (root.fragments[position].name.clone(), catalog.sites().name_of(site));
+            let fragment = root.fragments[position].name.clone();
+            let to = catalog.sites().name_of(site);
             Box::pin(allocator.splits.run(&root.name, RepartitionOp::Move { fragment, to }, request.wait)).await
         }
         MoveMethod::Backfill => Box::pin(replicas::move_fragment(&allocator.replicas, request)).await,
@@ -38,15 +39,19 @@ pub(crate) async fn move_fragment(allocator: &Allocator, request: MoveRequest) -
 
 /// Runs a planned move to its end.
 pub(super) async fn run_step(allocator: &Allocator, catalog: &Catalog, step: &MoveStep) -> Result<()> {
-    let (table, fragment) = (step.unit.table.clone(), step.unit.fragment.clone());
-    let (from, to) = (catalog.sites().name_of(step.unit.replicas[&step.from]), catalog.sites().name_of(step.to));
+    let table = step.unit.table.clone();
+    let fragment = step.unit.fragment.clone();
+    let from = catalog.sites().name_of(step.unit.replicas[&step.from]);
+    let to = catalog.sites().name_of(step.to);
     tracing::info!(fragment, from, to, "moving a fragment to another node");
     Box::pin(move_fragment(allocator, MoveRequest { table, fragment, from: Some(from), to, wait: true })).await
 }
 
 /// Returns the command that starts a planned move.
 pub(super) fn begin_command(catalog: &Catalog, step: &MoveStep) -> CatalogCommand {
-    let (table, fragment, to) = (step.unit.table.clone(), step.unit.fragment.clone(), catalog.sites().name_of(step.to));
+    let table = step.unit.table.clone();
+    let fragment = step.unit.fragment.clone();
+    let to = catalog.sites().name_of(step.to);
     if catalog.sites().is_default_group(step.to) {
         let operation = RepartitionOp::Move { fragment, to };
         let step = RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] };

@@ -51,7 +51,8 @@ pub(crate) async fn rebalance(allocator: &Arc<Allocator>, request: RebalanceRequ
 async fn forward(node: &NodeContext, request: RebalanceRequest) -> Result<()> {
     let term = node.role.term.as_ref().ok_or_else(not_clustered_error)?;
     let RebalanceRequest { drained_node: leaving, remove, wait } = request;
-    let (message, links) = (NodeRequest::Rebalance { leaving, remove, wait }, term.links());
+    let message = NodeRequest::Rebalance { leaving, remove, wait };
+    let links = term.links();
     let epoch = links.coordinator().epoch;
     tokio::select! {
         biased;
@@ -84,7 +85,8 @@ struct Rebalance {
 impl Rebalance {
     /// Checks that the statement can succeed.
     async fn prepare(&mut self) -> Result<()> {
-        let (node, started) = (&self.allocator.node, Instant::now());
+        let node = &self.allocator.node;
+        let started = Instant::now();
         while self.has_joining_node() && started.elapsed() < JOIN_TIMEOUT {
             self.pause().await?;
         }
@@ -130,7 +132,8 @@ impl Rebalance {
     }
 
     async fn balance(&self) -> Result<()> {
-        let (allocator, node) = (&*self.allocator, &self.allocator.node);
+        let allocator = &*self.allocator;
+        let node = &self.allocator.node;
         update_drained_nodes(node, BTreeSet::clear).await?;
         loop {
             let snapshot = evacuate::settle_default_groups(allocator, self.epoch, true).await?;
@@ -145,8 +148,10 @@ impl Rebalance {
 
     /// Moves the replicas on the embedded sites of `leaving` to other nodes.
     async fn drain_fragments(&mut self, leaving: NodeId) -> Result<()> {
-        let (allocator, mut last_progress) = (self.allocator.clone(), Instant::now());
-        let (node, remove) = (&allocator.node, self.request.remove);
+        let allocator = self.allocator.clone();
+        let mut last_progress = Instant::now();
+        let node = &allocator.node;
+        let remove = self.request.remove;
         loop {
             node.role.confirm_coordinator(self.epoch).await?;
             if remove && self.lost.is_none() && drain::mark_lost_if_down(node, leaving).await? {

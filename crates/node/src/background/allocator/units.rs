@@ -16,7 +16,8 @@ const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 
 /// Returns the fragments of default tables that are stored in default groups.
 pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog) -> Vec<MoveUnit> {
-    let (mut units, homes) = (vec![], catalog.placement().home_groups().unwrap_or_default());
+    let mut units = vec![];
+    let homes = catalog.placement().home_groups().unwrap_or_default();
     for family in families(catalog).iter().filter(|family| catalog.placement().is_default_table(family.root)) {
         let database = catalog.schemas().database_of(family.root.name.schema());
         let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(family.root));

@@ -63,7 +63,8 @@ impl ClusterCoordinator {
     }
 
     fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        let (this, work) = (self.clone(), futures::FutureExt::boxed(work));
+        let this = self.clone();
+        let work = futures::FutureExt::boxed(work);
         tokio::spawn(async move { this.while_current(work).await });
     }
 

@@ -66,7 +66,8 @@ async fn fence_and_recover(coordinator: &Arc<ClusterCoordinator>, node: &NodeCon
 
 /// Makes sure that a member can neither commit nor serve reads any more.
 async fn fence(coordinator: &ClusterCoordinator, node: &NodeContext, member: MemberRecord) {
-    let (links, failed) = (coordinator.term.links(), member.incarnation);
+    let links = coordinator.term.links();
+    let failed = member.incarnation;
     let mark_lost = |record: &mut TermRecord| {
         record.members.iter_mut().for_each(|member| member.is_lost |= member.incarnation == failed);
     };
@@ -152,7 +153,8 @@ pub(super) async fn retry_database_fences(coordinator: Arc<ClusterCoordinator>) 
 async fn fence_remaining(coordinator: &ClusterCoordinator) -> Result<()> {
     let node = coordinator.node()?;
     let branch = node.home.site.begin(BranchOptions::default()).await?;
-    let (mut fenced, mut failed) = (BTreeSet::new(), BTreeSet::new());
+    let mut fenced = BTreeSet::new();
+    let mut failed = BTreeSet::new();
     for (number, id) in TermRecord::read(&*branch)?.unfenced {
         if !failed.contains(&id) && node.catalog.latest().sites().contains_key(&id) {
             let site = node.sites.get(id)?.site;

@@ -153,7 +153,8 @@ impl CoordinatorState {
 
     /// Feeds an input to the view manager. Returns the members that must be fenced.
     pub(super) fn step(&mut self, input: Input) -> Vec<MemberRecord> {
-        let (now, mut lost) = (self.now(), vec![]);
+        let now = self.now();
+        let mut lost = vec![];
         for effect in self.view.step(now, input) {
             match effect {
                 Effect::Broadcast => self.send_view(None),

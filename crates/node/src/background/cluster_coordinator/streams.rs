@@ -59,7 +59,8 @@ async fn add_member(coordinator: Arc<ClusterCoordinator>, node: NodeId, writer: 
 
 /// Serves a member that has reconnected, until its stream ends.
 pub(super) async fn resume(coordinator: Arc<ClusterCoordinator>, request: Resumption, stream: RpcStream) -> Result<()> {
-    let (member, attempt) = (request.member, request.attempt);
+    let member = request.member;
+    let attempt = request.attempt;
     let queue = coordinator.update(|state| state.resume(request)).ok_or_else(term_ended)?;
     MemberStream { coordinator, member, attempt }.serve(stream, queue).await
 }

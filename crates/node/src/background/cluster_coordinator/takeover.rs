@@ -67,7 +67,8 @@ impl CoordinatorService {
 
     /// Serves a member that has reconnected, until its stream ends.
     pub(crate) async fn resume(&self, resumption: Resumption, stream: RpcStream) -> Result<()> {
-        let (mut coordinators, epoch) = (self.0.subscribe(), resumption.coordinator_epoch);
+        let mut coordinators = self.0.subscribe();
+        let epoch = resumption.coordinator_epoch;
         let started = coordinators.wait_for(|latest| latest.as_ref().is_some_and(|latest| latest.epoch == epoch));
         let coordinator = timeout(START_TIMEOUT, started).await.ok().and_then(|latest| latest.ok()?.clone());
         streams::resume(coordinator.ok_or_else(term_ended)?, resumption, stream).await
@@ -102,7 +103,8 @@ impl CoordinatorService {
 /// Any error from writing the metadata.
 pub(crate) async fn end_previous_term(term: &Term, sites: &Sites) -> Result<()> {
     let unfenced = sites.fence_databases(FenceTarget::AllOthers).await;
-    let (links, me) = (term.links(), term.me());
+    let links = term.links();
+    let me = term.me();
     let branch = links.coordinator_home(links.epoch()).begin(BranchOptions::default()).await?;
     let mut record = TermRecord::read(&*branch)?;
     let members = vec![MemberRecord { incarnation: me, writer: links.writer_id(), is_lost: false }];
@@ -116,7 +118,8 @@ pub(crate) async fn end_previous_term(term: &Term, sites: &Sites) -> Result<()> 
 
 /// Starts the first coordinator of a term.
 fn begin(term: &Arc<Term>, node: &Arc<NodeContext>, own_stream: RpcStream) -> Arc<ClusterCoordinator> {
-    let (links, me) = (term.links(), term.me());
+    let links = term.links();
+    let me = term.me();
     let view = ViewManager::new(Options::default(), me);
     let mut state = CoordinatorState::new(view, Duration::ZERO, Some(Mode::Exclusive), term.starvation());
     let queue = state.add(me, links.writer_id(), Phase::Active).connect(0);
@@ -204,7 +207,8 @@ async fn complete_takeover(coordinator: Arc<ClusterCoordinator>, node: Arc<NodeC
 
 impl ClusterCoordinator {
     fn start(term: Arc<Term>, node: Weak<NodeContext>, epoch: u64, state: CoordinatorState) -> Arc<Self> {
-        let (state, changed) = (Mutex::new(state), watch::Sender::new(()));
+        let state = Mutex::new(state);
+        let changed = watch::Sender::new(());
         let record_lock = tokio::sync::Mutex::default();
         let this = Arc::new(ClusterCoordinator { term, node, epoch, state, changed, record_lock });
         this.spawn(this.clone().run_timers());

@@ -304,7 +304,8 @@ async fn save_checkpoint(
     checkpoint: BackfillCheckpoint,
 ) -> Result<()> {
     let replica = (target.fragment, target.site);
-    let (home, role) = (&manager.node.home, &manager.node.role);
+    let home = &manager.node.home;
+    let role = &manager.node.role;
     let branch = if role.term.is_some() {
         // The next coordinator may restart the backfill, so this write must not arrive after it has taken over.
         home.coordinator_branch(role.coordinator_epoch().ok_or_else(term_ended)?).await?

@@ -75,10 +75,10 @@ async fn process_chunk(
     if pending.since != checkpoint.start_version {
         return Ok(ChunkOutcome::Cancelled);
     }
-    let (source, target_replica) =
-        (route::first_replica(&table, fragment_index)?, route::replica(&table, fragment_index, target.site)?);
-    let (source_branch, target_branch) =
-        (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
+    let source = route::first_replica(&table, fragment_index)?;
+    let target_replica = route::replica(&table, fragment_index, target.site)?;
+    let source_branch = txn.branches().branch_at(source.site).await?;
+    let target_branch = txn.branches().branch_at(target.site).await?;
     let from = checkpoint.last_key.clone();
     let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await?;
     let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;

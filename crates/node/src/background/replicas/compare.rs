@@ -29,7 +29,8 @@ pub(crate) struct ChunkDiff {
 
 /// Compares two runs that start at the same key.
 pub(crate) fn compare(table: &Table, source: &RowRun, target: &RowRun) -> Result<ChunkDiff> {
-    let (left, right) = (with_keys(table, source)?, with_keys(table, target)?);
+    let left = with_keys(table, source)?;
+    let right = with_keys(table, target)?;
     let end = match (last_covered_key(&left, source), last_covered_key(&right, target)) {
         (Some(a), Some(b)) => Some(if compare_keys(a, b) == Ordering::Greater { b } else { a }),
         (a, b) => a.or(b),
@@ -37,7 +38,8 @@ pub(crate) fn compare(table: &Table, source: &RowRun, target: &RowRun) -> Result
     let within = |key: &Key| end.is_none_or(|end| compare_keys(key, end) != Ordering::Greater);
     let mut left = left.iter().filter(|(key, _)| within(key)).peekable();
     let mut right = right.iter().filter(|(key, _)| within(key)).peekable();
-    let (mut differing, mut rows) = (vec![], 0);
+    let mut differing = vec![];
+    let mut rows = 0;
     loop {
         let side = match (left.peek(), right.peek()) {
             (None, None) => break,

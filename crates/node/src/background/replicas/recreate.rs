@@ -73,7 +73,8 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
 pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: BackfillTarget) -> Result<bool> {
     let txn = Txn::begin(node, maintenance_options());
     let Some((source, replica)) = stale_replica(&txn, target)? else { return Ok(false) };
-    let (source_drift, drift) = (schema_drift(&txn, &source).await?, schema_drift(&txn, &replica).await?);
+    let source_drift = schema_drift(&txn, &source).await?;
+    let drift = schema_drift(&txn, &replica).await?;
     txn.rollback();
     node.sites.ownership.verify(source.site).await?;
     Ok(!drift.is_empty() && source_drift.iter().all(|difference| difference.readable))

@@ -106,7 +106,8 @@ async fn rebuild(
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .hint("Name the member to rebuild. atoll.group_members lists them."));
     }
-    let (table, name) = (table.name.clone(), fragment.name.clone());
+    let table = table.name.clone();
+    let name = fragment.name.clone();
     stale::apply_replica_change(
         &manager.node,
         CatalogCommand::RebuildReplica { table, fragment: name, site: catalog.sites().name_of(site) },
@@ -180,7 +181,8 @@ async fn accept_loss(
         None => replica_with_most_rows(node, &catalog, table, position).await.map(|(rows, site)| (Some(rows), site))?,
     };
     let site = catalog.sites().name_of(site);
-    let (table, fragment) = (table.name.clone(), fragment.name.clone());
+    let table = table.name.clone();
+    let fragment = fragment.name.clone();
     stale::apply_replica_change(node, CatalogCommand::AcceptLoss { table, fragment, site: site.clone() }).await?;
     tracing::warn!(site, rows, "accepted the loss of data in {subject}");
     let rows = rows.map_or_else(|| "rows".to_owned(), |rows| format!("{rows} rows"));
@@ -197,11 +199,13 @@ async fn replica_with_most_rows(
     let fragment = &table.fragments[position];
     let mut counts: Vec<(usize, usize, SiteId)> = vec![];
     for site in fragment.all_replicas() {
-        let (mut total, mut table_rows) = (0, 0);
+        let mut total = 0;
+        let mut table_rows = 0;
         for related in catalog.placement().co_located_tables(table.id) {
             let replica = Replica { site, fragment: related.fragments[position].id, table: related.clone() };
             let rows = count_rows(node, &replica).await.map_err(|error| {
-                let (fragment, site) = (&fragment.name, catalog.sites().name_of(site));
+                let fragment = &fragment.name;
+                let site = catalog.sites().name_of(site);
                 Error::new(error.kind(), format!("could not read the replica of \"{fragment}\" on site \"{site}\""))
                     .detail(error.message().to_owned())
                     .hint("Start that site, or name the replica to keep: ACCEPT DATA LOSS FOR FRAGMENT … USING site.")
@@ -220,7 +224,9 @@ async fn replica_with_most_rows(
     // than the writes that a replica has missed.
     for (.., other) in tied.iter().filter(|_| total > 0) {
         if !have_same_rows(node, catalog, table, position, [site, *other]).await.unwrap_or(false) {
-            let (name, site, other) = (&fragment.name, catalog.sites().name_of(site), catalog.sites().name_of(*other));
+            let name = &fragment.name;
+            let site = catalog.sites().name_of(site);
+            let other = catalog.sites().name_of(*other);
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
                 format!("cannot choose a replica of \"{name}\""),

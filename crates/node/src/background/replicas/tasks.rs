@@ -44,7 +44,8 @@ fn start_tasks(manager: &Arc<ReplicaManager>) {
     for (replica, _) in backfill::pending_backfills(&catalog) {
         if manager.tasks.lock().insert(replica) {
             let object = catalog.placement().fragment_by_id(replica.0).map(|(table, _)| table.id);
-            let (id, weak) = (JobId { object, ..JobId::from("backfill") }, Arc::downgrade(manager));
+            let id = JobId { object, ..JobId::from("backfill") };
+            let weak = Arc::downgrade(manager);
             let wake = manager.node.serving.step_finished.clone();
             manager.node.role.spawn_as_coordinator(id, move |job| {
                 job.set_name(&format!("fragment {} on site {}", replica.0, replica.1));

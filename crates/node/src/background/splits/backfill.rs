@@ -118,7 +118,8 @@ impl Backfill<SplitManager> for RepartitionTask {
             manager.end_task(&self.root, self.id, &catalog);
             return Ok(StepOutcome::End);
         }
-        let (started_at, is_chunk) = (Instant::now(), matches!(self.steps.front(), Some(TaskStep::Copy { .. })));
+        let started_at = Instant::now();
+        let is_chunk = matches!(self.steps.front(), Some(TaskStep::Copy { .. }));
         self.advance(manager, sizer).await?;
         self.down_since = None;
         Ok(if is_chunk { StepOutcome::Chunk(started_at.elapsed()) } else { StepOutcome::Continue })
@@ -189,7 +190,8 @@ impl RepartitionTask {
 
     /// Returns true if writers have failed for too long because of a site that they need only for the targets.
     async fn is_target_down_too_long(&mut self, node: &NodeContext) -> bool {
-        let (root, downtime) = (&self.root, self.down_since.get_or_insert_with(Instant::now).elapsed());
+        let root = &self.root;
+        let downtime = self.down_since.get_or_insert_with(Instant::now).elapsed();
         let sites: BTreeSet<SiteId> = root.target_fragments().iter().flat_map(|f| &f.replicas).copied().collect();
         let sources = root.source_positions();
         for site in sites {

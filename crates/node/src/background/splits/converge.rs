@@ -68,7 +68,9 @@ async fn advance(manager: &SplitManager, catalog: &Catalog, table: &Table) -> Re
 
 /// Updates the progress. Fails with the error of a backfill that has stopped.
 fn observe_backfills(manager: &SplitManager, catalog: &Catalog, root: &Table, change: &ReplicaChange) -> Result<()> {
-    let (mut done, mut total, mut last_error) = (0, 0, None);
+    let mut done = 0;
+    let mut total = 0;
+    let mut last_error = None;
     for table in catalog.placement().co_located_tables(root.id) {
         for (position, site) in change.added_replicas() {
             let fragment = &table.fragments[position];

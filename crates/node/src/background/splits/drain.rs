@@ -79,7 +79,8 @@ impl Drain {
         probe.rollback();
         drop(probe);
 
-        let (closed_at, done) = (Instant::now(), Notify::new());
+        let closed_at = Instant::now();
+        let done = Notify::new();
         close_gates(node, tables).await;
         let work = async {
             let outcome = match timeout(hold, await_no_writers(node, tables)).await {

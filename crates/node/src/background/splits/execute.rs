@@ -159,7 +159,9 @@ async fn choose_split_key(
 async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, fragment_index: usize) -> Result<Option<Key>> {
     let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
     let mut rows = txn.storage().stored_columns(table, fragment_index, None, &table.fragmentation_positions()).await?;
-    let (mut keys, mut stride, mut row_count) = (vec![], 1u64, 0u64);
+    let mut keys = vec![];
+    let mut stride = 1u64;
+    let mut row_count = 0u64;
     while let Some(batch) = rows.try_next().await? {
         for key in batch {
             if row_count.is_multiple_of(stride) {

@@ -26,7 +26,8 @@ const MIN_HOT_OPERATIONS: f64 = 20.0;
 
 /// Evaluates the policy periodically until the node is dropped.
 pub(super) async fn run(manager: Weak<SplitManager>) {
-    let (started_at, mut policies) = (Instant::now(), BTreeMap::<RelationId, Policy>::new());
+    let started_at = Instant::now();
+    let mut policies = BTreeMap::<RelationId, Policy>::new();
     loop {
         ticks::pause(CHECK_INTERVAL).await;
         let Some(manager) = manager.upgrade() else { return };

@@ -65,7 +65,8 @@ pub(super) async fn begin_in(
 }
 
 pub(super) async fn cancel(manager: &SplitManager, table: &RelationName) -> Result<()> {
-    let (node, catalog) = (&manager.node, manager.node.catalog.latest());
+    let node = &manager.node;
+    let catalog = manager.node.catalog.latest();
     let head = catalog.table(table).and_then(|table| catalog.placement().changing_tables(table.id).into_iter().next());
     let id = head.filter(|head| head.target_layout().is_some()).and_then(|head| head.change_id());
     let txn = Txn::begin(node, BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() });

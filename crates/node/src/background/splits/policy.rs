@@ -110,13 +110,14 @@ impl Policy {
     /// Records the loads of a table's fragments, given by position, and returns the action to take, if any.
     pub(super) fn step(&mut self, now: Duration, table: &Table, loads: &[Load]) -> Option<Decision> {
         let rates: Vec<f64> = loads.iter().map(|load| load.per_second).collect();
-        let (total, id) = (rates.iter().sum(), |fragment_index: usize| table.fragments[fragment_index].id);
+        let total = rates.iter().sum();
+        let id = |fragment_index: usize| table.fragments[fragment_index].id;
         let is_cold = |(a, b): &(usize, usize)| {
             let both = rates[*a] + rates[*b];
             both < COLD_FRACTION * threshold(both, total, rates.len() - 2, MIN_HOT_RATE)
         };
-        let (hot, cold): (_, Vec<_>) =
-            (hot_fragments(&rates, MIN_HOT_RATE), siblings(table).into_iter().filter(is_cold).collect());
+        let hot = hot_fragments(&rates, MIN_HOT_RATE);
+        let cold: Vec<_> = siblings(table).into_iter().filter(is_cold).collect();
         self.hot_fragments =
             update_since(&self.hot_fragments, hot.iter().map(|fragment_index| id(*fragment_index)), now);
         self.cold_since = update_since(&self.cold_since, cold.iter().map(|(a, b)| (id(*a), id(*b))), now);

@@ -34,12 +34,14 @@ struct Usage {
 impl Usage {
     /// Returns `None` if the node has restarted, or its limits have changed.
     fn between(old: &CpuCounters, new: &CpuCounters) -> Option<Usage> {
-        let (seconds, cores) = (new.clock - old.clock, new.limits.iter().map(|limit| limit.cores));
+        let seconds = new.clock - old.clock;
+        let cores = new.limits.iter().map(|limit| limit.cores);
         if seconds <= 0.0 || new.used < old.used || old.limits.iter().map(|limit| limit.cores).ne(cores.clone()) {
             return None;
         }
         let unused = old.limits.iter().zip(&new.limits).map(|(old, new)| new.unused - old.unused);
-        let (used, spare) = ((new.used - old.used) / seconds, unused.reduce(f64::min)? / seconds);
+        let used = (new.used - old.used) / seconds;
+        let spare = unused.reduce(f64::min)? / seconds;
         Some(Usage { seconds, cores: cores.reduce(f64::min)?, used, spare })
     }
 
@@ -98,7 +100,8 @@ mod tests {
 
     /// Returns the saturated nodes after periods of five seconds.
     fn saturated_after(periods: &[[Rates; 2]]) -> Vec<NodeId> {
-        let (mut saturation, mut saturated) = (Saturation::default(), vec![]);
+        let mut saturation = Saturation::default();
+        let mut saturated = vec![];
         let mut all = [(); 2].map(|()| CpuCounters { clock: 0.0, used: 0.0, limits: vec![] });
         for period in periods {
             for (counters, &(used, limits)) in all.iter_mut().zip(period) {

@@ -37,7 +37,8 @@ impl SplitManager {
 
     /// Starts a task for every repartition and replica change that has none, if this node is the coordinator.
     fn start_tasks(self: &Arc<Self>, catalog: &Catalog) {
-        let (role, mut task_epoch) = (&self.node.role, self.task_epoch.lock());
+        let role = &self.node.role;
+        let mut task_epoch = self.task_epoch.lock();
         let Some(epoch) = role.coordinator_epoch().filter(|_| role.runs_maintenance()) else { return };
         if std::mem::replace(&mut *task_epoch, epoch) != epoch {
             self.in_progress.lock().clear();
@@ -47,7 +48,8 @@ impl SplitManager {
                 && let Entry::Vacant(entry) = self.in_progress.lock().entry(id)
             {
                 entry.insert(backfill::initial_move_info(catalog, head));
-                let (manager, head) = (Arc::downgrade(self), head.clone());
+                let manager = Arc::downgrade(self);
+                let head = head.clone();
                 if head.target_fragments().is_empty() {
                     role.spawn_as_coordinator(JobId::of("replica change", head.id), move |job| {
                         converge::run(manager.clone(), head.clone(), id, job)

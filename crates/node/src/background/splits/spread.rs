@@ -56,7 +56,8 @@ struct Spreader {
 
 /// Runs the job until the node is dropped.
 pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
-    let (mut spreader, mut delay) = (Spreader::default(), CHECK_INTERVAL);
+    let mut spreader = Spreader::default();
+    let mut delay = CHECK_INTERVAL;
     loop {
         ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
@@ -78,7 +79,8 @@ impl Spreader {
             self.backoffs.entry(table.id).and_modify(|backoff| backoff.since = Instant::now());
             running += 1;
         }
-        let (mut drains, mut outcome) = (std::mem::take(&mut self.drains), Ok(()));
+        let mut drains = std::mem::take(&mut self.drains);
+        let mut outcome = Ok(());
         for table in catalog.tables().values() {
             if running >= catalog.cluster_settings().max_concurrent_repairs || !self.is_due(node, &catalog, table) {
                 continue;
@@ -162,7 +164,9 @@ async fn begin(node: &Arc<NodeContext>, table: &Table) -> Result<()> {
 
 /// Implements [`atoll_ports::splits::Splitter::spread_before_load`] on any node.
 pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Result<()> {
-    let (node, catalog, mut outcome) = (&manager.node, manager.node.catalog.latest(), Ok(()));
+    let node = &manager.node;
+    let catalog = manager.node.catalog.latest();
+    let mut outcome = Ok(());
     let Some(table) = catalog.tables().get(&id) else { return Ok(()) };
     // If the switch had to wait, the load would write every row to both layouts.
     check_snapshots(node, Instant::now()).await?;

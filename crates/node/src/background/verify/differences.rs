@@ -74,7 +74,8 @@ pub(super) async fn differences<'c>(
     digests: [Digest; 2],
 ) -> Result<Differences, ReadFailure<'c>> {
     let table = &reference.replica.table;
-    let (mut result, key) = (Differences::default(), table.key_positions());
+    let mut result = Differences::default();
+    let key = table.key_positions();
     if key.iter().any(|position| {
         matches!(table.columns[*position].ty.base(), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
     }) {
@@ -92,7 +93,8 @@ pub(super) async fn differences<'c>(
         }
         let parts = pair.split(&range, digests).await?;
         let count = parts.len();
-        let (mut differing, mut sum) = (vec![], [Digest::default(); 2]);
+        let mut differing = vec![];
+        let mut sum = [Digest::default(); 2];
         for part in parts {
             let digests = pair.digests(&part).await?;
             sum = [0, 1].map(|side| sum[side].plus(digests[side]));
@@ -154,11 +156,12 @@ impl<'c> ReplicaPair<'c> {
         let request = ScanRequest { columns: self.key.clone(), ..whole_rows(&source.replica, range) };
         let mut batches = source.branch.scan(&source.replica, request)?;
         let types = self.key.iter().map(|position| &source.replica.table.columns[*position].ty);
-        let (mut bounds, mut rows_scanned): (Vec<Vec<Value>>, u64) = (vec![], 0);
+        let mut bounds: Vec<Vec<Value>> = vec![];
+        let mut rows_scanned: u64 = 0;
         while let Some(batch) = batches.try_next().await? {
             for row in 0..batch.num_rows() {
                 rows_scanned += 1;
-                if rows_scanned % step != 0 {
+                if !rows_scanned.is_multiple_of(step) {
                     continue;
                 }
                 let cells = batch.columns().iter().zip(types.clone());
@@ -175,7 +178,8 @@ impl<'c> ReplicaPair<'c> {
     async fn match_rows(&self, range: &KeyRange, result: &mut Differences) -> Result<(), ReadFailure<'c>> {
         let mut in_reference = RowCursor::of(self.reference, range, &self.key)?;
         let mut in_replica = RowCursor::of(self.candidate, range, &self.key)?;
-        let (mut a, mut b) = (in_reference.next().await?, in_replica.next().await?);
+        let mut a = in_reference.next().await?;
+        let mut b = in_replica.next().await?;
         loop {
             let order = match (&a, &b) {
                 (None, None) => return Ok(()),

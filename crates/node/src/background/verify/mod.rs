@@ -127,7 +127,8 @@ impl<'t> Verifier<'t> {
             }
         }
         let requests: Vec<_> = sites.iter().map(|(p, site)| check_reachable(txn.node(), *p, *site).boxed()).collect();
-        let (mut unreachable, mut reachable) = (BTreeMap::new(), vec![]);
+        let mut unreachable = BTreeMap::new();
+        let mut reachable = vec![];
         for (participant, response) in sites.keys().copied().zip(join_all(requests).await) {
             match response {
                 Ok(()) => reachable.push(participant),

@@ -84,7 +84,8 @@ resolve it"
         ),
         None => "prepared under a name that Atoll does not generate; resolve it on the site".to_owned(),
     };
-    let (kind, object) = (FindingKind::Orphaned, Some(gid));
+    let kind = FindingKind::Orphaned;
+    let object = Some(gid);
     Finding { table: None, fragment: None, site, kind, object, rows: None, detail }
 }
 

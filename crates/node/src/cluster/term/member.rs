@@ -57,7 +57,8 @@ impl Drop for TermEntry {
 /// # Errors
 /// A transport error, or the coordinator's reason for not admitting this node.
 pub(crate) async fn join(links: Arc<dyn Links>) -> Result<TermEntry> {
-    let (epoch, coordinator) = (links.epoch(), links.coordinator());
+    let epoch = links.epoch();
+    let coordinator = links.coordinator();
     let request = wire::encode(epoch, &StreamRequest::Enter { writer: links.writer_id() })?;
     let mut stream = links.open_stream(coordinator.node, request).await?;
     // Until admission, the coordinator treats the open stream as a heartbeat.
@@ -131,7 +132,8 @@ struct Member {
 impl Member {
     /// Follows successive coordinators until the membership ends.
     async fn follow_coordinators(&mut self, first: Connection) {
-        let (links, mut connection) = (self.term.links.clone(), Some(first));
+        let links = self.term.links.clone();
+        let mut connection = Some(first);
         loop {
             let epoch = self.coordinator.epoch;
             tokio::select! {
@@ -160,7 +162,8 @@ impl Member {
     /// Opens a new stream, and repeats on it the state that earlier messages have conveyed.
     async fn resume(&mut self) -> Result<Connection> {
         self.attempt += 1;
-        let (term, ElectedCoordinator { node, epoch, .. }) = (&self.term, self.coordinator);
+        let term = &self.term;
+        let ElectedCoordinator { node, epoch, .. } = self.coordinator;
         let (sender, queue) = mpsc::unbounded_channel();
         let locks = term.locks.reconnect(sender);
         if term.is_leaving.load(Ordering::SeqCst) {
@@ -174,7 +177,8 @@ impl Member {
         if node != term.me.node {
             return Ok((term.links.open_stream(node, request).await?, queue));
         }
-        let (handler, (stream, coordinator_end)) = (term.local_handler()?, RpcStream::pair());
+        let handler = term.local_handler()?;
+        let (stream, coordinator_end) = RpcStream::pair();
         tokio::spawn(async move { handler.handle_stream(node, request, coordinator_end).await });
         Ok((stream, queue))
     }

@@ -36,7 +36,8 @@ fn call_coordinator<'a>(term: &'a Term, request: &'a NodeRequest, limit: Duratio
 }
 
 async fn call_active(term: &Term, request: &NodeRequest, limit: Duration) -> Result<Bytes> {
-    let (epoch, is_repeatable) = (term.links.epoch(), request.is_repeatable());
+    let epoch = term.links.epoch();
+    let is_repeatable = request.is_repeatable();
     let wrapped = NodeRequest::ForCoordinator(wire::encode_request(epoch, request)?.to_vec());
     let message = wire::encode_request(epoch, &wrapped)?;
     loop {

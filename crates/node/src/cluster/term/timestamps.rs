@@ -65,7 +65,8 @@ impl Term {
     }
 
     pub(super) fn record_join_times(&self, members: &[Incarnation]) {
-        let (now, mut times) = (self.links.cluster_time(), self.timestamps.join_times.lock());
+        let now = self.links.cluster_time();
+        let mut times = self.timestamps.join_times.lock();
         *times = members.iter().map(|member| (member.number, *times.get(&member.number).unwrap_or(&now))).collect();
     }
 

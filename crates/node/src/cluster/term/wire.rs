@@ -390,9 +390,12 @@ mod tests {
     /// that are not upgraded yet must decode them.
     #[test]
     fn message_encoding_is_stable() -> Result<()> {
-        let (site, table, incarnation) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), number: 5 });
+        let site = SiteId(3);
+        let table = RelationId(300);
+        let incarnation = Incarnation { node: NodeId(2), number: 5 };
         let participants = || vec![ParticipantId(1), ParticipantId(200)];
-        let (text, max_age) = ("atoll_1".to_owned(), Duration::from_millis(7));
+        let text = "atoll_1".to_owned();
+        let max_age = Duration::from_millis(7);
         let advisory = AdvisoryLock { key: AdvisoryKey::Two(-1, 300), shared: true, session: 4, number: 5 };
         let messages = [
             encode_request(9, &NodeRequest::Purged(vec![(site, FragmentId(4))])),

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn keeps_recent_entries_and_drops_old_ones() {
-        let (directory, size) = (WaiterDirectory::default(), GENERATION_SIZE as u64);
+        let directory = WaiterDirectory::default();
+        let size = GENERATION_SIZE as u64;
         for id in 0..=2 * size {
             directory.respond(NodeId(2), DirectoryRequest::Register(vec![(ParticipantId(1), id)]));
         }

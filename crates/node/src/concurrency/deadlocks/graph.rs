@@ -74,7 +74,8 @@ impl WaitForGraph {
     /// Follows the waits from `start` as far as the graph has them.
     pub(super) fn frontier(&self, start: ClusterTxnId) -> Frontier {
         let blockers = self.blockers();
-        let (mut reached, mut stack) = (HashSet::from([start]), vec![start]);
+        let mut reached = HashSet::from([start]);
+        let mut stack = vec![start];
         while let Some(id) = stack.pop() {
             stack.extend(blockers(id).into_iter().filter(|blocker| reached.insert(*blocker)));
         }
@@ -129,7 +130,8 @@ impl WaitForGraph {
     /// Returns true if `start` is in a cycle whose other members all satisfy `may_traverse`.
     pub(super) fn is_in_cycle(&self, start: ClusterTxnId, may_traverse: impl Fn(ClusterTxnId) -> bool) -> bool {
         let blockers = self.blockers();
-        let (mut seen, mut stack) = (HashSet::new(), vec![start]);
+        let mut seen = HashSet::new();
+        let mut stack = vec![start];
         while let Some(id) = stack.pop() {
             for blocker in blockers(id) {
                 if blocker == start {
@@ -150,7 +152,9 @@ impl WaitForGraph {
         owner_ids: &[LockOwner],
         owners: &HashMap<LockOwner, ClusterTxnId>,
     ) -> Vec<ClusterTxnId> {
-        let (mut blockers, mut seen, mut stack) = (vec![], HashSet::new(), owner_ids.to_vec());
+        let mut blockers = vec![];
+        let mut seen = HashSet::new();
+        let mut stack = owner_ids.to_vec();
         while let Some(waiter) = stack.pop() {
             for (_, holder) in self.site_waits.iter().filter(|(waits, _)| *waits == waiter) {
                 match owners.get(holder) {
@@ -258,7 +262,8 @@ mod tests {
     #[test]
     fn detects_cycles_through_table_locks_of_other_nodes() {
         let table = |id| Resource::Table(RelationId(id));
-        let (shared, exclusive) = (Mode::Shared, Mode::Exclusive);
+        let shared = Mode::Shared;
+        let exclusive = Mode::Exclusive;
         let all = [txn_id(1, 7), txn_id(2, 7), txn_id(2, 8)];
         let cluster_locks =
             |id, held: &[ClusterLock], requested| TxnClusterLocks { txn: id, held: held.to_vec(), requested };
@@ -278,7 +283,8 @@ mod tests {
         // row of the third, which waits to write to the table. The first is never the victim, whatever its number and
         // node.
         for ddl_txn in [txn_id(1, 7), txn_id(2, 9)] {
-            let (earlier_writer, later_writer) = (txn_id(3, 1), txn_id(2, 8));
+            let earlier_writer = txn_id(3, 1);
+            let later_writer = txn_id(2, 8);
             let cluster_locks = vec![
                 cluster_locks(ddl_txn, &[], Some((table(1), exclusive))),
                 cluster_locks(earlier_writer, &[(table(1), shared)], None),

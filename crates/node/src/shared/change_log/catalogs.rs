@@ -42,7 +42,8 @@ pub(super) fn write(
     base: Option<(ChainPosition, &Catalog)>,
     next: &Catalog,
 ) -> Result<(ChainPosition, u64)> {
-    let (next, version) = (next.without_secrets(), next.version());
+    let version = next.version();
+    let next = next.without_secrets();
     let delta = base.map(|(_, base)| persist::encode_catalog_delta(&base.without_secrets(), &next)).transpose()?;
     let (position, name, bytes) = match base.zip(delta) {
         Some(((head, _), delta)) if delta.len() <= head.allowance && head.version < version => {

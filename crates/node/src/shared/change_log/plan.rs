@@ -22,7 +22,8 @@ pub(super) enum Coverage {
 
 /// Checks the coverage from the first record up to `through`.
 pub(super) fn coverage(records: &[CatalogRecord], through: Stamp, is_readable: impl Fn(SiteId) -> bool) -> Coverage {
-    let (mut coverage, mut lost_later) = (Coverage::Complete, Vec::<SiteId>::new());
+    let mut coverage = Coverage::Complete;
+    let mut lost_later = Vec::<SiteId>::new();
     for record in records.iter().rev() {
         for sites in record.placements.iter().filter(|_| record.stamp <= through) {
             let mut intact = sites.iter().copied().filter(|site| !lost_later.contains(site)).peekable();

@@ -151,7 +151,8 @@ impl CaptureService {
 
     /// Adds an outbox's new commit records to its backlog.
     async fn measure(&self, outbox: &Outbox, archived: Stamp, through: Stamp) -> Result<()> {
-        let (site, fragment) = (self.node.sites.get(outbox.site())?.site, outbox.replica.fragment);
+        let site = self.node.sites.get(outbox.site())?.site;
+        let fragment = outbox.replica.fragment;
         let (mut after, mut bytes) = self.backlog.lock().get(&fragment).copied().unwrap_or((archived, 0));
         while after < through {
             let page = outbox.page(&*site, after, through).await?;
@@ -214,7 +215,8 @@ fn outbox_removed_error() -> Error {
 }
 
 fn lost_segment(after: Stamp, through: Stamp) -> CapturedSegment {
-    let (span, (catalogs, sequences)) = (Span { after, through, kind: SpanKind::Lost }, Default::default());
+    let span = Span { after, through, kind: SpanKind::Lost };
+    let (catalogs, sequences) = Default::default();
     CapturedSegment { span, is_idle: false, catalogs, sequences, events: stream::empty().boxed() }
 }
 
@@ -237,7 +239,8 @@ impl ChangeCapture for CaptureService {
     }
 
     async fn read(&self, status: &LogStatus) -> Result<CapturedSegment> {
-        let (node, after) = (&*self.node, status.archived.stamp);
+        let node = &*self.node;
+        let after = status.archived.stamp;
         if let Some(Span { through, kind: SpanKind::Lost, .. }) = status.pending {
             return Ok(lost_segment(after, through));
         }
@@ -291,7 +294,8 @@ impl ChangeCapture for CaptureService {
     async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
         let records = records::list(&*self.node.home.branch().await?, status.id)?;
         let catalog_bytes: u64 = records.iter().skip(1).map(|record| record.bytes).sum();
-        let ((through, _), outboxes) = (self.close_stamp().await?, Outbox::all(&self.node.catalog.latest()));
+        let (through, _) = self.close_stamp().await?;
+        let outboxes = Outbox::all(&self.node.catalog.latest());
         let after = status.archived.stamp;
         // A site that cannot be read receives no changes either.
         join_all(outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.measure(outbox, after, through)))).await;

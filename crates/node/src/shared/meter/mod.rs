@@ -88,7 +88,8 @@ impl Meter {
         let numbers = self.operations.fetch_add(operations as u64, Ordering::Relaxed)..;
         let first = self.first_in_period.load(Ordering::Relaxed);
         for (position, number) in (0..operations).zip(numbers) {
-            let (weight, slot) = (HeavyHitters::weight(number), Sample::slot_for(number, first));
+            let weight = HeavyHitters::weight(number);
+            let slot = Sample::slot_for(number, first);
             if weight.is_none() && slot.is_none() {
                 continue;
             }

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn sample_covers_early_and_late_operations() {
-        let (mut sample, first) = (Sample::default(), 777);
+        let mut sample = Sample::default();
+        let first = 777;
         for number in first..first + 100_000 {
             if let Some(slot) = Sample::slot_for(number, first) {
                 sample.put(slot, number, vec![Value::Int8((number - first) as i64)]);

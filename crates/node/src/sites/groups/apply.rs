@@ -42,7 +42,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Applies batches as they are committed. Never returns.
 pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
-    let (mut failed_at, mut shortages) = (None, 0);
+    let mut failed_at = None;
+    let mut shortages = 0;
     loop {
         let Err(error) = match &member.node_log {
             Some(log) => announce_commits(&driver, &member, log).await,
@@ -159,7 +160,8 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
 /// Rolls back the transactions that earlier leaders left prepared on a member. This is safe because the log contains
 /// every committed transaction.
 pub(super) async fn abort_leftover_prepared(driver: &Driver, member: &Member) -> Result<()> {
-    let (prefix, prepared) = (member.prepared_name_prefix(), member.site.in_doubt().await?);
+    let prefix = member.prepared_name_prefix();
+    let prepared = member.site.in_doubt().await?;
     // Check this after listing. A serving leader has already done this cleanup, so the prepared transactions are its
     // own.
     if driver.setup.leader.is_led_by(member.id()) {
@@ -191,8 +193,10 @@ struct Applier<'a> {
 
 impl<'a> Applier<'a> {
     async fn read(member: &'a Member) -> Result<Self> {
-        let (store, branch) = (&member.store, member.store.begin_read_only().await?);
-        let (applied, markers) = (store.applied(&*branch).await?, store.markers(&*branch).await?);
+        let store = &member.store;
+        let branch = member.store.begin_read_only().await?;
+        let applied = store.applied(&*branch).await?;
+        let markers = store.markers(&*branch).await?;
         Ok(Applier {
             member,
             applied,
@@ -204,7 +208,9 @@ impl<'a> Applier<'a> {
 
     /// Applies a non-empty prefix of `batches` in one transaction.
     async fn apply(&mut self, driver: &Driver, batches: &[Batch]) -> Result<()> {
-        let (mut entries, mut new_applied, mut is_closed) = (Vec::<Entry>::new(), self.applied, false);
+        let mut entries = Vec::<Entry>::new();
+        let mut new_applied = self.applied;
+        let mut is_closed = false;
         let limit = driver.with_state(DriverState::apply_limit);
         for batch in batches {
             invariant!(batch.index == new_applied.index + 1, "batch {} is applied once and in order", batch.index);
@@ -212,7 +218,8 @@ impl<'a> Applier<'a> {
             if is_closed {
                 break;
             }
-            let (header, batch_entries) = (batch.header()?, batch.entries()?);
+            let header = batch.header()?;
+            let batch_entries = batch.entries()?;
             let needs_own_transaction =
                 header.has_ddl && !(self.member.is_embedded() && batch_entries.iter().all(only_writes_and_defines));
             if needs_own_transaction && new_applied != self.applied {
@@ -222,7 +229,8 @@ impl<'a> Applier<'a> {
             new_applied = AppliedPosition { index: batch.index, checkpoint: header.checkpoint };
             is_closed = needs_own_transaction;
         }
-        let (member, branch) = (self.member, self.member.store.begin().await?);
+        let member = self.member;
+        let branch = self.member.store.begin().await?;
         member.store.advance_applied(&*branch, self.applied, new_applied).await?;
         let already_applied = self.take_applied_markers(&*branch, &entries).await?;
         let mut unapplied = vec![];

@@ -88,8 +88,8 @@ impl GroupBranch {
         let reader = leader.clone().filter(|_| handle.driver.is_on_nodes);
         let had_prepares = reader.as_ref().is_some_and(|leader| leader.clock.prepared_in(Scope::Group).is_some());
         let guard = handle.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
-        let (branch, record) =
-            (guard.clone_branch(), Mutex::new(BranchRecord { guard: Some(guard), ..BranchRecord::default() }));
+        let branch = guard.clone_branch();
+        let record = Mutex::new(BranchRecord { guard: Some(guard), ..BranchRecord::default() });
         Ok(GroupBranch {
             reads: reader.map(|leader| BranchReads::new(leader, branch.clone(), options.isolation, had_prepares)),
             handle,
@@ -343,7 +343,8 @@ impl Branch for GroupBranch {
     ) -> Result<Vec<LockedRow>> {
         self.begin_change().await?;
         let mode = self.supported_mode(mode);
-        let (inserts, member_replica) = (self.unlocked_inserts(replica), self.member_replica(replica));
+        let inserts = self.unlocked_inserts(replica);
+        let member_replica = self.member_replica(replica);
         let mut rows = self.handle.call(self.branch.lock(&member_replica, keys, mode, wait)).await?;
         if let Some(inserts) = inserts
             && rows.iter().any(is_absent)
@@ -436,7 +437,9 @@ impl Branch for GroupBranch {
     }
 
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
-        let (member, fragment, table) = (&self.handle.member, replica.fragment, encode_table(&replica.table)?);
+        let member = &self.handle.member;
+        let fragment = replica.fragment;
+        let table = encode_table(&replica.table)?;
         if before.is_none()
             && replica.table.fragments.iter().any(|f| f.id == fragment && f.adopted.contains_key(&replica.site))
         {
@@ -520,7 +523,8 @@ impl Branch for GroupBranch {
     }
 
     fn rollback_to(&self, savepoint: u64) {
-        let (mut record, position) = (self.record.lock(), savepoint as usize);
+        let mut record = self.record.lock();
+        let position = savepoint as usize;
         let Some(Savepoint { member_savepoint, length }) = record.savepoints.get(position).copied() else { return };
         self.branch.rollback_to(member_savepoint);
         record.savepoints.truncate(position + 1);

@@ -50,7 +50,8 @@ pub(super) async fn check_adoption(driver: &Driver, replica: &Replica) -> Result
     };
     let digests = try_join_all(members.iter().map(digest)).await?;
     let Some(other) = digests.iter().position(|digest| *digest != digests[0]) else { return Ok(()) };
-    let (first, second) = (&members[0].name, &members[other].name);
+    let first = &members[0].name;
+    let second = &members[other].name;
     Err(Error::new(
         ErrorKind::NotInPrerequisiteState,
         format!(

@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn read_waits_for_the_commits_that_write_its_rows() {
-        let (clock, fragment) = (Arc::new(LeaderClock::default()), FragmentId(1));
+        let clock = Arc::new(LeaderClock::default());
+        let fragment = FragmentId(1);
         let writes = Writes { fragments: vec![fragment], rows: Some(vec![7]), ..Writes::default() };
         let (pending, _) = clock.propose(CommitTime::at(1), writes, true);
         let snapshot = Awaited::Through(CommitTime::at(2));
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn read_waits_longer_for_a_transaction_that_is_large_in_any_group() {
-        let (clock, fragment) = (Arc::new(LeaderClock::default()), FragmentId(1));
+        let clock = Arc::new(LeaderClock::default());
+        let fragment = FragmentId(1);
         let prepare = |row: u64, is_large: bool, seconds: u64| {
             let allowance = Duration::from_secs(seconds);
             let writes = Writes { fragments: vec![fragment], rows: Some(vec![row]), is_large, allowance };

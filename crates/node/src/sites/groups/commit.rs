@@ -67,7 +67,8 @@ impl Leader {
         let vote = if self.uses_timestamps() { Some(sole_vote(self.now().await?)) } else { None };
         let mut staged = self.stage(branch, work, options, false, vote).await?;
         let is_large = staged.work.first_part().is_some();
-        let (leader, at) = (self.clone(), staged.proposal());
+        let leader = self.clone();
+        let at = staged.proposal();
         let commit = run_to_completion(async move { staged.commit(&leader, None, at, None).await });
         let result = self.handle.unless_stalled(is_large, commit).await;
         result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
@@ -154,7 +155,8 @@ impl Leader {
 
     /// Recreates a transaction that an earlier leader prepared.
     pub(super) async fn inherit(&self, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
-        let (MemberHandle { driver, member, is_resident, .. }, options) = (&self.handle, BranchOptions::default());
+        let MemberHandle { driver, member, is_resident, .. } = &self.handle;
+        let options = BranchOptions::default();
         let branch = self.handle.begin(options).await?;
         let in_flight = self.in_flight.register_inherited(work.footprint.on_leader(*is_resident));
         let staged = if let Some(log) = &member.node_log {
@@ -201,7 +203,8 @@ impl Leader {
         let Some(log) = &self.handle.member.node_log else {
             return Box::pin(self.stage_in_table(branch, Arc::new(work), options, in_flight)).await;
         };
-        let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
+        let handle = self.handle.clone();
+        let marker = self.handle.driver.next_marker();
         self.export(log, &*branch, &mut work, marker, is_prepare).await?;
         let mut serializable = None;
         if options.isolation == Isolation::Serializable && !handle.driver.latest_setup().is_local(handle.member.id()) {
@@ -228,7 +231,8 @@ impl Leader {
         options: BranchOptions,
         in_flight: InFlightGuard,
     ) -> Result<StagedCommit> {
-        let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
+        let handle = self.handle.clone();
+        let marker = self.handle.driver.next_marker();
         branch.protect_commit();
         handle.call(handle.member.store.insert_markers(&*branch, &[marker])).await?;
         let mut staged = StagedCommit::new(handle, branch, work, marker, in_flight, None, None);
@@ -330,7 +334,8 @@ impl StagedCommit {
         _serializable: Option<DropGuard>,
         _pending: Option<PendingCommit>,
     ) -> Self {
-        let (prepared_name, origin) = (None, Origin::Here);
+        let prepared_name = None;
+        let origin = Origin::Here;
         StagedCommit { handle, branch, work, marker, prepared_name, _in_flight, _serializable, origin, _pending }
     }
 
@@ -362,9 +367,11 @@ impl StagedCommit {
         outcome: Option<CommitOutcome>,
     ) -> Result<Timestamp> {
         let StagedCommit { handle, work, marker, .. } = &*self;
-        let (driver, is_own) = (handle.driver.clone(), self.origin == Origin::Here);
+        let driver = handle.driver.clone();
+        let is_own = self.origin == Origin::Here;
         let origin = if is_own { handle.member.id() } else { LoggedCommit::ANY_ORIGIN };
-        let (ops, last_piece) = (work.ops.clone(), work.last_piece.clone());
+        let ops = work.ops.clone();
+        let last_piece = work.last_piece.clone();
         let entry = Entry::Commit { marker: *marker, origin, ops, resolves, last_piece, at, outcome };
         // The member's applier would not wait for the local commit of a large transaction.
         let may_run_ahead = is_own && handle.is_resident && work.parallel_ballot().is_some() && !work.writes.is_large;

@@ -45,7 +45,8 @@ mod tests {
 
     #[tokio::test]
     async fn work_outlives_its_caller() {
-        let ((resume, resumed), (finish, finished)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
+        let (resume, resumed) = oneshot::channel::<()>();
+        let (finish, finished) = oneshot::channel::<()>();
         let work = async move { resumed.await.is_ok() && finish.send(()).is_ok() };
         assert!(run_to_completion(work).now_or_never().is_none());
         assert!(resume.send(()).is_ok() && finished.await.is_ok());

@@ -103,7 +103,8 @@ pub(crate) async fn insert(branch: &dyn Branch, group: SiteId, decision: &Decisi
 
 /// Returns a transaction's decision, or `None` if it can no longer get one.
 pub(crate) async fn find(group: &dyn Site, transaction: TransactionId) -> Result<Option<Decision>> {
-    let (replica, branch) = (replica(group.id()), begin(group).await?);
+    let replica = replica(group.id());
+    let branch = begin(group).await?;
     if let Some(row) = branch.find_unique(&replica, None, &key(transaction), LockMode::Exclusive).await? {
         return decode(&row).map(Some);
     }
@@ -135,7 +136,8 @@ pub(crate) async fn collect(mut chunks: rows::Chunks) -> Result<Vec<Decision>> {
 
 /// Deletes the decisions of transactions that have committed at all their participants.
 pub(crate) async fn delete(group: &dyn Site, transactions: &[TransactionId]) -> Result<()> {
-    let (replica, branch) = (replica(group.id()), begin(group).await?);
+    let replica = replica(group.id());
+    let branch = begin(group).await?;
     let keys: Vec<Vec<Value>> = transactions.iter().copied().map(key).collect();
     let locked = branch.lock(&replica, &keys, LockMode::Exclusive, LockWait::Wait).await?;
     let deletes = locked.into_iter().filter_map(|locked| locked.row).map(RowChange::Delete).collect();

@@ -101,7 +101,8 @@ fn is_newer(stored: &Table, in_catalog: &Table) -> bool {
 
 /// Creates, alters and drops the members' tables until they match the catalog.
 async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Result<()> {
-    let (handle, catalog) = (&leader.handle, group.catalog());
+    let handle = &leader.handle;
+    let catalog = group.catalog();
     let stored = read_definitions(handle).await?;
     let allocated = allocated_replicas(&catalog, handle.driver.setup.group.id);
     let unallocated: Vec<FragmentId> =

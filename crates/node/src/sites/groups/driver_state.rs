@@ -246,7 +246,8 @@ impl DriverState {
 
     /// Creates a batch from the queued proposals.
     pub(super) fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for (position, proposal) in self.queue.iter().enumerate() {
             if position > 0
                 && (bytes >= MAX_BATCH_BYTES || proposal.needs_own_batch() || self.queue[0].needs_own_batch())
@@ -379,10 +380,8 @@ impl DriverState {
     pub(super) fn lag(&self, member_state: &MemberState) -> Index {
         let voters = self.members_where(Progress::votes).filter(|other| other.problem.is_none());
         let Some(most_advanced) = voters.max_by_key(|other| other.applied) else { return 0 };
-        let (batches, bytes) = (
-            most_advanced.applied.saturating_sub(member_state.applied),
-            self.backlog(member_state).saturating_sub(self.backlog(most_advanced)),
-        );
+        let batches = most_advanced.applied.saturating_sub(member_state.applied);
+        let bytes = self.backlog(member_state).saturating_sub(self.backlog(most_advanced));
         if batches <= NEGLIGIBLE_LAG && bytes <= MAX_BATCH_BYTES as u64 { 0 } else { batches }
     }
 

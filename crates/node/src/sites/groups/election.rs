@@ -57,7 +57,8 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
         })
     };
     let _ = timeout(setup.options.failure_timeout, driver.wait_until(|state| has_responded(state).then_some(()))).await;
-    let (mut failed, mut is_consistent) = (BTreeSet::new(), false);
+    let mut failed = BTreeSet::new();
+    let mut is_consistent = false;
     loop {
         preferred = group.requested_leader.lock().take().or(preferred);
         let nominee = driver.wait_until(|state| choose_nominee(&driver, state, preferred, &failed)).await;

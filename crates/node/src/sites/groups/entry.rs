@@ -217,7 +217,8 @@ impl Image {
     pub(super) fn from_changes(table: &Table, changes: &[RowChange]) -> Vec<Image> {
         let key = table.key_positions();
         let deleted = |row: &Row| Image::Delete(key.iter().map(|position| row[*position].clone()).collect());
-        let (mut removed, mut added) = (vec![], vec![]);
+        let mut removed = vec![];
+        let mut added = vec![];
         for change in changes {
             match change {
                 RowChange::Insert(new) => added.push(Image::Insert(new.clone())),
@@ -269,7 +270,8 @@ impl Batch {
         entries: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Batch> {
         let Header { epoch, leader, checkpoint, .. } = *header;
-        let (resolved_through, is_part) = (header.resolved_through(), header.is_part());
+        let resolved_through = header.resolved_through();
+        let is_part = header.is_part();
         let mut body = LogHeader { epoch, leader, checkpoint, resolved_through, is_part }.encode()?;
         entries.for_each(|entry| body.extend_from_slice(entry));
         Ok(Batch { index, body: body.into() })
@@ -466,7 +468,8 @@ mod tests {
     /// Members store these bytes. New variants must be appended, and existing ones must not change.
     #[test]
     fn log_encoding_is_stable() -> Result<()> {
-        let (fragment, name) = (FragmentId(300), PreparedName::new("atoll_1")?);
+        let fragment = FragmentId(300);
+        let name = PreparedName::new("atoll_1")?;
         let row = || vec![Value::Int4(7), Value::Text("a".into())];
         let ops = Arc::new(vec![
             Op::Write(fragment, vec![Image::Insert(row()), Image::Replace(row()), Image::Delete(vec![Value::Null])]),

@@ -27,7 +27,8 @@ pub(super) struct Epochs {
 impl Epochs {
     /// Returns the epoch of the next driver.
     pub(super) fn next(&self, generation: u32) -> Epoch {
-        let (mut last, generation) = (self.last.lock(), u64::from(generation));
+        let mut last = self.last.lock();
+        let generation = u64::from(generation);
         let next = if *last >> 32 < generation { random_first_epoch(generation) } else { *last + 1 };
         invariant!(next > *last, "epochs increase, but {next} follows {}", *last);
         *last = next;
@@ -61,7 +62,8 @@ mod tests {
 
     #[test]
     fn advances_past_earlier_process_but_not_later_one() {
-        let (epochs, member) = (Epochs::default(), SiteId(1));
+        let epochs = Epochs::default();
+        let member = SiteId(1);
         let first = epochs.next(3);
         assert_eq!((first >> 32, epochs.next(3)), (3, first + 1));
 

@@ -19,7 +19,8 @@ impl LocalMember {
     pub(crate) fn open(node: &DriverContext, catalog: &Catalog, group: SiteId) -> Option<LocalMember> {
         let mut members = catalog.sites().storage_sites(group).into_iter().filter_map(|id| catalog.sites().get(&id));
         let member = members.find(|member| member.node() == Some(node.me.node))?;
-        let (group, sites) = (catalog.sites().get(&group)?, node.sites.upgrade()?);
+        let group = catalog.sites().get(&group)?;
+        let sites = node.sites.upgrade()?;
         Member::open(node.cluster, group, member, true, |site| sites.open_member(site)).ok().map(LocalMember)
     }
 

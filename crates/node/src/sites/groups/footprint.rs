@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn unlisted_rows_conflict_only_where_locks_can_be_lost() {
-        let (mut unlisted, mut listed) = (Footprint::default(), Footprint::default());
+        let mut unlisted = Footprint::default();
+        let mut listed = Footprint::default();
         [1, 2, 1].into_iter().for_each(|fragment| unlisted.add_unlisted(FragmentId(fragment)));
         listed.add_fragment(FragmentId(2), LockMode::Shared);
         assert_eq!(unlisted.len(), 2);
@@ -191,14 +192,16 @@ mod tests {
 
     #[test]
     fn conflicting_commit_waits_for_earlier_one() {
-        let (shared, exclusive) = (LockMode::Shared, LockMode::Exclusive);
+        let shared = LockMode::Shared;
+        let exclusive = LockMode::Exclusive;
         let in_flight = Arc::new(InFlightCommits::default());
         let register = |hashes: &[(u64, LockMode)]| in_flight.register(Footprint(hashes.to_vec()));
         let first = register(&[(1, shared), (2, shared), (2, exclusive)]).now_or_never();
         let compatible = register(&[(1, shared), (3, exclusive)]).now_or_never();
         assert!(first.is_some() && compatible.is_some());
 
-        let (mut reader, mut writer) = (register(&[(2, shared)]).boxed(), register(&[(1, exclusive)]).boxed());
+        let mut reader = register(&[(2, shared)]).boxed();
+        let mut writer = register(&[(1, exclusive)]).boxed();
         assert!((&mut reader).now_or_never().is_none() && (&mut writer).now_or_never().is_none());
         drop(first);
         assert!(reader.now_or_never().is_some() && (&mut writer).now_or_never().is_none());

@@ -58,7 +58,8 @@ pub(crate) struct Handover<'a>(pub(super) &'a SupervisedGroup);
 impl<'a> Handover<'a> {
     /// Returns the group's state, or `None` if it has no leader or no quorum.
     pub(crate) fn leadership(self) -> Option<Leadership> {
-        let (handle, setup) = (drain::serving_member(self.0)?, self.0.current_setup()?);
+        let handle = drain::serving_member(self.0)?;
+        let setup = self.0.current_setup()?;
         let is_healthy = |member: &&MemberState| member.is_healthy(setup.options.failure_timeout);
         handle.driver.with_state(|state: &DriverState| {
             let voters: Vec<&MemberState> = state.members_where(Progress::votes).filter(is_healthy).collect();

@@ -28,7 +28,8 @@ const ROUND_BYTES: u64 = 16 << 20;
 pub(super) async fn run(leader: &Arc<Leader>) {
     let driver = &leader.handle.driver;
     // The age of the inherited branches is unknown, so the first round is due at once.
-    let (mut last_index, mut last_bytes) = (driver.with_state(|state| state.log.last()), None::<u64>);
+    let mut last_index = driver.with_state(|state| state.log.last());
+    let mut last_bytes = None::<u64>;
     loop {
         ticks::pause(INTERVAL).await;
         let (written, old) = driver.with_state(|state| {
@@ -55,9 +56,11 @@ fn logged_bytes(work: &TransactionWork) -> u64 {
 }
 
 async fn log_again(leader: &Arc<Leader>, name: PreparedName, work: &TransactionWork) -> Result<()> {
-    let (handle, driver) = (&leader.handle, &leader.handle.driver);
+    let handle = &leader.handle;
+    let driver = &leader.handle.driver;
     handle.member.site.check_free_space(logged_bytes(work))?;
-    let (pin, mut ops) = (work.first_part().map(|_| driver.pin_log()), vec![]);
+    let pin = work.first_part().map(|_| driver.pin_log());
+    let mut ops = vec![];
     for index in pieces(&work.ops, &work.last_piece).parts {
         if !leader.prepared.lock().contains_key(&name) {
             return Ok(());
@@ -84,7 +87,8 @@ async fn log_again(leader: &Arc<Leader>, name: PreparedName, work: &TransactionW
 /// Logs the copy's prepare entry. Only this step refers to the slot, which keeps the branch's locks even after the
 /// leadership has ended.
 async fn replace_prepare(leader: Arc<Leader>, name: PreparedName, copy: Arc<TransactionWork>) -> Result<()> {
-    let (handle, driver) = (&leader.handle, &leader.handle.driver);
+    let handle = &leader.handle;
+    let driver = &leader.handle.driver;
     let slot = leader.prepared.lock().get(&name).cloned();
     let Some(slot) = slot else { return Ok(()) };
     // This leader logs an outcome only while it holds the slot, and it logs nothing once it has a successor.

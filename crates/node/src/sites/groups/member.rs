@@ -69,7 +69,8 @@ impl Member {
     ) -> Result<Arc<Member>> {
         let owner = LogOwner { cluster, group: group.id, member: member.id };
         let is_embedded = member.engine == SiteEngine::Embedded;
-        let (log_site, log) = (open(member)?, table_id(owner, is_embedded, RelationId(group.id.0)));
+        let log_site = open(member)?;
+        let log = table_id(owner, is_embedded, RelationId(group.id.0));
         let store = Arc::new(MemberStore::new(log_site.clone(), owner, log, &group.name));
         let id = MemberId { group: group.id, site: member.id };
         Ok(Arc::new(Member {

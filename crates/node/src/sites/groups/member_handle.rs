@@ -115,7 +115,8 @@ impl MemberHandle {
         if self.driver.uses_node_log {
             return std::future::pending().await;
         }
-        let (site, prefix) = (&self.member.site, self.member.prepared_name_prefix());
+        let site = &self.member.site;
+        let prefix = self.member.prepared_name_prefix();
         loop {
             sleep(ORPHAN_SWEEP_INTERVAL).await;
             // Failures are retried in the next round, and the probe detects a failed member.

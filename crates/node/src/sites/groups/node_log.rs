@@ -182,7 +182,8 @@ impl NodeLog {
         let definitions = LogStore::definitions(&*self.table).await?;
         // All members had applied their whole logs when the group switched, so any other state is a restored one.
         let is_current = !found.is_marked_stale && found.applied.index == found.log.last;
-        let (applied, MemberLog { role, history, .. }) = (without_log(&found), found.log);
+        let applied = without_log(&found);
+        let MemberLog { role, history, .. } = found.log;
         let metadata = Metadata { role, history, restore_count: is_current.then_some(restore_count) };
         self.restart(epoch, applied, definitions, metadata).await?;
         tracing::info!(group = %self.id.group, member = %self.id.site, "moved a member to the node log");
@@ -356,7 +357,8 @@ mod tests {
 
     fn state(role: MemberRole, trimmed: Index, last: Index) -> Result<LogState> {
         let metadata = Metadata { role, history: History::default().continued(0, 0, 5), restore_count: Some(0) };
-        let (metadata, applied) = (entry::encode(&metadata)?.into(), Applied { index: 20, epoch: 5, checkpoint: 15 });
+        let metadata = entry::encode(&metadata)?.into();
+        let applied = Applied { index: 20, epoch: 5, checkpoint: 15 };
         Ok(LogState { epoch: 5, metadata, trimmed, last, applied: Some(applied), ..LogState::default() })
     }
 
@@ -370,7 +372,8 @@ mod tests {
 
         let missing = LogState { applied: intact.applied, ..LogState::default() };
         let forked = LogState { applied: Some(Applied { index: 20, epoch: 6, checkpoint: 15 }), ..intact };
-        let (older, newer) = (state(MemberRole::Voter, 5, 19)?, state(MemberRole::Voter, 16, 30)?);
+        let older = state(MemberRole::Voter, 5, 19)?;
+        let newer = state(MemberRole::Voter, 16, 30)?;
         for (state, epoch) in [(missing, 5), (forked, 6), (older, 5), (newer, 5)] {
             let found = interpret(&state, 0)?;
             assert!(found.is_marked_stale && found.advancement() == (true, Some(epoch), 20), "{state:?}: {found:?}");

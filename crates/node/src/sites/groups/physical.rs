@@ -36,7 +36,8 @@ impl Leader {
         marker: CommitMarker,
         with_locks: bool,
     ) -> Result<()> {
-        let (handle, definitions) = (&self.handle, self.new_definitions(work)?);
+        let handle = &self.handle;
+        let definitions = self.new_definitions(work)?;
         work.defines = definitions.iter().map(|(fragment, _)| *fragment).collect();
         let request = PhysicalRequest::Export { marker, definitions, with_locks };
         let (mut piece, mut is_last) = handle.call(log.piece(branch, request)).await?;
@@ -58,7 +59,8 @@ impl Leader {
 
     /// The caller must have registered the footprint, which orders it after any change of these definitions.
     fn new_definitions(&self, work: &TransactionWork) -> Result<Vec<(FragmentId, String)>> {
-        let (implicit, defined) = (decisions::replica(self.handle.member.group()).fragment, self.defined.lock());
+        let implicit = decisions::replica(self.handle.member.group()).fragment;
+        let defined = self.defined.lock();
         let mut tables = BTreeMap::new();
         for written in work.written.iter().filter(|written| written.fragment != implicit) {
             if written.is_redefined || !defined.contains(&written.fragment) {
@@ -97,8 +99,10 @@ impl Leader {
             return Ok(());
         }
         run_to_completion(async move {
-            let (MemberHandle { driver, member, .. }, _in_flight) = (&self.handle, in_flight);
-            let (marker, ops) = (driver.next_marker(), Arc::new(vec![Op::Purge(fragment)]));
+            let MemberHandle { driver, member, .. } = &self.handle;
+            let _in_flight = in_flight;
+            let marker = driver.next_marker();
+            let ops = Arc::new(vec![Op::Purge(fragment)]);
             let entry = Entry::Commit {
                 marker,
                 origin: member.id(),

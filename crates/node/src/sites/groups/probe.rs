@@ -46,7 +46,8 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         let has_resident_leader = driver.with_state(DriverState::leader).is_some_and(|id| driver.is_resident(id));
         let delay = if has_resident_leader { RESIDENT_PROBE_DELAY } else { Duration::ZERO };
         driver.update_state(|state| {
-            let (member_state, elapsed) = (state.member_mut(member.id()), sent.elapsed());
+            let member_state = state.member_mut(member.id());
+            let elapsed = sent.elapsed();
             (member_state.last_probe_sent, member_state.probe_delay) = (Some(sent), delay);
             member_state.latency = Some(member_state.latency.map_or(elapsed, |previous| (previous * 7 + elapsed) / 8));
         });

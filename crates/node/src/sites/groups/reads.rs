@@ -200,7 +200,8 @@ impl BranchReads {
         fragment: FragmentId,
         start: impl FnOnce(&dyn Branch) -> Result<Batches<T>> + Send + 'static,
     ) -> Result<Batches<T>> {
-        let (reader, scope) = (self.reader.clone(), Scope::Fragment(fragment));
+        let reader = self.reader.clone();
+        let scope = Scope::Fragment(fragment);
         if self.steps.first().is_none() && reader.is_ready(scope) {
             return reader.leader.handle.guard_stream(start(&*reader.branch));
         }

@@ -127,14 +127,14 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
     let applied = check_donor(driver, donor, donor.store.applied(&*snapshot).await)?;
     let markers = check_donor(driver, donor, donor.store.markers(&*snapshot).await)?;
     let definitions = check_donor(driver, donor, donor.store.definitions(&*snapshot).await)?;
-    let (donor_replicas, target_replicas) = (
-        MemberReplicas::from_definitions(donor, &definitions)?,
-        MemberReplicas::from_definitions(member, &definitions)?,
-    );
-    let (store, epoch) = (&member.store, driver.epoch);
+    let donor_replicas = MemberReplicas::from_definitions(donor, &definitions)?;
+    let target_replicas = MemberReplicas::from_definitions(member, &definitions)?;
+    let store = &member.store;
+    let epoch = driver.epoch;
     let mut pacer = Pacer::default();
     for (fragment, table) in &definitions {
-        let (replica, branch) = (&target_replicas.0[fragment], store.begin().await?);
+        let replica = &target_replicas.0[fragment];
+        let branch = store.begin().await?;
         branch.define(replica, None).await?;
         if replica.table.fragments.iter().any(|f| f.id == *fragment && f.adopted.contains_key(&member.id())) {
             member.site.check_member_table(replica).await?;
@@ -204,7 +204,8 @@ async fn copy_rows(
         snapshot.scan(from, ScanRequest { batch_size: SCAN_BATCH_ROWS, ..whole_rows(from, &KeyRange::ALL) })?;
     loop {
         let started_at = Instant::now();
-        let (mut changes, mut bytes) = (vec![], 0);
+        let mut changes = vec![];
+        let mut bytes = 0;
         while bytes < MAX_TRANSFER_BYTES
             && let Some(batch) = check_donor(driver, donor, batches.try_next().await)?
         {

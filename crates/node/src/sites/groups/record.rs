@@ -77,7 +77,8 @@ impl Record {
     pub(super) fn add_written(&mut self, replica: &Replica, bytes: usize, is_redefined: bool) {
         self.op_bytes += bytes;
         if is_redefined || !self.written.iter().rev().any(|written| written.fragment == replica.fragment) {
-            let (fragment, table) = (replica.fragment, replica.table.clone());
+            let fragment = replica.fragment;
+            let table = replica.table.clone();
             self.written.push(WrittenFragment { fragment, table, is_redefined });
         }
     }
@@ -145,7 +146,9 @@ impl Record {
         memory.resize(2 * (self.op_bytes + self.lock_bytes));
         self.pin.get_or_insert_with(|| leader.driver.pin_log());
         let previous = self.parts.last().map(|(index, _)| index.clone());
-        let (extent, part, leader) = (self.tail.extent(), std::mem::take(&mut self.tail), leader.clone());
+        let extent = self.tail.extent();
+        let part = std::mem::take(&mut self.tail);
+        let leader = leader.clone();
         let logging = async move {
             let bytes = off_runtime(move || entry::encode_into(&part, vec![])).await?;
             leader.log_part(bytes).await

@@ -26,7 +26,8 @@ const MAX_LISTED_TABLES: usize = 20;
 pub(crate) async fn reopen(site: &GroupSite, survivor: SiteId, accepts_loss: bool) -> Result<Vec<String>> {
     let supervised = site.supervised();
     let setup = supervised.current_setup().ok_or_else(|| Error::internal("a committed group has no setup"))?;
-    let (catalog, group) = (supervised.catalog(), &setup.group.name);
+    let catalog = supervised.catalog();
+    let group = &setup.group.name;
     let name = catalog.sites().name_of(survivor);
     let roster = Roster::read(&*setup.begin_home_branch().await?, setup.group.id)?;
     let roster = roster.ok_or_else(|| unavailable(group, "it has never started"))?;

@@ -115,8 +115,10 @@ async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
 /// - `NotInPrerequisiteState` if the member is down, or the group has no quorum without it.
 /// - `SiteUnavailable` if the rebuild was interrupted.
 pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId) -> Result<()> {
-    let (catalog, group) = (site.supervised().catalog(), site.id());
-    let (group_name, name) = (catalog.sites().name_of(group), catalog.sites().name_of(member));
+    let catalog = site.supervised().catalog();
+    let group = site.id();
+    let group_name = catalog.sites().name_of(group);
+    let name = catalog.sites().name_of(member);
     if !catalog.sites().storage_sites(group).contains(&member) {
         let message = format!("site \"{name}\" is not a member of replica group \"{group_name}\"");
         return Err(Error::new(ErrorKind::UndefinedObject, message));

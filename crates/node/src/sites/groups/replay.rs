@@ -33,7 +33,8 @@ impl MemberReplicas {
     /// Builds the replicas from logged table definitions.
     pub(super) fn from_definitions(member: &Member, definitions: &[(FragmentId, String)]) -> Result<MemberReplicas> {
         // Share equal definitions, because sites cache a table's layout by pointer.
-        let (mut replicas, mut by_definition) = (MemberReplicas::default(), HashMap::<&str, Replica>::new());
+        let mut replicas = MemberReplicas::default();
+        let mut by_definition = HashMap::<&str, Replica>::new();
         for (fragment, table) in definitions {
             let replica = match by_definition.get(table.as_str()) {
                 Some(other) => Replica { fragment: *fragment, ..other.clone() },
@@ -139,7 +140,8 @@ impl<'a> Replay<'a> {
     async fn load(&mut self, fragment: FragmentId, inserts: Vec<Image>) -> Result<()> {
         self.flush().await?;
         let change = |image| if let Image::Insert(row) = image { Some(RowChange::Insert(row)) } else { None };
-        let (replica, changes) = (self.replicas.get(fragment)?, inserts.into_iter().filter_map(change).collect());
+        let replica = self.replicas.get(fragment)?;
+        let changes = inserts.into_iter().filter_map(change).collect();
         self.branch.apply(replica, changes).await.map_err(|error| map_unique_violation(replica, error))
     }
 
@@ -149,7 +151,8 @@ impl<'a> Replay<'a> {
             if !matches!(op, Op::Write(..)) {
                 self.flush().await?;
             }
-            let (store, branch) = (&self.member.store, self.branch);
+            let store = &self.member.store;
+            let branch = self.branch;
             match op {
                 Op::Write(fragment, images) => self.buffer_images(*fragment, images)?,
                 Op::Define { fragment, table, is_new } => {
@@ -195,8 +198,8 @@ impl<'a> Replay<'a> {
 
     fn buffer_images(&mut self, fragment: FragmentId, images: &[Image]) -> Result<()> {
         let table = &self.replicas.get(fragment)?.table;
-        let (NetChanges { changes: net_changes, slots }, positions) =
-            (self.unwritten.entry(fragment).or_default(), table.key_positions());
+        let NetChanges { changes: net_changes, slots } = self.unwritten.entry(fragment).or_default();
+        let positions = table.key_positions();
         for image in images {
             let (key, row) = match image {
                 Image::Insert(row) | Image::Replace(row) if row.len() == table.columns.len() => {
@@ -227,7 +230,8 @@ impl<'a> Replay<'a> {
                 true => vec![],
                 false => self.branch.lock(replica, &keys, mode, LockWait::Wait).await?,
             };
-            let (mut current_rows, mut changes) = (locked.into_iter().map(|locked| locked.row), vec![]);
+            let mut current_rows = locked.into_iter().map(|locked| locked.row);
+            let mut changes = vec![];
             for NetChange { had_row, row, .. } in net_changes {
                 let old = had_row.then(|| current_rows.next().flatten().ok_or_else(missing_row)).transpose()?;
                 changes.extend(match (old, row) {

@@ -38,7 +38,8 @@ const BUSY_BRANCHES: usize = 3;
 pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
     let mut failures = 0;
     loop {
-        let (member, started_at) = (driver.with_state(|state| state.members[&id].member.clone()), Instant::now());
+        let member = driver.with_state(|state| state.members[&id].member.clone());
+        let started_at = Instant::now();
         let mut background = JoinSet::new();
         let result = follow(&driver, &member, &mut background).await;
         let has_followed = driver.with_state(|state| state.members[&id].up_since.is_some());
@@ -170,7 +171,8 @@ async fn perform(
     request: &Request,
     applied: &mut Option<AppliedPosition>,
 ) -> Result<MemberResponse> {
-    let (store, epoch) = (member.log(), driver.epoch);
+    let store = member.log();
+    let epoch = driver.epoch;
     let operation = async {
         match request {
             Request::Seal => {
@@ -251,7 +253,8 @@ fn stop_following(state: &mut DriverState, id: SiteId, cause: Option<&Error>) {
 /// Lets the protocol trim the batches that a member has applied. The member keeps them until its rows are durable.
 fn report_checkpoint(driver: &Driver, id: SiteId) {
     let unreported = |state: &DriverState| {
-        let (checkpoint, progress) = (state.members[&id].checkpoint, state.log.progress(id)?);
+        let checkpoint = state.members[&id].checkpoint;
+        let progress = state.log.progress(id)?;
         (progress.follows() && checkpoint > progress.checkpoint).then_some(checkpoint)
     };
     if let Some(checkpoint) = driver.with_state(unreported) {

@@ -44,7 +44,8 @@ async fn recover_overdue(leader: &Arc<Leader>) {
     loop {
         let prepared: BTreeSet<CommitId> = leader.prepared.lock().keys().filter_map(parallel_commit).collect();
         deadlines.retain(|id, _| prepared.contains(id));
-        let (now, mut recoveries) = (Instant::now(), vec![]);
+        let now = Instant::now();
+        let mut recoveries = vec![];
         for id in prepared {
             if *deadlines.entry(id).or_insert(now + VERDICT_TIMEOUT) <= now {
                 recoveries.push(leader.clone().recover(id));
@@ -103,7 +104,8 @@ async fn settle_with(
 impl Leader {
     /// Finishes this group's branch of a parallel commit. Returns `Pending` if another caller has finished it.
     pub(super) async fn recover(self: Arc<Self>, id: CommitId) -> Result<VoteStatus> {
-        let (driver, name) = (&self.handle.driver, self.branch_name(id)?);
+        let driver = &self.handle.driver;
+        let name = self.branch_name(id)?;
         let own_status = self.report(id).await?;
         if own_status == VoteStatus::Pending {
             return Err(driver.unavailable("it is still logging the transaction"));

@@ -52,7 +52,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 impl Roster {
     pub(super) fn new(quorum_config: QuorumConfig) -> Roster {
-        let (former_members, watermarks) = (BTreeSet::new(), Watermarks::new());
+        let former_members = BTreeSet::new();
+        let watermarks = Watermarks::new();
         Roster {
             quorum_config,
             former_members,

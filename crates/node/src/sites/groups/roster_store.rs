@@ -120,7 +120,9 @@ pub(super) async fn store(
     setup: &Arc<DriverSetup>,
     change: impl Fn(&mut Roster) + Send + Sync + 'static,
 ) -> Result<Roster> {
-    let (guard, stopped, setup) = (group.roster_lock.clone().lock_owned().await, group.stopped.clone(), setup.clone());
+    let guard = group.roster_lock.clone().lock_owned().await;
+    let stopped = group.stopped.clone();
+    let setup = setup.clone();
     // In its own task, the write outlives its caller, and releases the lock even if the caller is not polled.
     tokio::spawn(async move {
         let _guard = guard;
@@ -138,7 +140,8 @@ pub(super) async fn store(
 }
 
 async fn store_once(setup: &DriverSetup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {
-    let (home, group) = (setup.begin_home_branch().await?, setup.group.id);
+    let home = setup.begin_home_branch().await?;
+    let group = setup.group.id;
     let mut roster = Roster::read(&*home, group)?.unwrap_or_else(|| Roster::new(setup.quorum_config()));
     change(&mut roster);
     persist::write(&*home, &persist::roster_key(group), FORMAT, &roster)?;

@@ -94,7 +94,8 @@ impl MemberImage {
             purged: None,
         };
 
-        let (mut prepared, mut next) = (BTreeMap::new(), inspection.applied.checkpoint + 1);
+        let mut prepared = BTreeMap::new();
+        let mut next = inspection.applied.checkpoint + 1;
         while next <= inspection.log.last {
             for batch in store.batches(next, inspection.log.last).await? {
                 for entry in batch.entries()? {
@@ -133,8 +134,10 @@ impl MemberImage {
     ) -> Result<MemberImage> {
         let branch = member.site.begin(BranchOptions::default()).await?;
         let markers: HashSet<CommitMarker> = log.markers().await?.into_iter().collect();
-        let (mut prepared, mut purged) = (BTreeMap::<PreparedName, Pieces>::new(), HashSet::<FragmentId>::new());
-        let (mut votes, mut next) = (LoggedVotes::default(), inspection.applied.checkpoint + 1);
+        let mut prepared = BTreeMap::<PreparedName, Pieces>::new();
+        let mut purged = HashSet::<FragmentId>::new();
+        let mut votes = LoggedVotes::default();
+        let mut next = inspection.applied.checkpoint + 1;
         while next <= inspection.log.last {
             for batch in log.batches(next, inspection.log.last).await? {
                 let is_applied = batch.index <= inspection.applied.index;
@@ -260,7 +263,8 @@ impl FragmentImage {
     }
 
     fn write(&mut self, images: &[Image]) -> Result<()> {
-        let (table, changes) = (&self.table, Arc::make_mut(&mut self.changes));
+        let table = &self.table;
+        let changes = Arc::make_mut(&mut self.changes);
         for image in images {
             match image {
                 Image::Insert(row) | Image::Replace(row) if row.len() == table.columns.len() => {
@@ -278,7 +282,9 @@ impl FragmentImage {
         let changed = self.changes.values().flatten().map(|(table, row)| convert(row.clone(), table, target));
         let changed = stream::iter(changed.collect::<Result<Vec<Row>>>()?).chunks(CHUNK_ROWS).map(Ok);
         let Some(replica) = &self.stored else { return Ok(changed.boxed()) };
-        let (table, target, changes) = (replica.table.clone(), target.clone(), self.changes.clone());
+        let table = replica.table.clone();
+        let target = target.clone();
+        let changes = self.changes.clone();
         let positions: Vec<usize> = (0..table.columns.len()).collect();
         let branch: &dyn Branch = match &self.overlay {
             Some(overlay) => &**overlay,

@@ -11,7 +11,8 @@ use super::votes::parallel_commit;
 
 /// Seals a member (makes it promise to reject older epochs) and returns its log. A stale member is reported as blank.
 pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> {
-    let (store, id) = (member.log(), member.id());
+    let store = member.log();
+    let id = member.id();
     let (log, is_marked) = match store.seal(driver.epoch).await {
         Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
             let promised = store.inspect().await?.epoch;
@@ -76,7 +77,8 @@ async fn has_divergent_commit(
     inspection: &Inspection,
     adopted: &History,
 ) -> Result<bool> {
-    let (store, log) = (member.log(), &inspection.log);
+    let store = member.log();
+    let log = &inspection.log;
     let is_divergent = |index: Index| {
         adopted
             .epoch_of(index)

@@ -55,7 +55,8 @@ impl DriverSetup {
         group: SiteId,
         leader: Arc<dyn LeaderActivity>,
     ) -> Option<DriverSetup> {
-        let (members, group) = (catalog.sites().storage_sites(group), catalog.sites().get(&group)?.clone());
+        let members = catalog.sites().storage_sites(group);
+        let group = catalog.sites().get(&group)?.clone();
         let options = group.group()?;
         Some(DriverSetup { policy: options.election.parse().ok()?, group, options, members, leader, catalog, node })
     }
@@ -83,10 +84,8 @@ impl DriverSetup {
     /// Opens dedicated connections to a member.
     pub(super) fn open_member(&self, member: SiteId, uses_node_log: bool) -> Result<Arc<Member>> {
         let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
-        let (definition, sites) = (
-            self.catalog.sites().get(&member).ok_or_else(missing_site)?,
-            self.node.sites.upgrade().ok_or_else(missing_site)?,
-        );
+        let definition = self.catalog.sites().get(&member).ok_or_else(missing_site)?;
+        let sites = self.node.sites.upgrade().ok_or_else(missing_site)?;
         Member::open(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
             sites.open_member(definition)
         })

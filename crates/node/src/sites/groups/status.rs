@@ -60,7 +60,8 @@ pub(super) fn group_info(
     };
     let leader = leader_status.serving();
     Some(driver.with_state(|state| {
-        let (log, leader_id) = (&state.log, leader.map(|leader| leader.handle.member.id()));
+        let log = &state.log;
+        let leader_id = leader.map(|leader| leader.handle.member.id());
         let problem = match leader {
             _ if !log.has_quorum() => Some(describe_missing_quorum(state)),
             None => Some("a leader is being elected".to_owned()),
@@ -164,7 +165,8 @@ pub(super) fn describe_missing_quorum(state: &DriverState) -> String {
     if let Some(cause) = describe_data_loss(state) {
         return cause;
     }
-    let (quorum_config, missing) = (state.log.config(), state.members_where(|progress: &Progress| !progress.votes()));
+    let quorum_config = state.log.config();
+    let missing = state.members_where(|progress: &Progress| !progress.votes());
     if state.log.adopted_from().is_none() {
         let unresponsive = missing
             .filter(|member_state| member_state.problem.is_some())

@@ -215,7 +215,8 @@ impl MemberStore {
         // promise.
         let applied = self.applied(&*branch).await?;
         let promise = self.get::<Promise>(&*branch, RowKind::Promise).await?.ok_or_else(missing_table_error)?;
-        let (epoch, is_marked_stale) = (promise.epoch, self.is_marked_stale(&*branch).await?);
+        let epoch = promise.epoch;
+        let is_marked_stale = self.is_marked_stale(&*branch).await?;
         Ok(Inspection { epoch, log: self.read_log_state(&*branch, promise).await?, applied, is_marked_stale })
     }
 
@@ -343,9 +344,11 @@ impl MemberStore {
         let branch = self.begin_read_only().await?;
         // Limit the range, because some engines read the whole requested range ahead.
         let mut rows = self.scan(&*branch, scan_full_rows(batches(first, last.min(first + 1023))))?;
-        let (mut bodies, mut bytes) = (Vec::<Vec<u8>>::new(), 0);
+        let mut bodies = Vec::<Vec<u8>>::new();
+        let mut bytes = 0;
         while let Some(row) = rows.try_next().await? {
-            let (next, piece) = (first + bodies.len() as u64, body(&row));
+            let next = first + bodies.len() as u64;
+            let piece = body(&row);
             match (integer_column(&row, 1), integer_column(&row, 2), bodies.last_mut()) {
                 (_, 0, _) if bytes >= MAX_TRANSFER_BYTES => break,
                 (index, 0, _) if index == next => bodies.push(piece.to_vec()),
@@ -513,7 +516,8 @@ impl MemberStore {
     }
 
     fn scan(&self, branch: &dyn Branch, request: ScanRequest) -> Result<BoxStream<'static, Result<Row>>> {
-        let (table, columns) = (self.replica.table.clone(), request.columns.len());
+        let table = self.replica.table.clone();
+        let columns = request.columns.len();
         let rows = branch.scan(&self.replica, request)?.map(move |batch| {
             let types: Vec<&SqlType> = table.columns[..columns].iter().map(|column| &column.ty).collect();
             Ok::<_, Error>(stream::iter(rows::from_batch(&batch?, &types)?.into_iter().map(Ok)))

@@ -33,10 +33,13 @@ const RESTART_BACKOFF: Backoff =
 pub(super) async fn run(group: Arc<SupervisedGroup>, generation: u32) {
     let mut setups = group.setup.subscribe();
     let drivers = async {
-        let (mut watermarks, mut failures, mut last_cause) = (Watermarks::new(), 0_u32, String::new());
+        let mut watermarks = Watermarks::new();
+        let mut failures = 0_u32;
+        let mut last_cause = String::new();
         loop {
             let Some(setup) = setups.borrow_and_update().clone() else { return };
-            let (epoch, stop_token) = (group.epochs.next(generation), group.stopped.child_token());
+            let epoch = group.epochs.next(generation);
+            let stop_token = group.stopped.child_token();
             let _cancel_guard = stop_token.clone().drop_guard();
             let changed = async {
                 wait_for_restart(&group, &setup, &mut setups).await;

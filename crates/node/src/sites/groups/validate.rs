@@ -37,7 +37,8 @@ impl GroupDraft<'_> {
         let members = self.open_members(&quorum_config.members)?;
         let responses = join_all(members.iter().map(|member| timeout(CATCH_UP_TIMEOUT, member.log().exists()))).await;
         let reachable = responses.iter().filter(|response| matches!(response, Ok(Ok(true)))).count();
-        let (group, needed) = (&self.group.name, quorum_config.seal_quorum().max(quorum_config.commit_quorum()));
+        let group = &self.group.name;
+        let needed = quorum_config.seal_quorum().max(quorum_config.commit_quorum());
         if reachable >= needed {
             return Ok(());
         }
@@ -80,7 +81,8 @@ impl GroupDraft<'_> {
     /// Checks that the member can store the group's replicas and does not already store any of them for another site.
     /// Returns true if it has a log for the group.
     async fn check_replicas(&self, member: &Member) -> Result<bool> {
-        let (catalog, group) = (self.catalog, self.group.id);
+        let catalog = self.catalog;
+        let group = self.group.id;
         let is_other = |site: &SiteId| *site != group && catalog.sites().storage_sites(*site).contains(&member.id());
         let mut group_fragments: BTreeSet<FragmentId> =
             self.stored_replicas.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();

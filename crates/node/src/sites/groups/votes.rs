@@ -90,15 +90,16 @@ impl Leader {
         if !self.gate.lock().enter(id) {
             return Err(Error::new(ErrorKind::SerializationFailure, "commit was rejected because it arrived too late"));
         }
-        let (voting, leader) = (Voting(self.clone(), id), self.clone());
+        let voting = Voting(self.clone(), id);
+        let leader = self.clone();
         self.handle.driver.with_outcomes(|log| log.kept.release(CommitId { sequence: finished_through, ..id }));
         let logging = run_to_completion(async move {
             let _voting = voting;
             if is_parallel {
                 let participants =
                     peers.iter().map(|peer| SiteId(peer.0)).chain([leader.handle.member.group()]).collect();
-                let (name, vote) =
-                    (leader.branch_name(id)?, Vote { participants, finished_through, ..sole_vote(floor) });
+                let name = leader.branch_name(id)?;
+                let vote = Vote { participants, finished_through, ..sole_vote(floor) };
                 let proposal = leader.prepare(name, branch, record, options, Some(vote)).await?;
                 return Ok(proposal.unwrap_or(floor));
             }
@@ -124,7 +125,8 @@ impl Leader {
 
     /// Rejects a late vote, and returns the state of a commit.
     pub(super) async fn report(&self, id: CommitId) -> Result<VoteStatus> {
-        let (name, has_ended) = (self.branch_name(id)?, self.gate.lock().close(id));
+        let name = self.branch_name(id)?;
+        let has_ended = self.gate.lock().close(id);
         if !has_ended {
             return self.handle.admit().await.map(|()| VoteStatus::Pending);
         }

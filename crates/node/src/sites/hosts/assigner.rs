@@ -27,9 +27,12 @@ async fn run(hosts: Weak<GroupHosts>, epoch: u64) {
 }
 
 async fn assign(hosts: &Arc<GroupHosts>, term: &Term, epoch: u64) {
-    let (mut views, mut catalogs, mut is_current) = (term.watch_view(), hosts.catalog.subscribe(), false);
+    let mut views = term.watch_view();
+    let mut catalogs = hosts.catalog.subscribe();
+    let mut is_current = false;
     loop {
-        let (view, catalog) = (views.borrow_and_update().clone(), catalogs.borrow_and_update().clone());
+        let view = views.borrow_and_update().clone();
+        let catalog = catalogs.borrow_and_update().clone();
         let known = hosts.assignments.borrow().clone();
         if catalog.is_some_and(|catalog| !is_current || plan(&known, &catalog, &view, None) != known) {
             let stored = update(hosts.clone(), epoch, None).await;
@@ -55,7 +58,8 @@ async fn assign(hosts: &Arc<GroupHosts>, term: &Term, epoch: u64) {
 }
 
 async fn announce(hosts: &GroupHosts, term: &Term) {
-    let (mut views, mut assignments) = (term.watch_view(), hosts.assignments.subscribe());
+    let mut views = term.watch_view();
+    let mut assignments = hosts.assignments.subscribe();
     loop {
         let current = assignments.borrow_and_update().clone();
         let broadcast = async {
@@ -84,7 +88,8 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
     // The branch sees the writes of earlier coordinators and of this node, which are the only writers.
     let branch = term.links().coordinator_home(epoch).begin(BranchOptions::default()).await?;
     let stored: Assignments = persist::read(&*branch, "hosts of replica groups", KEY, FORMAT)?.unwrap_or_default();
-    let (catalog, view) = (hosts.catalog()?, term.watch_view().borrow().clone());
+    let catalog = hosts.catalog()?;
+    let view = term.watch_view().borrow().clone();
     let next = plan(&stored, &catalog, &view, release);
     if next != stored {
         persist::write(&*branch, KEY, FORMAT, &next)?;
@@ -98,7 +103,8 @@ async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) ->
 }
 
 fn plan(current: &Assignments, catalog: &Catalog, view: &View, release: Option<Release>) -> Assignments {
-    let (mut next, nodes) = (current.clone(), placement::nodes(view));
+    let mut next = current.clone();
+    let nodes = placement::nodes(view);
     // A higher ID belongs to a group of a catalog that has not arrived here yet.
     next.remove(|group| group.0 < catalog.next_id() && !catalog.sites().is_group(group));
     let available = nodes.available();
@@ -111,7 +117,8 @@ fn plan(current: &Assignments, catalog: &Catalog, view: &View, release: Option<R
 impl GroupHosts {
     /// Prepares hosting. Call it once, before [`GroupHosts::apply_catalog`].
     pub(crate) fn start(self: &Arc<Self>, context: HostContext) {
-        let (role, hosts) = (&self.context.get_or_init(|| context).role, Arc::downgrade(self));
+        let role = &self.context.get_or_init(|| context).role;
+        let hosts = Arc::downgrade(self);
         if self.assigning_term().is_some() {
             role.spawn_urgent_while_coordinator("host assignment", move |_, epoch| run(hosts.clone(), epoch));
         }

@@ -162,7 +162,8 @@ impl Shared {
         if is_pinned && first_attempt.host.is_local() {
             return started;
         }
-        let (this, started) = (self.clone(), Mutex::new(Some(started)));
+        let this = self.clone();
+        let started = Mutex::new(Some(started));
         let batches = async move {
             let first_batch = |attempt: Arc<Attempt>| {
                 let batches = match started.lock().take().filter(|_| Arc::ptr_eq(&attempt, &first_attempt)) {
@@ -340,7 +341,8 @@ impl Branch for RoutedBranch {
 
     async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
         // A pinned branch sends the changes only once, so it need not copy them.
-        let (is_pinned, changes) = (self.0.state.lock().is_pinned, Mutex::new(changes));
+        let is_pinned = self.0.state.lock().is_pinned;
+        let changes = Mutex::new(changes);
         let apply = |at: Arc<Attempt>| {
             let changes = if is_pinned { std::mem::take(&mut *changes.lock()) } else { changes.lock().clone() };
             async move { at.branch.apply(replica, changes).await }

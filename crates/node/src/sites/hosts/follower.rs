@@ -52,7 +52,9 @@ pub(super) async fn begin_at(
     }
     let Ok(Some(closed)) = timeout(CATCH_UP_TIMEOUT, Box::pin(close(router, at))).await else { return Ok(leader) };
     let Ok(local) = closed.member.begin_at(at).await else { return Ok(leader) };
-    let (router, isolation, is_at_timestamp) = (router.clone(), options.isolation, AtomicBool::new(true));
+    let router = router.clone();
+    let isolation = options.isolation;
+    let is_at_timestamp = AtomicBool::new(true);
     Ok(Arc::new(FollowerBranch(Arc::new(Shared { router, closed, local, leader, at, isolation, is_at_timestamp }))))
 }
 
@@ -73,7 +75,8 @@ async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
         return Some(closed);
     }
     let hosts = router.hosts().ok()?;
-    let (node, catalog) = (&hosts.context().ok()?.driver, hosts.catalog().ok()?);
+    let node = &hosts.context().ok()?.driver;
+    let catalog = hosts.catalog().ok()?;
     let member = LocalMember::open(node, &catalog, router.id)?;
     let mut applied = member.applied().await?;
     let is_old = clock::now().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
@@ -84,7 +87,8 @@ async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
         sleep(POLL_INTERVAL).await;
         applied = member.applied().await?;
     }
-    let (closed, mut known) = (Closed { member, time, index }, router.closed.write());
+    let closed = Closed { member, time, index };
+    let mut known = router.closed.write();
     if known.as_ref().is_none_or(|known| known.time < time) {
         *known = Some(closed.clone());
     }
@@ -123,7 +127,8 @@ impl FollowerBranch {
         replica: &Replica,
         start: impl Fn(&dyn Branch, &Replica) -> Result<BoxStream<'static, Result<T>>> + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<T>> {
-        let (shared, replica) = (self.0.clone(), replica.clone());
+        let shared = self.0.clone();
+        let replica = replica.clone();
         let opened = async move {
             let read_first = async {
                 let mut rest = start(&*shared.local, &shared.closed.member.replica(&replica))?.fuse();

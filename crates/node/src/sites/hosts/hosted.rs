@@ -74,7 +74,8 @@ impl HostedGroup {
         if state.is_rebuilding && urgency != Urgency::Forced {
             return None;
         }
-        let (catalog, available) = (hosts.catalog().ok()?, available_nodes(hosts));
+        let catalog = hosts.catalog().ok()?;
+        let available = available_nodes(hosts);
         let node_of = |member| placement::node_of(&catalog, member);
         if node_of(state.leader).is_none() {
             return move_to_host(hosts, &state, placement::external_host(&catalog, self.site.id(), &available)?);
@@ -85,7 +86,8 @@ impl HostedGroup {
 
     /// Returns the embedded member that should lead, among those whose nodes accept groups.
     async fn choose_leader(&self, hosts: &Arc<impl HostView>, state: &Leadership) -> Option<SiteId> {
-        let (catalog, mut available) = (hosts.catalog().ok()?, available_nodes(hosts));
+        let catalog = hosts.catalog().ok()?;
+        let mut available = available_nodes(hosts);
         let overruled = *self.overruled.lock();
         loop {
             let is_available = |id| placement::node_of(&catalog, id).is_some_and(|node| available.contains(&node));
@@ -175,7 +177,9 @@ async fn report(hosts: Arc<impl HostView>, release: Release) {
 
 /// Moves the group to its preferred leader when that fails no transaction. Runs until the group stops.
 pub(super) async fn run(hosts: Arc<impl HostView>, group: Arc<HostedGroup>) {
-    let (handover, mut failures, mut backoff_end) = (group.site.handover(), 0_u32, Instant::now());
+    let handover = group.site.handover();
+    let mut failures = 0_u32;
+    let mut backoff_end = Instant::now();
     while timeout_at(ticks::end_of_pause(Instant::now(), CHECK_INTERVAL), group.site.stopped()).await.is_err() {
         group.leave_degraded_disk(&hosts).await;
         if group.next_move(&hosts, Urgency::Optional(MIN_DRAIN_TIMEOUT)).await.is_none() {

@@ -75,7 +75,8 @@ impl GroupHosts {
         }
         let Some(term) = self.assigning_term() else { return };
         for definition in catalog.sites().groups() {
-            let (router, assignment) = (self.ensure_router(definition), self.assignment(definition.id));
+            let router = self.ensure_router(definition);
+            let assignment = self.assignment(definition.id);
             router.set_members(&catalog);
             let generation = assignment.map(|assignment| assignment.generation);
             if !matches!(router.route(), Route::Host(current) if Some(current.generation) == generation) {
@@ -104,7 +105,8 @@ impl GroupHosts {
         if let Some(previous) = previous {
             previous.site.stop();
         }
-        let (me, Assignment { host, generation, .. }) = (term.me(), assignment?);
+        let me = term.me();
+        let Assignment { host, generation, .. } = assignment?;
         let node = host.node;
         if node != me.node {
             let site = context.sites.upgrade()?.open_remote_group(definition.id, node).ok()?;

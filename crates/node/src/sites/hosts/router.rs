@@ -69,7 +69,8 @@ impl Destination {
         site: Arc<dyn Site>,
         local: Option<Arc<GroupSite>>,
     ) -> Destination {
-        let (failed, has_timed_out) = (CancellationToken::new(), AtomicBool::new(false));
+        let failed = CancellationToken::new();
+        let has_timed_out = AtomicBool::new(false);
         Destination { node, generation, site, local, failed, has_timed_out }
     }
 
@@ -137,7 +138,8 @@ pub(super) struct Router {
 
 impl Router {
     pub(super) fn new(definition: &Definition, hosts: Weak<dyn HostView>) -> Router {
-        let (route, external_members) = (watch::Sender::new(Route::Undefined), RwLock::default());
+        let route = watch::Sender::new(Route::Undefined);
+        let external_members = RwLock::default();
         let closed = RwLock::default();
         Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed }
     }

@@ -192,9 +192,11 @@ impl LeaderlessFragment {
 
 impl LocalReplica {
     fn new(site: SiteId) -> Arc<LocalReplica> {
-        let (received_rows, received_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
-        let (maintenance, cached_progress, is_base_registered) =
-            (Arc::default(), Mutex::default(), AtomicBool::new(false));
+        let received_rows = AtomicU64::new(0);
+        let received_bytes = AtomicU64::new(0);
+        let maintenance = Arc::default();
+        let cached_progress = Mutex::default();
+        let is_base_registered = AtomicBool::new(false);
         Arc::new(LocalReplica { site, maintenance, cached_progress, is_base_registered, received_rows, received_bytes })
     }
 }

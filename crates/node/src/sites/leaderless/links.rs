@@ -38,7 +38,8 @@ pub(super) async fn run(
     link: Arc<PeerLink>,
     mut changed: watch::Receiver<()>,
 ) {
-    let (mut reported, mut last_full_report) = (HashMap::new(), None::<Instant>);
+    let mut reported = HashMap::new();
+    let mut last_full_report = None::<Instant>;
     loop {
         let Some(replicator) = replicator.upgrade() else { return };
         let layout = replicator.layout.load_full();
@@ -91,7 +92,8 @@ impl Replicator {
 
     /// Records the progress that another node has reported for its replicas.
     pub(super) fn record_remote_progress(&self, reports: Vec<(LeaderlessReplicaId, ReplicaProgress)>) {
-        let (layout, mut remote_progress) = (self.layout.load(), self.remote_progress.write());
+        let layout = self.layout.load();
+        let mut remote_progress = self.remote_progress.write();
         let is_known =
             |(fragment, site): &LeaderlessReplicaId| layout.fragments.contains_key(fragment) && layout.has_site(*site);
         let mut has_changed = false;
@@ -125,7 +127,8 @@ impl Replicator {
         if skew <= MAX_CLOCK_SKEW_MICROS {
             return Ok(());
         }
-        let (name, hours) = (layout.name_of(site), skew / 3_600_000_000);
+        let name = layout.name_of(site);
+        let hours = skew / 3_600_000_000;
         let message = format!("the clock of site \"{name}\" is {hours} hours ahead of the other nodes");
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .detail("Its writes to a leaderless table would win all conflicts until the other clocks catch up.")

@@ -52,9 +52,11 @@ pub(super) async fn run(
                 continue;
             }
             let Ok(permit) = permits.clone().acquire_owned().await else { return };
-            let (this, id) = (replicator.clone(), *id);
+            let this = replicator.clone();
+            let id = *id;
             replicator.spawn(async move {
-                let (_permit, layout) = (permit, this.layout.load_full());
+                let _permit = permit;
+                let layout = this.layout.load_full();
                 let Ok((fragment_info, local)) = layout.local(id) else { return };
                 let outcome = this.maintain(&layout, fragment_info, local, &mut maintenance, gc_due).await;
                 maintenance.last_failure = outcome.is_err().then(Instant::now);
@@ -75,7 +77,8 @@ pub(super) async fn run(
 /// Logs the failure of a background step, which will be retried.
 pub(super) fn log_failure(replica: &Replica, outcome: Result<()>) {
     let Err(error) = outcome else { return };
-    let (table, fragment) = (&replica.table.name, replica.fragment);
+    let table = &replica.table.name;
+    let fragment = replica.fragment;
     if error.kind().is_conflict() || matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::AdminShutdown) {
         tracing::debug!(%table, %fragment, %error, "replication of a leaderless table is delayed");
     } else {
@@ -175,7 +178,8 @@ impl Replicator {
     }
 
     pub(super) async fn mark_void(&self, replica: &Replica) -> Result<()> {
-        let (table, fragment) = (&replica.table.name, replica.fragment);
+        let table = &replica.table.name;
+        let fragment = replica.fragment;
         tracing::warn!(%table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
         self.store.mark_invalid(replica).await
     }
@@ -197,8 +201,8 @@ impl Replicator {
         if !is_complete {
             return Ok(());
         }
-        let (replica, others) =
-            (fragment_info.replica(local.site), self.other_replicas(layout, fragment_info, local.site));
+        let replica = fragment_info.replica(local.site);
+        let others = self.other_replicas(layout, fragment_info, local.site);
         // If this replica lost commits and has since accepted new writes, its clock no longer shows the loss, and only
         // its log does. So check for lost commits before trimming the log.
         for other in &others {

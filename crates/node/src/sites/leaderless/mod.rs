@@ -145,8 +145,8 @@ impl Replicator {
     /// Returns the other replicas and stand-ins of a fragment, from the perspective of `site`.
     fn other_replicas(&self, layout: &Layout, fragment_info: &LeaderlessFragment, site: SiteId) -> Vec<PeerReplica> {
         let other = |other: SiteId| {
-            let (status, state) =
-                (fragment_info.allocation_status(other), self.cached_progress(layout, (fragment_info.id(), other)));
+            let status = fragment_info.allocation_status(other);
+            let state = self.cached_progress(layout, (fragment_info.id(), other));
             let can_pull_from = layout.is_up(other) && fragment_info.replicates(other, site);
             let is_relevant = status != AllocationStatus::Unallocated
                 || state.as_ref().is_some_and(|s| s.role == ReplicaRole::StandIn);

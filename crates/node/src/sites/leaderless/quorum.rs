@@ -134,7 +134,9 @@ impl Replicator {
         let layout = self.layout.load_full();
         let Some(fragment_info) = layout.fragments.get(&replica.0) else { return Ok(None) };
         self.check_not_stale(replica)?;
-        let (mut required, mut sources, quorum) = (session_clock, vec![], fragment_info.options.read_quorum as usize);
+        let mut required = session_clock;
+        let mut sources = vec![];
+        let quorum = fragment_info.options.read_quorum as usize;
         let others = fragment_info.fragment().replicas.iter().copied().filter(|site| *site != replica.1 && quorum > 1);
         let send_request = |site| async move { (site, self.fetch_progress((replica.0, site)).await) };
         let mut pending: FuturesUnordered<_> =
@@ -229,8 +231,8 @@ impl Replicator {
         if acks.is_met() {
             return Ok(AckCount { natural: natural.len() as u32, hinted: hinted.len() as u32 });
         }
-        let (stored_on, unresponsive) =
-            (layout.site_names(natural.iter().chain(hinted).copied()), layout.site_names(acks.missing()));
+        let stored_on = layout.site_names(natural.iter().chain(hinted).copied());
+        let unresponsive = layout.site_names(acks.missing());
         let message =
             format!("a write to table \"{}\" is committed, but has not reached its quorum", fragment_info.table.name);
         Err(Error::new(ErrorKind::StatementCompletionUnknown, message)
@@ -272,7 +274,8 @@ impl Replicator {
     pub(super) async fn advance_replica(&self, request: CatchUp) -> Result<ReplicaProgress> {
         let layout = self.layout.load_full();
         if let Some((node, link)) = layout.node_of(request.replica.1).zip(layout.link_to(request.replica.1)) {
-            let (site, message) = (request.replica.1, LeaderlessRequest::CatchUp(request));
+            let site = request.replica.1;
+            let message = LeaderlessRequest::CatchUp(request);
             return tokio::select! {
                 response = self.call(node, &message, CATCH_UP_TIMEOUT + Duration::from_secs(1)) => response,
                 () = link.wait_for_failure() => Err(unavailable(format!("site \"{}\" cannot be reached", layout.name_of(site)))),
@@ -281,7 +284,8 @@ impl Replicator {
         if let Some(progress) = self.has_reached(&layout, &request)? {
             return Ok(progress);
         }
-        let (fragment_info, site) = (layout.local(request.replica)?.0, request.replica.1);
+        let fragment_info = layout.local(request.replica)?.0;
+        let site = request.replica.1;
         let this = self.to_arc();
         // Use a separate task, so that the transfer continues if the caller stops waiting.
         let task = tokio::spawn(async move { this.pull_until_caught_up(request).await });
@@ -291,7 +295,8 @@ impl Replicator {
             Ok(Err(panic)) => return Err(Error::internal(panic.to_string())),
             Err(_) => "timed out".to_owned(),
         };
-        let (fragment, site) = (&fragment_info.fragment().name, layout.name_of(site));
+        let fragment = &fragment_info.fragment().name;
+        let site = layout.name_of(site);
         Err(unavailable(format!(
             "the replica of fragment \"{fragment}\" on site \"{site}\" could not catch up: {cause}"
         ))
@@ -303,8 +308,8 @@ the session guarantees.",
 
     fn has_reached(&self, layout: &Layout, request: &CatchUp) -> Result<Option<ReplicaProgress>> {
         let (fragment_info, local) = layout.local(request.replica)?;
-        let (progress, status) =
-            (self.local_progress(fragment_info, local)?, fragment_info.allocation_status(local.site));
+        let progress = self.local_progress(fragment_info, local)?;
+        let status = fragment_info.allocation_status(local.site);
         let is_eligible =
             if request.is_stand_in { progress.role == ReplicaRole::StandIn } else { status.is_complete(progress.role) };
         Ok((is_eligible && progress.clock.covers(&request.required)).then_some(progress))
@@ -349,7 +354,8 @@ the session guarantees.",
         request: &CatchUp,
         source: Option<SiteId>,
     ) -> Result<Option<SyncAction>> {
-        let (site, own) = (request.replica.1, self.local_progress(fragment_info, layout.local(request.replica)?.1)?);
+        let site = request.replica.1;
+        let own = self.local_progress(fragment_info, layout.local(request.replica)?.1)?;
         let pull_changes = |source| SyncAction::Pull(source, TransferRequest::Since(own.clock.clone()));
         match (fragment_info.allocation_status(site), own.role) {
             (AllocationStatus::Unallocated, ReplicaRole::StandIn) if request.is_stand_in => {
@@ -372,7 +378,8 @@ the session guarantees.",
 }
 
 fn no_quorum_error(fragment_info: &LeaderlessFragment, option: &str, quorum: usize) -> Error {
-    let (fragment, table) = (&fragment_info.fragment().name, &fragment_info.table.name);
+    let fragment = &fragment_info.fragment().name;
+    let table = &fragment_info.table.name;
     unavailable(format!("too few replicas of fragment \"{fragment}\" are reachable for {option} = {quorum}"))
         .hint(format!("To lower the quorum, run ALTER TABLE … SET ({option} = …) on a node that reaches a majority."))
         .table(table)

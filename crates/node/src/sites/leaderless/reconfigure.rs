@@ -24,7 +24,9 @@ impl Replicator {
             .write()
             .retain(|(fragment, site), _| layout.fragments.contains_key(fragment) && layout.has_site(*site));
         if previous.catalog.is_none() {
-            let (this, local, remote) = (self.this.clone(), self.changed.subscribe(), self.remote_changed.subscribe());
+            let this = self.this.clone();
+            let local = self.changed.subscribe();
+            let remote = self.remote_changed.subscribe();
             self.spawn(supervise("leaderless maintenance".into(), move |_| {
                 maintenance::run(this.clone(), local.clone(), remote.clone())
             }));
@@ -32,7 +34,10 @@ impl Replicator {
             self.spawn(supervise("leaderless expiry".into(), move |job| maintenance::expire(this.clone(), job)));
         }
         for (node, link) in layout.links.iter().filter(|(node, _)| !previous.links.contains_key(node)) {
-            let (this, node, link, changed) = (self.this.clone(), *node, link.clone(), self.changed.subscribe());
+            let this = self.this.clone();
+            let node = *node;
+            let link = link.clone();
+            let changed = self.changed.subscribe();
             self.spawn(supervise("leaderless reports".into(), move |_| {
                 links::run(this.clone(), node, link.clone(), changed.clone())
             }));
@@ -46,7 +51,8 @@ impl Replicator {
                 .filter(|fragment_info| fragment_info.allocation_status(id.1) == AllocationStatus::Unallocated)
                 && self.local_progress(fragment_info, local).is_ok_and(|progress| progress.role == ReplicaRole::StandIn)
             {
-                let (store, replica) = (self.store.clone(), fragment_info.replica(id.1));
+                let store = self.store.clone();
+                let replica = fragment_info.replica(id.1);
                 self.spawn(async move { maintenance::log_failure(&replica, store.discard(&replica).await) });
             }
         }

@@ -55,7 +55,8 @@ impl Replicator {
             return Ok(false);
         }
         if let Some(unreachable) = replicas.iter().find(|replica| replica.counts.is_none()) {
-            let (name, site) = (&fragment_info.fragment().name, layout.name_of(unreachable.site));
+            let name = &fragment_info.fragment().name;
+            let site = layout.name_of(unreachable.site);
             return Err(unavailable(format!("cannot accept the loss of fragment \"{name}\""))
                 .detail(format!("Its replica at site \"{site}\" cannot be reached, and may have the data."))
                 .hint("Start that node, or remove it with REMOVE NODE.")
@@ -115,7 +116,8 @@ impl Replicator {
         }
         self.store.accept_loss(&fragment_info.replica(local.site)).await?;
         self.changed.send_replace(());
-        let (table, fragment) = (&fragment_info.table.name, &fragment_info.fragment().name);
+        let table = &fragment_info.table.name;
+        let fragment = &fragment_info.fragment().name;
         tracing::warn!(%table, fragment, "data loss was accepted; the fragment serves the rows that its replicas had");
         Ok(())
     }
@@ -128,7 +130,8 @@ impl Replicator {
         local: &LocalReplica,
         source: SiteId,
     ) -> Result<()> {
-        let (mut required, mut sources) = (Clock::default(), vec![]);
+        let mut required = Clock::default();
+        let mut sources = vec![];
         for other in self.other_replicas(layout, fragment_info, local.site) {
             if other.site != source && other.status == AllocationStatus::Serving && other.complete_state().is_some() {
                 required.join(&self.fetch_progress((fragment_info.id(), other.site)).await?.clock);

@@ -66,7 +66,8 @@ impl Replicator {
     /// Returns a table's lost updates from all reachable sites, without duplicates. The records are replicated like
     /// rows, so only recent ones can be missing when a site is unreachable.
     pub(crate) async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate> {
-        let (layout, mut all) = (self.layout.load_full(), BTreeMap::new());
+        let layout = self.layout.load_full();
+        let mut all = BTreeMap::new();
         for site in layout.sites().filter(|site| layout.is_up(*site)) {
             let mut skip = 0;
             loop {
@@ -102,7 +103,8 @@ impl Replicator {
             return Ok(vec![]);
         };
         layout.local((fragment_info.id(), site))?;
-        let (mut page, mut bytes) = (vec![], 0);
+        let mut page = vec![];
+        let mut bytes = 0;
         let mut losses = self.store.losses(&fragment_info.replica(site))?.skip(skip);
         while bytes < MAX_RESPONSE_BYTES
             && let Some((loss, detected_at)) = losses.next().transpose()?

@@ -152,11 +152,9 @@ impl Replicator {
     async fn send(&self, from: LeaderlessReplicaId, request: &TransferRequest, outgoing: &Outgoing) -> Result<()> {
         let layout = self.layout.load_full();
         let (fragment_info, local) = layout.local(from)?;
-        let (replica, status, role) = (
-            fragment_info.replica(from.1),
-            fragment_info.allocation_status(from.1),
-            self.local_progress(fragment_info, local)?.role,
-        );
+        let replica = fragment_info.replica(from.1);
+        let status = fragment_info.allocation_status(from.1);
+        let role = self.local_progress(fragment_info, local)?.role;
         if role != ReplicaRole::StandIn && !status.is_complete(role) {
             return Err(incomplete_replica_error(&layout, fragment_info, from.1));
         }
@@ -224,7 +222,8 @@ fn interrupted_error() -> Error {
 }
 
 pub(super) fn incomplete_replica_error(layout: &Layout, fragment_info: &LeaderlessFragment, site: SiteId) -> Error {
-    let (fragment, site) = (&fragment_info.fragment().name, layout.name_of(site));
+    let fragment = &fragment_info.fragment().name;
+    let site = layout.name_of(site);
     unavailable(format!("the replica of fragment \"{fragment}\" on site \"{site}\" is being backfilled"))
         .detail("It is new or has lost data, and serves when it has caught up with the other replicas.")
         .hint("Start all nodes that hold the fragment. If no valid replica is left, see ACCEPT DATA LOSS.")

@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn site_is_current_after_crash_at_any_step() {
         for pair in history(5).windows(2) {
-            let ((_, before), (record, after)) = (&pair[0], &pair[1]);
+            let (_, before) = &pair[0];
+            let (record, after) = &pair[1];
             for site_marker in [*before, *after] {
                 assert_eq!(record.compare(site_marker), Comparison::Current);
                 assert!(!record.owner_may_run(site_marker, THIS_DIRECTORY, false));
@@ -158,7 +159,8 @@ mod tests {
     #[test]
     fn recognizes_delayed_write_of_previous_incarnation() {
         let states = history(3);
-        let (site_marker, (record, delayed_marker)) = (states[2].1, &states[3]);
+        let site_marker = states[2].1;
+        let (record, delayed_marker) = &states[3];
         let restarted = record.with_pending(site_marker, record.next(site_marker, 8, THIS_DIRECTORY, false));
         assert_eq!(restarted.compare(*delayed_marker), Comparison::Current);
     }

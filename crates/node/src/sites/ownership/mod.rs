@@ -217,7 +217,8 @@ impl Ownership {
 /// stops.
 async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<OwnershipGuard>) {
     let site = guard.definition.id;
-    let (mut has_warned, mut has_claimed) = (false, false);
+    let mut has_warned = false;
+    let mut has_claimed = false;
     while !guard.is_retired() && handler.upgrade().is_some_and(|handler| handler.uses_site(site)) {
         let delay = match guard.check(&*guard.probe, CheckPurpose::Renew).await {
             GuardStatus::OwnedByOther => return,

@@ -36,7 +36,8 @@ pub(super) fn encode(table: &Table, replaced: Option<RelationId>, placed: &[Plac
     let key = table.key_positions();
     let mut ordered = Vec::with_capacity(placed.len());
     for PlacedChange { change, from, to } in placed {
-        let (removal, addition) = ((false, from.unwrap_or_default()), (true, to.unwrap_or_default()));
+        let removal = (false, from.unwrap_or_default());
+        let addition = (true, to.unwrap_or_default());
         match change {
             RowChange::Insert(new) => ordered.push((addition, ChangeRef::Insert(new))),
             RowChange::Delete(old) => ordered.push((removal, ChangeRef::Delete(old))),

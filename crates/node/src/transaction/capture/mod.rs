@@ -164,7 +164,8 @@ impl Capture<'_> {
     }
 
     fn append<'e>(&self, entries: impl Iterator<Item = (&'e [SiteId], &'e [u8])>) -> Result<Vec<Piece>> {
-        let (catalog, mut complete) = (self.newest_catalog(), vec![]);
+        let catalog = self.newest_catalog();
+        let mut complete = vec![];
         let CaptureState { log, last_number, streams, .. } = &mut *self.state.lock();
         if *log != Some(catalog.logging().id()) {
             return Ok(complete);
@@ -245,7 +246,8 @@ impl Capture<'_> {
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
         }
         let streams = std::mem::take(&mut self.state.lock().streams);
-        let (mut written, mut last_pieces) = (vec![], vec![]);
+        let mut written = vec![];
+        let mut last_pieces = vec![];
         for SiteStream { outbox, pieces, tail, length } in streams {
             written.push((outbox.site(), Pieces { count: pieces.count + 1, ..pieces }));
             last_pieces.push((outbox, pieces, tail.lock()[..length].to_vec()));

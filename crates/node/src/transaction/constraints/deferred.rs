@@ -183,7 +183,8 @@ impl DeferredChecks<'_> {
 
     /// Returns true if an index's constraint is checked at commit, or after further writes of the statement.
     fn delays(&self, table: &Table, index: &Index) -> bool {
-        let (mut state, deferral) = (self.deferred_state.lock(), index.declared().deferral);
+        let mut state = self.deferred_state.lock();
+        let deferral = index.declared().deferral;
         let is_deferred = state.modes.defers(table.id, &index.name, deferral);
         let is_postponed = !is_deferred && self.postpones_violations && !deferral.is_never();
         state.postponed.extend(is_postponed.then(|| (table.id, index.name.clone())));
@@ -335,7 +336,8 @@ impl DeferredChecks<'_> {
 fn find_constraints(catalog: &Catalog, names: &[RelationName]) -> Result<Vec<(RelationId, String)>> {
     let mut constraints = vec![];
     for name in names {
-        let (schema, name) = (name.schema(), name.as_str());
+        let schema = name.schema();
+        let name = name.as_str();
         let triggers = |table: &Table| {
             catalog.triggers().of(table.id).iter().filter_map(|own| Some((own.declared_name(), own.constraint?)))
         };

@@ -108,7 +108,8 @@ impl ConflictSearch<'_> {
     }
 
     async fn first_conflict(&self, rows: Vec<NewRow>) -> Result<Option<Conflict>> {
-        let (table, node) = (self.table, self.row_locks.node);
+        let table = self.table;
+        let node = self.row_locks.node;
         // A transaction that has altered the table has locked out all other writers.
         let is_shared = node.catalog.current.load().tables().get(&table.id).is_some_and(|own| own == table);
         let groups = self.groups(rows).await?;
@@ -137,7 +138,8 @@ impl ConflictSearch<'_> {
                 group.rows.push(row);
                 continue;
             }
-            let (index, entry) = (Some(self.exclusion.index.id), self.exclusion.lock_entry(&prefix));
+            let index = Some(self.exclusion.index.id);
+            let entry = self.exclusion.lock_entry(&prefix);
             let fragments = self.row_locks.placement.fragments_of_unique(self.table, index, &entry).await?;
             groups.push(Group { prefix, rows: vec![row], fragments });
         }
@@ -147,7 +149,8 @@ impl ConflictSearch<'_> {
     /// Locks the prefixes in ascending order, so that two statements do not deadlock.
     async fn lock(&self, groups: &[Group]) -> Result<()> {
         for group in groups {
-            let (index, entry) = (Some(self.exclusion.index.id), self.exclusion.lock_entry(&group.prefix));
+            let index = Some(self.exclusion.index.id);
+            let entry = self.exclusion.lock_entry(&group.prefix);
             let mut participants = vec![];
             for fragment_index in &group.fragments {
                 let replica = route::first_replica(self.table, *fragment_index)?;
@@ -190,8 +193,10 @@ impl ConflictSearch<'_> {
     }
 
     async fn scan<'g>(&self, view: &dyn Branch, replica: &Replica, group: &'g Group) -> Result<Vec<(&'g Group, Key)>> {
-        let (table, exclusion) = (self.table, self.exclusion);
-        let (positions, key) = (needed_positions(table, exclusion), table.key_positions());
+        let table = self.table;
+        let exclusion = self.exclusion;
+        let positions = needed_positions(table, exclusion);
+        let key = table.key_positions();
         let types: Vec<&SqlType> = positions.iter().map(|at| &table.columns[*at].ty).collect();
         let start = group.rows.iter().filter_map(|row| exclusion.start(&row.values)).min();
         let lower = group.prefix.iter().cloned().chain(start.map(|start| Value::Bytea(start.to_vec()))).collect();
@@ -203,7 +208,8 @@ impl ConflictSearch<'_> {
             limit: None,
             batch_size: SCAN_BATCH_ROWS,
         };
-        let (mut batches, mut suspects) = (view.scan(replica, request)?, vec![]);
+        let mut batches = view.scan(replica, request)?;
+        let mut suspects = vec![];
         let mut stored = vec![Value::Null; table.columns.len()];
         while let Some(batch) = batches.try_next().await? {
             for values in rows::from_batch(&batch, &types)? {
@@ -247,7 +253,9 @@ impl ConflictSearch<'_> {
     }
 
     fn violation(&self, Conflict { new, existing, .. }: &Conflict) -> Error {
-        let (table, name, definition) = (self.table, &self.exclusion.index.name, self.exclusion.index.declared());
+        let table = self.table;
+        let name = &self.exclusion.index.name;
+        let definition = self.exclusion.index.declared();
         let columns: Option<Vec<ColumnId>> = definition.keys.iter().map(|key| key.column().copied()).collect();
         let describe = |row: &Row| {
             let Some(columns) = &columns else { return String::new() };

@@ -70,7 +70,8 @@ pub(super) struct PendingChecks<'t> {
 
 impl<'t> PendingChecks<'t> {
     pub(super) fn new(table: &'t Arc<Table>, definitions: &'t IndexedCatalog) -> Result<Self> {
-        let (indexes, references) = (global_unique_indexes(table), foreign_key_references(table, definitions)?);
+        let indexes = global_unique_indexes(table);
+        let references = foreign_key_references(table, definitions)?;
         let exclusions =
             table.indexes.iter().filter_map(|index| Some((Exclusion::of(table, index)?, vec![]))).collect();
         let (unique_values, parent_keys, builds_index) = Default::default();
@@ -169,7 +170,8 @@ impl ConstraintChecker<'_> {
         lookup: &Lookup<usize>,
         definitions: &IndexedCatalog,
     ) -> Result<()> {
-        let (parent, parent_index) = (&reference.parent, &reference.parent_index);
+        let parent = &reference.parent;
+        let parent_index = &reference.parent_index;
         if lookup.values.iter().any(Value::is_null) {
             let key = &table.foreign_keys[reference.foreign_key_index];
             return Err(missing_parent_error(table, &key.name, key.compared_columns(), &lookup.values, parent)
@@ -278,7 +280,8 @@ fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
         let parent_index = ParentIndex::for_columns(&parent, key.compared_parent_columns())?;
         let child_positions = key.compared_columns().iter().filter_map(|c| table.position(*c)).collect();
-        let (match_full, fragments) = (key.options.match_full, table.constrained_fragments(&key.name));
+        let match_full = key.options.match_full;
+        let fragments = table.constrained_fragments(&key.name);
         Ok(ForeignKeyReference {
             foreign_key_index: position,
             child_positions,

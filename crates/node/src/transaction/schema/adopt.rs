@@ -118,7 +118,8 @@ impl Adoption<'_> {
         let [a, b] = fragments;
         let mut a = SortedValues::new(self.storage.stored_columns(table, a, index, &positions).await?);
         let mut b = SortedValues::new(self.storage.stored_columns(table, b, index, &positions).await?);
-        let (mut left, mut right) = (b.next().await?, None);
+        let mut left = b.next().await?;
+        let mut right = None;
         if left.is_some() {
             right = a.next().await?;
         }

@@ -96,7 +96,8 @@ impl GroupChange<'_> {
                 _ => in_transition.retain(|member| !previous.sites().storage_sites(site.id).contains(member)),
             }
             if let Some(member) = storage_sites.iter().find(|member| in_transition.contains(member)) {
-                let (member, group) = (previous.sites().name_of(*member), &group.name);
+                let member = previous.sites().name_of(*member);
+                let group = &group.name;
                 let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ObjectInUse, message)
                     .hint("Retry when the membership change has finished. See atoll.group_members."));
@@ -106,7 +107,8 @@ impl GroupChange<'_> {
         let Some((group, roster)) = rosters.iter().find(|(group, _)| group.id == site.id && !is_move) else {
             return Ok(());
         };
-        let (sites, cluster) = (&*self.node.sites, self.node.coordinator.cluster());
+        let sites = &*self.node.sites;
+        let cluster = self.node.coordinator.cluster();
         let supports_node_log = self.node.role.all_nodes_run(Release::V0_4);
         let stored_replicas = self.stored_replicas(next);
         let draft = GroupDraft { sites, cluster, catalog: next, group, supports_node_log, stored_replicas };

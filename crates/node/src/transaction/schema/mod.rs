@@ -108,9 +108,11 @@ impl SchemaChange<'_> {
     async fn plan(&self, original: &CatalogCommand, owner: Option<&str>) -> Result<PlannedChange> {
         self.locks.lock_undeclared().await?;
         loop {
-            let (mut ddl, expected_id) = (self.catalog_state.lock().overlay().clone(), self.node.catalog.next_id());
+            let mut ddl = self.catalog_state.lock().overlay().clone();
+            let expected_id = self.node.catalog.next_id();
             let (mut command, mut next) = self.evaluate(&ddl.current, original, owner, expected_id)?;
-            let (footprint, count) = (Footprint::between(&ddl.current, &next), next.next_id() - expected_id);
+            let footprint = Footprint::between(&ddl.current, &next);
+            let count = next.next_id() - expected_id;
             let private_id = match self.groups.catalog.is_private_change(&footprint) {
                 true if count > 0 => private::allocate_ids(self.node, &self.locks, count).await?,
                 is_private => is_private.then_some(expected_id),

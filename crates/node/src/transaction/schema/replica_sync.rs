@@ -77,7 +77,8 @@ impl ReplicaSync<'_> {
             return Ok(());
         }
         self.locks.acquire_table_lock(table.id, TableLock::Exclusive).await?;
-        let (replicator, committed) = (self.node.replicator()?, self.node.catalog.current.load_full());
+        let replicator = self.node.replicator()?;
+        let committed = self.node.catalog.current.load_full();
         let Some(table) = committed.tables().get(&table.id) else { return Ok(()) };
         let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
         let replicas: Vec<(FragmentId, Vec<SiteId>)> =

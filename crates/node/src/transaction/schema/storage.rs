@@ -190,7 +190,8 @@ impl StorageChange<'_> {
         let default =
             old.fragments.children(parent).find(|at| *old.fragments[*at].bounds.own() == FragmentBounds::Default);
         let Some(default) = default else { return Ok(()) };
-        let (positions, name) = (new.placement_positions(), &old.fragments[default].name);
+        let positions = new.placement_positions();
+        let name = &old.fragments[default].name;
         for position in old.fragments.subtree(default) {
             let expected = new.fragment_position(old.fragments[position].id);
             let mut rows = self.stored_columns(old, position, None, &positions).await?;

@@ -61,7 +61,8 @@ async fn own_branch(branches: &Branches<'_>, replica: &Replica) -> Result<Option
 }
 
 async fn is_current(branches: &Branches<'_>, replica: &Replica) -> Result<bool> {
-    let (results, key) = (&branches.lock_set.current_replicas, (replica.site, replica.fragment));
+    let results = &branches.lock_set.current_replicas;
+    let key = (replica.site, replica.fragment);
     let recorded = results.lock().get(&key).copied();
     let is_current = match (recorded, own_branch(branches, replica).await?) {
         (Some(recorded), _) => recorded,
@@ -75,13 +76,16 @@ async fn is_current(branches: &Branches<'_>, replica: &Replica) -> Result<bool> 
 
 /// Returns true if the rows that `own` sees differ from the latest committed ones only by its own writes.
 async fn equals_latest(branches: &Branches<'_>, own: &dyn Branch, replica: &Replica) -> Result<bool> {
-    let (table, site) = (&replica.table, branches.node.sites.get(replica.site)?.site);
+    let table = &replica.table;
+    let site = branches.node.sites.get(replica.site)?.site;
     branches.wait_for_acknowledged_commits(site.participant()).await?;
     let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*branches.options };
-    let (latest, positions) = (site.begin(options).await?, (0..table.columns.len()).collect::<Vec<_>>());
+    let latest = site.begin(options).await?;
+    let positions = (0..table.columns.len()).collect::<Vec<_>>();
     let mut own_rows = flatten(rows::scan_columns(own, replica, None, &positions)?);
     let mut latest_rows = flatten(rows::scan_columns(&*latest, replica, None, &positions)?);
-    let (mut seen, mut newest) = (own_rows.try_next().await?, latest_rows.try_next().await?);
+    let mut seen = own_rows.try_next().await?;
+    let mut newest = latest_rows.try_next().await?;
     let mut differing = vec![];
     while let Some(first) = seen.as_ref().or(newest.as_ref()) {
         let order = match (&seen, &newest) {

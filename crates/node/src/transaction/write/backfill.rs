@@ -34,7 +34,8 @@ impl BackfillWriter<'_> {
 
     /// Writes row images to a replica that has no partially applied commit affecting these rows.
     pub(super) async fn write_images(&self, replica: &Replica, stale: bool, images: &[AfterImage]) -> Result<()> {
-        let (table, branch) = (&replica.table, self.branches.branch_at(replica.site).await?);
+        let table = &replica.table;
+        let branch = self.branches.branch_at(replica.site).await?;
         let keys: Vec<Vec<Value>> = images.iter().map(|image| image.key.clone()).collect();
         let current = self.lock_newest(replica, &*branch, &keys).await?;
         let changes = images.iter().zip(current).filter_map(|(image, row)| rows::row_change(row, image.row.clone()));
@@ -90,8 +91,8 @@ impl BackfillWriter<'_> {
     pub(crate) async fn wait_for_partial_commits(&self, replica: &Replica) -> Result<()> {
         let fragment_index = replica.table.fragment_position(replica.fragment);
         let first = route::first_replica(&replica.table, fragment_index.unwrap_or_default())?;
-        let (serving, backfilling) =
-            (self.node.sites.participant(first.site)?, self.node.sites.participant(replica.site)?);
+        let serving = self.node.sites.participant(first.site)?;
+        let backfilling = self.node.sites.participant(replica.site)?;
         if serving == backfilling {
             return Ok(());
         }

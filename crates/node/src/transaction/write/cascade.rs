@@ -225,7 +225,8 @@ impl<'a> Cascades<'a> {
         let listed = &key.options.delete_columns;
         let is_set = |number: &usize| is_update || listed.is_empty() || listed.contains(number);
         let numbers: Vec<usize> = (0..key.columns.len()).filter(|number| !deletes && is_set(number)).collect();
-        let (mut sources, mut changes) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut changes = Vec::new();
         for (parent_change, (from, old)) in child_rows {
             sources.push(from);
             if deletes {
@@ -316,7 +317,8 @@ fn check_not_null(table: &Table, row: &Row) -> Result<()> {
     table.columns.iter().zip(row).find(|(column, value)| column.not_null && value.is_null()).map_or(
         Ok(()),
         |(column, _)| {
-            let (column, table) = (&column.name, table.name.as_str());
+            let column = &column.name;
+            let table = table.name.as_str();
             let message =
                 format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
             Err(Error::new(ErrorKind::NotNullViolation, message).table(table).column(column))

@@ -48,7 +48,9 @@ const MAX_CASCADE_DEPTH: usize = 200;
 const PARALLEL_WRITE_ROWS: usize = 1000;
 
 fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> [(Event, u64); 3] {
-    let (mut inserts, mut updates, mut deletes) = (0, 0, 0);
+    let mut inserts = 0;
+    let mut updates = 0;
+    let mut deletes = 0;
     for change in changes {
         match change {
             RowChange::Insert(_) => inserts += 1,
@@ -173,7 +175,8 @@ impl<'w> Writer<'w> {
         key: &[Value],
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<bool>> {
-        let (table, fragment_index) = (&fragment.table, fragment.position);
+        let table = &fragment.table;
+        let fragment_index = fragment.position;
         let replica = route::first_replica(table, fragment_index)?;
         if route::of_fragment(table, fragment_index)?.single_write_site().is_none()
             || table.repartition_of(fragment_index).is_some()

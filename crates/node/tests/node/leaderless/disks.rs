@@ -61,7 +61,8 @@ fn catalog() -> Result<Catalog> {
         catalog = catalog.apply(&CatalogCommand::CreateSite { name, engine: SiteEngine::Embedded, options })?;
     }
     let column = |name: &str| {
-        let (name, missing) = (name.to_owned(), Value::Null);
+        let name = name.to_owned();
+        let missing = Value::Null;
         NewColumn { not_null: true, missing, ..NewColumn::new(name, SqlType::Int8) }
     };
     let new = NewTable {
@@ -118,7 +119,8 @@ impl Cluster {
         if mark_stale {
             engine.mark_leaderless_replicas_stale().await?;
         }
-        let (local_node, address) = (node_id(node_index), node_id(node_index).to_string());
+        let local_node = node_id(node_index);
+        let address = node_id(node_index).to_string();
         let transport = self.network.transport(local_node, &address);
         let peers = Peers { me: local_node, transport, address: Box::new(|node: NodeId| Some(node.to_string())) };
         let replicator = Replicator::new(engine.clone(), Some(peers));
@@ -143,7 +145,8 @@ impl Cluster {
 
     fn backup(&self, node_index: usize) -> Result<Backup> {
         let store = self.nodes[node_index].engine.store();
-        let (space, txn) = (store.space(&self.sites[node_index].to_string())?, store.begin(TxnOptions::default()));
+        let space = store.space(&self.sites[node_index].to_string())?;
+        let txn = store.begin(TxnOptions::default());
         let entries = txn.scan(&space, Bound::Unbounded, Bound::Unbounded, false);
         entries.map(|entry| entry.map(|(key, stored)| (key.to_vec(), stored.payload().to_vec()))).collect()
     }
@@ -214,7 +217,8 @@ impl Cluster {
         let command = |step| CatalogCommand::Repartition { table: "t".into(), step };
         let repartitioning_catalog =
             self.catalog.apply(&command(RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] }))?;
-        let (table, rows) = (table_of(&repartitioning_catalog), self.read_rows(source).await?);
+        let table = table_of(&repartitioning_catalog);
+        let rows = self.read_rows(source).await?;
         let unversioned = Arc::new(Table { replication: Replication::All, ..(*table).clone() });
         let is_moved = |row: &&Row| {
             table.place_key(&[&row[0]]).is_some_and(|position| table.source_positions().contains(&position))
@@ -245,7 +249,8 @@ impl Cluster {
 
     /// Accepts the data loss of every fragment, and returns the number of fragments that required it.
     async fn accept_loss(&self) -> Result<usize> {
-        let (table, mut accepted) = (table_of(&self.catalog), 0);
+        let table = table_of(&self.catalog);
+        let mut accepted = 0;
         for fragment in &table.fragments {
             accepted += usize::from(
                 retry_while_unavailable(async || self.nodes[0].replicator.accept_loss(fragment.id).await).await?,
@@ -263,10 +268,15 @@ impl Drop for Cluster {
 
 /// Runs one scenario. The low three bits of the seed select the kind of scenario, and the other choices are random.
 async fn run_disk_loss_scenario(seed: u64) -> Result<()> {
-    let (is_split_first, is_blank, mark_stale) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
-    let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new().await?);
-    let (victim, context) = (rng.random_range(0..NODES), format!("seed {seed}"));
-    let (mut backups, mut targets) = (vec![], vec![]);
+    let is_split_first = seed & 1 == 0;
+    let is_blank = seed & 2 == 0;
+    let mark_stale = seed & 4 == 0;
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut cluster = Cluster::new().await?;
+    let victim = rng.random_range(0..NODES);
+    let context = format!("seed {seed}");
+    let mut backups = vec![];
+    let mut targets = vec![];
     for round in 0..3 {
         cluster.insert(rng.random_range(0..NODES), rng.random_range(10..30)).await?;
         cluster.converge(rng.random_range(0..NODES)).await?;
@@ -351,10 +361,12 @@ async fn rebuilds_replica_restored_from_before_schema_change() -> Result<()> {
         }
         cluster.accept_loss().await?;
         cluster.converge(0).await?;
-        let (table, mut indexed_rows) = (table_of(&cluster.catalog), 0);
+        let table = table_of(&cluster.catalog);
+        let mut indexed_rows = 0;
         let branch = cluster.nodes[2].engine.site(cluster.sites[2])?.begin(BranchOptions::default()).await?;
         for fragment in &table.fragments {
-            let (index, range) = (Some(table.indexes[1].id), KeyRange::ALL);
+            let index = Some(table.indexes[1].id);
+            let range = KeyRange::ALL;
             let request = ScanRequest { columns: vec![0], index, range, reverse: false, limit: None, batch_size: 64 };
             let batches: Vec<_> = branch.scan(&cluster.replica(2, &table, fragment.id), request)?.try_collect().await?;
             indexed_rows += batches.iter().map(|batch| batch.num_rows()).sum::<usize>();

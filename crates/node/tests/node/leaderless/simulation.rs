@@ -115,7 +115,8 @@ fn check(condition: bool, describe: impl FnOnce() -> String) -> Result<()> {
 /// Returns table `(k, v)` with an index on `v`, plus a counter column `n` for `crdt`.
 pub(super) fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, merge| {
-        let (name, missing) = (name.to_owned(), Value::Null);
+        let name = name.to_owned();
+        let missing = Value::Null;
         NewColumn { not_null: true, missing, merge, ..NewColumn::new(name, SqlType::Int8) }
     };
     let mut columns = vec![column("k", None), column("v", None)];
@@ -173,8 +174,8 @@ impl Simulation {
     }
 
     pub(super) async fn step(&mut self) -> Result<()> {
-        let (replica_index, replica_or_stand_in) =
-            (self.rng.random_range(0..REPLICAS), self.rng.random_range(0..=STAND_IN));
+        let replica_index = self.rng.random_range(0..REPLICAS);
+        let replica_or_stand_in = self.rng.random_range(0..=STAND_IN);
         match self.rng.random_range(0..100) {
             0..10 => {
                 let key = self.rng.random_range(1..KEYS);
@@ -197,8 +198,8 @@ impl Simulation {
     }
 
     fn check_clock(&self, replica_index: usize) -> Result<()> {
-        let (ReplicaProgress { clock, horizon, .. }, applied_writes) =
-            (self.progress(replica_index)?, &self.replicas[replica_index].applied_writes);
+        let ReplicaProgress { clock, horizon, .. } = self.progress(replica_index)?;
+        let applied_writes = &self.replicas[replica_index].applied_writes;
         let is_beyond = |write: &Write| write.position > horizon.get(site(write.site));
         let exceeds_horizon = applied_writes.iter().any(|write_index| is_beyond(&self.writes[*write_index]));
         check(!exceeds_horizon, || format!("replica {replica_index} has a write beyond its horizon"))?;
@@ -217,7 +218,9 @@ impl Simulation {
         if self.replicas[replica_index].is_wiped {
             return Ok(false);
         }
-        let (replica, write_index, k) = (self.replica(replica_index), self.writes.len(), Value::Int8(key as i64));
+        let replica = self.replica(replica_index);
+        let write_index = self.writes.len();
+        let k = Value::Int8(key as i64);
         let branch = self.engine.site(site(replica_index))?.begin(BranchOptions::default()).await?;
         let old = branch.lock(&replica, &[vec![k.clone()]], LockMode::Exclusive, LockWait::Wait).await?.remove(0).row;
         let mut new = vec![k, Value::Int8(write_index as i64)];
@@ -241,8 +244,8 @@ impl Simulation {
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => return Ok(false),
             outcome => outcome?,
         }
-        let (position, applied_writes) =
-            (branch.commit().await?.0, self.replicas[replica_index].applied_writes.clone());
+        let position = branch.commit().await?.0;
+        let applied_writes = self.replicas[replica_index].applied_writes.clone();
         self.writes.push(Write { key, site: replica_index, position, is_deletion, observed_writes: applied_writes });
         self.replicas[replica_index].applied_writes.insert(write_index);
         Ok(true)
@@ -370,8 +373,8 @@ impl Simulation {
 
     /// Merges one chunk of a transfer. Returns true if more chunks follow.
     async fn merge(&mut self, replica_index: usize, transfer: &mut Transfer) -> Result<bool> {
-        let (replica, replaces_contents) =
-            (self.replica(replica_index), !matches!(transfer.request, TransferRequest::Since(_)));
+        let replica = self.replica(replica_index);
+        let replaces_contents = !matches!(transfer.request, TransferRequest::Since(_));
         if replaces_contents && !std::mem::replace(&mut transfer.is_started, true) {
             self.engine.clear(&replica, &transfer.header.progress.clock).await?;
             self.replicas[replica_index].applied_writes.clear();
@@ -380,7 +383,8 @@ impl Simulation {
         if self.defect == Defect::SkippedChunk && transfer.items.len() > 2 {
             transfer.items.pop_front();
         }
-        let (item, mut header) = (transfer.items.pop_front(), transfer.header.clone());
+        let item = transfer.items.pop_front();
+        let mut header = transfer.header.clone();
         let key = item
             .as_ref()
             .filter(|item| item.kind == TransferItemKind::Row)
@@ -432,7 +436,8 @@ impl Simulation {
     }
 
     async fn collect_garbage(&mut self, replica_index: usize) -> Result<()> {
-        let (replica, peers) = (self.replica(replica_index), self.peers(replica_index));
+        let replica = self.replica(replica_index);
+        let peers = self.peers(replica_index);
         let (progress, now) = self.engine.progress(&replica)?;
         if !allocation_status(replica_index).is_complete(progress.role) {
             return Ok(());
@@ -505,7 +510,8 @@ impl Simulation {
         }
         let mut lost_writes = BTreeSet::new();
         for replica_index in 0..REPLICAS {
-            let (progress, first) = (self.progress(replica_index)?, self.progress(0)?);
+            let progress = self.progress(replica_index)?;
+            let first = self.progress(0)?;
             check(progress.clock == first.clock && progress.role != ReplicaRole::Invalid, || {
                 format!("replica {replica_index} has not caught up")
             })?;
@@ -534,7 +540,8 @@ impl Simulation {
 
     async fn count_index_entries(&self, replica_index: usize) -> Result<usize> {
         let branch = self.engine.site(site(replica_index))?.begin(BranchOptions::default()).await?;
-        let (index, range) = (Some(IndexId(1)), KeyRange::ALL);
+        let index = Some(IndexId(1));
+        let range = KeyRange::ALL;
         let request = ScanRequest { columns: vec![0], index, range, reverse: false, limit: None, batch_size: 64 };
         branch
             .scan(&self.replica(replica_index), request)?

@@ -33,7 +33,8 @@ fn directory() -> Result<tempfile::TempDir> {
 
 impl ReplicaPair {
     fn open(directory: &Path) -> Result<ReplicaPair> {
-        let (store, table) = (Store::open(directory, StoreOptions::default())?, table(Conflict::Lww)?);
+        let store = Store::open(directory, StoreOptions::default())?;
+        let table = table(Conflict::Lww)?;
         let replica = |site| Replica { site: SiteId(site), fragment: table.fragments[0].id, table: table.clone() };
         Ok(ReplicaPair {
             engine: EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?,
@@ -75,7 +76,8 @@ async fn purge_retains_tombstone_recreated_concurrently() -> Result<()> {
     const ROWS: i64 = 10_000;
     let directory = directory()?;
     let pair = ReplicaPair::open(directory.path())?;
-    let (local, changes) = (&pair.local, [RowChange::Insert, RowChange::Delete]);
+    let local = &pair.local;
+    let changes = [RowChange::Insert, RowChange::Delete];
     for change in changes {
         pair.write(local, 0..ROWS, change).await?;
     }
@@ -118,8 +120,10 @@ async fn insert_wins_over_purged_deletion_with_future_timestamp() -> Result<()> 
     let pair = ReplicaPair::open(directory.path())?;
     let ReplicaPair { engine, local, remote } = &pair;
     pair.write(remote, 0..1, RowChange::Insert).await?;
-    let (mut skewed_transfer, mut deletion) = (pair.send(remote, local)?, Version::default());
-    let (rules, hour) = (Rules::of(&remote.table).ok_or_else(|| Error::internal("no rules"))?, 3_600_000_000);
+    let mut skewed_transfer = pair.send(remote, local)?;
+    let mut deletion = Version::default();
+    let rules = Rules::of(&remote.table).ok_or_else(|| Error::internal("no rules"))?;
+    let hour = 3_600_000_000;
     deletion.write(
         rules,
         Writer { site: remote.site, now: engine.progress(remote)?.1 + hour, purged_stamp: 0 },

@@ -165,7 +165,8 @@ impl Rig {
     }
 
     fn from_databases(control_runtime: Runtime, databases: Vec<Database>) -> TestResult<Self> {
-        let (dir, timeout) = (tempfile::tempdir()?, Duration::from_secs(10));
+        let dir = tempfile::tempdir()?;
+        let timeout = Duration::from_secs(10);
         let has_node_log = Arc::new(AtomicBool::new(true));
         let incarnation = NodeIncarnation::start(&dir, timeout, &has_node_log)?;
         let rig = Rig { databases, control_runtime, dir, incarnation: Some(incarnation), timeout, has_node_log };

@@ -83,7 +83,8 @@ fn triggers() -> Declaration {
 /// Returns each trigger once for each of its events, with its place in the firing order. The standard has no triggers
 /// for TRUNCATE.
 fn events<'a>(cx: &Context<'a>) -> Vec<(TriggerEntry<'a>, TriggerEvent, usize)> {
-    let (mut all, mut counts) = (vec![], BTreeMap::new());
+    let mut all = vec![];
+    let mut counts = BTreeMap::new();
     for entry in rules::triggers(cx) {
         let own = entry.trigger;
         for event in own.events.iter().filter(|event| **event != TriggerEvent::Truncate) {

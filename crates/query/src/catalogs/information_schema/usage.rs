@@ -114,7 +114,9 @@ fn constraint<'a>(cx: &Context<'a>, object: &'a ObjectId) -> Option<(&'a Relatio
 fn update_columns<'a>(cx: &Context<'a>) -> Vec<(RelationName, &'a str, &'a str)> {
     let catalog = cx.reader.catalog;
     list(triggers(cx).into_iter().flat_map(|entry| {
-        let (id, parent, trigger) = (entry.table, entry.relation_name, entry.trigger);
+        let id = entry.table;
+        let parent = entry.relation_name;
+        let trigger = entry.trigger;
         let names = trigger.columns.iter().filter_map(move |column| catalog.objects().column_name(id, *column));
         names.map(move |name| (parent.clone(), trigger.declared_name().as_str(), name))
     }))

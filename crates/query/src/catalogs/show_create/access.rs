@@ -36,13 +36,15 @@ pub(super) fn statements(cx: &Context<'_>) -> Vec<String> {
 }
 
 fn owner_and_grants(cx: &Context<'_>, object: &ObjectId) -> Option<Vec<String>> {
-    let (catalog, (kind, name)) = (cx.catalog, describe(cx, object)?);
+    let catalog = cx.catalog;
+    let (kind, name) = describe(cx, object)?;
     let (id, securable) = match object {
         ObjectId::Schema(id) => (RelationId(id.0), Securable::Schema(*id)),
         ObjectId::Consumer(id) => (catalog.consumers().get(id)?.queue_table, Securable::Relation(*id)),
         _ => (object.root()?, Securable::Relation(object.root()?)),
     };
-    let (owner, mut all) = (quote_identifier(catalog.security().owner_of(id)), vec![]);
+    let owner = quote_identifier(catalog.security().owner_of(id));
+    let mut all = vec![];
     if owner != BOOTSTRAP_ROLE && catalog.sequences().get(&id).is_none_or(|sequence| sequence.owned_by.is_none()) {
         all.push(format!("ALTER {kind} {name} OWNER TO {owner}"));
     }
@@ -124,8 +126,8 @@ fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String
             None => ("CONSTRAINT", member(name, format!("DOMAIN {}", parent(id)?))),
         },
         ObjectId::Trigger(id, name) => {
-            let (table, own) =
-                (catalog.relation_name(*id)?, catalog.triggers().of(*id).iter().find(|t| t.name == *name)?);
+            let table = catalog.relation_name(*id)?;
+            let own = catalog.triggers().of(*id).iter().find(|t| t.name == *name)?;
             ("TRIGGER", member(own.declared_name(), named(&table.sibling(own.fragment().unwrap_or(table.as_str())))?))
         }
         ObjectId::Policy(id, name) => ("POLICY", member(name, parent(id)?)),

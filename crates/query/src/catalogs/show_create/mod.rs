@@ -27,7 +27,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 
 /// Returns the statements, each after the relation that it defines.
 fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
-    let (catalog, order) = (cx.catalog, creation_order(cx));
+    let catalog = cx.catalog;
+    let order = creation_order(cx);
     let mut script = list(prerequisites(cx).into_iter().map(|statement| (None, statement)));
     for id in &order {
         script.extend(
@@ -50,7 +51,8 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
 
 /// Returns the statements for sites, schemas, extensions and collations.
 fn prerequisites(cx: &Context<'_>) -> Vec<String> {
-    let (catalog, reader) = (cx.catalog, cx.reader);
+    let catalog = cx.catalog;
+    let reader = cx.reader;
     let mut sites = list(catalog.sites().values().chain(catalog.services().values()));
     sites.retain(|site| site.default_for().is_none());
     sites.sort_by_key(|site| catalog.sites().is_group(site.id));
@@ -61,7 +63,8 @@ fn prerequisites(cx: &Context<'_>) -> Vec<String> {
         .filter(|own| own.temporary.is_none() && own.name != PUBLIC_SCHEMA);
     all.extend(schemas.map(|schema| format!("CREATE SCHEMA {}", quote_identifier(&schema.name))));
     for extension in catalog.extensions().values().filter(|extension| reader.contains(&extension.name)) {
-        let (name, schema) = (quote_identifier(&extension.name), quote_identifier(cx.schema(&extension.name)));
+        let name = quote_identifier(&extension.name);
+        let schema = quote_identifier(cx.schema(&extension.name));
         all.push(format!("CREATE EXTENSION IF NOT EXISTS {name} SCHEMA {schema}"));
     }
     all.extend(
@@ -73,7 +76,8 @@ fn prerequisites(cx: &Context<'_>) -> Vec<String> {
 /// Returns the sequences, types, routines, tables and views, each after those that it needs.
 fn creation_order(cx: &Context<'_>) -> Vec<RelationId> {
     let needs = requirements(cx);
-    let (mut order, mut seen) = (vec![], BTreeSet::new());
+    let mut order = vec![];
+    let mut seen = BTreeSet::new();
     let mut pending = list(needs.keys().rev().map(|id| (*id, false)));
     while let Some((id, is_ready)) = pending.pop() {
         match needs.get(&id) {
@@ -89,7 +93,8 @@ fn creation_order(cx: &Context<'_>) -> Vec<RelationId> {
 }
 
 fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
-    let (reader, mut all) = (cx.reader, vec![]);
+    let reader = cx.reader;
+    let mut all = vec![];
     all.extend(reader.views().map(|view| (view.id, &view.name, vec![])));
     all.extend(reader.types().map(|ty| (ty.id, &ty.name, list(ty.components().iter().filter_map(|ty| ty.object())))));
     for sequence in reader.sequences() {
@@ -127,8 +132,9 @@ fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
 
 /// Returns the CREATE CONSUMER statement for a consumer.
 pub(super) fn consumer_ddl(definition: &ConsumerDefinition) -> String {
-    let (name, topic, body) =
-        (quote_identifier(&definition.name), quote_identifier(&definition.topic), &definition.body);
+    let name = quote_identifier(&definition.name);
+    let topic = quote_identifier(&definition.topic);
+    let body = &definition.body;
     if definition.statements.len() > 1 {
         let quote = if body.contains("$$") { "$consumer$" } else { "$$" };
         format!("CREATE CONSUMER {name} ON {topic} AS {quote}{body}{quote}")

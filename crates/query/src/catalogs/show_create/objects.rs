@@ -10,7 +10,8 @@ use atoll_model::{Collation, Routine, RoutineBody, TypeKind, UserType};
 use atoll_sql::syntax::{build, quote_identifier};
 
 pub(super) fn user_type(cx: &Context<'_>, ty: &UserType) -> Vec<String> {
-    let (reader, name) = (cx.reader, cx.reader.qualified(&ty.name));
+    let reader = cx.reader;
+    let name = cx.reader.qualified(&ty.name);
     let create = match &ty.kind {
         TypeKind::Enum(labels) => {
             format!("CREATE TYPE {name} AS ENUM ({})", commas(labels.iter().map(|label| build::string(&label.label))))

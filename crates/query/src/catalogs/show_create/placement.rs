@@ -16,8 +16,8 @@ use atoll_sql::syntax::{build, quote_identifier};
 /// Returns the PARTITION BY and WITH clauses. The WITH clause lists `options` and the options common to all tables.
 pub(super) fn placement(catalog: &Catalog, table: &Table, mut options: Vec<String>) -> String {
     if let Fragmentation::Derived { parent, column, .. } = &table.fragmentation {
-        let (parent, column) =
-            (catalog.tables().get(parent), table.position(*column).map(|position| &table.columns[position]));
+        let parent = catalog.tables().get(parent);
+        let column = table.position(*column).map(|position| &table.columns[position]);
         options.extend(parent.map(|parent| option("colocate_with", &quote_identifier(&parent.name))));
         options.extend(column.map(|column| option("colocate_on", &quote_identifier(&column.name))));
     } else if !catalog.placement().is_unspread(table) {
@@ -68,9 +68,10 @@ pub(super) fn fragments(cx: &Context<'_>, table: &Table) -> Vec<String> {
         let position = table.fragment_position(fragment.id);
         let parent = position.and_then(|position| table.fragments.parent(position));
         let parent = table.name.sibling(parent.map_or(table.name.as_str(), |parent| &table.fragments[parent].name));
-        let (name, parent) = (cx.reader.relation(&table.name.sibling(&fragment.name)), cx.reader.relation(&parent));
-        let (bounds, key) =
-            (bounds::format_bounds(cx, table, fragment), clauses(def::partition_key(table, position), &[]));
+        let name = cx.reader.relation(&table.name.sibling(&fragment.name));
+        let parent = cx.reader.relation(&parent);
+        let bounds = bounds::format_bounds(cx, table, fragment);
+        let key = clauses(def::partition_key(table, position), &[]);
         let sites = clause(" WITH (", sites(catalog, fragment.replicas.iter()), ")");
         format!("CREATE TABLE {name} PARTITION OF {parent} {bounds}{key}{sites}{}", adoption(fragment))
     });

@@ -19,15 +19,18 @@ use atoll_sql::syntax::quote_identifier;
 
 /// Returns the statements that create a relation, with its partitions and indexes.
 pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
-    let (catalog, reader) = (cx.reader.catalog, cx.reader);
+    let catalog = cx.reader.catalog;
+    let reader = cx.reader;
     if let Some(sequence) =
         catalog.sequences().get(&id).filter(|own| !is_identity_sequence(cx, id) && !is_serial(cx, own))
     {
-        let (name, options) = (reader.relation(&sequence.name), sequence_options(sequence));
+        let name = reader.relation(&sequence.name);
+        let options = sequence_options(sequence);
         return vec![format!("CREATE SEQUENCE {name} AS {}{options}", sequence.data_type())];
     }
     if let Some(view) = catalog.views().get(&id) {
-        let (class, name) = (Class::new(id, &view.name, 'v'), reader.relation(&view.name));
+        let class = Class::new(id, &view.name, 'v');
+        let name = reader.relation(&view.name);
         let options = clause(" WITH (", class.options(catalog).iter().map(print::parameter), ")");
         let query = print::view(reader, id, true).unwrap_or_default();
         let defaults = Attribute::of(cx, &class).into_iter().filter_map(|column| {
@@ -53,7 +56,9 @@ pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
 
 /// Returns the statements for a relation's remaining constraints, its triggers and its policies.
 pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
-    let (catalog, reader, mut all) = (cx.reader.catalog, cx.reader, vec![]);
+    let catalog = cx.reader.catalog;
+    let reader = cx.reader;
+    let mut all = vec![];
     let Some(name) = catalog.relation_name(id).map(|name| reader.relation(name)) else { return all };
     let owning_column = || {
         let sequence =
@@ -78,7 +83,8 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         all.extend(own.clustered_index.map(|key| format!("ALTER TABLE {name} CLUSTER ON {}", quote_identifier(&key))));
     }
     for entry in TriggerEntry::all(catalog, id).iter().filter(|entry| entry.parent.is_none()) {
-        let (name, trigger) = (reader.relation(&entry.relation_name), entry.trigger);
+        let name = reader.relation(&entry.relation_name);
+        let trigger = entry.trigger;
         all.extend(print::trigger(reader, entry, true));
         let action = match trigger.firing {
             TriggerFiring::Origin => continue,
@@ -119,7 +125,8 @@ fn constraint(cx: &Context<'_>, constraint: &ConstraintEntry<'_>) -> String {
 }
 
 fn create_table(cx: &Context<'_>, table: &Table) -> String {
-    let (catalog, entry) = (cx.reader.catalog, TableEntry::of(cx.catalog, table));
+    let catalog = cx.reader.catalog;
+    let entry = TableEntry::of(cx.catalog, table);
     let mut items = columns(cx, table, &[]);
     items.extend(entry.constraints().iter().filter(|own| is_inline(own)).map(|own| constraint(cx, own)));
     format!(
@@ -220,8 +227,8 @@ pub(super) fn sequences(cx: &Context<'_>, table: &Table) -> Vec<RelationId> {
 
 /// Returns CREATE TOPIC and the statements for the topic's declared fragments. Expressions appear as they are stored.
 pub(in crate::catalogs) fn topic_ddl(cx: &Context<'_>, table: &Table, topic: &Topic) -> String {
-    let (mut items, constraints) =
-        (columns(cx, table, &[EVENT_ID, EVENT_AT]), TableEntry::of(cx.catalog, table).constraints());
+    let mut items = columns(cx, table, &[EVENT_ID, EVENT_AT]);
+    let constraints = TableEntry::of(cx.catalog, table).constraints();
     items.extend(constraints.iter().filter(|own| own.code() != 'p').map(|own| match own.kind {
         ConstraintKind::Check(check) => {
             format!("CONSTRAINT {} CHECK ({})", quote_identifier(&check.name), check.expression)

@@ -53,7 +53,8 @@ impl WireEnvironment {
     }
 
     pub(super) fn decode(&self, interrupt: &Interrupt) -> Result<SharedEnvironment> {
-        let (settings, statement_time) = (self.settings()?, TimestampTz::from_micros(self.statement_time)?);
+        let settings = self.settings()?;
+        let statement_time = TimestampTz::from_micros(self.statement_time)?;
         Ok(Arc::new(TaskEnvironment { settings, statement_time, interrupt: interrupt.clone() }))
     }
 }

@@ -91,7 +91,9 @@ impl WireExpr {
 
     /// Encodes as much of an expression as possible, and also returns the other parts.
     pub fn with_gaps<'e>(expr: &'e Expr, types: &mut TypeTable) -> Option<(Self, Vec<&'e Expr>)> {
-        let (mut operations, mut gaps, mut pending) = (Vec::new(), Vec::new(), vec![expr]);
+        let mut operations = Vec::new();
+        let mut gaps = Vec::new();
+        let mut pending = vec![expr];
         while let Some(expr) = pending.pop() {
             let operation = operation(expr).unwrap_or(Operation::Gap);
             match operation {
@@ -222,7 +224,8 @@ impl OperandStack {
             Operation::Field(index) => ExprKind::Field(self.boxed()?, *index),
             Operation::Subscript(own) => ExprKind::Subscript(self.boxed()?, self.subscripts(own)?),
             Operation::Assign(own) => {
-                let (base, value) = (self.boxed()?, self.boxed()?);
+                let base = self.boxed()?;
+                let value = self.boxed()?;
                 ExprKind::Assign(base, self.subscripts(own)?, value)
             }
         })

@@ -248,7 +248,8 @@ impl Wire for Expr {
     }
 
     fn pull(from: &mut Decoder<'_>) -> Option<Self> {
-        let (encoded, mut gaps) = (WireExpr::pull(from)?, Vec::new());
+        let encoded = WireExpr::pull(from)?;
+        let mut gaps = Vec::new();
         for _ in 0..usize::pull(from)? {
             gaps.push(match Option::<usize>::pull(from)? {
                 Some(number) => ExprKind::Parameter(number),

@@ -50,7 +50,8 @@ impl Schema for EmptySchema {
 
 fn bind(text: &str) -> Result<Expr> {
     let context = Context { schema: &EmptySchema, settings: &Settings::default(), text };
-    let (plan, mut value) = (context.value(&parse_expression(text)?, &TypeId::TEXT.into())?, Expr::default());
+    let plan = context.value(&parse_expression(text)?, &TypeId::TEXT.into())?;
+    let mut value = Expr::default();
     plan.root.walk_exprs(&mut |bound| value = bound.clone());
     Ok(value)
 }

@@ -31,7 +31,8 @@ pub(super) struct Anchor<'p> {
 
 /// Returns the anchors of a plan in preorder.
 pub(super) fn anchors(plan: &LogicalPlan) -> Vec<Anchor<'_>> {
-    let (mut found, mut pending) = (Vec::<Anchor<'_>>::new(), vec![(plan, plan)]);
+    let mut found = Vec::<Anchor<'_>>::new();
+    let mut pending = vec![(plan, plan)];
     while let Some((operator, top)) = pending.pop() {
         let inputs = operator.inputs();
         let class = match operator {
@@ -49,7 +50,8 @@ pub(super) fn anchors(plan: &LogicalPlan) -> Vec<Anchor<'_>> {
 
 /// Returns the position of each physical operator's anchor, by the operator's address.
 pub(super) fn origins(plan: &Arc<dyn ExecutionPlan>, anchors: &[Anchor<'_>]) -> HashMap<usize, usize> {
-    let (mut operators, mut pending) = (Vec::new(), vec![plan]);
+    let mut operators = Vec::new();
+    let mut pending = vec![plan];
     while let Some(operator) = pending.pop() {
         let inputs = operator.children();
         let class = match operator.downcast_ref::<AggregateExec>() {
@@ -83,7 +85,8 @@ pub(super) fn as_scan(plan: &LogicalPlan) -> Option<&TableScan> {
 
 /// Gives the nodes of a task the estimates of its logical plan.
 pub(in crate::read) fn estimate<'p>(tree: &mut Tree, plan: &'p LogicalPlan, tables: Tables<'p>) {
-    let (anchors, mut sizes) = (anchors(plan), Sizes::new(tables));
+    let anchors = anchors(plan);
+    let mut sizes = Sizes::new(tables);
     for position in 0..tree.nodes.len() {
         let node = &tree.nodes[position];
         let anchor = node.origin.and_then(|origin| anchors.get(origin));

@@ -158,7 +158,8 @@ impl Translator<'_> {
     }
 
     fn table_scan(&self, plan: &Plan, scan: &FragmentScanExec, alias: &str) -> Described {
-        let (table, access) = (scan.table(), &scan.access);
+        let table = scan.table();
+        let access = &scan.access;
         let mut node = counted(Node::new(Kind::SeqScan), plan);
         if access.index.is_some() || access.is_bounded() {
             node.kind = Kind::IndexScan { is_secondary: access.index.is_some() };
@@ -253,7 +254,8 @@ impl Translator<'_> {
     }
 
     fn aggregate(&mut self, plan: &Plan, aggregate: &AggregateExec, input: Described) -> Described {
-        let (keys, mut columns) = (aggregate.group_expr().expr(), Vec::<String>::new());
+        let keys = aggregate.group_expr().expr();
+        let mut columns = Vec::<String>::new();
         if matches!(aggregate.mode(), AggregateMode::Partial | AggregateMode::Single | AggregateMode::SinglePartitioned)
         {
             columns.extend(keys.iter().map(|(key, _)| abbreviated(self.names.over(key, &input.columns))));
@@ -293,8 +295,8 @@ impl Translator<'_> {
         let mut node = counted(self.tree.above(own_kind, vec![probe.node, inner]), plan);
         node.set(Property::JoinType, join_type(kind));
         for (build_key, probe_key) in keys {
-            let (outer, inner) =
-                (self.names.over(probe_key, &probe.columns), self.names.over(build_key, &build.columns));
+            let outer = self.names.over(probe_key, &probe.columns);
+            let inner = self.names.over(build_key, &build.columns);
             node.extend(Property::HashCond, [format!("({outer} {equality} {inner})")]);
         }
         if let Some(filter) = filter {
@@ -356,7 +358,8 @@ fn join_type(kind: JoinType) -> &'static str {
 }
 
 fn foreign_scan(query: &SiteQueryExec, replaced: Option<&LogicalPlan>) -> Node {
-    let (mut node, mut tables) = (Node::new(Kind::ForeignScan), Vec::<(&str, &str)>::new());
+    let mut node = Node::new(Kind::ForeignScan);
+    let mut tables = Vec::<(&str, &str)>::new();
     for scan in replaced.map(anchors::scans).unwrap_or_default() {
         tables.extend(table_of(scan).map(|stored| (stored.table.name.as_str(), scan.table_name.table())));
     }
@@ -388,7 +391,8 @@ fn is_key_range(condition: &PhysicalExprRef, is_key: &dyn Fn(&PhysicalExprRef) -
         return !list.negated() && is_key(list.expr());
     }
     let Some(binary) = condition.downcast_ref::<BinaryExpr>() else { return is_key(condition) };
-    let (left, right) = (binary.left(), binary.right());
+    let left = binary.left();
+    let right = binary.right();
     match binary.op() {
         Operator::Or => stack::grow(|| is_key_range(left, is_key) && is_key_range(right, is_key)),
         Operator::Eq | Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq => {

@@ -52,7 +52,8 @@ impl Distributor<'_> {
     /// # Errors
     /// Those of opening the snapshots.
     pub async fn distribute(&self, localized: &LocalizedPlan) -> Result<Option<DistributedPlan>> {
-        let (plan, is_auto) = (localized.without_pushdown(), self.policy.mode == DistributionMode::Auto);
+        let plan = localized.without_pushdown();
+        let is_auto = self.policy.mode == DistributionMode::Auto;
         if is_auto && (localized.fallback.is_none() || reads_few_rows(plan)) {
             return Ok(None);
         }

@@ -37,7 +37,8 @@ pub(super) fn cut(
 
 /// Returns the fragments that a localized plan scans, each once.
 pub(super) fn fragments(plan: &LogicalPlan) -> Vec<FragmentRef> {
-    let (mut found, mut pending) = (BTreeMap::new(), vec![plan]);
+    let mut found = BTreeMap::new();
+    let mut pending = vec![plan];
     while let Some(node) = pending.pop() {
         pending.extend(node.inputs());
         if let LogicalPlan::TableScan(scan) = node
@@ -69,7 +70,8 @@ impl StageBuilder<'_> {
     /// Builds the plan of an operator for each of its nodes, and adds the stages that those plans read.
     fn plans(&mut self, placed: &Placed) -> Result<BTreeMap<NodeId, LogicalPlan>> {
         if let Some(exchange) = &placed.exchange {
-            let (tasks, hash_columns) = (self.tasks(&placed.inputs[0])?, exchange.hash_columns.clone());
+            let tasks = self.tasks(&placed.inputs[0])?;
+            let hash_columns = exchange.hash_columns.clone();
             let shares = if hash_columns.is_some() { placed.nodes.len() } else { 1 };
             let rows = (placed.size.rows / shares as f64).ceil() as u64;
             let input = StageInput::plan(self.stages.len(), placed.plan.schema().clone(), rows).map_err(map_error)?;
@@ -95,14 +97,17 @@ impl StageBuilder<'_> {
             let own = all.filter(|at| self.locations.get(&(stored.table.id, *at)).is_some_and(|at| at.node == node));
             return Ok(scan_of_fragments(scan, stored, own.collect(), None));
         }
-        let (plan, mut inputs) = (LogicalPlan::clone(&placed.plan), inputs.into_iter());
+        let plan = LogicalPlan::clone(&placed.plan);
+        let mut inputs = inputs.into_iter();
         plan.map_children(|old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data().map_err(map_error)
     }
 
     fn tasks(&mut self, placed: &Placed) -> Result<Vec<TaskSpec>> {
         if placed.is_in_session {
             let plan = self.session_plan(placed)?;
-            let (node, reads, logical) = (placed.nodes[0], self.reads(&plan), plan.clone());
+            let node = placed.nodes[0];
+            let reads = self.reads(&plan);
+            let logical = plan.clone();
             return Ok(vec![TaskSpec { node, plan: TaskPlan::Local(plan), reads, logical }]);
         }
         let mut tasks = Vec::new();

@@ -100,7 +100,8 @@ impl PhysicalExpr for KernelExpr {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        let (operands, rows) = (self.planned.children(), batch.num_rows());
+        let operands = self.planned.children();
+        let rows = batch.num_rows();
         let first = || operands[0].evaluate(batch);
         Ok(ColumnarValue::Array(match &*self.kernel {
             Kernel::Connective(connective) => {

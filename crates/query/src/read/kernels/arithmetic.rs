@@ -104,10 +104,8 @@ impl Checked {
         let scalar = matches!((a, b), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
         let rows = if scalar { 1 } else { args.number_rows };
         let mut result = kernel(&a.to_array(rows)?, &b.to_array(rows)?)?;
-        let (made, scales) = (
-            floats(&ColumnarValue::Array(result.clone()), rows)?,
-            matches!(self.op, Operator::Multiply | Operator::Divide),
-        );
+        let made = floats(&ColumnarValue::Array(result.clone()), rows)?;
+        let scales = matches!(self.op, Operator::Multiply | Operator::Divide);
         if made.iter().flatten().any(|z| z.is_nan()) {
             // Arrow orders a NaN by its sign, which depends on the processor.
             let values: Float64Array = made.iter().map(|z| z.map(|z| if z.is_nan() { f64::NAN } else { z })).collect();

@@ -67,7 +67,8 @@ fn combine(left: &ColumnarValue, right: &ColumnarValue, apply: impl Fn(i64, i64)
     if let Some(b) = constant(right) {
         return Some(array(left)?.unary(|a| apply(a as i64, b)));
     }
-    let (left, right) = (array(left)?, array(right)?);
+    let left = array(left)?;
+    let right = array(right)?;
     let values = left.values().iter().zip(right.values().iter()).map(|(a, b)| apply(*a as i64, *b as i64));
     Some(Decimal128Array::new(values.collect::<Vec<_>>().into(), NullBuffer::union(left.nulls(), right.nulls())))
 }

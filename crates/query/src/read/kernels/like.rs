@@ -27,7 +27,9 @@ impl Pattern {
 
     /// Returns for each row whether it matches. The result is arbitrary for NULL.
     pub fn matches(&self, texts: &StringArray) -> BooleanBuffer {
-        let (offsets, mut matches, mut row) = (texts.value_offsets(), BooleanBufferBuilder::new(texts.len()), 0);
+        let offsets = texts.value_offsets();
+        let mut matches = BooleanBufferBuilder::new(texts.len());
+        let mut row = 0;
         let bytes = &texts.value_data()[..offsets[texts.len()] as usize];
         matches.append_n(texts.len(), false);
         while let Some(distance) = self.infixes[0].find(&bytes[offsets[row] as usize..]) {

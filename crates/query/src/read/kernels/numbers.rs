@@ -101,7 +101,8 @@ fn parse_short(bytes: &[u8], start: usize, end: usize) -> Option<SmallNumeric> {
     // Of the valid characters, only the point has its fifth bit set. The digits before it move into its place.
     let marks = (word >> 4) & EACH_BYTE;
     let point = marks & marks.wrapping_neg();
-    let (word, before) = (word ^ point.wrapping_mul(POINT), point.saturating_sub(1));
+    let word = word ^ point.wrapping_mul(POINT);
+    let before = point.saturating_sub(1);
     let invalid_bits = (word.wrapping_add(EACH_BYTE * (0x80 - 10)) | word) & (EACH_BYTE * 0x80);
     if invalid_bits | (word & point.wrapping_mul(0xff)) != 0 {
         return None;

@@ -47,7 +47,8 @@ pub(crate) fn is_exact(ty: &SqlType) -> bool {
 
 /// Returns the comparison keys of an array of numerics.
 fn key_array(array: &ArrayRef) -> Result<ArrayRef> {
-    let (mut keys, mut offsets) = (Vec::with_capacity(10 * array.len()), vec![0_i32; array.len() + 1]);
+    let mut keys = Vec::with_capacity(10 * array.len());
+    let mut offsets = vec![0_i32; array.len() + 1];
     let append = |row: usize, number: Option<Numeric>| {
         if let Some(number) = number {
             number.append_key(&mut keys);
@@ -87,7 +88,9 @@ pub(super) fn compare(keys: &[&PhysicalExprRef], outcomes: [bool; 3], batch: &Re
         }
         _ => Numbers::read(&**batch.column(keyed_column(key)?)),
     };
-    let (left, right, mut is_complete) = (read(keys[0])?, read(keys[1])?, true);
+    let left = read(keys[0])?;
+    let right = read(keys[1])?;
+    let mut is_complete = true;
     let results = BooleanBuffer::collect_bool(batch.num_rows(), |row| {
         let order = left.values[row].compare(right.values[row]);
         is_complete &= order.is_some();
@@ -141,7 +144,8 @@ pub(crate) fn aggregate_named(name: &str) -> Option<Aggregate> {
 
 /// Returns numbers in the form of [`TYPE`].
 pub(crate) fn text_array(numbers: impl IntoIterator<Item = Option<Numeric>>) -> ArrayRef {
-    let (mut texts, mut text) = (StringBuilder::new(), String::new());
+    let mut texts = StringBuilder::new();
+    let mut text = String::new();
     for number in numbers {
         text.clear();
         if let Some(number) = &number {

@@ -25,7 +25,8 @@ impl RowOrder {
     pub fn new(keys: &[(ArrayRef, SortOptions)], rows: usize) -> Result<Self> {
         let mut order = RowOrder { parts: Vec::new(), row_bits: rows.max(1).ilog2() + 1, free_bits: 0, rest: None };
         if let Some(first) = keys.iter().position(|(key, options)| order.pack_key(&**key, *options).is_none()) {
-            let (mut fields, mut columns) = (Vec::new(), Vec::new());
+            let mut fields = Vec::new();
+            let mut columns = Vec::new();
             for (key, options) in &keys[first..] {
                 fields.push(SortField::new_with_options(key.data_type().clone(), *options));
                 columns.push(key.clone());
@@ -59,7 +60,8 @@ impl RowOrder {
         let (min, max) = words.iter().fold((u64::MAX, 0_u64), |(min, max), word| (min.min(*word), max.max(*word)));
         let distance = |word: &u64| if descending { max.wrapping_sub(*word) } else { word.wrapping_sub(min) };
         let used = words.iter().fold(0_u64, |used, word| used | distance(word));
-        let (low, mut high) = (used.trailing_zeros(), u64::BITS - used.leading_zeros());
+        let low = used.trailing_zeros();
+        let mut high = u64::BITS - used.leading_zeros();
         while high > low {
             if self.free_bits == 0 {
                 self.parts.push((0..words.len() as u64).collect());
@@ -67,7 +69,9 @@ impl RowOrder {
             }
             let bits = (high - low).min(self.free_bits);
             (high, self.free_bits) = (high - bits, self.free_bits - bits);
-            let (mask, shift, last) = ((1_u64 << bits) - 1, self.row_bits + self.free_bits, self.parts.len() - 1);
+            let mask = (1_u64 << bits) - 1;
+            let shift = self.row_bits + self.free_bits;
+            let last = self.parts.len() - 1;
             for (entry, word) in self.parts[last].iter_mut().zip(words) {
                 *entry |= ((distance(word) >> high) & mask) << shift;
             }
@@ -135,7 +139,8 @@ mod tests {
                 keys.iter().map(|(key, options)| SortField::new_with_options(key.data_type().clone(), *options));
             let encoded = RowConverter::new(fields.collect())?.convert_columns(&keys.clone().map(|(key, _)| key))?;
             let mut rows: Vec<u64> = (0..ROWS as u64).collect();
-            let (order, mut expected) = (RowOrder::new(&keys, ROWS)?, rows.clone());
+            let order = RowOrder::new(&keys, ROWS)?;
+            let mut expected = rows.clone();
             order.sort(&mut rows);
             expected.sort_by_key(|row| encoded.row(*row as usize));
             assert_eq!(rows, expected, "{case}");

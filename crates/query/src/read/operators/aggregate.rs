@@ -52,7 +52,8 @@ fn reads_states(planned: &AggregateExec) -> bool {
 
 /// Lets the arguments of the calls use faster kernels.
 pub(super) fn with_fast_arguments(planned: &AggregateExec) -> Result<AggregateExec> {
-    let (mut calls, schema) = (planned.aggr_expr().to_vec(), planned.input().schema());
+    let mut calls = planned.aggr_expr().to_vec();
+    let schema = planned.input().schema();
     for call in calls.iter_mut().filter(|call| !reads_states(planned) && call.order_bys().is_empty()) {
         let arguments = call.expressions().into_iter().map(|argument| accelerate(argument, &schema));
         if let Some(faster) = call.with_new_expressions(arguments.collect::<Result<_>>()?, Vec::new()) {
@@ -87,7 +88,9 @@ impl Operator for Aggregate {
 impl Aggregate {
     /// Returns `None` for aggregates that hold few groups at a time, because of their keys, order or limit.
     pub fn of(planned: &AggregateExec) -> Result<Option<Aggregate>> {
-        let (keys, calls, order) = (planned.group_expr(), planned.aggr_expr(), planned.input_order_mode());
+        let keys = planned.group_expr();
+        let calls = planned.aggr_expr();
+        let order = planned.input_order_mode();
         let is_partial = *planned.mode() == AggregateMode::Partial;
         let is_sorted = is_partial && *order == InputOrderMode::Sorted;
         let is_supported = (is_sorted || *order == InputOrderMode::Linear)
@@ -140,7 +143,8 @@ impl Aggregate {
     fn combine_adjacent(&self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, usize)> {
         let keys = batches::evaluate(&self.input.keys, batch)?;
         let starts = UInt32Array::from_iter_values(partition(&keys)?.ranges().iter().map(|rows| rows.start as u32));
-        let (mut groups, mut group) = (vec![0_usize; batch.num_rows()], 0);
+        let mut groups = vec![0_usize; batch.num_rows()];
+        let mut group = 0;
         starts.values()[1..].iter().for_each(|start| groups[*start as usize] = 1);
         for entry in &mut groups {
             group += *entry;
@@ -152,7 +156,9 @@ impl Aggregate {
     }
 
     async fn run_partial(&self, task: &Task, mut input: batches::Stream, output: &mut Output) -> Result<()> {
-        let (mut table, budget, mut reduces_rows) = (self.table()?, task.budget("an aggregate"), true);
+        let mut table = self.table()?;
+        let budget = task.budget("an aggregate");
+        let mut reduces_rows = true;
         while let Some(batch) = input.try_next().await? {
             if !reduces_rows {
                 let mut columns = batches::evaluate(&self.input.keys, &batch)?;
@@ -183,7 +189,9 @@ impl Aggregate {
         level: u64,
         output: &mut Output,
     ) -> Result<Vec<(u64, Vec<Page>)>> {
-        let (mut table, budget, mut buckets) = (self.table()?, task.budget("an aggregate"), None);
+        let mut table = self.table()?;
+        let budget = task.budget("an aggregate");
+        let mut buckets = None;
         let mut next = input.try_next().await?;
         while let Some(batch) = next.take() {
             table.add(if level == 0 { &self.input } else { &self.spilled }, &batch)?;

@@ -58,7 +58,8 @@ pub(super) struct Task {
 impl Task {
     /// Starts a partition of an input. The stream has no empty batches.
     pub fn start(&self, input: usize, partition: usize) -> Result<batches::Stream> {
-        let (mut rows, time) = (self.inputs[input].execute(partition, self.context.clone())?, self.input_time.clone());
+        let mut rows = self.inputs[input].execute(partition, self.context.clone())?;
+        let time = self.input_time.clone();
         Ok(Box::pin(stream::poll_fn(move |cx| {
             let started = Instant::now();
             let mut next = rows.poll_next_unpin(cx);
@@ -183,7 +184,9 @@ impl ExecutionPlan for OperatorExec {
             spilled_bytes: MetricBuilder::new(&self.metrics).spilled_bytes(partition),
             input_time: Arc::default(),
         };
-        let (operator, schema, input_time) = (self.operator.clone(), self.schema(), task.input_time.clone());
+        let operator = self.operator.clone();
+        let schema = self.schema();
+        let input_time = task.input_time.clone();
         let mut rows: batches::Stream = Box::pin(async_try_stream(move |emitter| async move {
             let mut output = Output { schema, emitter, last_yield: Instant::now() };
             operator.run(&task, &mut output).await

@@ -35,7 +35,8 @@ impl Map {
         } else {
             return Ok(None);
         };
-        let (schema, mut is_faster) = (plan.children()[0].schema(), false);
+        let schema = plan.children()[0].schema();
+        let mut is_faster = false;
         let rewrite = if map.condition.is_some() { accelerate_condition } else { accelerate };
         for expr in map.columns.iter_mut().chain(&mut map.condition) {
             let faster = rewrite(expr.clone(), &schema)?;
@@ -51,7 +52,8 @@ impl Operator for Map {
     async fn run(&self, task: &Task, output: &mut Output) -> Result<()> {
         let mut input = task.start(0, task.partition)?;
         while let Some(batch) = input.try_next().await? {
-            let (mut columns, mut rows) = (batches::evaluate(&self.columns, &batch)?, batch.num_rows());
+            let mut columns = batches::evaluate(&self.columns, &batch)?;
+            let mut rows = batch.num_rows();
             if let Some(condition) = &self.condition {
                 let passes = condition.evaluate(&batch)?.into_array(rows)?;
                 let kept = filter_record_batch(&batches::unnamed(columns, rows)?, as_boolean_array(&passes)?)?;

@@ -48,7 +48,8 @@ pub(in crate::read) fn spill_threshold(pool: &dyn MemoryPool, limit: usize) -> u
 }
 
 fn exhausted(reservation: &MemoryReservation, bytes: usize) -> DataFusionError {
-    let (operator, size) = (reservation.consumer().name(), human_readable_size(bytes));
+    let operator = reservation.consumer().name();
+    let size = human_readable_size(bytes);
     DataFusionError::ResourcesExhausted(format!("out of query memory: could not reserve {size} for {operator}"))
 }
 

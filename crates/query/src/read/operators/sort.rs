@@ -41,7 +41,8 @@ impl Sort {
 #[dyn_async]
 impl Operator for Sort {
     async fn run(&self, task: &Task, output: &mut Output) -> Result<()> {
-        let (mut input, mut sorter) = (task.start(0, task.partition)?, Sorter::new(task, self.0.clone()));
+        let mut input = task.start(0, task.partition)?;
+        let mut sorter = Sorter::new(task, self.0.clone());
         while let Some(batch) = input.try_next().await? {
             sorter.push(batch).await?;
             output.yield_if_due().await;
@@ -130,7 +131,8 @@ impl Sorter {
 
     async fn write_run(&mut self, runs: Vec<batches::Stream>) -> Result<()> {
         let file = self.file.take().map_or_else(|| self.task.spill_file(), Ok)?;
-        let (mut sorted, mut pages) = (self.merge(runs)?, Vec::new());
+        let mut sorted = self.merge(runs)?;
+        let mut pages = Vec::new();
         while let Some(batch) = sorted.try_next().await? {
             pages.extend(file.write(batch).await?);
         }
@@ -160,7 +162,8 @@ impl Sorter {
 
 /// Encodes the keys of each row, so that the order of the bytes is that of the rows.
 pub(super) fn encode_keys(batch: &RecordBatch, order: &[PhysicalSortExpr]) -> Result<Rows> {
-    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut columns = Vec::new();
     for key in order {
         let values = key.evaluate_to_sort_column(batch)?.values;
         fields.push(SortField::new_with_options(values.data_type().clone(), key.options));

@@ -60,7 +60,8 @@ impl SpillFile {
     pub fn create(disk: &Arc<DiskManager>, database: Subject, spilled_bytes: Count) -> Result<Arc<Self>> {
         let space = disk.create_tmp_file("spilling")?;
         let path = space.path().ok_or_else(|| internal_datafusion_err!("a spill file has no path"))?;
-        let (reader, writer) = (File::open(path)?, space.open_writer()?);
+        let reader = File::open(path)?;
+        let writer = space.open_writer()?;
         fs::remove_file(path)?;
         counters::record(database, Event::TempFile);
         Ok(Arc::new(SpillFile { reader, writer: Mutex::new((writer, 0)), spilled_bytes, database, _space: space }))
@@ -167,7 +168,9 @@ impl BucketWriter {
     async fn flush(&mut self) -> Result<()> {
         let Some(schema) = self.pending.first().map(RecordBatch::schema) else { return Ok(()) };
         let batch = concat_batches(&schema, &std::mem::take(&mut self.pending))?;
-        let (file, keys, seed) = (self.file.clone(), batches::keys(&self.keys, &batch)?, self.seed);
+        let file = self.file.clone();
+        let keys = batches::keys(&self.keys, &batch)?;
+        let seed = self.seed;
         let written: Vec<Vec<Page>> = blocking(move || {
             let mut buckets = vec![Vec::new(); BUCKETS];
             for (row, hash) in (0_u32..).zip(batches::hashes(&keys, batch.num_rows(), seed)?) {

@@ -47,11 +47,14 @@ struct Cutoff {
 #[dyn_async]
 impl Operator for TopK {
     async fn run(&self, task: &Task, output: &mut Output) -> Result<()> {
-        let (mut input, budget) = (task.start(0, task.partition)?, task.budget("a top-k sort"));
+        let mut input = task.start(0, task.partition)?;
+        let budget = task.budget("a top-k sort");
         // Pruning copies the candidates.
         let fits = |candidates: &Candidates| budget.try_resize(2 * candidates.bytes).is_ok();
-        let (mut candidates, mut cutoff) = (Candidates::default(), None::<Cutoff>);
-        let (mut sorter, mut exceeds_memory) = (Sorter::new(task, self.order.clone()), false);
+        let mut candidates = Candidates::default();
+        let mut cutoff = None::<Cutoff>;
+        let mut sorter = Sorter::new(task, self.order.clone());
+        let mut exceeds_memory = false;
         while let Some(batch) = input.try_next().await? {
             candidates.add(&batch, cutoff.as_ref())?;
             let is_due = cutoff.is_none() || candidates.rows >= 2 * self.limit || !fits(&candidates);
@@ -79,7 +82,8 @@ impl TopK {
     pub fn of(plan: &Plan) -> Result<Option<TopK>> {
         let limit = plan.fetch().filter(|rows| (1..=MAX_ROWS).contains(rows));
         let (Some(sort), Some(limit)) = (plan.downcast_ref::<SortExec>(), limit) else { return Ok(None) };
-        let (order, input) = (sort.expr().clone(), sort.input().properties().equivalence_properties());
+        let order = sort.expr().clone();
+        let input = sort.input().properties().equivalence_properties();
         let mut sorted_keys = 0;
         while sorted_keys < order.len() && input.ordering_satisfy(order[..=sorted_keys].to_vec())? {
             sorted_keys += 1;
@@ -104,7 +108,8 @@ impl TopK {
         let condition = precedes(&self.order, &kept.slice(self.limit - 1, 1))?;
         if let Some(filter) = self.scan_filter.as_ref().and_then(|own| own.downcast_ref::<DynamicFilterPhysicalExpr>())
         {
-            let (key, mut published) = (last_key(&kept, &self.order)?, self.published_key.lock());
+            let key = last_key(&kept, &self.order)?;
+            let mut published = self.published_key.lock();
             if published.as_ref().is_none_or(|published| key < *published) {
                 filter.update(condition.clone())?;
                 *published = Some(key);
@@ -177,7 +182,8 @@ fn precedes(order: &[PhysicalSortExpr], row: &RecordBatch) -> Result<PhysicalExp
         }
         let value = ScalarValue::try_from_array(&values, 0)?;
         let compare = |operator| binary(expr.clone(), operator, lit(value.clone()));
-        let (earlier, null) = (compare(if options.descending { Gt } else { Lt }), is_null(expr.clone())?);
+        let earlier = compare(if options.descending { Gt } else { Lt });
+        let null = is_null(expr.clone())?;
         let (before, tie) = match (value.is_null(), options.nulls_first) {
             (true, true) => (lit(false), null),
             (true, false) => (is_not_null(expr.clone())?, null),

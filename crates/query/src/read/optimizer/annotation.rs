@@ -28,9 +28,11 @@ pub(in crate::read) struct OperatorEstimates(HashMap<usize, u64>);
 
 impl OperatorEstimates {
     pub(in crate::read) fn new(logical: &LogicalPlan, physical: &Arc<dyn ExecutionPlan>, tables: Tables<'_>) -> Self {
-        let (mut estimator, mut estimates) = (Estimator::new(tables), HashMap::new());
+        let mut estimator = Estimator::new(tables);
+        let mut estimates = HashMap::new();
         for kind in [Kind::Scan, Kind::Join, Kind::Aggregate] {
-            let (nodes, operators) = (logical_nodes(logical, kind), physical_nodes(physical, kind));
+            let nodes = logical_nodes(logical, kind);
+            let operators = physical_nodes(physical, kind);
             if nodes.len() == operators.len() {
                 let rows = nodes.into_iter().map(|node| estimator.estimate(node).rows.round() as u64);
                 estimates.extend(operators.into_iter().zip(rows));
@@ -45,7 +47,8 @@ impl OperatorEstimates {
 }
 
 fn logical_nodes(plan: &LogicalPlan, kind: Kind) -> Vec<&LogicalPlan> {
-    let (mut found, mut pending) = (Vec::new(), vec![plan]);
+    let mut found = Vec::new();
+    let mut pending = vec![plan];
     while let Some(node) = pending.pop() {
         let own = match node {
             LogicalPlan::Join(_) => Some(Kind::Join),
@@ -61,7 +64,8 @@ fn logical_nodes(plan: &LogicalPlan, kind: Kind) -> Vec<&LogicalPlan> {
 }
 
 fn physical_nodes(plan: &Arc<dyn ExecutionPlan>, kind: Kind) -> Vec<usize> {
-    let (mut found, mut pending) = (Vec::new(), vec![plan]);
+    let mut found = Vec::new();
+    let mut pending = vec![plan];
     while let Some(node) = pending.pop() {
         let own = match node.downcast_ref::<AggregateExec>() {
             Some(aggregate) => (*aggregate.mode() != AggregateMode::Partial).then_some(Kind::Aggregate),

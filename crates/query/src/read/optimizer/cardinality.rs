@@ -102,9 +102,11 @@ impl Cardinalities {
 /// Returns the number of pairs of rows for each pair with equal keys, first as if the keys were independent. The second
 /// number treats them as one foreign key, which has no more values than the smaller table has rows.
 fn pairs_per_match(keys: &[(&Expr, &Expr)], columns: &Estimate) -> (f64, f64) {
-    let (mut independent, mut limit) = (1.0_f64, 1.0_f64);
+    let mut independent = 1.0_f64;
+    let mut limit = 1.0_f64;
     for (left, right) in keys {
-        let (left, right) = (columns.values(left), columns.values(right));
+        let left = columns.values(left);
+        let right = columns.values(right);
         independent = (independent * left.pairs_per_match(right)).min(MAX_ROWS);
         limit = limit.max(left.pairs_per_match(right)).max(left.source_rows.min(right.source_rows));
     }
@@ -121,7 +123,8 @@ fn attachment_factor(attachment: &Attachment<'_>, columns: &Estimate, first_inpu
     let with_candidate = present.fold(candidates.min(1.0), f64::min);
     let passing = attachment.join.filter.as_ref().map_or(1.0, |filter| selectivity(filter, columns));
     let matched = with_candidate * (1.0 - (1.0 - passing).powf(candidates / with_candidate));
-    let (pairs, unmatched) = (candidates * passing, 1.0 - matched);
+    let pairs = candidates * passing;
+    let unmatched = 1.0 - matched;
     match attachment.kind {
         JoinType::Inner => pairs,
         JoinType::Left => pairs + unmatched,

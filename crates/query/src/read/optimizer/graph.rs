@@ -202,8 +202,10 @@ impl<'p> JoinGraph<'p> {
     fn add_equality(&mut self, a: Term<'p>, b: Term<'p>) {
         let can_be_member = |term: Term<'_>| term.reads.is_power_of_two() && self.attachment(term.reads).is_none();
         if can_be_member(a) && can_be_member(b) {
-            let (first, second) = (self.class_of(a), self.class_of(b));
-            let (kept, merged) = (first.min(second), first.max(second));
+            let first = self.class_of(a);
+            let second = self.class_of(b);
+            let kept = first.min(second);
+            let merged = first.max(second);
             if self.classes[kept].inputs & self.classes[merged].inputs == 0 {
                 let EquivalenceClass { inputs, members, stated } = self.classes.remove(merged);
                 self.classes[kept].inputs |= inputs;

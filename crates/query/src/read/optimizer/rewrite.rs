@@ -90,9 +90,11 @@ struct JoinStep<'p> {
 
 impl<'p> JoinStep<'p> {
     fn new(graph: &JoinGraph<'p>, build: &Tree, probe: &Tree) -> JoinStep<'p> {
-        let (left, right) = (build.set, probe.set);
+        let left = build.set;
+        let right = probe.set;
         let Some(attachment) = graph.attachment(left).or(graph.attachment(right)) else {
-            let (mut keys, mut others) = (graph.keys(left, right).collect::<Vec<_>>(), Vec::new());
+            let mut keys = graph.keys(left, right).collect::<Vec<_>>();
+            let mut others = Vec::new();
             for condition in graph.conditions(left, right) {
                 match condition.as_key(left, right) {
                     Some(key) => keys.push(key),

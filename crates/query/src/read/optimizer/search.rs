@@ -68,7 +68,8 @@ pub(super) fn cheapest_tree(
     let mut search = Search { graph, cardinalities, can_distribute, scalars: 0, rows: HashMap::new() };
     let mut trees = Vec::new();
     for (position, (input, estimate)) in graph.inputs.iter().zip(&cardinalities.inputs).enumerate() {
-        let (set, fields) = (1 << position, input.plan.schema().fields().iter());
+        let set = 1 << position;
+        let fields = input.plan.schema().fields().iter();
         let width = fields.map(|field| if field.data_type().is_primitive() { 1.0 } else { TEXT_COST }).sum();
         let location = tables.cluster.map_or(Location::Local, |cluster| placement::location(input.plan, cluster));
         trees.push(Rc::new(Tree { set, sides: None, rows: estimate.rows, cost: estimate.work, width, location }));
@@ -203,7 +204,8 @@ impl Search<'_, '_> {
         if probe.sides.is_some() {
             return 1.0;
         }
-        let (graph, cardinalities) = (self.graph, self.cardinalities);
+        let graph = self.graph;
+        let cardinalities = self.cardinalities;
         let (is_filterable, share) = match (graph.attachment(build.set), graph.attachment(probe.set)) {
             (Some(own), _) | (_, Some(own))
                 if own.join.null_aware || own.join.null_equality == NullEquality::NullEqualsNull =>

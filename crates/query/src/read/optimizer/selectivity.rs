@@ -37,7 +37,8 @@ impl Sample<'_> {
     /// Returns for each row whether it satisfies a condition.
     fn evaluate(self, condition: &Expr) -> Option<BooleanBuffer> {
         let sample = (!condition.is_volatile()).then_some(&self.statistics.sample)?;
-        let (mut fields, mut arrays) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut arrays = Vec::new();
         let null = Value::Null;
         for column in condition.column_refs() {
             let position = self.table.position_of(&column.name)?;
@@ -90,7 +91,8 @@ impl Selectivity {
 
 /// Returns the share of a sample that passed. If that is only a few rows, they merely limit the `expected` share.
 fn observed(hits: &BooleanBuffer, expected: f64, table_rows: f64) -> f64 {
-    let (count, size) = (hits.count_set_bits() as f64, hits.len() as f64);
+    let count = hits.count_set_bits() as f64;
+    let size = hits.len() as f64;
     if count >= MIN_SAMPLE_HITS || size >= table_rows { count / size } else { expected.min((count + 1.0) / size) }
 }
 
@@ -102,7 +104,9 @@ pub(super) fn filter(input: Estimate, conditions: &[&Expr], sample: Option<Sampl
         let only_column = read.iter().next().copied().filter(|_| read.len() == 1);
         by_column.entry(only_column).or_default().push(Selectivity::of(condition, &input, sample));
     }
-    let (rows, mut all, mut shares) = (input.rows, Selectivity::ALL, Vec::new());
+    let rows = input.rows;
+    let mut all = Selectivity::ALL;
+    let mut shares = Vec::new();
     for (column, parts) in by_column {
         let own = parts.into_iter().fold(Selectivity::ALL, |a, b| a.and(b, rows));
         shares.extend(column.map(|column| (column, own.share())));

@@ -45,7 +45,8 @@ impl<'p> Sizes<'p> {
         if keeps_unmatched || join.null_aware || join.null_equality == NullEquality::NullEqualsNull {
             return None;
         }
-        let (build, probe) = (self.0.estimate(&join.left), self.0.estimate(&join.right));
+        let build = self.0.estimate(&join.left);
+        let probe = self.0.estimate(&join.right);
         let reductions = join.on.iter().map(|(build_key, probe_key)| {
             let values = build.values(build_key);
             let share = values.distinct / values.pairs_per_match(probe.values(probe_key));

@@ -63,7 +63,9 @@ impl<'a> Tables<'a> {
         sample_use: SampleUse,
         min_scans: usize,
     ) -> Self {
-        let (mut tables, mut scans, mut pending) = (HashMap::new(), 0, vec![plan]);
+        let mut tables = HashMap::new();
+        let mut scans = 0;
+        let mut pending = vec![plan];
         while let Some(node) = pending.pop() {
             pending.extend(node.inputs());
             if let LogicalPlan::TableScan(scan) = node {
@@ -156,7 +158,8 @@ fn whole_table(table: &Table, scan: &TableScan, rows: u64, distinct: &[u64]) -> 
         let is_unique = table.key == key || table.indexes.iter().any(|index| index.unique && index.columns == key);
         let known = if is_unique { Some(rows) } else { distinct.get(position).map(|count| (*count).max(1) as f64) };
         // With the largest possible domain, a join treats the column as a foreign key of the smaller table.
-        let (distinct, domain) = (known.unwrap_or(ASSUMED_DISTINCT).min(rows), known.unwrap_or(rows));
+        let distinct = known.unwrap_or(ASSUMED_DISTINCT).min(rows);
+        let domain = known.unwrap_or(rows);
         Some((column, Values { distinct, domain, source_rows: rows, is_filterable: true }))
     });
     Estimate { rows, work: 0.0, columns: columns.collect() }
@@ -169,7 +172,8 @@ fn filtered(
     conditions: &[&Expr],
     sample: Option<Sample<'_>>,
 ) -> Estimate {
-    let (access, table_rows) = (access_path(table, scan), all.rows);
+    let access = access_path(table, scan);
+    let table_rows = all.rows;
     let estimate = selectivity::filter(all, conditions, sample);
     let limit = if access.unique { Some(access.ranges.len()) } else { scan.fetch };
     let rows = limit.map_or(estimate.rows, |limit| estimate.rows.min(limit as f64));

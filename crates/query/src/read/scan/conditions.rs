@@ -86,7 +86,8 @@ impl ConditionBuilder<'_> {
         for conjunct in conjuncts {
             let domain = self.domain(conjunct);
             let partner = merged.iter().enumerate().find_map(|(index, (_, other))| {
-                let ((column, own), (other_column, other)) = (domain.as_ref()?, other.as_ref()?);
+                let (column, own) = domain.as_ref()?;
+                let (other_column, other) = other.as_ref()?;
                 let range = closed_range(own, other).or_else(|| closed_range(other, own))?;
                 (column == other_column).then_some((index, (*column, range)))
             });
@@ -180,7 +181,8 @@ fn evaluate(expr: &PhysicalExprRef, schema: &SchemaRef, arrays: &[ArrayRef]) -> 
 fn optional(test: RowTest) -> RowTest {
     let batches_to_skip = AtomicUsize::new(0);
     Arc::new(move |arrays: &[ArrayRef]| {
-        let (rows, remaining) = (arrays[0].len(), batches_to_skip.load(Ordering::Relaxed));
+        let rows = arrays[0].len();
+        let remaining = batches_to_skip.load(Ordering::Relaxed);
         if remaining > 0 {
             batches_to_skip.store(remaining - 1, Ordering::Relaxed);
         } else if let Ok(passed) = test(arrays) {

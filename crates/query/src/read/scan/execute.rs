@@ -82,7 +82,9 @@ fn open(
     request: ScanRequest,
     filter: ScanFilter,
 ) -> atoll_model::Result<BatchStream> {
-    let (reader, schema, rows) = (scan.reader.clone(), scan.table().name.schema(), filter.rows_read.clone());
+    let reader = scan.reader.clone();
+    let schema = scan.table().name.schema();
+    let rows = filter.rows_read.clone();
     if matches!(subject, Subject::Index(..)) {
         count(&reader, schema, subject, 1, 0);
     }
@@ -155,7 +157,8 @@ async fn with_dynamic_filters(scan: FragmentScanExec, index: usize) -> Result<Ba
 
 /// Returns the rows of a whole fragment that pass the filter, or `None` if a scan is cheaper.
 async fn look_up(scan: &FragmentScanExec, part: usize, filter: &ScanFilter) -> Result<Option<Vec<RecordBatch>>> {
-    let (table, cost) = (scan.table(), scan.scan_cost(&scan.parts[part]));
+    let table = scan.table();
+    let cost = scan.scan_cost(&scan.parts[part]);
     let access = lookup::choose_access_path(table, &scan.columns, &scan.domains, &scan.access, &scan.filters, cost);
     let Some(access) = access else { return Ok(None) };
     // The filter is applied afterwards, because rejected rows also count toward the cost.
@@ -184,7 +187,9 @@ struct Output {
 
 impl Output {
     async fn next(mut self) -> Result<Option<(RecordBatch, Self)>> {
-        let (mut pending, mut rows, mut bytes) = (vec![], 0, 0);
+        let mut pending = vec![];
+        let mut rows = 0;
+        let mut bytes = 0;
         while rows < self.min_rows.min(self.remaining) && bytes < MIN_BATCH_BYTES {
             if self.yielded_at.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;

@@ -131,7 +131,8 @@ fn divide(scan: &FragmentScanExec, target: usize) -> Arc<[Partition]> {
         let count = (target as f64 * part.statistics.rows as f64 / total_rows as f64).round() as usize;
         let advisor = part.advisor.as_ref().filter(|_| count > 1);
         let keys = advisor.map_or_else(Vec::new, |advisor| advisor.split_keys(whole, count));
-        let (mut lower, is_divided) = (whole.lower.clone(), !keys.is_empty());
+        let mut lower = whole.lower.clone();
+        let is_divided = !keys.is_empty();
         for key in keys {
             let range = KeyRange { lower, upper: Bound::Excluded(key.clone()) };
             partitions.push(Partition { part: index, range: Some(range) });
@@ -145,7 +146,8 @@ fn divide(scan: &FragmentScanExec, target: usize) -> Arc<[Partition]> {
 
 /// Moves the supported conjuncts of a filter into the scan below it.
 fn absorb_filter(mut scan: FragmentScanExec, filter: &FilterExec) -> Result<Plan> {
-    let (schema, conjuncts) = (scan.schema(), split_conjunction(filter.predicate()).into_iter().cloned());
+    let schema = scan.schema();
+    let conjuncts = split_conjunction(filter.predicate()).into_iter().cloned();
     let (moved, kept): (Vec<_>, Vec<_>) = conjuncts.partition(|expr| conditions::is_supported(expr, &schema));
     if !moved.is_empty() {
         scan.conditions = ConditionBuilder { table: scan.table(), columns: &scan.columns }.exact(&moved)?;

@@ -153,7 +153,8 @@ impl QueryBlock {
 
     /// Converts a right join as a left join with swapped inputs.
     fn right_join(join: &Join) -> Result<QueryBlock, Reason> {
-        let (left, right) = (join.right.clone(), join.left.clone());
+        let left = join.right.clone();
+        let right = join.left.clone();
         let on = join.on.iter().map(|(left, right)| (right.clone(), left.clone())).collect();
         let swapped = Join { left, right, on, join_type: JoinType::Left, ..join.clone() };
         let mut block = Self::from_plan(&swapped.left)?.join(Self::from_plan(&swapped.right)?, &swapped)?;

@@ -101,7 +101,8 @@ impl Scope<'_> {
                 if *negated { SiteExpr::Not(Box::new(in_list)) } else { in_list }
             }
             Expr::Like(Like { negated, expr: value, pattern, escape_char: None, case_insensitive: false }) => {
-                let (value, pattern) = (boxed(value)?, boxed(pattern)?);
+                let value = boxed(value)?;
+                let pattern = boxed(pattern)?;
                 if !is_text(&value.ty()) || !is_text(&pattern.ty()) {
                     return Err(format!("LIKE on type {}", value.ty()));
                 }
@@ -154,7 +155,9 @@ impl Scope<'_> {
     }
 
     fn arithmetic(&self, op_kind: Arithmetic, left: &Expr, right: &Expr, full_expr: &Expr) -> Result<SiteExpr, Reason> {
-        let (left, right, ty) = (self.expr(left)?, self.expr(right)?, self.ty(full_expr)?);
+        let left = self.expr(left)?;
+        let right = self.expr(right)?;
+        let ty = self.ty(full_expr)?;
         let exact = |ty: &SqlType| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_));
         // Engines round timestamps, intervals and floating-point numbers differently.
         if !exact(&left.ty()) || !exact(&right.ty()) || !exact(&ty) {
@@ -255,7 +258,8 @@ impl Scope<'_> {
         let Expr::WindowFunction(call) = unaliased(expr) else {
             return Err("unsupported form of window function call".into());
         };
-        let (name, params) = (call.fun.name(), &call.params);
+        let name = call.fun.name();
+        let params = &call.params;
         if params.filter.is_some() || params.null_treatment.is_some() || params.distinct {
             return Err(format!("{name} with FILTER, DISTINCT or IGNORE NULLS"));
         }
@@ -389,7 +393,8 @@ pub(super) fn build_in_list(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteE
 /// Checks that `expr` is comparable with the other operand. A text constant compared with a `uuid` is converted to
 /// `uuid`.
 fn coerce_operand(other_operand: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
-    let (operand_type, other) = (other_operand.ty(), expr.ty());
+    let operand_type = other_operand.ty();
+    let other = expr.ty();
     if numeric::is_exact(&operand_type) && numeric::is_exact(&other) {
         return Ok(expr);
     }

@@ -94,7 +94,8 @@ impl SiteTable {
         txn: &Arc<dyn Transaction>,
         reason_not_pushed: Option<Reason>,
     ) -> Result<Self, Reason> {
-        let (site, plan_schema) = (block.site, replaced.schema());
+        let site = block.site;
+        let plan_schema = replaced.schema();
         let rows = estimate(&block, cluster);
         let order = block.order_columns().unwrap_or_default();
         let order = order
@@ -297,8 +298,10 @@ impl ExecutionPlan for SiteQueryExec {
         let rows = MetricBuilder::new(&self.metrics).counter("shipped_rows", partition);
         let bytes = MetricBuilder::new(&self.metrics).counter("shipped_bytes", partition);
         let schema = self.schema();
-        let (request, txn, filters, batch_size) =
-            (self.request.clone(), self.txn.clone(), self.filters.clone(), self.batch_size);
+        let request = self.request.clone();
+        let txn = self.txn.clone();
+        let filters = self.filters.clone();
+        let batch_size = self.batch_size;
         // Send the query on the first poll, when the join has already read its build side.
         let result = async move {
             let query = SiteQuery { batch_size, ..request.query_with_filters(&filters) };
@@ -312,7 +315,8 @@ impl ExecutionPlan for SiteQueryExec {
         });
         // The time of this operator is the time for which it waits for the site.
         let time = MetricBuilder::new(&self.metrics).elapsed_compute(partition);
-        let (mut batches, mut requested_at) = (Box::pin(stream), None::<Instant>);
+        let mut batches = Box::pin(stream);
+        let mut requested_at = None::<Instant>;
         let timed = stream::poll_fn(move |cx| {
             let started_at = *requested_at.get_or_insert_with(Instant::now);
             let next = batches.poll_next_unpin(cx);

@@ -146,7 +146,8 @@ pub(crate) fn combine_partials(
     functions: &[&AggregateUDF],
     partial: LogicalPlan,
 ) -> Result<LogicalPlan> {
-    let (keys, mut groups) = (aggregate.group_expr.len(), columns(&partial));
+    let keys = aggregate.group_expr.len();
+    let mut groups = columns(&partial);
     let calls = groups.split_off(keys).into_iter().zip(functions).map(|(value, function)| combine(function, value));
     let combined = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(partial), groups, calls.collect())?);
 

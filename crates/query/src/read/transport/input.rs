@@ -106,7 +106,8 @@ impl Inputs {
     }
 
     fn read(self: Arc<Self>, stage: usize) -> BatchStream {
-        let (id, mut streams) = (TaskId { query: self.query, stage }, Vec::new());
+        let id = TaskId { query: self.query, stage };
+        let mut streams = Vec::new();
         for node in &self.routes[stage].producers {
             streams.push(stream::once(self.registry.clone().read(*node, id)).try_flatten().boxed());
         }
@@ -174,7 +175,8 @@ impl ExecutionPlan for ExchangeExec {
         let stage = self.input.stage;
         let inputs = context.session_config().get_extension::<Inputs>().filter(|inputs| stage < inputs.routes.len());
         let inputs = inputs.ok_or_else(|| internal_datafusion_err!("a plan reads a stage that was not prepared"))?;
-        let (schema, columns) = (self.schema(), self.columns.clone());
+        let schema = self.schema();
+        let columns = self.columns.clone();
         let count = MetricBuilder::new(&self.metrics).output_rows(partition);
         let convert = move |batch: atoll_model::Result<RecordBatch>| -> Result<RecordBatch> {
             let (_, arrays, rows) = batch.map_err(external)?.project(&columns)?.into_parts();

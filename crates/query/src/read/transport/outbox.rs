@@ -95,7 +95,9 @@ impl Queue {
 
     fn pop(&mut self, memory: &MemoryReservation) -> Option<Rows> {
         self.read_at = Some(Instant::now());
-        let (mut taken, mut rows, mut bytes) = (Vec::new(), 0, 0);
+        let mut taken = Vec::new();
+        let mut rows = 0;
+        let mut bytes = 0;
         while rows < BATCH_ROWS
             && bytes < BATCH_BYTES
             && let Some((batch, size)) = self.batches.pop_front()

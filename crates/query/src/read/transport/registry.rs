@@ -88,7 +88,8 @@ impl TaskRegistry {
         if node == self.links.node {
             self.outbox(id)?.close(node);
         } else {
-            let (address, request) = (self.address(node)?, wire::encode(&id)?);
+            let address = self.address(node)?;
+            let request = wire::encode(&id)?;
             self.links.transport.call(&address, Service::Exchange, request, CLOSE_TIMEOUT).await?;
         }
         Ok(())

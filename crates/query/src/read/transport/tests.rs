@@ -30,7 +30,8 @@ fn batch(values: Vec<f64>) -> RecordBatch {
 }
 
 async fn read_sorted(outbox: &Arc<Outbox>, node: NodeId) -> Vec<f64> {
-    let (mut rows, mut values) = (outbox.clone().open(node).expect("open"), Vec::<f64>::new());
+    let mut rows = outbox.clone().open(node).expect("open");
+    let mut values = Vec::<f64>::new();
     while let Some(batch) = rows.try_next().await.expect("read") {
         values.extend_from_slice(batch.column(0).as_primitive::<Float64Type>().values());
     }

@@ -40,7 +40,8 @@ pub(super) async fn explain(
     parameters: &[Datum],
     options: &ExplainOptions,
 ) -> Result<Vec<String>> {
-    let (started_at, observer) = (Instant::now(), Arc::new(Observer::new(plan)));
+    let started_at = Instant::now();
+    let observer = Arc::new(Observer::new(plan));
     let cx = RunContext { observer: options.analyze.then(|| observer.clone()), ..cx };
     let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
     let environment = StatementEnvironment::new(plan, &cx);
@@ -112,7 +113,8 @@ async fn predict(statement: Statement<'_>, cx: &RunContext) -> Result<Record> {
 fn predict_without_parts(statement: Statement<'_>, cx: &RunContext) -> Option<Record> {
     let Statement { plan, parameters, .. } = statement;
     let (tree, _) = Describer::new(statement).describe();
-    let (steps, lookups) = (CostModel::STEPS.total(&tree), CostModel::LOOKUPS.total(&tree));
+    let steps = CostModel::STEPS.total(&tree);
+    let lookups = CostModel::LOOKUPS.total(&tree);
     if let Some(group) = Shipper::new(plan, cx, parameters).and_then(|shipper| shipper.group_for(steps)) {
         return Some(Record { shipped_to: Some(group), ..Record::default() });
     }
@@ -130,8 +132,10 @@ async fn describe(
     record: Record,
     options: &ExplainOptions,
 ) -> Result<(Tree, Reads)> {
-    let (plan, Record { mut parts, shipped_to, actuals, sites, .. }) = (statement.plan, record);
-    let (mut tree, mut reads) = (Tree::default(), Reads { tables: Vec::new(), sites });
+    let plan = statement.plan;
+    let Record { mut parts, shipped_to, actuals, sites, .. } = record;
+    let mut tree = Tree::default();
+    let mut reads = Reads { tables: Vec::new(), sites };
     let part_options = DescribeOptions {
         qualifies: statement.qualifies,
         combines_tasks: !options.verbose,

@@ -107,7 +107,9 @@ pub(super) struct State<'a> {
 impl<'a> Describer<'a> {
     /// Creates a describer for a statement that runs on this node's row executor alone.
     pub(super) fn new(statement: Statement<'a>) -> Self {
-        let (tree, parts, state) = (Tree::default(), HashMap::new(), State::default());
+        let tree = Tree::default();
+        let parts = HashMap::new();
+        let state = State::default();
         Describer { statement, tree, parts, actuals: None, shipped: None, lists_outputs: false, state }
     }
 
@@ -133,7 +135,8 @@ impl<'a> Describer<'a> {
             self.state.names.extend(part.names);
             return part.node.into();
         }
-        let (actuals, group) = (self.actuals, self.shipped.take_if(|(part, _)| *part == address(relation)));
+        let actuals = self.actuals;
+        let group = self.shipped.take_if(|(part, _)| *part == address(relation));
         // The host does not measure its operators.
         self.actuals = actuals.filter(|_| group.is_none());
         let mut own = stack::grow(|| self.operator(relation));
@@ -141,7 +144,8 @@ impl<'a> Describer<'a> {
         self.actuals = actuals;
         own.node.extend(Property::ShippedTo, group.map(|(_, name)| name));
         if let Some(actuals) = actuals.filter(|_| !is_part(&own.node)) {
-            let (below, mut actual) = (own.node.actual, actuals.get(&address(relation)).copied().unwrap_or_default());
+            let below = own.node.actual;
+            let mut actual = actuals.get(&address(relation)).copied().unwrap_or_default();
             actual.removed_rows = match (below, relation) {
                 (Some(below), Relation::Filter(..)) => below.removed_rows + below.rows.saturating_sub(actual.rows),
                 _ => below.map_or(0, |below| below.removed_rows),
@@ -258,7 +262,8 @@ impl<'a> Describer<'a> {
 
     fn define(&mut self, columns: &[(ColumnId, Expr)]) {
         for (column, expr) in columns {
-            let (name, distinct) = (abbreviated(self.print(expr, None)), self.state.distinct.of(expr));
+            let name = abbreviated(self.print(expr, None));
+            let distinct = self.state.distinct.of(expr);
             self.state.names.insert(*column, name);
             self.state.distinct.0.insert(*column, distinct);
         }
@@ -288,7 +293,8 @@ impl<'a> Describer<'a> {
     }
 
     fn add_subqueries(&mut self, relation: &'a Relation, own: &mut Described) {
-        let (mut subqueries, tested_rows) = (Vec::new(), own.tested_rows.take().unwrap_or(own.node.rows));
+        let mut subqueries = Vec::new();
+        let tested_rows = own.tested_rows.take().unwrap_or(own.node.rows);
         relation.for_each_subquery(&mut |subquery| subqueries.push(subquery));
         for subquery in subqueries {
             let name = self.subquery_name(subquery);
@@ -365,7 +371,8 @@ impl<'a> Describer<'a> {
     }
 
     fn values(&mut self, columns: &[ColumnId], rows: usize) -> Node {
-        let (mut node, alias) = (Node::new(Kind::Result), self.alias("*VALUES*"));
+        let mut node = Node::new(Kind::Result);
+        let alias = self.alias("*VALUES*");
         for (position, column) in columns.iter().enumerate() {
             self.name_column(*column, &alias, &format!("column{}", position + 1));
         }
@@ -434,7 +441,9 @@ impl<'a> Describer<'a> {
     fn join(&mut self, join: &'a Join) -> Described {
         let Described { node: left, sorted_keys, .. } = self.relation(&join.left);
         let right = self.relation(&join.right).node;
-        let (left_rows, right_rows, repeats) = (left.rows, right.rows, join.lateral || join.lookup);
+        let left_rows = left.rows;
+        let right_rows = right.rows;
+        let repeats = join.lateral || join.lookup;
         let keys = if repeats { Vec::new() } else { eval::hash_keys(join).0 };
         let (kind, inner) = match (repeats, keys.is_empty()) {
             (true, _) => (Kind::NestedLoop, right),
@@ -509,7 +518,8 @@ impl<'a> Describer<'a> {
     }
 
     fn set_operation(&mut self, operation: &'a SetOperation) -> Node {
-        let (left, right) = (self.relation(&operation.left).node, self.relation(&operation.right).node);
+        let left = self.relation(&operation.left).node;
+        let right = self.relation(&operation.right).node;
         self.rename(&operation.left, &operation.columns);
         let (command, rows) = match operation.operator {
             SetOperator::Union if operation.all => return self.append(left, right),

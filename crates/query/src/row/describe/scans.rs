@@ -107,9 +107,12 @@ fn lower_scans(
 
 /// Plans a scan, with estimates that include none of its conditions.
 fn plan_scan<'a>(plan: &RowPlan, cx: &RunContext, preview: ScanPreview<'a>) -> Result<ScanPlan<'a>> {
-    let (table, mut access, mut rows) = (&*preview.scan.table, None, ASSUMED_ROWS);
+    let table = &*preview.scan.table;
+    let mut access = None;
+    let mut rows = ASSUMED_ROWS;
     if matches!(plan.source(table)?, Source::Table(_) | Source::Fragment(..)) {
-        let (reader, stored) = (cx.reader_of(plan, table)?, plan.table(table)?);
+        let reader = cx.reader_of(plan, table)?;
+        let stored = plan.table(table)?;
         access = Some(choose_access(reader, stored, &preview));
         rows = Some(scan::size(reader, &stored.table).rows).filter(|rows| *rows > 0).map_or(rows, |rows| rows as f64);
     }
@@ -118,7 +121,8 @@ fn plan_scan<'a>(plan: &RowPlan, cx: &RunContext, preview: ScanPreview<'a>) -> R
 }
 
 async fn estimate(own: &mut ScanPlan<'_>, lowered: &FilteredScan, plan: &RowPlan, cx: &RunContext) {
-    let (mut all, mut within_index) = (lowered.scan.clone(), lowered.scan.clone());
+    let mut all = lowered.scan.clone();
+    let mut within_index = lowered.scan.clone();
     for (position, condition) in lowered.conditions.iter().enumerate() {
         let Some(condition) = condition else { continue };
         own.estimated.insert(position);
@@ -136,7 +140,8 @@ async fn estimate(own: &mut ScanPlan<'_>, lowered: &FilteredScan, plan: &RowPlan
 }
 
 fn choose_access<'a>(cx: &RunContext, stored: &StoredTable, preview: &ScanPreview<'a>) -> Access<'a> {
-    let (table, request) = (&*stored.table, &preview.request);
+    let table = &*stored.table;
+    let request = &preview.request;
     let mut domains = scan::domains(stored, &request.restrictions);
     let kept = stored.reduce(&domains);
     for bound in &preview.deferred {
@@ -159,7 +164,8 @@ fn choose_access<'a>(cx: &RunContext, stored: &StoredTable, preview: &ScanPrevie
         (path.index, searched) = (Some(index.id), index.hidden_column(HiddenValue::Terms).into_iter().collect());
     }
 
-    let (finder, mut join_key) = (ConditionFinder::new(preview), None);
+    let finder = ConditionFinder::new(preview);
+    let mut join_key = None;
     let mut index_conditions = BTreeSet::new();
     for bound in preview.known.iter().chain(&preview.deferred) {
         if !column_of(bound).is_some_and(|column| searched.contains(&column)) {
@@ -232,7 +238,8 @@ struct ConditionFinder {
 
 impl ConditionFinder {
     fn new(preview: &ScanPreview<'_>) -> Self {
-        let (mut by_operand, mut by_column) = (HashMap::new(), HashMap::new());
+        let mut by_operand = HashMap::new();
+        let mut by_column = HashMap::new();
         for (position, condition) in preview.conditions.iter().copied().enumerate() {
             condition.walk(&mut |operand| _ = by_operand.insert(address(operand), position));
             for bound in algebra::bounds(preview.scan, &[condition], &mut |_| true) {

@@ -26,7 +26,8 @@ impl LockedRows {
         modify: &Modify,
         rows: Vec<(RowId, Vec<Datum>)>,
     ) -> Result<Option<TableChanges>> {
-        let (stored, txn) = (plan.table(&modify.table)?, &*frame.cx.txn);
+        let stored = plan.table(&modify.table)?;
+        let txn = &*frame.cx.txn;
         let deletes = matches!(modify.actions.as_slice(), [(_, Action::Delete)]);
         let rows: BTreeMap<RowId, Vec<Datum>> = rows.into_iter().collect();
         let changed = rows.keys().map(|id| Change { id: id.clone(), old: None, assigned: (!deletes).then(Vec::new) });

@@ -120,7 +120,9 @@ impl Backend for BranchBackend<'_> {
     }
 
     async fn lock(&mut self, table: &Table, id: &RowId, request: LockRequest) -> Result<Locked> {
-        let (number, (position, key), (mode, wait)) = (table.oid as usize, row_id::decode(id)?, lock_options(request));
+        let number = table.oid as usize;
+        let (position, key) = row_id::decode(id)?;
+        let (mode, wait) = lock_options(request);
         let locked = self.lock_rows(number, position, &[key], mode, wait).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         match locked.row {

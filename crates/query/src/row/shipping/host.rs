@@ -69,7 +69,8 @@ impl ShippedPlans {
         let Some((arguments, parameters)) = read_arguments(&plan, &query.arguments.0) else {
             return Ok(ShippedResult::default());
         };
-        let (started_at, environment) = (Instant::now(), HostEnvironment::new(&plan.settings, &arguments));
+        let started_at = Instant::now();
+        let environment = HostEnvironment::new(&plan.settings, &arguments);
         let reader = BranchReader { group, branch, tables, reads: Mutex::default(), counters: Default::default() };
         let mut backend = BranchBackend::new(&plan, reader);
         let (result, busy) = {
@@ -96,7 +97,8 @@ impl ShippedPlans {
         let Some(Blob(bytes)) = &query.plan else { return self.0.read().plans.get(&query.plan_id).cloned() };
         let plan = Arc::new(HostedPlan::decode(bytes, tables)?);
         let items: usize = tables.iter().map(|own| own.table.columns.len() + own.table.fragments.len()).sum();
-        let (size, mut cache) = (bytes.len() + items * DEFINITION_ITEM_BYTES, self.0.write());
+        let size = bytes.len() + items * DEFINITION_ITEM_BYTES;
+        let mut cache = self.0.write();
         if cache.plans.insert(query.plan_id, plan.clone()).is_none() {
             cache.order.push_back((query.plan_id, size));
             cache.bytes += size;
@@ -129,7 +131,10 @@ async fn evaluate(
     max_rows: Option<usize>,
 ) -> Result<ShippedOutcome> {
     let DecodedRelation { root, output, columns, .. } = &plan.relation;
-    let (mut count, mut bytes, mut ids, mut usage) = (0, Vec::new(), Vec::new(), Usage::up_to(SMALL_RESULT_BYTES));
+    let mut count = 0;
+    let mut bytes = Vec::new();
+    let mut ids = Vec::new();
+    let mut usage = Usage::up_to(SMALL_RESULT_BYTES);
     let mut execution = Execution::of_relation(root, *columns, parameters, &mut *backend, environment)?;
     while max_rows.is_none_or(|limit| count < limit) && execution.advance().await? {
         count += 1;

@@ -141,7 +141,8 @@ impl<'a> Shipper<'a> {
     /// Returns `None` if a value has no encoding or cannot be computed. The statement might never need that value.
     async fn arguments(&self, max_rows: Option<usize>) -> Option<Blob> {
         let Shipper { plan, cx, parameters, shipment, max_checks, .. } = *self;
-        let (transaction_start, mut bytes) = (cx.session.transaction_start(), Vec::with_capacity(64));
+        let transaction_start = cx.session.transaction_start();
+        let mut bytes = Vec::with_capacity(64);
         write_item(&Arguments { transaction_start, statement_start: cx.started_at, max_checks, max_rows }, &mut bytes)?;
         for (value, ty) in parameters.iter().zip(&plan.algebra.parameters) {
             write_value(value, ty, &plan.settings, &mut bytes)?;
@@ -171,7 +172,8 @@ impl<'a> Shipper<'a> {
     }
 
     fn decode(&self, count: usize, mut bytes: &[u8]) -> Option<Vec<Vec<Datum>>> {
-        let (types, mut rows) = (&self.plan.algebra.column_types, Vec::with_capacity(count.min(bytes.len())));
+        let types = &self.plan.algebra.column_types;
+        let mut rows = Vec::with_capacity(count.min(bytes.len()));
         for _ in 0..count {
             let mut row = Vec::with_capacity(self.shipment.columns.len());
             for column in &self.shipment.columns {

@@ -77,15 +77,18 @@ impl Shipment {
         {
             return None;
         }
-        let ((relation, change), mut body) = (shipped_part(plan)?, Vec::new());
+        let (relation, change) = shipped_part(plan)?;
+        let mut body = Vec::new();
         let References { tables: bound, session_calls } = write_relation(relation, &plan.algebra, &mut body)?;
-        let (columns, operators) = (relation.columns(), relation.operators());
+        let columns = relation.columns();
+        let operators = relation.operators();
         let target = match change {
             Some(modify) => Some(Target::of(modify, &bound, &columns)?),
             None => None,
         };
         let locks: Vec<&RowLock> = operators.iter().copied().flat_map(row_locks).collect();
-        let (mut tables, mut fragments) = (Vec::new(), Vec::new());
+        let mut tables = Vec::new();
+        let mut fragments = Vec::new();
         for own in &bound {
             let (table, fragment) = match plan.source(own).ok()? {
                 _ if plan.table(own).is_ok_and(|stored| stored.names.is_some()) => return None,
@@ -164,7 +167,8 @@ impl HostedPlan {
             return None;
         }
         let Header { environment, fragments, target } = read_item::<Header>(&mut bytes)?;
-        let (relation, mut tables) = (read_relation(bytes)?, Vec::new());
+        let relation = read_relation(bytes)?;
+        let mut tables = Vec::new();
         for (number, bound) in relation.tables.iter().enumerate() {
             tables.push(Arc::new(StoredTable::new(bound, &replicas.get(number)?.table, *fragments.get(number)?)));
         }

@@ -41,9 +41,11 @@ impl RowRules for Cascades<'_> {
 
     async fn default_value(&self, table: &Arc<Table>, position: usize) -> Result<Value> {
         self.frame.summary.rules.check_definition(table)?;
-        let (cx, plan) = (&self.as_owner_of(table), self.frame.summary.rules.table(table.id)?.insert_plan()?);
+        let cx = &self.as_owner_of(table);
+        let plan = self.frame.summary.rules.table(table.id)?.insert_plan()?;
         let index = table.columns[..position].iter().filter(|column| !column.hidden).count();
-        let (environment, (_, defaults)) = (StatementEnvironment::new(&plan, cx), insert_of(&plan)?);
+        let environment = StatementEnvironment::new(&plan, cx);
+        let (_, defaults) = insert_of(&plan)?;
         let mut backend = TransactionBackend::for_expressions(&plan, cx);
         let mut evaluator = Evaluator::new(&plan.algebra, &[], &mut backend, &environment);
         datums::to_stored(&evaluator.evaluate(&defaults[index]).await?, &table.columns[position].ty)
@@ -64,8 +66,10 @@ impl RowRules for Cascades<'_> {
         }
         summary.rules.check_definition(table)?;
         let cx = &self.as_owner_of(table);
-        let (rules, writes) = (summary.rules.table(table.id)?, cx.nesting.writes());
-        let (assigned, mut completed) = (rules.indexes(columns), Vec::with_capacity(changes.len()));
+        let rules = summary.rules.table(table.id)?;
+        let writes = cx.nesting.writes();
+        let assigned = rules.indexes(columns);
+        let mut completed = Vec::with_capacity(changes.len());
         let is_own_operation = summary.triggered.iter().any(|(id, own, _)| (*id, *own) == (table.id, event));
         if !is_own_operation && !events.has_statement(table.id, event) {
             rules.fire_for_statement(cx, TriggerTiming::Before, event, &assigned, None).await?;
@@ -130,7 +134,8 @@ impl Cascades<'_> {
     async fn check_unmodified(&self, table: &Arc<Table>, changes: &[Option<RowChange>]) -> Result<()> {
         for change in changes {
             let Some(RowChange::Update { old, .. } | RowChange::Delete(old)) = change else { continue };
-            let (keys, mut current) = ([table.key_of(old)], None);
+            let keys = [table.key_of(old)];
+            let mut current = None;
             // A co-located row cannot be placed once its parent is gone.
             let placed = self.frame.cx.txn.place(table, old).await.ok();
             for position in placed.into_iter().chain(0..table.fragments.len()) {

@@ -89,7 +89,8 @@ impl TriggeredCopy {
         let statement = tree::Insert { overriding: Some(tree::Overriding::SystemValue), ..statement };
         let transition_tables = &[TransitionTable { table: input.clone(), rows: Arc::default() }];
         let options = BindOptions { transition_tables, is_replicated: insert.is_replicated, ..BindOptions::default() };
-        let (definitions, identity) = (&insert.definitions, &insert.identity);
+        let definitions = &insert.definitions;
+        let identity = &insert.identity;
         let plan = RowPlan::new(definitions, identity, options, &|context, _| {
             context.copy_from(&statement, filter, defaulted)
         })
@@ -101,7 +102,8 @@ impl TriggeredCopy {
         if !is_one_statement {
             cx.txn.postpone_self_references(table);
         }
-        let (table, excluded) = (table.clone(), filter.map(|_| 0));
+        let table = table.clone();
+        let excluded = filter.map(|_| 0);
         Ok(TriggeredCopy { cx, plan, table, input, columns, is_one_statement, rows, usage, count, excluded })
     }
 

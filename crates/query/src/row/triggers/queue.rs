@@ -87,7 +87,9 @@ impl EventQueue {
 
     async fn add_for(&self, cx: &RunContext, rules: &Arc<TableRules>, row: RowEvent<'_>, scope: Scope) -> Result<()> {
         let position = rules.position(row)?;
-        let (event, mut keeps_old, mut keeps_new) = (event_of(row), false, false);
+        let event = event_of(row);
+        let mut keeps_old = false;
+        let mut keeps_new = false;
         for (index, trigger) in rules.triggers.iter().enumerate() {
             let definition = &trigger.definition;
             if definition.timing != TriggerTiming::After || !definition.events.contains(&event) {
@@ -96,7 +98,8 @@ impl EventQueue {
             keeps_old |= definition.old_table.is_some();
             keeps_new |= definition.new_table.is_some();
             if rules.covers(definition, scope, position) && trigger.applies(cx, event, row).await? {
-                let (old, new) = (row.old.map(<[Datum]>::to_vec), row.new.map(<[Datum]>::to_vec));
+                let old = row.old.map(<[Datum]>::to_vec);
+                let new = row.new.map(<[Datum]>::to_vec);
                 let queued = QueuedRow { rules: rules.clone(), trigger: index, old, new, role: EventRole::of(cx) };
                 let mut state = self.0.lock();
                 state.usage.add_bytes(size(row))?;
@@ -164,7 +167,9 @@ impl QueuedRow {
     fn defer(self: &Arc<Self>, cx: &RunContext) -> Result<bool> {
         let trigger = &self.rules.triggers[self.trigger].definition;
         let Some(deferral) = trigger.constraint else { return Ok(false) };
-        let (table, name, bytes) = (self.rules.id(), trigger.declared_name().clone(), size(self.event()));
+        let table = self.rules.id();
+        let name = trigger.declared_name().clone();
+        let bytes = size(self.event());
         let is_deferred =
             cx.txn.defer_trigger(DeferredTrigger { table, name, deferral, event: self.clone(), bytes })?;
         if is_deferred && self.role.0.is_none() && cx.session.is_restricted() {

@@ -53,7 +53,8 @@ impl TableRules {
     }
 
     async fn fire_early(&self, cx: &RunContext, row: RowEvent<'_>, scope: Scope) -> Result<Option<Vec<Datum>>> {
-        let (event, mut current) = (event_of(row), row.new.or(row.old).unwrap_or_default().to_vec());
+        let event = event_of(row);
+        let mut current = row.new.or(row.old).unwrap_or_default().to_vec();
         let mut position = self.position(row)?;
         for trigger in &self.triggers {
             let definition = &trigger.definition;
@@ -105,14 +106,17 @@ impl TableRules {
             TriggerFunction::Routine(function) => *function,
             TriggerFunction::BuiltIn(name) => return built_in::call(cx, self, trigger, name, row).await,
         };
-        let (trigger, mut transition_tables) = (&*trigger.definition, Vec::new());
+        let trigger = &*trigger.definition;
+        let mut transition_tables = Vec::new();
         if let Some(Transitions { old, new }) = transitions {
             for (name, rows) in [(&trigger.old_table, old), (&trigger.new_table, new)] {
                 let table = name.as_ref().map(|name| schema::transition_table(name, self.table.columns.clone()));
                 transition_tables.extend(table.map(|table| TransitionTable { table, rows: rows.clone() }));
             }
         }
-        let (table, old, new) = (&self.table, row.old, row.new);
+        let table = &self.table;
+        let old = row.old;
+        let new = row.new;
         let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
         cx.session

@@ -72,14 +72,16 @@ fn explode(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn make_item(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (grantee, privilege): (u32, &str) = (call.argument(0)?, call.argument(2)?);
+    let grantee: u32 = call.argument(0)?;
+    let privilege: &str = call.argument(2)?;
     let mut known = PRIVILEGES.into_iter().chain([('T', "TEMP")]);
     let Some((letter, _)) = known.find(|(_, name)| name.eq_ignore_ascii_case(privilege)) else {
         let message = format!("unrecognized privilege type: \"{privilege}\"");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message));
     };
     let grantee = if grantee == 0 { String::new() } else { role_name(cx, grantee) };
-    let (option, grantor) = (if call.flag(3) { "*" } else { "" }, role_name(cx, call.argument(1)?));
+    let option = if call.flag(3) { "*" } else { "" };
+    let grantor = role_name(cx, call.argument(1)?);
     Ok(format!("{grantee}={letter}{option}/{grantor}").into())
 }
 
@@ -107,7 +109,8 @@ fn input(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         .or_else(|| split(&completed))
         .filter(|(_, letters, grantor)| letters.chars().all(is_known) && !grantor.is_empty())
         .ok_or_else(|| invalid_text("aclitem", text))?;
-    let (grantee, grantor) = (role_oid(cx, grantee.trim())?, role_oid(cx, grantor.trim())?);
+    let grantee = role_oid(cx, grantee.trim())?;
+    let grantor = role_oid(cx, grantor.trim())?;
     let mut ordered = String::new();
     for (letter, _) in PRIVILEGES.into_iter().filter(|(letter, _)| letters.contains(*letter)) {
         ordered.push(letter);

@@ -14,7 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Implements `pg_cancel_backend(pid)` and `pg_terminate_backend(pid, timeout)`.
 pub(super) async fn signal(cx: &CallContext<'_>, call: &Call<'_>, signal: Signal) -> Result<Datum> {
-    let (process_id, monitor): (i32, _) = (call.argument(0)?, cx.session.monitor());
+    let process_id: i32 = call.argument(0)?;
+    let monitor = cx.session.monitor();
     let timeout = u64::try_from(call.argument::<Option<i64>>(1)?.unwrap_or(0))
         .map_err(|_| Error::new(ErrorKind::NumericOutOfRange, "\"timeout\" must not be negative"))?;
     let is_sent = match monitor.find_sessions(Some(process_id)).await?.as_slice() {
@@ -39,7 +40,8 @@ pub(super) async fn signal(cx: &CallContext<'_>, call: &Call<'_>, signal: Signal
 
 /// Implements `pg_blocking_pids(pid)`.
 pub(super) async fn blocking_pids(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (process_id, monitor): (i32, _) = (call.argument(0)?, cx.session.monitor());
+    let process_id: i32 = call.argument(0)?;
+    let monitor = cx.session.monitor();
     // Most sessions are idle, and need no wait-for graph.
     let is_active =
         monitor.find_sessions(Some(process_id)).await?.iter().any(|found| found.state == SessionInfo::ACTIVE);

@@ -19,7 +19,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "obj_description" | "shobj_description" => object_comment,
         "partition_oid" => partition_oid,
         "pg_describe_object" => |cx, call| {
-            let (class, oid) = (call.argument(0)?, call.argument(1)?);
+            let class = call.argument(0)?;
+            let oid = call.argument(1)?;
             let address = i16::try_from(call.argument::<i32>(2)?).ok().map(|column| Address { class, oid, column });
             Ok(address.and_then(|address| descriptions::describe(&reader(cx), address)).into())
         },
@@ -57,7 +58,8 @@ fn comment(catalog: &Catalog, address: Address) -> Option<&str> {
 }
 
 fn column_comment(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (relation, number) = (call.argument(0)?, i16::try_from(call.argument::<i32>(1)?).ok());
+    let relation = call.argument(0)?;
+    let number = i16::try_from(call.argument::<i32>(1)?).ok();
     Ok(number.and_then(|number| comment(cx.catalog, Address::column(relation, number))).into())
 }
 
@@ -72,7 +74,9 @@ fn object_comment(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn constraint(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (reader, oid, pretty) = (reader(cx), call.argument(0)?, call.flag(1));
+    let reader = reader(cx);
+    let oid = call.argument(0)?;
+    let pretty = call.flag(1);
     if let Some(constraint) = ConstraintEntry::find(cx.catalog, oid) {
         return Ok(print::constraint(&reader, &constraint, pretty).into());
     }
@@ -183,7 +187,8 @@ fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         let mut entries = top.with_partitions();
         entries.sort_by_cached_key(|entry| entry.ancestors().len());
         for entry in entries {
-            let (is_leaf, level) = (!entry.is_partitioned(), (entry.ancestors().len() - top.ancestors().len()) as i32);
+            let is_leaf = !entry.is_partitioned();
+            let level = (entry.ancestors().len() - top.ancestors().len()) as i32;
             rows.push(vec![
                 regclass(entry).into(),
                 entry.parent().and_then(regclass).into(),
@@ -196,7 +201,8 @@ fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn serial_sequence(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (id, name) = (RelationId(objects::relation(cx, call.argument(0)?)?), call.argument::<&str>(1)?);
+    let id = RelationId(objects::relation(cx, call.argument(0)?)?);
+    let name = call.argument::<&str>(1)?;
     let Some((column, _)) = cx.catalog.objects().columns_of(id).into_iter().find(|(_, own)| *own == name) else {
         return Ok(Datum::Null);
     };
@@ -217,7 +223,8 @@ fn view(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 /// The only rules are those of views, which have their view's OID.
 fn rule(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (reader, id) = (reader(cx), RelationId(call.argument(0)?));
+    let reader = reader(cx);
+    let id = RelationId(call.argument(0)?);
     let parts =
         cx.catalog.relation_name(id).map(|name| reader.qualified(name)).zip(print::view(&reader, id, call.flag(1)));
     Ok(parts

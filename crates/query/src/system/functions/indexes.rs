@@ -43,7 +43,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
 /// Returns the position in an index of the table's column with the given number.
 fn position(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let Some(index) = IndexEntry::find(cx.catalog, call.argument(0)?) else { return Ok(Datum::Null) };
-    let (definition, number) = (&index.definition, call.argument::<i16>(1)?);
+    let definition = &index.definition;
+    let number = call.argument::<i16>(1)?;
     let columns = definition.keys.iter().map(IndexKey::column).chain(definition.include.iter().map(Some));
     let mut numbers = columns.map(|column| column.and_then(|id| attnum(index.owner.table, *id))).zip(1_i32..);
     Ok(numbers.find(|(own, _)| *own == Some(number)).map(|(_, position)| position).into())
@@ -63,7 +64,8 @@ fn column_property(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     // An included column has no key.
-    let (key, is_ordered) = (index.definition.keys.get(number - 1), index.definition.method == "btree");
+    let key = index.definition.keys.get(number - 1);
+    let is_ordered = index.definition.method == "btree";
     let property = call.argument::<&str>(2)?.to_ascii_lowercase();
     let has_property = match property.as_str() {
         "orderable" => Some(is_ordered && key.is_some()),
@@ -87,7 +89,8 @@ fn index_property(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn method_property(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (oid, name): (u32, &str) = (call.argument(0)?, call.argument(1)?);
+    let oid: u32 = call.argument(0)?;
+    let name: &str = call.argument(1)?;
     let method = METHODS.into_iter().find(|(_, own)| *own == oid);
     let property = METHOD_PROPERTIES.into_iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
     Ok(method.zip(property).map(|((method, _), (_, methods))| methods.contains(&method)).into())

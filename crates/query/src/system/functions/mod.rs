@@ -69,7 +69,8 @@ pub async fn call(cx: &CallContext<'_>, function: &Function, arguments: &[Datum]
     if !runs_on_any_node(function.name) {
         cx.session.require_own_node()?;
     }
-    let (call, visible) = (Call { function, arguments }, cx.relations.visible_to(cx.identity, cx.session));
+    let call = Call { function, arguments };
+    let visible = cx.relations.visible_to(cx.identity, cx.session);
     let cx = &match &visible {
         Some((catalog, relations)) => CallContext { catalog, relations: &**relations, ..*cx },
         None => *cx,

@@ -66,7 +66,8 @@ fn format_type(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn type_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (reader, mut types) = (reader(cx), Vec::new());
+    let reader = reader(cx);
+    let mut types = Vec::new();
     for oid in call.argument::<&Array>(0)?.elements() {
         types.push(names::name(&reader, TypeId::REGTYPE, oid.get()?).unwrap_or_else(|| "???".to_owned()));
     }
@@ -75,7 +76,8 @@ fn type_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 /// Reads a name or an OID.
 fn input(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (reader, ty) = (reader(cx), call.function.result);
+    let reader = reader(cx);
+    let ty = call.function.result;
     let oid = names::read(&reader, ty, call.argument(0)?)?;
     Ok(names::named(&reader, ty, oid))
 }

@@ -45,7 +45,8 @@ struct Key<'a> {
 
 impl<'a> Key<'a> {
     fn new(cx: &CallContext<'_>, table: &Table, column: &'a Column) -> Result<Self> {
-        let (reader, ty) = (reader(cx), user_types::column_type(cx.catalog, column)?);
+        let reader = reader(cx);
+        let ty = user_types::column_type(cx.catalog, column)?;
         let text = match column.key_expression() {
             Some(text) => texts::show(&reader, &ObjectId::Column(table.id, column.id), text, false),
             None => quote_identifier(&column.name).into_owned(),
@@ -73,7 +74,8 @@ struct Level<'a> {
 
 impl<'a> Level<'a> {
     fn new(cx: &CallContext<'a>, parent: TableEntry<'a>) -> Result<Self> {
-        let (table, position) = (parent.table, parent.position());
+        let table = parent.table;
+        let position = parent.position();
         let columns = table.key_positions_of(table.partition_key(position));
         let keys = columns.into_iter().map(|at| Key::new(cx, table, &table.columns[at])).collect::<Result<_>>()?;
         let children = table.fragments.children(position).map(|at| table.fragments[at].bounds.own());
@@ -105,7 +107,8 @@ impl<'a> Level<'a> {
 
     /// Returns the conditions for the rows of all partitions but the default one.
     fn any_bounds(&self) -> Result<Vec<String>> {
-        let (mut values, mut ranges) = (Vec::<&Value>::new(), Vec::new());
+        let mut values = Vec::<&Value>::new();
+        let mut ranges = Vec::new();
         for &bounds in &self.partitions {
             match bounds {
                 FragmentBounds::List(own) => values.extend(own),
@@ -158,7 +161,8 @@ impl<'a> Level<'a> {
                 _ => break,
             }
         }
-        let (first, ends_with_max) = (conditions.len(), |bound: &[RangeBound]| bound.contains(&RangeBound::Max));
+        let first = conditions.len();
+        let ends_with_max = |bound: &[RangeBound]| bound.contains(&RangeBound::Max);
         conditions.extend(self.limit(from, first, ">", if ends_with_max(from) { ">" } else { ">=" })?);
         conditions.extend(self.limit(to, first, "<", if ends_with_max(to) { "<=" } else { "<" })?);
         Ok(conditions)
@@ -167,7 +171,8 @@ impl<'a> Level<'a> {
     /// Compares the keys from position `first` with a bound, in lexicographic order. The operator is `last` for the
     /// bound's last value, and otherwise `strict`.
     fn limit(&self, bound: &[RangeBound], first: usize, strict: &str, last: &str) -> Result<Option<String>> {
-        let (mut equalities, mut alternatives) = (Vec::new(), Vec::new());
+        let mut equalities = Vec::new();
+        let mut alternatives = Vec::new();
         for (position, key) in self.keys.iter().enumerate().skip(first) {
             let Some(RangeBound::Value(value)) = bound.get(position) else { break };
             let operator = if matches!(bound.get(position + 1), Some(RangeBound::Value(_))) { strict } else { last };

@@ -19,7 +19,9 @@ fn satisfies_hash(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     if call.arguments.iter().take(3).any(Datum::is_null) {
         return Ok(false.into());
     }
-    let (oid, modulus, remainder): (u32, i32, i32) = (call.argument(0)?, call.argument(1)?, call.argument(2)?);
+    let oid: u32 = call.argument(0)?;
+    let modulus: i32 = call.argument(1)?;
+    let remainder: i32 = call.argument(2)?;
     if modulus <= 0 {
         return Err(Error::invalid_value("modulus for hash partition must be an integer value greater than zero"));
     }

@@ -184,7 +184,8 @@ impl<'a> Inquiry<'a> {
     }
 
     fn on_role(&self, catalog: &Catalog, database: DatabaseId) -> Result<Datum> {
-        let (member, role) = (self.role.unwrap_or_default(), role_name(catalog, self.object)?);
+        let member = self.role.unwrap_or_default();
+        let role = role_name(catalog, self.object)?;
         let security = self.rights.security();
         let resolved = if member == role { role } else { security.resolve_role(role, Securable::Database(database)) };
         let mut any = false;

@@ -20,7 +20,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
 fn foreign_keys(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let table = |name: &str| Some(objects::named(cx, TypeId::REGCLASS, cx.relations.system_oid("pg_catalog", name)?));
     let rows = reference::foreign_keys().filter_map(|key| {
-        let (from, to) = (table(key.from.0)?, table(key.to.0)?);
+        let from = table(key.from.0)?;
+        let to = table(key.to.0)?;
         Some(vec![from, texts(&key.from.1), to, texts(&key.to.1), key.is_array.into(), key.is_optional.into()])
     });
     Ok(call.records(rows.collect()))

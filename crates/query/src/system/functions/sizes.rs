@@ -21,7 +21,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
 /// Returns the size of the binary format, because the stored size depends on the site. As in PostgreSQL, a string has a
 /// length word.
 fn value_size(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (value, mut bytes) = (call.argument::<&Datum>(0)?, Vec::new());
+    let value = call.argument::<&Datum>(0)?;
+    let mut bytes = Vec::new();
     value.encode(&mut bytes);
     let is_string = matches!(value, Datum::Text(_) | Datum::Bpchar(_) | Datum::Json(_) | Datum::Bytea(_));
     Ok(Datum::Int4(i32::try_from(bytes.len() + usize::from(is_string) * size_of::<u32>()).unwrap_or(i32::MAX)))
@@ -109,7 +110,8 @@ struct Contents<'a> {
 impl<'a> Contents<'a> {
     /// Returns `None` if the size of a fragment is unknown.
     async fn of(cx: &CallContext<'_>, entry: TableEntry<'a>, includes: Filter<'_>) -> Option<Self> {
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         for fragment in &entry.table.fragments {
             if entry.partition.is_none_or(|own| own.id == fragment.id) && includes(entry.table, fragment) {
                 let size = cx.session.fragment_size(entry.table, fragment.id).await?;

@@ -34,7 +34,8 @@ fn of_base_type<T>(call: &Call<'_>, of_column: &str, of_domain: &str) -> Result<
 where
     T: for<'a> FromDatum<'a>,
 {
-    let (column, ty): (&Record, &Record) = (call.argument(0)?, call.argument(1)?);
+    let column: &Record = call.argument(0)?;
+    let ty: &Record = call.argument(1)?;
     if field::<u8>(ty, "typtype")? == Some(b'd') { field(ty, of_domain) } else { field(column, of_column) }
 }
 

@@ -31,7 +31,8 @@ pub(super) struct Getter {
 impl Getter {
     pub(super) fn named(name: &str) -> Option<Getter> {
         let name = name.strip_prefix("pg_stat_get_")?;
-        let (is_for_transaction, name) = (name.starts_with("xact_"), name.trim_start_matches("xact_"));
+        let is_for_transaction = name.starts_with("xact_");
+        let name = name.trim_start_matches("xact_");
         let (kind, name) = match name.split_once('_') {
             Some(("db", rest)) => (Kind::Database, rest),
             Some(("function", rest)) => (Kind::Function, rest),
@@ -92,7 +93,9 @@ pub(super) async fn have_stats(cx: &CallContext<'_>, call: &Call<'_>) -> Result<
     if !cx.session.latest_catalog().security().is_administrator(&cx.identity.current_user) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied for function pg_stat_have_stats"));
     }
-    let (kind, database, oid): (&str, u32, u32) = (call.argument(0)?, call.argument(1)?, call.argument(2)?);
+    let kind: &str = call.argument(0)?;
+    let database: u32 = call.argument(1)?;
+    let oid: u32 = call.argument(2)?;
     let subject = match kind.to_ascii_lowercase().as_str() {
         "database" => (oid == 0).then_some(Subject::Database(DatabaseId(database))),
         "relation" => find(cx.catalog, DatabaseId(database), Kind::Relation, oid),

@@ -27,7 +27,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
 
 /// Returns the mask of the changes that a relation allows, if they assign the given column or else any column.
 fn events(cx: &CallContext<'_>, oid: u32, column: Option<usize>, includes_triggers: bool) -> i32 {
-    let (catalog, id) = (cx.catalog, RelationId(oid));
+    let catalog = cx.catalog;
+    let id = RelationId(oid);
     let Some(view) = catalog.views().get(&id).and_then(|view| cx.relations.table(&view.name)) else {
         let is_table = catalog.tables().contains_key(&id) && !catalog.materialized().contains_key(&id);
         return if is_table { INSERT | UPDATE | DELETE } else { 0 };

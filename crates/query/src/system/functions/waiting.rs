@@ -105,7 +105,8 @@ impl Operation {
 
 async fn set_value(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let sequence = objects::sequence(cx, call.argument(0)?)?;
-    let (value, called) = (call.argument(1)?, call.argument::<Option<bool>>(2)?.unwrap_or(true));
+    let value = call.argument(1)?;
+    let called = call.argument::<Option<bool>>(2)?.unwrap_or(true);
     cx.session.position_sequence(sequence, value, called).await?;
     Ok(Datum::Int8(value))
 }

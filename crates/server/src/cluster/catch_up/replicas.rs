@@ -27,7 +27,8 @@ impl ReplicaTracker {
                 leaderless.entry(replica.fragment).or_default().push(replica);
             }
         }
-        let (catalog, sites) = (node.catalog(), node.sites());
+        let catalog = node.catalog();
+        let sites = node.sites();
         let is_local = |id: SiteId| catalog.sites().get(&id).is_some_and(|site| site.node() == Some(me));
         let is_stale = |fragment: &Fragment| {
             let mut pending = fragment.stale_replicas.iter().chain(&fragment.joining);
@@ -48,7 +49,8 @@ impl ReplicaTracker {
     }
 
     fn is_behind(&mut self, local: &LeaderlessReplicaInfo, source: &LeaderlessReplicaInfo) -> bool {
-        let (position, key) = (&source.progress.clock, (source.fragment, source.site));
+        let position = &source.progress.clock;
+        let key = (source.fragment, source.site);
         // The source's position moves back if it loses its data.
         let target = self.targets.entry(key).or_insert_with(|| position.clone()).meet(position);
         source.progress.role != ReplicaRole::Invalid

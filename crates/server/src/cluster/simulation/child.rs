@@ -70,7 +70,8 @@ fn run_child<T: Serialize + DeserializeOwned>(
         process::exit(0);
     }
     // The stores are in memory for speed. That file system may not allow executable files.
-    let (scratch, data) = (TempDir::new()?, TempDir::new_in("/dev/shm").or_else(|_| TempDir::new())?);
+    let scratch = TempDir::new()?;
+    let data = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new())?;
     let log_path = scratch.path().join("log");
     let log = File::create(&log_path)?;
     let status = Command::new(env::current_exe()?)

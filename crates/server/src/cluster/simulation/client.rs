@@ -198,7 +198,8 @@ impl Ledger {
 
     pub fn counts(&self) -> Counts {
         let state = self.0.lock();
-        let (transfers, rejected) = (state.transfers.acknowledged.len(), state.transfers.rejected.len());
+        let transfers = state.transfers.acknowledged.len();
+        let rejected = state.transfers.rejected.len();
         let unknown = state.transfers.last_id as usize - transfers - rejected;
         Counts { transfers, rejected, unknown, sums: state.sums, tables: state.tables.acknowledged.len() }
     }
@@ -266,7 +267,9 @@ async fn transfer_money(seed: u64, availability: AvailabilityWatch, ledger: Arc<
     while ledger.phase() == Phase::Faults {
         ledger.pause(rng.between(5, 100)).await;
         let id = ledger.0.lock().transfers.next_id();
-        let (from, to, amount) = (rng.below(ACCOUNTS as usize), rng.below(ACCOUNTS as usize), rng.between(1, 9));
+        let from = rng.below(ACCOUNTS as usize);
+        let to = rng.below(ACCOUNTS as usize);
+        let amount = rng.between(1, 9);
         let sql = format!(
             "UPDATE accounts SET balance = balance - {amount} WHERE id = {from};
              UPDATE accounts SET balance = balance + {amount} WHERE id = {to};

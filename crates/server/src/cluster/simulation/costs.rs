@@ -219,7 +219,9 @@ async fn run_client(
 async fn run_tpcb(client: &mut Client, seed: u64, rounds: u64) -> atoll_model::Result<()> {
     let mut rng = Rng::new(seed);
     for _ in 0..rounds {
-        let (account, teller, branch) = (rng.between(1, 100), rng.between(1, 100), rng.between(1, 10));
+        let account = rng.between(1, 100);
+        let teller = rng.between(1, 100);
+        let branch = rng.between(1, 10);
         let sql = format!(
             "BEGIN; UPDATE accounts SET n = n + 1 WHERE id = {account}; SELECT n FROM accounts WHERE id = {account}; \
              UPDATE tellers SET n = n + 1 WHERE id = {teller}; UPDATE branches SET n = n + 1 WHERE id = {branch}; \
@@ -248,7 +250,8 @@ async fn measure_tpcb(mut clients: Vec<Client>, recorder: &CounterRecorder) -> a
 }
 
 fn simulate(_seed: u64) -> Result<Vec<Cost>, String> {
-    let (recorder, costs) = (CounterRecorder::default(), Arc::new(Mutex::new(Vec::<Cost>::new())));
+    let recorder = CounterRecorder::default();
+    let costs = Arc::new(Mutex::new(Vec::<Cost>::new()));
     // The stores flush on their own threads, which a local recorder would miss.
     metrics::set_global_recorder(recorder.clone()).map_err(|error| error.to_string())?;
     let latency = Duration::from_millis(1);
@@ -290,7 +293,8 @@ fn transactions_stay_within_their_requests_and_flushes() -> Result<(), String> {
     for ((table, node, sql, _), cost) in BUDGETS.into_iter().zip(&costs) {
         println!("{cost:?}: {table} at node {node}: {sql}");
     }
-    let (tpcb, count) = (costs[BUDGETS.len()], TPCB_CLIENTS * TPCB_ROUNDS);
+    let tpcb = costs[BUDGETS.len()];
+    let count = TPCB_CLIENTS * TPCB_ROUNDS;
     let average = Cost { requests: tpcb.requests.div_ceil(count / 10), flushes: tpcb.flushes.div_ceil(count / 10) };
     println!("{tpcb:?}: {count} TPC-B transactions");
     for ((table, node, sql, budget), cost) in BUDGETS.into_iter().zip(costs) {

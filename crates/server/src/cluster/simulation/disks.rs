@@ -151,7 +151,8 @@ fn simulate(seed: u64) -> Result<usize, String> {
     let restored_round = rng.below(2);
     for round in 0..2 {
         let victim = rng.between(1, u64::from(NODES)) as u16;
-        let (disk, backup) = (node::directory(victim), Path::new("backup"));
+        let disk = node::directory(victim);
+        let backup = Path::new("backup");
         let is_restored = round == restored_round;
         if is_restored {
             sim.crash(name(victim));

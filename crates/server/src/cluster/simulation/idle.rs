@@ -68,7 +68,8 @@ async fn set_up(mut client: Client, recorder: &CounterRecorder) -> atoll_model::
 }
 
 fn simulate(_seed: u64) -> Result<BTreeMap<String, u64>, String> {
-    let (recorder, is_idle) = (CounterRecorder::default(), Arc::new(AtomicBool::new(false)));
+    let recorder = CounterRecorder::default();
+    let is_idle = Arc::new(AtomicBool::new(false));
     metrics::set_global_recorder(recorder.clone()).map_err(|error| error.to_string())?;
     let latency = Duration::from_millis(1);
     let mut sim = turmoil::Builder::new()

@@ -81,7 +81,8 @@ async fn run_clients(node: u16, connect: impl Fn() -> Client, history: &Mutex<Hi
 }
 
 fn simulate(_seed: u64) -> std::result::Result<(), String> {
-    let (history, latency) = (Arc::new(Mutex::new(History::default())), Duration::from_millis(2));
+    let history = Arc::new(Mutex::new(History::default()));
+    let latency = Duration::from_millis(2);
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(120))
         .min_message_latency(latency)

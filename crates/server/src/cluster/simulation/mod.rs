@@ -112,7 +112,8 @@ fn explore<T>(simulation: child::Simulation<T>) -> Result<T, String>
 where
     T: Default + AddAssign + Debug + Serialize + DeserializeOwned,
 {
-    let (test, regressions) = (child::test_name(), include_str!("regressions.txt"));
+    let test = child::test_name();
+    let regressions = include_str!("regressions.txt");
     let campaign = Campaign { package: "atoll-server", target: "--lib", test: &test, regressions, seconds: 0 };
     Ok(atoll_sim::explore(campaign, |_| true, |run| child::run(run, simulation))?.total)
 }

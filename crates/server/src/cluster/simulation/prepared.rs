@@ -89,7 +89,8 @@ fn simulate(seed: u64) -> Result<(), String> {
     }
     let submit = |sql| state.lock().pending = Some(sql);
     let is_idle = |_| state.lock().is_idle();
-    let (disk, backup) = (node::directory(VICTIM), Path::new("backup"));
+    let disk = node::directory(VICTIM);
+    let backup = Path::new("backup");
 
     submit("CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY) WITH (sites = 'node2, node3', replication = 'all')");
     run_until(&mut sim, "the table exists", is_idle)?;

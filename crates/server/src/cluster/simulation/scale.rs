@@ -77,7 +77,8 @@ async fn measure(mut client: Client, size: u16, requests: &CounterRecorder) -> a
 
 fn simulate(size: u64) -> Result<Vec<f64>, String> {
     let size = u16::try_from(size).map_err(|error| error.to_string())?;
-    let (requests, outcome) = (CounterRecorder::default(), Arc::new(Mutex::new(None)));
+    let requests = CounterRecorder::default();
+    let outcome = Arc::new(Mutex::new(None));
     let latency = Duration::from_millis(1);
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(600))

@@ -64,7 +64,8 @@ fn run_until(
 
 /// Advances virtual time until all faults of the schedule have begun and ended.
 fn inject_faults(sim: &mut Sim<'_>, ledger: &Ledger, schedule: &Schedule, rng: &mut Rng) -> Result<(), String> {
-    let (mut kinds, mut faults) = (schedule.faults.iter().copied().peekable(), Vec::<(Duration, Fault)>::new());
+    let mut kinds = schedule.faults.iter().copied().peekable();
+    let mut faults = Vec::<(Duration, Fault)>::new();
     let mut next_fault_at = sim.elapsed();
     while kinds.peek().is_some() || !faults.is_empty() {
         let now = sim.elapsed();
@@ -91,7 +92,8 @@ pub fn simulate(seed: u64, layout: Layout, schedule: &Schedule) -> Result<Counts
     let ledger = Arc::new(Ledger::new(layout, schedule.pause_factor));
     let mut sim = network(seed, &mut rng);
     for node in 1..=NODES {
-        let (ledger, client_seed) = (ledger.clone(), rng.bits());
+        let ledger = ledger.clone();
+        let client_seed = rng.bits();
         sim.host(name(node), move || {
             let ledger = ledger.clone();
             node::run(node, async move |availability| {

@@ -53,10 +53,12 @@ pub(super) async fn run(
         let result = request.execute(cx, &job.progress, notices).await;
         return job.finish(result).await;
     }
-    let (shared, identity, ddl) = (cx.shared.clone(), cx.identity.clone(), cx.ddl.clone());
+    let shared = cx.shared.clone();
+    let identity = cx.identity.clone();
+    let ddl = cx.ddl.clone();
     tokio::spawn(async move {
-        let (cx, mut notices) =
-            (ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl }, vec![]);
+        let cx = ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl };
+        let mut notices = vec![];
         let result = request.execute(&cx, &job.progress, &mut notices).await.map(drop);
         notices.iter().for_each(|notice| tracing::warn!(kind, "{}", notice.message));
         if let Err(error) = job.finish(result).await {

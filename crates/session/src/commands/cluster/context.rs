@@ -41,7 +41,8 @@ impl ClusterContext<'_> {
     /// Runs DDL in a transaction of its own, and returns its notices.
     pub(super) async fn run_ddl(&self, bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync) -> Result<Vec<Notice>> {
         let DdlOptions { settings, routines, process_id, lock_timeout } = self.ddl.clone();
-        let (session, now) = (Arc::new(SessionState::new(self.shared, process_id, vec![])), clock::now());
+        let session = Arc::new(SessionState::new(self.shared, process_id, vec![]));
+        let now = clock::now();
         let cx = StatementContext::new(SessionView {
             txn: session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() }),
             session,

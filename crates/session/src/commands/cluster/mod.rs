@@ -58,7 +58,8 @@ pub(crate) async fn run(
     notices: &mut Vec<Notice>,
 ) -> Result<Execution> {
     use ClusterOperation as Op;
-    let (cluster, catalog) = (&cx.shared.cluster, cx.shared.cluster.catalog());
+    let cluster = &cx.shared.cluster;
+    let catalog = cx.shared.cluster.catalog();
     let (command, action) = describe(operation);
     // A layout change requires the table's owner instead.
     if !matches!(operation, Op::ChangeLayout(_) | Op::CancelLayoutChange(_)) {
@@ -76,7 +77,8 @@ pub(crate) async fn run(
     match operation {
         Op::MoveFragment { fragment, from, to, wait } => {
             let (table, fragment) = resolve_fragment(cx, &catalog, fragment)?;
-            let (from, to) = (from.as_ref().map(Name::to_string), to.to_string());
+            let from = from.as_ref().map(Name::to_string);
+            let to = to.to_string();
             maintenance.move_fragment(MoveRequest { table, fragment, from, to, wait: *wait }).await?;
         }
         Op::ChangeLayout(change) => return Box::pin(layout::change(cx, &catalog, change, notices)).await,
@@ -86,12 +88,14 @@ pub(crate) async fn run(
             maintenance.cancel_move(&table, &fragment).await?;
         }
         Op::RebuildFragment { fragment: FragmentName { name, table }, site, wait } => {
-            let (table, fragment) = (table.as_ref().map(|table| cx.table_name(table)), name.to_string());
+            let table = table.as_ref().map(|table| cx.table_name(table));
+            let fragment = name.to_string();
             repair(cx, Repair::Rebuild { table, fragment, site: site.to_string(), wait: *wait }, notices).await?;
         }
         Op::AcceptDataLoss(scope) => repair(cx, Repair::AcceptLoss(loss_scope(cx, scope)), notices).await?,
         Op::ReopenSite { group, member, accepts_loss } => {
-            let (group, member) = (group.to_string(), member.to_string());
+            let group = group.to_string();
+            let member = member.to_string();
             repair(cx, Repair::Reopen { group, member, accepts_loss: *accepts_loss }, notices).await?;
         }
         Op::SetSetting(name, value) => {

@@ -35,7 +35,8 @@ pub(super) async fn run(
     progress: &Arc<Progress>,
     notices: &mut Vec<Notice>,
 ) -> Result<Execution> {
-    let ((options, sites), cluster) = (options(cx, statement)?, &cx.shared.cluster);
+    let (options, sites) = options(cx, statement)?;
+    let cluster = &cx.shared.cluster;
     let mut source = Box::pin(RestoreSource::open(store, &**cluster, options, progress)).await?;
     source.catalog = without_temporary_objects(source.catalog)?;
     let scope = match &statement.table {
@@ -45,8 +46,11 @@ pub(super) async fn run(
     let node = cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
     // Once this is dropped, a background job removes the staging tables that remain.
     let schema = cx.shared.temporary_schemas.register(node);
-    let (backup, time, staging) = (source.backup.clone(), source.time, (schema.name.to_string(), schema.key));
-    let (definitions, restored_scope) = (definitions_of(&source.catalog), scope.clone());
+    let backup = source.backup.clone();
+    let time = source.time;
+    let staging = (schema.name.to_string(), schema.key);
+    let definitions = definitions_of(&source.catalog);
+    let restored_scope = scope.clone();
     let adapt_texts = |plan: &RestorePlan, before: &Catalog, after: &Catalog| -> Result<CatalogCommand> {
         let RestoreScope::Table(id, name) = &restored_scope else { return Ok(CatalogCommand::ReplaceTexts(vec![])) };
         let renamed = with_new_sequence_names(definitions.catalog(), plan, before, after);
@@ -77,7 +81,8 @@ pub(super) async fn run(
         let notice = Notice::new("NOTICE", "00000", "the change log was not applied");
         notices.push(notice.hint("AS OF 'latest' also restores the commits that were archived after the backup."));
     }
-    let (tables, count) = (rows::number(restored.tables), rows::number(restored.rows));
+    let tables = rows::number(restored.tables);
+    let count = rows::number(restored.rows);
     let row = vec![Value::Text(backup.id), Value::TimestampTz(time), tables, count];
     Ok(Execution::Rows { columns: columns(), rows: vec![row], tag: "RESTORE" })
 }
@@ -112,7 +117,8 @@ fn options(cx: &ClusterContext<'_>, statement: &tree::Restore) -> Result<(Source
         prefers_own: statement.table.is_some(),
         spill_dir: cx.shared.read_engine.spill_dir(),
     };
-    let (mut sites, mut seen) = (SiteMapping::default(), BTreeSet::new());
+    let mut sites = SiteMapping::default();
+    let mut seen = BTreeSet::new();
     for (name, value) in &statement.options {
         match name.as_str() {
             name if !seen.insert(name) => {
@@ -170,7 +176,8 @@ fn superuser_in(database: DatabaseId) -> Identity {
 /// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would.
 fn without_temporary_objects(mut catalog: Catalog) -> Result<Catalog> {
     for schema in catalog.schemas().clone().values().filter(|schema| schema.temporary.is_some()) {
-        let (definitions, identity) = (definitions_of(&catalog), superuser_in(schema.database));
+        let definitions = definitions_of(&catalog);
+        let identity = superuser_in(schema.database);
         let binder = Binder::new(&definitions, &identity, "");
         let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
         for command in bound.steps.iter().filter_map(DdlStep::command) {
@@ -213,8 +220,8 @@ fn with_new_sequence_names(source: &Catalog, plan: &RestorePlan, before: &Catalo
     let created = after.sequences().values().filter(|new| !before.sequences().contains_key(&new.id));
     for (old, new) in plan.sequences().into_iter().zip(created) {
         let Some(sequence) = source.sequences().get(&old) else { continue };
-        let (database, name) =
-            (source.schemas().database_of(sequence.name.schema()), after.schemas().name_of(new.name.schema()));
+        let database = source.schemas().database_of(sequence.name.schema());
+        let name = after.schemas().name_of(new.name.schema());
         let id = source.schemas().named(database, name).map_or(SchemaId(source.next_id()), |schema| schema.id);
         let schema = Schema { id, database, name: name.to_owned(), temporary: None };
         renamed = renamed.with_sequence_name(old, schema, &new.name);
@@ -241,8 +248,8 @@ fn translate_defaults(
 
 /// Checks the defaults, constraints and index expressions of the objects that `after` adds.
 fn check_new_texts(before: &Catalog, after: Arc<Catalog>) -> Result<()> {
-    let (old, definitions): (BTreeSet<_>, _) =
-        (before.texts().all().into_iter().collect(), Definitions::new(after.clone()));
+    let old: BTreeSet<_> = before.texts().all().into_iter().collect();
+    let definitions = Definitions::new(after.clone());
     for (object, texts) in after.texts().all().into_iter().filter(|stored| !old.contains(stored)) {
         for (index, text) in texts.into_iter().enumerate() {
             references::translate(&definitions, &definitions, &object, index, text).map_err(|error| {

@@ -79,7 +79,8 @@ pub(super) async fn split_hot(cx: &ClusterContext<'_>, table: Option<&QualifiedN
 
 /// Evaluates values for a table's fragmentation key. Extra values become NULL, and the catalog reports the wrong count.
 fn key_values(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &Table, exprs: &[Expr]) -> Result<Vec<Value>> {
-    let (definitions, positions) = (cx.shared.definitions(catalog), table.fragmentation_positions());
+    let definitions = cx.shared.definitions(catalog);
+    let positions = table.fragmentation_positions();
     let binder = Binder::new(&definitions, cx.identity, "");
     let value = |(index, expr): (usize, &Expr)| match positions.get(index) {
         Some(position) => {

@@ -61,7 +61,8 @@ type Bind<'a> = &'a (dyn Fn(&Binder<'_>) -> Result<BoundDdl> + Sync);
 
 /// Binds a statement under its locks, and waits for the current writers of its table.
 async fn bind_after_writers(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<BoundDdl> {
-    let (bound, catalog) = (steps::bind_with(cx, text, bind).await?, cx.catalog());
+    let bound = steps::bind_with(cx, text, bind).await?;
+    let catalog = cx.catalog();
     let command = bound.steps.iter().find_map(DdlStep::command);
     if let Some(CatalogCommand::CreateIndex { table, .. } | CatalogCommand::AlterTable { table, .. }) = command
         && let Some(table) = catalog.table(table)
@@ -136,7 +137,8 @@ async fn reindex(cx: &StatementContext, statement: &Reindex) -> Result<()> {
 
 async fn validate(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<()> {
     let scan = |cx: StatementContext| async move {
-        let (catalog, bound) = (cx.catalog(), cx.with_binder(bind)?);
+        let catalog = cx.catalog();
+        let bound = cx.with_binder(bind)?;
         privileges::check_steps(&bound.steps, &catalog, cx.identity())?;
         for position in data_steps::enforced_checks(&catalog, &catalog, &bound.steps) {
             data_steps::check_enforced(&cx, &bound.steps[position]).await?;

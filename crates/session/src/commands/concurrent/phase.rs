@@ -35,7 +35,9 @@ async fn retry<T, F: Future<Output = Result<T>>>(
     is_exclusive: bool,
     work: impl Fn(StatementContext) -> F,
 ) -> Result<T> {
-    let (started_at, timeout, notices) = (Instant::now(), cx.txn.options().lock_timeout, &cx.view.session.notices);
+    let started_at = Instant::now();
+    let timeout = cx.txn.options().lock_timeout;
+    let notices = &cx.view.session.notices;
     let earlier_notices = notices.lock().len();
     loop {
         let wait = (started_at.elapsed() / 10).clamp(MIN_LOCK_WAIT, MAX_LOCK_WAIT);

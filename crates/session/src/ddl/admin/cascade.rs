@@ -34,7 +34,8 @@ impl Closure {
         let catalog = binder.catalog;
         let mut automatic: BTreeSet<ObjectId> = targets.iter().cloned().collect();
         let mut pending: Vec<_> = targets.iter().rev().map(|target| (target.clone(), target.clone())).collect();
-        let (mut seen, mut found) = (BTreeSet::new(), vec![]);
+        let mut seen = BTreeSet::new();
+        let mut found = vec![];
         while let Some((object, cause)) = pending.pop() {
             if !seen.insert(object.clone()) {
                 continue;

@@ -83,7 +83,8 @@ pub(crate) fn schema_and_owner(create: &CreateSchema, identity: &Identity) -> Re
 }
 
 fn create_schema(binder: &Binder<'_>, create: &CreateSchema) -> Result<BoundDdl> {
-    let ((name, owner), database) = (schema_and_owner(create, binder.identity)?, binder.identity.database);
+    let (name, owner) = schema_and_owner(create, binder.identity)?;
+    let database = binder.identity.database;
     if create.if_not_exists && (is_system_schema(&name) || binder.catalog.schemas().named(database, &name).is_some()) {
         return Ok(BoundDdl::skipped("CREATE SCHEMA", "42P06", format!("schema \"{name}\" already exists, skipping")));
     }
@@ -97,8 +98,10 @@ fn create_schema(binder: &Binder<'_>, create: &CreateSchema) -> Result<BoundDdl>
 }
 
 fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -> Result<BoundDdl> {
-    let (mut owner, mut allows_connections) = (binder.identity.current_user.to_string(), true);
-    let (mut connection_limit, mut locale_options) = (None, BTreeMap::new());
+    let mut owner = binder.identity.current_user.to_string();
+    let mut allows_connections = true;
+    let mut connection_limit = None;
+    let mut locale_options = BTreeMap::new();
     for (option, value) in option_values(options) {
         match option {
             "owner" => owner = value,
@@ -190,7 +193,8 @@ fn rename_or_transfer(binder: &Binder<'_>, database: &Database, action: &ObjectA
             }))
         }
         ObjectAction::OwnerTo(owner) => {
-            let (object, owner) = (Securable::Database(database.id), role_name(owner, binder.identity)?);
+            let object = Securable::Database(database.id);
+            let owner = role_name(owner, binder.identity)?;
             if binder.catalog.security().owner(object) != owner {
                 check_create_db(binder, "change owner of")?;
             }
@@ -237,7 +241,8 @@ pub(crate) fn drop_silently(binder: &Binder<'_>, objects: &[ObjectId], tag: &'st
 
 fn check_role_setting(binder: &Binder<'_>, role: Option<&str>, database: Option<&str>) -> Result<()> {
     role.map_or(Ok(()), check_role_is_alterable)?;
-    let (catalog, current) = (binder.catalog, binder.catalog.roles().require(&binder.identity.current_user)?);
+    let catalog = binder.catalog;
+    let current = binder.catalog.roles().require(&binder.identity.current_user)?;
     match (role.map(|role| catalog.roles().require(role)).transpose()?, database) {
         _ if current.superuser => Ok(()),
         (None, None) => Err(denied("must be superuser to alter settings globally")),
@@ -259,7 +264,8 @@ fn change_default(
     role: Option<String>,
     change: &SettingChange,
 ) -> Result<BoundDdl> {
-    let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
+    let mut probe = Settings::new(Duration::ZERO, true);
+    let user = &binder.identity.current_user;
     probe.set_session_user(user, binder.catalog.roles().is_superuser(user));
     let reset = |name: String| NamespaceCommand::ResetDefaults { database, role: role.clone(), name: Some(name) };
     let (name, value) = match change {

@@ -18,7 +18,8 @@ pub(crate) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result
         let feature = if cascade { "CASCADE" } else { "dropping multiple objects" };
         return Err(Error::unsupported(format!("DROP INDEX CONCURRENTLY does not support {feature}")));
     }
-    let (mut bound, mut targets) = (BoundDdl::empty(object::tags(kind)?.1), vec![]);
+    let mut bound = BoundDdl::empty(object::tags(kind)?.1);
+    let mut targets = vec![];
     for name in names {
         match resolve(binder, kind, name) {
             Ok(target) if targets.contains(&target) => {}

@@ -20,7 +20,8 @@ pub(crate) fn create(binder: &Binder<'_>, create: &CreateExtension) -> Result<Bo
         Error::unsupported(format!("extension \"{name}\" is not available"))
             .hint("The view pg_available_extensions lists the extensions that can be installed.")
     })?;
-    let (database, is_preloaded) = (binder.identity.database, PRELOADED_EXTENSIONS.contains(&extension.name));
+    let database = binder.identity.database;
+    let is_preloaded = PRELOADED_EXTENSIONS.contains(&extension.name);
     let privileges =
         binder.catalog.security().privileges_of(&binder.identity.current_user, Securable::Database(database));
     let exists = binder.catalog.extension(database, name).is_some();

@@ -49,7 +49,8 @@ fn targets_blob_table(target: &GrantTarget) -> bool {
 }
 
 fn bind_privileges(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDdl) -> Result<()> {
-    let (catalog, change) = (binder.catalog, &grant.change);
+    let catalog = binder.catalog;
+    let change = &grant.change;
     check_granted_by(change.granted_by.as_ref(), binder.identity)?;
     let targets = resolve_targets(binder, grant, bound)?;
     for name in change.grantees.iter().filter_map(|role| grantee(role, binder.identity)) {
@@ -84,7 +85,8 @@ fn change_columns(
     else {
         return Err(Error::new(ErrorKind::InvalidGrant, "column privileges are only valid for relations"));
     };
-    let (columns, mut requested) = (binder.catalog.objects().securable_columns(id), BTreeMap::<_, Privileges>::new());
+    let columns = binder.catalog.objects().securable_columns(id);
+    let mut requested = BTreeMap::<_, Privileges>::new();
     for privilege in privileges {
         for name in &privilege.columns {
             let column = columns.iter().find(|(_, other)| name == other).ok_or_else(|| {
@@ -109,7 +111,9 @@ fn change_privileges(
     requested: Privileges,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let (catalog, role, change) = (binder.catalog, &binder.identity.current_user, &grant.change);
+    let catalog = binder.catalog;
+    let role = &binder.identity.current_user;
+    let change = &grant.change;
     let (grantor, grantable) = catalog.security().grantor_for(role, object, requested);
     let granted = requested.intersection(grantable);
     if grantable.is_empty() && catalog.security().privileges_of(role, object).is_empty() {
@@ -271,7 +275,8 @@ fn is_granted_on_table(binder: &Binder<'_>, grant: &tree::Grant, name: &Qualifie
     let Some((table, _)) = binder.relation_name(name).ok().and_then(|name| catalog.fragment(name)) else {
         return false;
     };
-    let (table, change) = (Securable::Relation(table.id), &grant.change);
+    let table = Securable::Relation(table.id);
+    let change = &grant.change;
     let requested =
         parse_privileges(&grant.privileges, catalog.security().applicable_privileges(table), "relation", change);
     let held =

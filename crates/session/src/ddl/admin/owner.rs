@@ -14,7 +14,8 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         Statement::ReassignOwned { from, to } => {
             let mut bound = BoundDdl::empty("REASSIGN OWNED");
             for from in from {
-                let (from, to) = (role_name(from, binder.identity)?, role_name(to, binder.identity)?);
+                let from = role_name(from, binder.identity)?;
+                let to = role_name(to, binder.identity)?;
                 bound.apply(CatalogCommand::ReassignOwned { database: binder.identity.database, from, to });
             }
             Ok(Some(bound))
@@ -25,7 +26,8 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 }
 
 fn drop_owned(binder: &Binder<'_>, roles: &[RoleName], cascades: bool) -> Result<BoundDdl> {
-    let (catalog, database) = (binder.catalog, binder.identity.database);
+    let catalog = binder.catalog;
+    let database = binder.identity.database;
     let roles = roles.iter().map(|role| role_name(role, binder.identity)).collect::<Result<Vec<_>>>()?;
     if !roles.iter().all(|role| catalog.security().has_privileges_of_role(&binder.identity.current_user, role)) {
         return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to drop objects"));

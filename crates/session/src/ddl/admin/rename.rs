@@ -16,7 +16,8 @@ use atoll_sql::syntax::tree::{AlterObject, ObjectAction, ObjectKind, ObjectName,
 
 pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<BoundDdl> {
     let AlterObject { object: target, if_exists, only, action } = alter;
-    let (catalog, (tag, _)) = (binder.catalog, object::tags(target.kind)?);
+    let catalog = binder.catalog;
+    let (tag, _) = object::tags(target.kind)?;
     let resolved = match (target.kind, &target.name) {
         // As in PostgreSQL, these statements accept other kinds of relations.
         (ObjectKind::Table | ObjectKind::Index, ObjectName::Plain(name)) => object::relation(binder, name),
@@ -63,7 +64,8 @@ pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<B
 
 /// Checks that the role could create the object under its new name.
 fn check_new_name(binder: &Binder<'_>, object: &ObjectId, name: &str) -> Result<()> {
-    let (catalog, identity) = (binder.catalog, binder.identity);
+    let catalog = binder.catalog;
+    let identity = binder.identity;
     let denied =
         |what: String| Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for {what}")));
     let on_database = catalog.security().privileges_of(&identity.current_user, Securable::Database(identity.database));
@@ -91,7 +93,8 @@ pub(crate) fn rename(binder: &Binder<'_>, object: &ObjectId, to: &str, bound: &m
 }
 
 fn set_schema(binder: &Binder<'_>, object: &ObjectId, schema: &str, bound: &mut BoundDdl) -> Result<()> {
-    let (catalog, schema) = (binder.catalog, binder.schema_named(schema)?);
+    let catalog = binder.catalog;
+    let schema = binder.schema_named(schema)?;
     binder.check_create(schema)?;
     let id = match (object, object.root()) {
         (ObjectId::Index(_, name), _) => {
@@ -138,7 +141,8 @@ pub(crate) fn apply_and_rewrite(
 
 /// Binds OWNER TO.
 pub(crate) fn set_owner(binder: &Binder<'_>, object: &ObjectId, owner: &RoleName, bound: &mut BoundDdl) -> Result<()> {
-    let (catalog, owner) = (binder.catalog, role_name(owner, binder.identity)?);
+    let catalog = binder.catalog;
+    let owner = role_name(owner, binder.identity)?;
     let owned = match object {
         ObjectId::Schema(id) => vec![Securable::Schema(*id)],
         ObjectId::Fragment(id, _) | ObjectId::Index(id, _) if catalog.security().owner_of(*id) == owner => vec![],

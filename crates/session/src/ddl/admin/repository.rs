@@ -8,7 +8,8 @@ use atoll_model::{CatalogCommand, OptionChange, RepositoryChange};
 use atoll_sql::syntax::tree::{ForeignOption, RepositoryAction};
 
 pub(crate) fn bind(binder: &Binder<'_>, name: &str, action: &RepositoryAction) -> BoundDdl {
-    let (exists, name) = (binder.catalog.repositories().contains_key(name), name.to_owned());
+    let exists = binder.catalog.repositories().contains_key(name);
+    let name = name.to_owned();
     let skip = |tag, code, reason| BoundDdl::skipped(tag, code, format!("repository \"{name}\" {reason}, skipping"));
     let (tag, change) = match action {
         RepositoryAction::Create { if_not_exists: true, .. } if exists => {

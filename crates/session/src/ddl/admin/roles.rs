@@ -18,7 +18,8 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
     Ok(Some(match statement {
         Statement::CreateRole { name, if_not_exists, options } => create_role(name, *if_not_exists, options, binder)?,
         Statement::AlterRole { role, options } => {
-            let (name, attributes) = (role_name(role, binder.identity)?, role_change(options)?);
+            let name = role_name(role, binder.identity)?;
+            let attributes = role_change(options)?;
             let bound = BoundDdl::single("ALTER ROLE", CatalogCommand::AlterRole { name: name.clone(), attributes });
             with_memberships(bound, &name, options, binder)?
         }
@@ -105,7 +106,8 @@ fn with_memberships(mut bound: BoundDdl, name: &str, options: &[RoleOption], bin
         }
         let RoleOption::InRoles(roles) = option else { continue };
         for role in roles {
-            let (role, grantor) = (role_name(role, binder.identity)?, binder.identity.current_user.to_string());
+            let role = role_name(role, binder.identity)?;
+            let grantor = binder.identity.current_user.to_string();
             let options = MembershipOptions::default();
             bound.apply(CatalogCommand::GrantRole { role, member: name.into(), admin: false, options, grantor });
         }
@@ -131,13 +133,15 @@ fn drop_roles(roles: &[RoleName], if_exists: bool, binder: &Binder<'_>) -> Resul
 
 /// Revokes a role's CONNECT on the default database if PUBLIC has it too, so that it does not prevent DROP ROLE.
 fn revoke_redundant_connect(catalog: &Catalog, role: &str, bound: &mut BoundDdl) {
-    let (database, privileges) = (Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT);
+    let database = Securable::Database(DatabaseId::DEFAULT);
+    let privileges = Privileges::CONNECT;
     let list = catalog
         .access()
         .stored_acl(database)
         .filter(|_| catalog.security().privileges_of("public", database).contains(privileges));
     for entry in list.into_iter().flatten().filter(|entry| entry.grantee.as_deref() == Some(role)) {
-        let (grantees, grantor) = (vec![entry.grantee.clone()], entry.grantor.clone());
+        let grantees = vec![entry.grantee.clone()];
+        let grantor = entry.grantor.clone();
         let from = Grant { object: GrantObject::Existing(database), privileges, grantees, grantor, grantable: false };
         bound.cascade(CatalogCommand::Revoke { from, cascade: false });
     }
@@ -146,7 +150,8 @@ fn revoke_redundant_connect(catalog: &Catalog, role: &str, bound: &mut BoundDdl)
 fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) -> Result<BoundDdl> {
     // As in PostgreSQL 15, no membership depends on another, so CASCADE has no effect.
     let GrantChange { revoke, ref grantees, with_option, ref options, ref granted_by, cascade: _ } = *change;
-    let (catalog, identity) = (binder.catalog, binder.identity);
+    let catalog = binder.catalog;
+    let identity = binder.identity;
     if !catalog.roles().is_superuser(&identity.current_user) {
         check_granted_by(granted_by.as_ref(), identity)?;
     }
@@ -157,7 +162,8 @@ fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) 
     let mut bound = BoundDdl::empty(if revoke { "REVOKE ROLE" } else { "GRANT ROLE" });
     for role in roles {
         for member in grantees {
-            let (role, member) = (role.to_string(), role_name(member, identity)?);
+            let role = role.to_string();
+            let member = role_name(member, identity)?;
             let existing = catalog.access().members.get(&role).and_then(|members| members.get(&member));
             let roles_exist = catalog.roles().named(&role).is_some() && catalog.roles().named(&member).is_some();
             if roles_exist
@@ -171,7 +177,9 @@ fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) 
                 bound.warning("01000", format!("role \"{member}\" is not a member of role \"{role}\""));
             }
             if removes_admin {
-                let (role, member, options) = (role.clone(), member.clone(), MembershipOptions::default());
+                let role = role.clone();
+                let member = member.clone();
+                let options = MembershipOptions::default();
                 bound.apply(CatalogCommand::RevokeRole { role, member, admin_only: true, options });
             }
             bound.apply(if revoke {

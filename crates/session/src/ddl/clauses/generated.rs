@@ -50,7 +50,8 @@ pub(crate) fn bind_text(
     text: &mut String,
     usage: RowUsage,
 ) -> Result<(Expr, Name)> {
-    let (syntax, schema) = (parse_expression(text)?, CatalogSchema::new(binder.definitions, binder.identity));
+    let syntax = parse_expression(text)?;
+    let schema = CatalogSchema::new(binder.definitions, binder.identity);
     let context = Context { schema: &schema, settings: &binder.settings()?, text: "" };
     let (expr, name) = row_expression(context, row, &syntax, usage).map_err(Error::without_position)?;
     let ty = matches!(usage, RowUsage::Generated(_)).then_some(&expr.ty);

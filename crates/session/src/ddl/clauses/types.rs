@@ -28,7 +28,8 @@ fn undefined(name: &TypeName) -> Error {
 }
 
 fn lookup(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
-    let (schema, bare) = (CatalogSchema::new(binder.definitions, binder.identity), name.name.name.as_str());
+    let schema = CatalogSchema::new(binder.definitions, binder.identity);
+    let bare = name.name.name.as_str();
     let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: binder.text };
     match context.type_name(name) {
         // Casts accept some names of other dialects, but definitions do not.
@@ -47,7 +48,9 @@ fn lookup(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
 
 /// Resolves a type that a definition will depend on.
 pub(crate) fn resolve(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
-    let (ty, catalog, role) = (lookup(binder, name)?, binder.catalog, &binder.identity.current_user);
+    let ty = lookup(binder, name)?;
+    let catalog = binder.catalog;
+    let role = &binder.identity.current_user;
     match ty.reference().object().and_then(|id| catalog.types().get(&id)) {
         Some(own)
             if !catalog.security().privileges_of(role, Securable::Relation(own.id)).contains(Privileges::USAGE) =>
@@ -218,7 +221,8 @@ mod tests {
     use std::sync::Arc;
 
     fn stored(name: &str, exact_types: bool) -> Result<SqlType> {
-        let (definitions, identity) = (Arc::new(Definitions::new(Arc::new(Catalog::initial()))), Identity::of("atoll"));
+        let definitions = Arc::new(Definitions::new(Arc::new(Catalog::initial())));
+        let identity = Identity::of("atoll");
         let binder = Binder { exact_types, ..Binder::new(&definitions, &identity, name) };
         Ok(column_type(&binder, &parse_type(name)?)?.stored)
     }

@@ -17,7 +17,8 @@ pub(super) fn add_column(
     definition: &ColumnDefinition,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let (catalog, name) = (binder.catalog, definition.name.name.as_str());
+    let catalog = binder.catalog;
+    let name = definition.name.name.as_str();
     let mut column = column::define(binder, &table.name, definition)?;
     if table.position_of(name).is_some() {
         return Err(Error::new(ErrorKind::DuplicateColumn, describe(table, name, "already exists")));

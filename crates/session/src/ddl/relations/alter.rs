@@ -134,7 +134,8 @@ pub(crate) fn bind_actions(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     let (Some(id), Some(&action)) = (object.root(), actions.first()) else { return Ok(()) };
-    let (name, kind) = (ownership::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
+    let name = ownership::name_of(binder.catalog, id);
+    let kind = object::kind_of(binder.catalog, object);
     let with_rules = match (object, action) {
         (ObjectId::Fragment(_, fragment), TableAction::SetTrigger { .. }) => Some(name.sibling(fragment)),
         _ => object.parent().is_none().then(|| name.clone()),
@@ -248,7 +249,8 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
         TableAction::OfType(name) => typed::set_type(binder, table, Some(name), bound),
         TableAction::Toggle(TableToggle::NotOf) => typed::set_type(binder, table, None, bound),
         TableAction::Toggle(toggle @ (TableToggle::SetLogged | TableToggle::SetUnlogged)) => {
-            let (table, unlogged) = (table.name.clone(), *toggle == TableToggle::SetUnlogged);
+            let table = table.name.clone();
+            let unlogged = *toggle == TableToggle::SetUnlogged;
             bound.apply(CatalogCommand::Namespace(NamespaceCommand::SetUnlogged { table, unlogged }));
             Ok(())
         }

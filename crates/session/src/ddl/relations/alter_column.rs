@@ -22,8 +22,10 @@ pub(super) fn alter_column(
     use ColumnAction::{
         AddIdentity, AlterIdentity, DropDefault, DropExpression, DropIdentity, DropNotNull, SetDefault, SetNotNull,
     };
-    let (stored, column) = (column::find(table, name)?, name.to_owned());
-    let (is_identity, is_generated) = (binder.catalog.sequences().is_identity(stored), stored.expression.is_some());
+    let stored = column::find(table, name)?;
+    let column = name.to_owned();
+    let is_identity = binder.catalog.sequences().is_identity(stored);
+    let is_generated = stored.expression.is_some();
     let mut not_applicable = |if_exists: bool, state: &str| {
         let message = describe(table, name, state);
         bound.notice("00000", format!("{message}, skipping"));

@@ -49,8 +49,8 @@ pub(super) fn add(
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
         && let Some(existing) = &key.existing_index
     {
-        let (name, deferral) =
-            (syntax.name.as_deref().map(str::to_owned), table_constraint::deferral(syntax.attributes));
+        let name = syntax.name.as_deref().map(str::to_owned);
+        let deferral = table_constraint::deferral(syntax.attributes);
         let index = index_constraint::take_existing(table, existing, name, deferral, bound)?;
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
             Some(index_constraint::primary_key(index))
@@ -93,7 +93,8 @@ pub(super) fn add_resolved(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     let mut preview = CatalogPreview::new(binder, bound);
-    let (owner, is_taken) = (fragment.unwrap_or(&table.name), |name: &str| table.has_constraint(name));
+    let owner = fragment.unwrap_or(&table.name);
+    let is_taken = |name: &str| table.has_constraint(name);
     let free = |name: Option<String>| name.map(|name| partition_member::stored_name(table, fragment, name));
     let (name, guards) = match (constraint, fragment) {
         (TableConstraint::PrimaryKey { name, columns }, None) => {

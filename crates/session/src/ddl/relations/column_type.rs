@@ -108,7 +108,8 @@ impl TypeChange {
 
     /// Checks that the rows that are stored with their parent rows in `table` stay with them.
     fn check_keeps_parents(&self, catalog: &Catalog, table: &Table) -> Result<()> {
-        let (old, new) = (&self.old.ty, &self.new.ty);
+        let old = &self.old.ty;
+        let new = &self.new.ty;
         let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
         let keeps_values = self.is_cast && (are_integers || old.widens_to(new));
         let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
@@ -119,7 +120,8 @@ impl TypeChange {
             _ => false,
         });
         let Some(child) = child.filter(|_| !keeps_values) else { return Ok(()) };
-        let (column, child) = (&self.old.name, &child.name);
+        let column = &self.old.name;
+        let child = &child.name;
         Err(Error::unsupported(format!(
             "cannot convert column \"{column}\" because table \"{child}\" is co-located by it"
         ))
@@ -133,7 +135,8 @@ impl TypeChange {
         let mut sites =
             replicas.flat_map(|site| catalog.sites().storage_sites(site)).filter_map(|id| catalog.sites().get(&id));
         let is_embedded = sites.all(|site| site.engine == SiteEngine::Embedded);
-        let (old, new) = (&self.old, &self.new);
+        let old = &self.old;
+        let new = &self.new;
         self.is_cast
             && old.declared.map(|declared| declared.ty) == new.declared.map(|declared| declared.ty)
             && old.collation == new.collation
@@ -172,7 +175,8 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
         return Ok(());
     }
     rewritten.iter().try_for_each(|change| change.check_keeps_parents(binder.catalog, table))?;
-    let (mut layout, mut retyped) = (rebuild::layout_of(table), table.clone());
+    let mut layout = rebuild::layout_of(table);
+    let mut retyped = table.clone();
     for TypeChange { old, new, .. } in &rewritten {
         for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
             (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
@@ -205,7 +209,8 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
 
 /// Rejects a dependent that cannot be adapted to a new type.
 fn check_dependent(binder: &Binder<'_>, column: &Column, dependent: &ObjectId) -> Result<()> {
-    let (catalog, name) = (binder.catalog, &column.name);
+    let catalog = binder.catalog;
+    let name = &column.name;
     let (usage, rule) = match dependent {
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
         ObjectId::Relation(id) if catalog.sequences().contains_key(id) => return Ok(()),

@@ -101,7 +101,8 @@ fn define(
     types::narrow_key(binder.catalog, &mut table);
     constraint::add_supporting_indexes(binder, &mut table);
     index::bind_new_table(binder, &mut table)?;
-    let (retention, refresh) = (options.retention.flatten(), options.refresh.flatten());
+    let retention = options.retention.flatten();
+    let refresh = options.refresh.flatten();
     if let Some(broker) = broker {
         return Ok(topic::create_broker_topic(table, broker, retention));
     }

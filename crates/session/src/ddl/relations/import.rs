@@ -58,7 +58,8 @@ pub(crate) fn import_schema(
     let imports_listed = matches!(import.tables, ImportFilter::LimitTo(_));
     let is_selected = |table: &&SiteTable| listed.contains(&table.name.as_str()) == imports_listed;
     let mut bound = BoundDdl::empty("IMPORT FOREIGN SCHEMA");
-    let (mut reasons, mut rejected) = (vec![], vec![]);
+    let mut reasons = vec![];
+    let mut rejected = vec![];
     for table in tables.iter().filter(is_selected) {
         if let Some(problem) = table.problem.as_ref().filter(|_| !imports_listed) {
             bound.notice("00000", format!("skipping \"{schema}.{}\" because {problem}", table.name));

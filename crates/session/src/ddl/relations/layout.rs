@@ -65,7 +65,8 @@ fn is_internal(table: &Table) -> bool {
 
 /// Binds the conversion of the columns whose object IDs the new layout cannot hold.
 pub(crate) fn store_object_names(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
-    let (table, mut bound) = (owned_table(binder, change.kind, &change.table)?, BoundDdl::empty("ALTER TABLE"));
+    let table = owned_table(binder, change.kind, &change.table)?;
+    let mut bound = BoundDdl::empty("ALTER TABLE");
     let is_leaderless = options::pairs(&change.options)
         .iter()
         .any(|(name, value)| name == "replication" && value.eq_ignore_ascii_case("leaderless"));
@@ -83,7 +84,10 @@ pub(crate) fn store_object_names(binder: &Binder<'_>, change: &ChangeLayout) -> 
 
 /// Returns the request, and whether the statement waits for the change.
 pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) -> Result<(LayoutRequest, bool)> {
-    let (mut wait, mut detaches, mut common, mut own) = (true, false, vec![], vec![]);
+    let mut wait = true;
+    let mut detaches = false;
+    let mut common = vec![];
+    let mut own = vec![];
     let mut on_default_groups = false;
     for (name, value) in options::pairs(&change.options) {
         match name.as_str() {

@@ -44,11 +44,13 @@ pub(super) fn attach(
     if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
         bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
     }
-    let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
+    let mut preview = CatalogPreview::new(binder, bound);
+    let staging = rebuild::staging_name(binder, &name);
     let sites = catalog.allocations().get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
     let sites = sites.map(|site| catalog.sites().name_of(*site)).collect();
     // The keys of the child must name the hidden columns of the table.
-    let (mut layout, mut added) = (Table::clone(child), vec![]);
+    let mut layout = Table::clone(child);
+    let mut added = vec![];
     for own in layout.columns.iter_mut().filter(|own| own.key_expression().is_some()) {
         own.name = partition_key::find_or_add(table, partition_key::copy(own), &mut added);
     }
@@ -148,8 +150,8 @@ fn subpartitions(
 /// Returns true if a constraint of `child` equals the one of that name which applies to its new parent.
 fn is_inherited(catalog: &Catalog, table: &Table, parent: Option<usize>, child: &Table, name: &str) -> bool {
     let definition = |owner: &Table| {
-        let (check, key) =
-            (owner.checks.iter().find(|own| own.name == name), owner.foreign_keys.iter().find(|own| own.name == name));
+        let check = owner.checks.iter().find(|own| own.name == name);
+        let key = owner.foreign_keys.iter().find(|own| own.name == name);
         let condition = check.and_then(|own| partition_member::without_guards(owner, name, &own.expression));
         (condition, key.and_then(|own| declaration(catalog, owner, own).ok()))
     };
@@ -287,7 +289,9 @@ pub(super) fn detach(
     name: &QualifiedName,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let (catalog, object, name) = (binder.catalog, object::relation(binder, name)?, binder.relation_name(name)?);
+    let catalog = binder.catalog;
+    let object = object::relation(binder, name)?;
+    let name = binder.relation_name(name)?;
     let found = catalog.fragment(&name).filter(|(own, at)| own.id == table.id && own.fragments.parent(*at) == parent);
     let Some((_, position)) = found else {
         let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", table.level(parent).name);
@@ -297,7 +301,8 @@ pub(super) fn detach(
         return Err(wrong_kind(&table.name, "table"));
     }
     check_can_copy(catalog, table)?;
-    let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
+    let mut preview = CatalogPreview::new(binder, bound);
+    let staging = rebuild::staging_name(binder, &name);
     let sites = table.fragments[position].replicas.iter().map(|site| catalog.sites().name_of(*site)).collect();
     let fragmentation = declared_key(table, Some(position)).unwrap_or(NewFragmentation::Replicated);
     let mut new = NewTable { fragmentation, sites, ..NewTable::new(&staging, vec![]) };
@@ -370,7 +375,8 @@ fn copy_trigger(
     fragment: Option<&str>,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let (name, columns) = (trigger.declared_name(), column_names(source, &trigger.columns));
+    let name = trigger.declared_name();
+    let columns = column_names(source, &trigger.columns);
     let copy = Trigger {
         id: RelationId(0),
         name: name.clone(),
@@ -400,7 +406,8 @@ pub(super) fn copy_members(
 ) -> Result<()> {
     let mut preview = CatalogPreview::new(binder, bound);
     let mut add = |name: &str, constraint: TableConstraint<'_>| {
-        let ((binder, table), is_valid) = (preview.table_after(bound, target)?, validation::is_valid(source, name));
+        let (binder, table) = preview.table_after(bound, target)?;
+        let is_valid = validation::is_valid(source, name);
         let own = source.partition_member(name).map(|member| member.fragment.as_str());
         let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
         validation::with_stored_path(&binder, |binder| {
@@ -433,7 +440,8 @@ fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) -> Result<New
     let ForeignKey { name, columns, parent, parent_columns, on_delete, on_update, options, deferral } = key.clone();
     let parent =
         catalog.tables().get(&parent).ok_or_else(|| Error::unsupported("a foreign key cannot reference a fragment"))?;
-    let (columns, parent_columns) = (column_names(table, &columns), column_names(parent, &parent_columns));
+    let columns = column_names(table, &columns);
+    let parent_columns = column_names(parent, &parent_columns);
     Ok(NewForeignKey {
         name: Some(name),
         columns,

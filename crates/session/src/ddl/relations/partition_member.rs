@@ -48,8 +48,8 @@ pub(super) fn add_index(
     }
     // Several fragments can each have a primary key.
     definition.primary = false;
-    let (is_plain, has_one_key) =
-        (!definition.unique && !definition.is_exclusion(), table.fragmentation_positions().len() == 1);
+    let is_plain = !definition.unique && !definition.is_exclusion();
+    let has_one_key = table.fragmentation_positions().len() == 1;
     let guards = match guards(binder.catalog, table, fragment) {
         // Without guards, the index also covers the other fragments. That changes no result.
         Err(_) if is_plain => vec![],
@@ -57,7 +57,8 @@ pub(super) fn add_index(
         Ok(_) if is_plain && !has_one_key => vec![],
         other => other?,
     };
-    let (count, own) = (guards.len(), definition.predicate.as_deref().map(parse_expression).transpose()?);
+    let count = guards.len();
+    let own = definition.predicate.as_deref().map(parse_expression).transpose()?;
     if count > 0 {
         definition.predicate = Some(build::and(guards.into_iter().chain(own)).to_string());
     }
@@ -134,7 +135,8 @@ pub(super) fn attach_to_merged_index(
     child: &QualifiedName,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let (catalog, missing) = (binder.catalog, || undefined_table(&parent.name));
+    let catalog = binder.catalog;
+    let missing = || undefined_table(&parent.name);
     if binder.find_relation(child)?.is_none() {
         let schemas = binder.schemas_for(parent)?;
         let mut nested = catalog.tables().values().filter(|table| table.has_subpartitions());
@@ -230,7 +232,8 @@ fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<E
 /// Compares the key with the values of a bound that precede its first MINVALUE or MAXVALUE. The second operator applies
 /// before MAXVALUE, where the bound follows all keys that begin with these values.
 fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operators: [&str; 2]) -> Result<Expr> {
-    let (mut columns, mut values) = (vec![], vec![]);
+    let mut columns = vec![];
+    let mut values = vec![];
     for (key, part) in keys.iter().zip(bound) {
         let RangeBound::Value(value) = part else { break };
         columns.push(key_value(key)?);

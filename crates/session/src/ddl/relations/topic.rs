@@ -60,8 +60,8 @@ pub(super) fn broker_topic_definition(
             "invalid Kafka topic name \"{name}\": must be 1 to 249 ASCII letters, digits, '.', '_' or '-'"
         ));
     }
-    let (partitions, ignores_unknown_fields) =
-        (options.fragments.unwrap_or(1), options.ignores_unknown_fields == Some(true));
+    let partitions = options.fragments.unwrap_or(1);
+    let ignores_unknown_fields = options.ignores_unknown_fields == Some(true);
     Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
 }
 
@@ -73,7 +73,8 @@ fn alter_topic(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
     if alter.if_exists {
         return Err(Error::unsupported("ALTER TOPIC IF EXISTS ... SET is not supported"));
     }
-    let (name, changes) = (own_name(binder, &alter.table.name)?, options::pairs(changes));
+    let name = own_name(binder, &alter.table.name)?;
+    let changes = options::pairs(changes);
     let mut bound = BoundDdl::empty("ALTER TOPIC");
     if let Some((option, _)) = changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields") {
         return Err(Error::invalid_value(format!("unrecognized parameter \"{option}\""))

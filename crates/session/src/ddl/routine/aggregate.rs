@@ -77,7 +77,8 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Ro
             Err(error) => return Err(error),
         }
     }
-    let (name, state) = (binder.new_name(&create.signature.name)?, definition.state);
+    let name = binder.new_name(&create.signature.name)?;
+    let state = definition.state;
     let body = RoutineBody::Aggregate(definition);
     let mut routine = Routine::new(name, RoutineKind::Aggregate, result, body);
     routine.volatility = RoutineVolatility::Immutable;
@@ -135,8 +136,9 @@ fn define_mode(
     let finish = get("finalfunc").map(|name| support(name, &types[..if finish_extra { types.len() } else { 1 }]));
     let (finish, result) = finish.transpose()?.unzip();
 
-    let (transition, finish, state) =
-        (transition.reference(), finish.as_ref().map(Callee::reference), state.reference());
+    let transition = transition.reference();
+    let finish = finish.as_ref().map(Callee::reference);
+    let state = state.reference();
     let inverse = inverse.as_ref().map(Callee::reference);
     let definition = AggregateDefinition { transition, finish, finish_extra, state, initial, inverse, moving: None };
     Ok((definition, result.map_or(state, |ty| ty.reference())))

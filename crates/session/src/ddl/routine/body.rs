@@ -29,7 +29,8 @@ pub(crate) fn body_in(language: &str, code: &str) -> Result<RoutineBody> {
 }
 
 pub(super) fn as_written(create: &CreateFunction) -> Result<RoutineBody> {
-    let (mut language, mut code) = (None, None);
+    let mut language = None;
+    let mut code = None;
     for option in &create.options {
         match option {
             FunctionOption::Language(name) => language = Some(name.as_str()),
@@ -53,8 +54,8 @@ pub(super) fn as_written(create: &CreateFunction) -> Result<RoutineBody> {
 /// Checks that the language can have the routine's types, and that the body is valid.
 pub(super) fn validate(binder: &Binder<'_>, routine: &Routine, create: &CreateFunction) -> Result<()> {
     let signature = routines::signature(binder.definitions, routine)?;
-    let (is_sql, is_trigger) =
-        (!matches!(routine.body, RoutineBody::PlPgSql(_)), signature.result.id == TypeId::TRIGGER);
+    let is_sql = !matches!(routine.body, RoutineBody::PlPgSql(_));
+    let is_trigger = signature.result.id == TypeId::TRIGGER;
     let is_standard = create.body.is_some();
     let takes_record = signature.arguments().any(|input| input.ty.id == TypeId::RECORD && input.ty.row.is_none());
     let rules = [
@@ -75,8 +76,8 @@ pub(super) fn validate(binder: &Binder<'_>, routine: &Routine, create: &CreateFu
     }
     // The body may call the routine itself.
     let command = CatalogCommand::DefineRoutine { routine: Box::new(routine.clone()), replace: create.or_replace };
-    let (definitions, mut identity) =
-        (Definitions::new(Arc::new(binder.catalog.apply(&command)?)), binder.identity.clone());
+    let definitions = Definitions::new(Arc::new(binder.catalog.apply(&command)?));
+    let mut identity = binder.identity.clone();
     if let Some((_, path)) = routine.settings.iter().find(|(name, _)| name == "search_path" && !is_standard) {
         identity.search_path = path.as_str().into();
     }
@@ -90,7 +91,8 @@ fn check_code(context: Context<'_>, signature: &algebra::Routine, body: &Routine
         Code::Sql { statements, .. } if !signature.is_polymorphic() => statements,
         _ => return Ok(()),
     };
-    let (mut columns, within) = (None, |error: Error| error.within(format!("SQL function \"{}\"", signature.name)));
+    let mut columns = None;
+    let within = |error: Error| error.within(format!("SQL function \"{}\"", signature.name));
     for statement in &statements {
         columns = match statement {
             Statement::Dml(dml) => routines::result_row(&context.statement(dml, &[]).map_err(within)?),

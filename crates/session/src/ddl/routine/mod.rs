@@ -66,7 +66,8 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 
 fn create_function(binder: &Binder<'_>, create: &CreateFunction) -> Result<Routine> {
     let kind = if create.procedure { RoutineKind::Procedure } else { RoutineKind::Function };
-    let (name, void) = (binder.new_name(&create.name)?, TypeRef::new(TypeId::VOID.oid()));
+    let name = binder.new_name(&create.name)?;
+    let void = TypeRef::new(TypeId::VOID.oid());
     let mut routine = Routine::new(name, kind, void, body::as_written(create)?);
     signature::add_parameters(binder, &mut routine, &create.parameters)?;
     signature::set_result(binder, &mut routine, create.returns.as_ref())?;
@@ -98,8 +99,8 @@ fn check_replacement(binder: &Binder<'_>, old: &Routine, new: &Routine) -> Resul
             old.kind.noun()
         )));
     }
-    let (before, after) =
-        (routines::signature(binder.definitions, old)?, routines::signature(binder.definitions, new)?);
+    let before = routines::signature(binder.definitions, old)?;
+    let after = routines::signature(binder.definitions, new)?;
     let renamed =
         old.inputs().zip(new.inputs()).find_map(|(old, new)| old.name.as_ref().filter(|_| old.name != new.name));
     let loses_default =

@@ -53,7 +53,8 @@ pub(super) fn create_operator(binder: &Binder<'_>, name: &QualifiedName, options
         get("function").or_else(|| get("procedure")).ok_or_else(|| invalid("operator function must be specified"))?;
     let right = get("rightarg").ok_or_else(|| invalid("operator right argument type must be specified"))?;
     let types = resolve_types(binder, &get("leftarg").into_iter().chain([right]).collect::<Vec<_>>())?;
-    let (name, (function, result)) = (binder.new_name(name)?, function(binder, &written.name, &types)?);
+    let name = binder.new_name(name)?;
+    let (function, result) = function(binder, &written.name, &types)?;
     if lookup(binder, &types, |other| other.name == name).is_some() {
         return Err(Error::new(ErrorKind::DuplicateFunction, format!("operator {name} already exists")));
     }
@@ -66,7 +67,8 @@ pub(super) fn create_operator(binder: &Binder<'_>, name: &QualifiedName, options
 
 pub(super) fn create_cast(binder: &Binder<'_>, create: &CreateCast) -> Result<Routine> {
     let types = resolve_types(binder, &create.types)?;
-    let (source, target) = (&types[0], &types[1]);
+    let source = &types[0];
+    let target = &types[1];
     let mut defined = types.iter().filter_map(|ty| ty.reference().object());
     let owned = defined.find(|id| ownership::owns(binder, Securable::Relation(*id)));
     if owned.is_none() && !binder.catalog.roles().is_superuser(&binder.identity.current_user) {

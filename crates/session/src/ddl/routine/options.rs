@@ -81,7 +81,8 @@ fn change_setting(binder: &Binder<'_>, routine: &mut Routine, change: &SettingCh
     if name.eq_ignore_ascii_case("role") {
         return Err(Error::unsupported("a SET clause for the role is not supported").hint("Use SECURITY DEFINER."));
     }
-    let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
+    let mut probe = Settings::new(Duration::ZERO, true);
+    let user = &binder.identity.current_user;
     probe.set_session_user(user, binder.catalog.roles().is_superuser(user));
     probe.set(name, value.as_deref())?;
     routine.settings.retain(|(other, _)| !other.eq_ignore_ascii_case(name));

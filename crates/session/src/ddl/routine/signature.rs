@@ -58,8 +58,10 @@ fn add_parameter(
     written: &FunctionParameter,
     mode: ParameterMode,
 ) -> Result<()> {
-    let (ty, name) = (resolve_type(binder, &written.ty)?, written.name.as_deref().map(str::to_owned));
-    let (earlier, has_default) = (&routine.parameters, written.default.is_some());
+    let ty = resolve_type(binder, &written.ty)?;
+    let name = written.name.as_deref().map(str::to_owned);
+    let earlier = &routine.parameters;
+    let has_default = written.default.is_some();
     let is_passed = mode.is_input() || routine.kind == RoutineKind::Procedure;
     let is_array = ty.element().is_some() || matches!(ty.id, TypeId::ANYARRAY | TypeId::ANYCOMPATIBLEARRAY);
     let follows_variadic = earlier.iter().any(|other| other.mode == ParameterMode::Variadic);

@@ -24,8 +24,8 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateTrigger) -> Result<Cata
     let open = |name: &QualifiedName| Target::open(binder, &binder.relation_name(name)?, "triggers");
     let relation = binder.relation_name(&create.table)?;
     let (table, fragment) = storing_relation(binder, &relation);
-    let (target, referenced) =
-        (Target::open(binder, &table, "triggers")?, create.referenced_table.as_ref().map(open).transpose()?);
+    let target = Target::open(binder, &table, "triggers")?;
+    let referenced = create.referenced_table.as_ref().map(open).transpose()?;
     for relation in referenced.iter().chain([&target]) {
         check_privilege(binder, relation.id, Privileges::TRIGGER, relation.kind(), &relation.name)?;
     }
@@ -106,7 +106,8 @@ fn wrong_kind(target: &Target, detail: String) -> Error {
 }
 
 fn check_timing(target: &Target, create: &CreateTrigger) -> Result<()> {
-    let (is_view, is_instead) = (target.is_view(), create.timing == tree::TriggerTiming::InsteadOf);
+    let is_view = target.is_view();
+    let is_instead = create.timing == tree::TriggerTiming::InsteadOf;
     let truncates = create.events.contains(&tree::TriggerEvent::Truncate);
     let kinds = [
         (!is_view && is_instead, "Tables cannot have INSTEAD OF triggers."),
@@ -160,7 +161,8 @@ fn condition(binder: &Binder<'_>, target: &Target, create: &CreateTrigger, expr:
     let table = &target.definition;
     let plan = binder.plan(|context| context.trigger_condition(table, expr))?;
     reject_parameters(&plan)?;
-    let (old, new) = (&plan.accesses[0].select, &plan.accesses[1].select);
+    let old = &plan.accesses[0].select;
+    let new = &plan.accesses[1].select;
     let is_generated = |index: &usize| matches!(table.columns[*index].default, Some(ColumnDefault::Generated(_)));
     let has = |event| create.events.contains(&event);
     let rules = [
@@ -240,7 +242,8 @@ pub(super) fn set_firing(
     selection: &TriggerSelection,
 ) -> Result<Vec<RuleChange>> {
     let (table, fragment) = storing_relation(binder, relation);
-    let (catalog, id) = (binder.catalog, Target::owned_table(binder, &table, "triggers")?.id);
+    let catalog = binder.catalog;
+    let id = Target::owned_table(binder, &table, "triggers")?.id;
     let firing = match mode {
         FiringMode::Always => TriggerFiring::Always,
         FiringMode::Replica => TriggerFiring::Replica,

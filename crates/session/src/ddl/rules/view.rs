@@ -17,7 +17,10 @@ use atoll_sql::syntax::tree::{ColumnAction, CommonTable, CreateView, Phrase, Que
 /// Returns the query of a view, in which that of a recursive view is a common table.
 pub(in crate::ddl) fn with_recursion(create: &CreateView) -> Query {
     let CreateView { name, columns, query, recursive: true, .. } = create else { return create.query.clone() };
-    let (statement, materialized, search, cycle) = (query.clone().into(), None, None, None);
+    let statement = query.clone().into();
+    let materialized = None;
+    let search = None;
+    let cycle = None;
     let table = CommonTable {
         name: build::identifier(&name.name),
         columns: columns.clone(),

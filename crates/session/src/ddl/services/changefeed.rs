@@ -21,7 +21,8 @@ pub(crate) fn bind(binder: &Binder<'_>, name: &str, action: &ChangefeedAction) -
             BoundDdl::skipped("CREATE CHANGEFEED", "42710", format!("changefeed \"{name}\" already exists, skipping"))
         }
         ChangefeedAction::Create(create) => {
-            let (tables, topic) = (table_names(binder, &create.tables)?, RelationName::public(&create.topic));
+            let tables = table_names(binder, &create.tables)?;
+            let topic = RelationName::public(&create.topic);
             let tombstones = flag(&create.options, TOMBSTONES)?.unwrap_or(false);
             let mut bound = BoundDdl { tag: "CREATE CHANGEFEED", ..create_topic(binder, create)? };
             bound.apply(command(ChangefeedChange::Create { tables, topic, tombstones }));

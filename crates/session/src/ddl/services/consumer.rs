@@ -49,7 +49,8 @@ pub(crate) fn consumer_definition(binder: &Binder<'_>, create: &CreateConsumer) 
 
 /// Binds CREATE CONSUMER. The caller has validated the consumer's statements.
 fn create_consumer(create: &CreateConsumer, binder: &Binder<'_>) -> Result<BoundDdl> {
-    let (catalog, definition) = (binder.catalog, Box::new(consumer_definition(binder, create)?));
+    let catalog = binder.catalog;
+    let definition = Box::new(consumer_definition(binder, create)?);
     // The catalog reports a relation that is not a topic.
     let depends_on = if catalog.is_topic(&definition.topic) { dependencies(&definition, binder)? } else { vec![] };
     let is_new = catalog.consumers().named(&definition.name).is_none();
@@ -215,7 +216,8 @@ mod tests {
             }
         }
         assert_eq!(consumers.len(), 2);
-        let (first, second) = (&consumers[0], &consumers[1]);
+        let first = &consumers[0];
+        let second = &consumers[1];
         assert_eq!((first.0.name.as_str(), first.0.topic.as_str(), first.1), ("Posts", "events", false));
         assert_eq!(first.0.statements, ["INSERT  INTO posts SELECT * FROM events"]);
         assert_eq!(

@@ -43,7 +43,8 @@ fn endpoint_definition(create: &CreateEndpoint) -> Result<EndpointDefinition> {
         EndpointResult::Rows => Returns::Rows,
         EndpointResult::Blob => Returns::Blob,
     };
-    let (method, path) = (endpoint_method(name.method), name.path.to_string());
+    let method = endpoint_method(name.method);
+    let path = name.path.to_string();
     Ok(EndpointDefinition { method, path, status: *status, returns, body: body.clone(), statements })
 }
 
@@ -103,7 +104,8 @@ mod tests {
             })
             .collect();
         assert_eq!(endpoints.len(), 2);
-        let (first, second) = (endpoint_definition(&endpoints[0])?, &endpoints[1]);
+        let first = endpoint_definition(&endpoints[0])?;
+        let second = &endpoints[1];
         assert_eq!((first.body.as_str(), first.path.as_str()), ("SELECT  'a''b',  :id", "/é/{id}"));
         assert_eq!((first.method, first.returns, first.status), (Method::Get, Returns::Row, Some(201)));
         assert_eq!((second.body.as_str(), second.or_replace), (" SELECT 1; SELECT :a ", true));

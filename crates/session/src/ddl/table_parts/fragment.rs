@@ -49,7 +49,8 @@ pub(crate) fn create_fragment(
     }
     check_sites_exist(&options.sites, binder.catalog)?;
     check_replication(table, &options, binder.catalog)?;
-    let (mut bound, mut added) = (BoundDdl::empty("CREATE TABLE"), vec![]);
+    let mut bound = BoundDdl::empty("CREATE TABLE");
+    let mut added = vec![];
     let key = key.map(|key| partitioning(&partition_key::resolve(binder, table, key, &mut added)?)).transpose()?;
     added.into_iter().for_each(|column| bound.alter(table, TableChange::AddColumn(column)));
     let is_adopted = adopted.is_some();

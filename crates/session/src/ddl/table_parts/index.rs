@@ -24,7 +24,8 @@ const TAG: &str = "CREATE INDEX";
 
 /// Binds the statement. CONCURRENTLY and ONLY do not affect the resulting index.
 pub(crate) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<BoundDdl> {
-    let (catalog, table_name) = (binder.catalog, binder.relation_name(&create.table.name)?);
+    let catalog = binder.catalog;
+    let table_name = binder.relation_name(&create.table.name)?;
     let name = create.name.as_deref().map(str::to_owned);
     let exists = |name: &&String| catalog.names().contains_key(&table_name.sibling(name));
     if let Some(name) = name.as_ref().filter(|name| create.if_not_exists && exists(name)) {
@@ -82,7 +83,8 @@ pub(crate) fn storage_options(
         return Err(Error::unsupported("TABLESPACE is not supported in indexes")
             .detail("An index is stored with the rows of its table."));
     }
-    let (known, options) = (index_method::parameters(method)?, pairs(options));
+    let known = index_method::parameters(method)?;
+    let options = pairs(options);
     match options.iter().find(|(name, _)| !known.contains(&name.as_str())) {
         Some((name, _)) => Err(unrecognized(name)),
         None => Ok(options),
@@ -116,7 +118,8 @@ pub(crate) fn bind_new_table(binder: &Binder<'_>, new: &mut NewTable) -> Result<
 
 /// Validates an index against its table, and chooses how its keys are stored.
 pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> Result<()> {
-    let (row, declared) = (schema::row_of(binder.catalog, table)?, index.declared());
+    let row = schema::row_of(binder.catalog, table)?;
+    let declared = index.declared();
     index_method::check_clauses(&declared)?;
     if let Some(name) = declared.columns().find(|name| row.column_index(name).is_none()) {
         let usage = if index.constraint { " named in key" } else { "" };
@@ -194,7 +197,9 @@ pub(crate) fn key_column(key: &IndexElement, usage: &str) -> Result<String> {
 
 /// Returns the indexes that REINDEX names. The role must own their tables.
 pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<Vec<(Arc<Table>, Index)>> {
-    let (catalog, name, database) = (binder.catalog, reindex.name.name.as_str(), binder.identity.database);
+    let catalog = binder.catalog;
+    let name = reindex.name.name.as_str();
+    let database = binder.identity.database;
     let tables: Vec<&Arc<Table>> = match reindex.scope {
         ReindexScope::Index | ReindexScope::Table => {
             match (reindex.scope, catalog.names().get(&binder.relation_name(&reindex.name)?)) {

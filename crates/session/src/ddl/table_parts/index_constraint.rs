@@ -122,7 +122,8 @@ fn obstacle(name: &str, definition: &IndexDefinition<String>) -> Option<String> 
 /// Gives each name the first schema in which a constraint or a constraint trigger has it.
 pub(crate) fn constraint_names(binder: &Binder<'_>, names: &[QualifiedName]) -> Result<Vec<RelationName>> {
     let resolve = |written: &QualifiedName| {
-        let (catalog, name) = (binder.catalog, written.name.as_str());
+        let catalog = binder.catalog;
+        let name = written.name.as_str();
         let has_trigger =
             |id| catalog.triggers().of(id).iter().any(|own| own.constraint.is_some() && own.declared_name() == name);
         let tables = catalog.tables().values().filter(|table| table.has_constraint(name) || has_trigger(table.id));

@@ -24,7 +24,8 @@ pub(super) fn parameters(method: &str) -> Result<&'static [&'static str]> {
 
 /// Rejects the clauses that PostgreSQL rejects for the index's method.
 pub(super) fn check_clauses(definition: &IndexDefinition<String>) -> Result<()> {
-    let (method, keys) = (definition.method.as_str(), &definition.keys);
+    let method = definition.method.as_str();
+    let keys = &definition.keys;
     let feature = match method {
         "btree" => return Ok(()),
         _ if definition.unique => "unique indexes",
@@ -60,7 +61,8 @@ pub(super) fn encoding(
     key: &IndexKey<String>,
     values: &KeyValues<'_>,
 ) -> Result<KeyEncoding> {
-    let (method, ty) = (definition.method.as_str(), &values.ty);
+    let method = definition.method.as_str();
+    let ty = &values.ty;
     let is_range = ty.subtype().is_some() || ty.range().is_some();
     let is_set = ty.element().is_some() || matches!(ty.id, TypeId::INET | TypeId::CIDR);
     let has_terms = ty.element().is_some() || matches!(ty.id, TypeId::JSONB | TypeId::TSVECTOR | TypeId::HSTORE);

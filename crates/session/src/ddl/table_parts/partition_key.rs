@@ -81,7 +81,8 @@ pub(crate) fn find_or_add(table: &Table, new: NewColumn, added: &mut Vec<NewColu
 }
 
 fn define(binder: &Binder<'_>, table: &Table, syntax: &Expr) -> Result<NewColumn> {
-    let (row, mut text) = (schema::row_of(binder.catalog, table)?, syntax.to_string());
+    let row = schema::row_of(binder.catalog, table)?;
+    let mut text = syntax.to_string();
     let (expr, name) = generated::bind_text(binder, &row, &mut text, RowUsage::IndexKey)?;
     let reads = |test: fn(&algebra::Column) -> bool| expr.reads(|read| row.columns.get(read.index()).is_some_and(test));
     let invalid = |message: &'static str| Error::new(ErrorKind::InvalidObjectDefinition, message);

@@ -45,7 +45,9 @@ pub(crate) fn rebuild(
     role: CopyRole,
     bound: &mut BoundDdl,
 ) {
-    let (name, staging, layout) = (table.name.clone(), staging_name(binder, &table.name), Box::new(layout));
+    let name = table.name.clone();
+    let staging = staging_name(binder, &table.name);
+    let layout = Box::new(layout);
     let statement = copy(binder, table, &name, &staging, values);
     bound.object(ObjectCommand::BeginRebuild { table: name.clone(), staging: staging.clone(), layout });
     bound.steps.push(DdlStep::Copy {

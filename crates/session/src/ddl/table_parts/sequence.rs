@@ -217,7 +217,11 @@ fn define(
     let ty = traits.ty.clone().unwrap_or(SqlType::Int8);
     let (least, greatest) =
         range_of(&ty).ok_or_else(|| invalid(format!("{subject} type must be smallint, integer, or bigint")))?;
-    let (mut increment, mut start, mut min, mut max, mut cycle) = (1, None, None, None, false);
+    let mut increment = 1;
+    let mut start = None;
+    let mut min = None;
+    let mut max = None;
+    let mut cycle = false;
     if let Some((old, limits)) = old.and_then(|old| Some((old, range_of(&old.data_type())?))) {
         (increment, start, cycle) = (old.increment, Some(old.start), old.cycle);
         // A limit of the old type becomes that of the new type.

@@ -38,7 +38,8 @@ pub(crate) fn add_columns(
     name: &QualifiedName,
     elements: &[TableElement],
 ) -> Result<RelationId> {
-    let ((ty, mut columns), mut seen) = (resolve(binder, name)?, HashSet::new());
+    let (ty, mut columns) = resolve(binder, name)?;
+    let mut seen = HashSet::new();
     for element in elements {
         let TableElement::Column(definition) = element else { continue };
         let name = definition.name.name.as_str();

@@ -20,14 +20,16 @@ const ALTER: &str = "ALTER DOMAIN";
 const VALUE: &str = "value";
 
 pub(super) fn create(binder: &Binder<'_>, create: &CreateDomain) -> Result<BoundDdl> {
-    let (name, base) = (binder.new_name(&create.name)?, component(binder, &create.ty, create.collation.as_ref())?);
+    let name = binder.new_name(&create.name)?;
+    let base = component(binder, &create.ty, create.collation.as_ref())?;
     if types::is_pseudo(&base) {
         let message = format!("\"{base}\" is not a valid base type for a domain");
         return Err(Error::new(ErrorKind::DatatypeMismatch, message));
     }
     let default = definition_of(binder.catalog, base.reference()).and_then(|inherited| inherited.default.clone());
     let mut domain = DomainType { base: base.reference(), not_null: false, default, checks: Vec::new() };
-    let (mut is_nullable, mut has_default) = (false, false);
+    let mut is_nullable = false;
+    let mut has_default = false;
     for constraint in &create.constraints {
         match &constraint.kind {
             ConstraintKind::Null => is_nullable = true,
@@ -112,7 +114,9 @@ pub(super) fn rename_constraint(ty: &UserType, from: &str, to: &str) -> Result<B
 }
 
 pub(super) fn alter(binder: &Binder<'_>, ty: &UserType, action: &DomainAction) -> Result<BoundDdl> {
-    let (catalog, mut domain, mut validations) = (binder.catalog, definition(ty)?, Vec::new());
+    let catalog = binder.catalog;
+    let mut domain = definition(ty)?;
+    let mut validations = Vec::new();
     match action {
         DomainAction::SetDefault(expr) => {
             domain.default = bind_default(binder, &ty.name, &user_types::resolve(catalog, domain.base)?, expr)?;

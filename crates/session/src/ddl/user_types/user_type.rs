@@ -97,7 +97,9 @@ fn append(attributes: &mut Vec<TypeAttribute>, name: &str, ty: &Type) -> Result<
 
 fn range(binder: &Binder<'_>, name: &str, options: &[StorageOption]) -> Result<TypeKind> {
     let syntax = |message: String| Error::new(ErrorKind::Syntax, message);
-    let (mut subtype, mut collate, mut multirange) = (None, None, None);
+    let mut subtype = None;
+    let mut collate = None;
+    let mut multirange = None;
     for option in options {
         let value = match &option.value {
             Some(OptionValue::Type(ty)) => TypeName::clone(ty),

@@ -40,7 +40,8 @@ impl Envelope {
 }
 
 pub(super) fn encode(feed: &str, events: Vec<ChangeEvent>) -> Result<Vec<Envelope>> {
-    let (mut formats, mut envelopes) = (HashMap::new(), Vec::with_capacity(events.len()));
+    let mut formats = HashMap::new();
+    let mut envelopes = Vec::with_capacity(events.len());
     for event in events {
         let format = match formats.entry((event.catalog.version().0, event.table.id)) {
             Entry::Occupied(known) => known.into_mut(),
@@ -100,7 +101,9 @@ impl TableFormat {
 
     fn envelope(&self, event: &ChangeEvent) -> Envelope {
         let ChangeEvent { stamp, number, before, after, is_snapshot, .. } = event;
-        let (common, micros, millis) = (&self.source, stamp.time, stamp.time / 1000);
+        let common = &self.source;
+        let micros = stamp.time;
+        let millis = stamp.time / 1000;
         let times = format!(r#""ts_ms":{millis},"ts_us":{micros},"txId":{micros}"#);
         let sequence = format!(r#""sequence":"{stamp}/{number:015}""#);
         let keyed_row = after.as_ref().or(before.as_ref()).filter(|_| !self.key.is_empty());

@@ -34,7 +34,8 @@ struct Worker {
 
 /// Runs one changefeed until it is dropped or this node stops being the coordinator.
 pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHandle) {
-    let (mut worker, mut delay) = (Worker { job, reader: None, progress: None, retry_at: None }, Duration::ZERO);
+    let mut worker = Worker { job, reader: None, progress: None, retry_at: None };
+    let mut delay = Duration::ZERO;
     while let Some(engine) = next_round(&engine, delay).await {
         let Some(feed) = engine.cluster.catalog().changefeeds().get(&id).cloned() else { return };
         worker.job.set_name(&feed.name);
@@ -95,10 +96,12 @@ impl Worker {
             let result =
                 Box::pin(back_up(engine, &repository, BackupFlags::default(), &job.progress, &mut vec![])).await;
             let backup = job.finish(result).await?;
-            let (after, backup) = (backup.log.ok_or_else(replaced)?, Some(backup.id));
+            let after = backup.log.ok_or_else(replaced)?;
+            let backup = Some(backup.id);
             (FeedPosition { phase: FeedPhase::Snapshot { backup, truncates }, after, offset: 0 }, vec![])
         } else {
-            let (log, status) = (old.position.after.log, engine.cluster.change_log().status().await?);
+            let log = old.position.after.log;
+            let status = engine.cluster.change_log().status().await?;
             let archived = status.map(|status| status.archived).filter(|end| end.log == log).ok_or_else(replaced)?;
             let mut reader = match self.reader.take().filter(|reader| *reader.position() == old.position) {
                 Some(reader) => reader,

@@ -126,7 +126,8 @@ impl<'a> Applier<'a> {
 
     /// Returns true if the current transaction's changes to a table must be applied.
     fn is_needed(&self, oid: u32) -> Result<bool> {
-        let ((xid, commit), subscription) = (self.current.ok_or_else(out_of_order)?, &self.worker.subscription);
+        let (xid, commit) = self.current.ok_or_else(out_of_order)?;
+        let subscription = &self.worker.subscription;
         match subscription.tables.get(&oid).and_then(|table| table.copied.as_ref()) {
             _ if Some(commit) < self.committed.applied => Ok(false),
             Some(snapshot) => Ok(!snapshot.contains(xid, commit)),
@@ -185,7 +186,8 @@ impl<'a> Applier<'a> {
     }
 
     async fn truncate(&mut self, oids: Vec<u32>) -> Result<()> {
-        let (catalog, mut targets) = (self.transaction().await?.catalog(), vec![]);
+        let catalog = self.transaction().await?.catalog();
+        let mut targets = vec![];
         for oid in oids {
             if self.is_needed(oid)? {
                 targets.push(self.resolve(&catalog, oid)?);

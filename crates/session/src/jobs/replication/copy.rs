@@ -52,7 +52,8 @@ async fn copy_with_context(worker: Arc<Worker>, table: PublishedTable) -> Result
 }
 
 async fn copy_table(worker: &Worker, table: &PublishedTable) -> Result<()> {
-    let (engine, subscription) = (worker.engine()?, &worker.subscription);
+    let engine = worker.engine()?;
+    let subscription = &worker.subscription;
     let PublishedTable { schema, name, columns, .. } = table;
     let catalog = engine.cluster.catalog();
     let (stored, is_partition) = target(&catalog, subscription.database, schema, name, columns)?;
@@ -66,7 +67,8 @@ async fn copy_table(worker: &Worker, table: &PublishedTable) -> Result<()> {
     // This spares the transaction from remembering all rows for the checks of deferred constraints.
     writer.transaction().await?.tolerate_transient_conflicts();
     let mut copy = writer.copy(stored.id, schema, name, columns).await?;
-    let (mut batch, mut size) = (vec![], BatchSize::default());
+    let mut batch = vec![];
+    let mut size = BatchSize::default();
     while let Some(row) = rows.try_next().await? {
         size.add(&row);
         batch.push(row);

@@ -180,7 +180,8 @@ impl Worker {
 
 /// Keeps the publisher's status current, also while the subscription is disabled or failing.
 async fn monitor(weak: &Weak<EngineShared>, id: RelationId) {
-    let (mut connection, mut stored) = (None, None);
+    let mut connection = None;
+    let mut stored = None;
     while let Some(engine) = next_round(weak, WATCH_INTERVAL).await {
         // `replicate` reports the errors. After one, the next sample connects again.
         let status = sample(&engine, id, &mut connection).await.unwrap_or_default();

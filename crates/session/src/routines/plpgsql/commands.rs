@@ -32,7 +32,8 @@ async fn run(i: &mut Interpreter<'_>, command: &Command, row_ids: RowIds) -> Res
     }
     let mut last = Output::default();
     for Parsed { statement, .. } in &syntax::parse(&text)? {
-        let (slot, control) = (&PlanSlot::default(), i.frame.control.take());
+        let slot = &PlanSlot::default();
+        let control = i.frame.control.take();
         let source = Source {
             statement,
             text: &text,
@@ -63,7 +64,8 @@ fn require_rows(output: Output) -> Result<Rows> {
 
 pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: Option<&IntoClause>) -> Result<()> {
     let Output { columns, rows, count, procedure, .. } = run(i, command, RowIds::None).await?;
-    let (has_several, first) = (rows.len() > 1, rows.into_iter().next());
+    let has_several = rows.len() > 1;
+    let first = rows.into_iter().next();
     let mut is_change = false;
     i.row_count = count;
     if let Command::Static(sql) = command {
@@ -161,7 +163,8 @@ pub(super) fn opened_name<'i>(i: &'i Interpreter<'_>, id: VariableId) -> Result<
 
 pub(super) async fn open(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<()> {
     let (columns, rows, tracker) = cursor_rows(i, open).await?;
-    let (view, name) = (&i.frame.cx.view, cursor_name(i, open.variable)?);
+    let view = &i.frame.cx.view;
+    let name = cursor_name(i, open.variable)?;
     if name.is_none() {
         check_writable(i, open.variable)?;
     }

@@ -70,7 +70,8 @@ impl<'a> Interpreter<'a> {
         arguments: Vec<Datum>,
         event: Vec<Typed>,
     ) -> Self {
-        let (mut arguments, mut variables) = (arguments.into_iter(), Vec::with_capacity(body.types.len()));
+        let mut arguments = arguments.into_iter();
+        let mut variables = Vec::with_capacity(body.types.len());
         for parameter in &routine.parameters {
             let argument = if routine.takes(parameter) { arguments.next() } else { None };
             variables.push(Typed::new(argument.filter(|_| parameter.mode.is_input()), parameter.ty.clone()));
@@ -78,7 +79,8 @@ impl<'a> Interpreter<'a> {
         variables.push(Typed::new(false, TypeId::BOOL));
         variables.extend(event);
         variables.extend(body.types[variables.len()..].iter().map(|ty| Typed::new(Datum::Null, ty.clone())));
-        let (results, place) = (Vec::new(), Place::End);
+        let results = Vec::new();
+        let place = Place::End;
         Interpreter {
             frame,
             routine,
@@ -165,7 +167,8 @@ impl<'a> Interpreter<'a> {
     }
 
     pub async fn assign(&mut self, target: &Target, mut value: Typed) -> Result<()> {
-        let (variable, declared) = (&self.body.program.variables[target.variable], &self.body.types[target.variable]);
+        let variable = &self.body.program.variables[target.variable];
+        let declared = &self.body.types[target.variable];
         if let Some(field) = &target.field {
             let current = &self.variables[target.variable];
             let (index, ty) = variable_field(&variable.name, &current.ty, field)?;

@@ -50,7 +50,8 @@ pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow
             (targets.as_slice(), elements(i.evaluate(array).await?, *slice, is_array)?, targets.len() > 1)
         }
     };
-    let (mut found, mut flow) = (false, None);
+    let mut found = false;
+    let mut flow = None;
     for item in items {
         found = true;
         if are_rows {
@@ -69,7 +70,8 @@ pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow
 
 async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, open: &OpenCursor) -> Result<Flow> {
     let (columns, rows, tracker) = commands::cursor_rows(i, open).await?;
-    let (found, mut flow) = (!rows.is_empty(), None);
+    let found = !rows.is_empty();
+    let mut flow = None;
     for (index, row) in rows.into_iter().enumerate() {
         if tracker.as_ref().is_some_and(|tracker| tracker.skips(index)) {
             continue;
@@ -102,7 +104,8 @@ async fn iterate(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Option<Flow
 fn rows(columns: Arc<RowType>, rows: Vec<Vec<Datum>>, tracker: Option<Arc<RowTracker>>, prefetches: bool) -> Items {
     let Some(tracker) = tracker else { return Box::new(rows.into_iter().map(move |row| Typed::row(&columns, row))) };
     let mut remaining = rows.into_iter().enumerate().filter(move |(index, _)| !tracker.skips(*index));
-    let (mut fetched, mut count) = (VecDeque::<(usize, Vec<Datum>)>::new(), FIRST_PREFETCH_ROWS);
+    let mut fetched = VecDeque::<(usize, Vec<Datum>)>::new();
+    let mut count = FIRST_PREFETCH_ROWS;
     Box::new(std::iter::from_fn(move || {
         if fetched.is_empty() {
             fetched.extend(remaining.by_ref().take(if prefetches { count } else { 1 }));

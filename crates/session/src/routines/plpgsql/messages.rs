@@ -43,7 +43,8 @@ pub(super) async fn raise(i: &mut Interpreter<'_>, raise: &Raise) -> Result<()> 
     };
     let message = get(ErrorField::Message).or_else(|| condition.clone()).unwrap_or_else(|| sqlstate.to_owned());
     if let Some(severity) = raise.severity {
-        let (detail, hint) = (get(ErrorField::Detail), get(ErrorField::Hint));
+        let detail = get(ErrorField::Detail);
+        let hint = get(ErrorField::Hint);
         send(&i.frame.cx, Notice { detail, hint, ..Notice::new(severity, sqlstate, message) });
         return Ok(());
     }

@@ -83,7 +83,8 @@ pub(super) async fn next(i: &mut Interpreter<'_>, value: Option<&Sql>) -> Result
 
 pub(super) async fn query(i: &mut Interpreter<'_>, query: &Command) -> Result<()> {
     const MISMATCH: &str = "structure of query does not match function result type";
-    let ((columns, rows, _), routine) = (commands::rows(i, query, RowIds::None).await?, i.routine);
+    let (columns, rows, _) = commands::rows(i, query, RowIds::None).await?;
+    let routine = i.routine;
     let ty = &routine.result;
     if ty.id == TypeId::RECORD {
         check_fields(i, &columns, MISMATCH)?;

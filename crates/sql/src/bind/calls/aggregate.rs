@@ -64,7 +64,9 @@ pub(super) fn bind_call(b: &mut Binder<'_>, syntax: &tree::FunctionCall, call: F
         return Err(error_at(position, ErrorKind::NotSupported, "aggregates cannot use named arguments"));
     }
     let filter = clause::condition(b, Clause::Filter, syntax.filter.as_ref())?;
-    let (direct_arguments, order_by, sort_values) = (Vec::new(), Vec::new(), Vec::new());
+    let direct_arguments = Vec::new();
+    let order_by = Vec::new();
+    let sort_values = Vec::new();
     let mut aggregate =
         AggregateCall { call, direct_arguments, ty, distinct: syntax.distinct, order_by, sort_values, filter };
     if syntax.within_group {
@@ -196,7 +198,8 @@ fn owning_level<'a>(
     what: &str,
     position: Position,
 ) -> Result<usize> {
-    let (current, mut innermost) = (b.scopes.level(), None);
+    let current = b.scopes.level();
+    let mut innermost = None;
     for argument in arguments.clone() {
         argument.for_each_column(&mut |column| {
             innermost = innermost.max(Some(b.columns.info(column).level).filter(|level| *level <= current));

@@ -223,7 +223,8 @@ pub(super) fn finish(
     call: FunctionCall,
     result: Type,
 ) -> Result<Expr> {
-    let (function, position) = (call.function, syntax.name.position);
+    let function = call.function;
+    let position = syntax.name.position;
     annotations::function(b, position, &call);
     match function.kind {
         _ if syntax.over.is_some() => window::bind_call(b, syntax, call, result),
@@ -318,7 +319,8 @@ pub(crate) fn is_simple(syntax: &tree::FunctionCall) -> bool {
 /// Returns the type of a cast that is written as a call, such as `text(1)`.
 fn cast_target(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<TypeId> {
     let [argument] = arguments else { return None };
-    let (source, target) = (argument.ty.id, catalog::type_named(&syntax.name.name)?);
+    let source = argument.ty.id;
+    let target = catalog::type_named(&syntax.name.name)?;
     let is_cast = source == target
         || (source == TypeId::UNKNOWN && matches!(argument.kind, ExprKind::Constant(_)))
         || match coerce::path(source, target, CastContext::Explicit) {

@@ -94,7 +94,8 @@ impl Candidate {
 
 /// Returns the overloads that accept `count` arguments with the names in `syntax`.
 pub(crate) fn find(schema: &dyn Schema, syntax: &tree::FunctionCall, count: usize) -> Result<Vec<Candidate>> {
-    let (name, qualifier) = (&syntax.name, syntax.name.qualifiers.last());
+    let name = &syntax.name;
+    let qualifier = syntax.name.qualifiers.last();
     let path = qualifier.map_or(schema.search_path(), std::slice::from_ref);
     let catalog_rank = path.iter().position(|entry| entry == "pg_catalog").map_or(0, |index| index + 1);
     let built_in = catalog::functions_named(&name.name).iter().copied().filter(|function| match qualifier {

@@ -49,7 +49,8 @@ pub(super) fn bind(
 ) -> Result<Option<Expr>> {
     let is_positional = !syntax.variadic && syntax.arguments.iter().all(|argument| argument.name.is_none());
     let Some(extensions) = b.schema.extensions().filter(|_| is_positional) else { return Ok(None) };
-    let (name, position) = (syntax.name.name.as_str(), syntax.name.position);
+    let name = syntax.name.name.as_str();
+    let position = syntax.name.position;
     if let Some((_, standard)) = ALIASES.iter().find(|(alias, _)| *alias == name) {
         let mut renamed = syntax.clone();
         renamed.name.name = (*standard).into();

@@ -53,7 +53,8 @@ pub(crate) struct Inference {
 pub(super) fn infer<P: Clone + Into<Type>>(actual: &[Type], declared: &[P]) -> Option<Inference> {
     let parameters =
         || declared.iter().zip(actual).filter_map(|(ty, actual)| Some((classify(as_type(ty).id)?, actual)));
-    let (mut inference, mut elements) = (Inference::default(), [Vec::new(), Vec::new()]);
+    let mut inference = Inference::default();
+    let mut elements = [Vec::new(), Vec::new()];
     for ((family, shape), actual) in parameters().filter(|(_, actual)| actual.id != TypeId::UNKNOWN) {
         elements[family].push(match shape {
             Shape::Element | Shape::NonArray => actual.clone(),

@@ -30,11 +30,13 @@ pub(crate) fn bind_call(
         return Err(Error::unsupported("trigger functions can only be called as triggers"));
     }
     b.system_times.check_call(routine)?;
-    let (mut declared, mut places) = (candidate.declared.clone(), candidate.parameters.clone());
+    let mut declared = candidate.declared.clone();
+    let mut places = candidate.parameters.clone();
     for (index, parameter) in routine.arguments().enumerate() {
         if let Some(default) = parameter.default.as_ref().filter(|_| !places.contains(&index)) {
             arguments.push(b.in_definition(|b| {
-                let (value, ty) = (clause::bind_in(b, Clause::Default, default)?, &parameter.ty);
+                let value = clause::bind_in(b, Clause::Default, default)?;
+                let ty = &parameter.ty;
                 if ty.id.is_polymorphic() { Ok(value) } else { assign::to_column(b, value, &parameter.name, ty) }
             })?);
             declared.push(parameter.ty.clone());
@@ -63,7 +65,9 @@ pub(crate) fn bind_call(
         *elements = vec![constructor::array_of(std::mem::take(elements), last.ty.clone())];
     }
     let steps = routine.aggregate.as_ref().map(|support| b.in_definition(|b| aggregate_steps(b, &routine, support)));
-    let (steps, written, result) = (steps.transpose()?, candidate.parameters.clone(), routine.result.clone());
+    let steps = steps.transpose()?;
+    let written = candidate.parameters.clone();
+    let result = routine.result.clone();
     let mut call = FunctionCall::new(routine.stand_in(), by_parameter.into_iter().flatten().collect());
     call.routine = Some(Arc::new(RoutineCall { routine: Arc::new(routine), written, steps }));
     Ok((call, result))

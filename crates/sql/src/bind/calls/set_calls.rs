@@ -37,7 +37,8 @@ impl SetCalls {
 
 /// Registers a call, and returns a reference to its column. In FROM, the call is returned unchanged.
 pub(super) fn bind(b: &mut Binder<'_>, expr: Expr) -> Result<Expr> {
-    let (level, position) = (b.scopes.level(), expr.position);
+    let level = b.scopes.level();
+    let position = expr.position;
     let scope = b.scopes.current();
     if scope.clause != Clause::FromFunction && !scope.clause.allows_set_functions() {
         let message = format!("set-returning functions are not allowed in {}", scope.clause.name());
@@ -67,7 +68,8 @@ pub(crate) fn needed_by<'a>(
     exprs: impl Iterator<Item = &'a Expr>,
     mut grouping: Option<&mut Grouping>,
 ) -> Result<Stages> {
-    let (mut pending, mut needed) = (Vec::new(), BTreeMap::new());
+    let mut pending = Vec::new();
+    let mut needed = BTreeMap::new();
     if b.scopes.current().set_calls.uses > 0 {
         exprs.for_each(|expr| expr.for_each_column(&mut |column| pending.push(column)));
     }
@@ -84,7 +86,8 @@ pub(crate) fn needed_by<'a>(
         needed.insert(column, expr);
     }
     // An inner call is bound before the outer one, so it has the smaller column ID.
-    let (mut depths, mut stages) = (BTreeMap::new(), Vec::new());
+    let mut depths = BTreeMap::new();
+    let mut stages = Vec::new();
     for (column, expr) in needed {
         let mut depth = 0;
         expr.for_each_column(&mut |inner| depth = depth.max(depths.get(&inner).map_or(0, |depth| depth + 1)));

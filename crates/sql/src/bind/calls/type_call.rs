@@ -76,7 +76,8 @@ pub(super) fn input(
 ) -> Result<Expr> {
     annotations::newer_sql(b);
     overload::convert_arguments(b, &mut arguments, &function.arguments, TypeId::TEXT, position)?;
-    let (name, text) = (function.name, arguments.remove(0));
+    let name = function.name;
+    let text = arguments.remove(0);
     let Some(type_argument) = arguments.first() else { return coerce::via_text(b, text, &TypeId::TEXT.into()) };
     if arguments.iter().any(|argument| argument.as_constant().is_some_and(Datum::is_null)) {
         return Ok(Expr::constant(Datum::Null, TypeId::TEXT));

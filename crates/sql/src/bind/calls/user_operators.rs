@@ -82,7 +82,8 @@ pub(crate) fn cast(
 
 /// Returns the user-defined operator for the operand types, if it is a better match than any built-in one.
 pub(crate) fn find<'s>(schema: &'s dyn Schema, name: &QualifiedName, actual: &[Type]) -> Option<&'s UserOperator> {
-    let (operators, qualifier) = (&schema.user_operators()?.operators, name.qualifiers.last());
+    let operators = &schema.user_operators()?.operators;
+    let qualifier = name.qualifiers.last();
     let named = operators.iter().filter(|operator| operator.symbol == name.name);
     named.clone().next()?;
     let path = qualifier.map_or(schema.search_path(), std::slice::from_ref).iter();

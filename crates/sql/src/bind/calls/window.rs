@@ -162,7 +162,8 @@ pub(super) fn bind_call(
     mut call: FunctionCall,
     ty: Type,
 ) -> Result<Expr> {
-    let (position, level) = (syntax.name.position, b.scopes.level());
+    let position = syntax.name.position;
+    let level = b.scopes.level();
     check_call(b, syntax, &call)?;
     let filter = clause::condition(b, Clause::Filter, syntax.filter.as_ref())?;
     let Definition { partition_by, order_by, frame } = match &syntax.over {
@@ -190,7 +191,8 @@ pub(super) fn bind_call(
         return Err(error_at(position, ErrorKind::StatementTooComplex, message));
     }
     let is_volatile = call.arguments.iter().any(Expr::is_volatile);
-    let (call, calls) = (WindowCall { call, ty, filter, frame }, &mut used[index].calls);
+    let call = WindowCall { call, ty, filter, frame };
+    let calls = &mut used[index].calls;
     let existing = calls.iter().find(|(_, other)| !is_volatile && *other == call).map(|(column, _)| *column);
     let column = existing.unwrap_or_else(|| {
         let column = b.columns.add(call.ty.clone(), level, Role::Window);

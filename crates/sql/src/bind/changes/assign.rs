@@ -51,7 +51,8 @@ pub(crate) fn to_parameter(b: &mut Binder<'_>, value: Expr, number: usize, ty: &
 }
 
 fn convert(b: &mut Binder<'_>, value: Expr, ty: &Type, mismatch: impl FnOnce(String) -> String) -> Result<Expr> {
-    let (source, position) = (value.ty.clone(), value.position);
+    let source = value.ty.clone();
+    let position = value.position;
     let value = lenient::assignable(b, value, ty)?;
     coerce::convert(b, value, ty, CastContext::Assignment)?.ok_or_else(|| {
         error_at(position, ErrorKind::DatatypeMismatch, mismatch(source.name()))
@@ -67,7 +68,9 @@ enum Part {
 
 /// Binds the path of `target`. Returns each step with the type of the part that it selects.
 fn parts(b: &mut Binder<'_>, target: &TargetColumn, column: &Column) -> Result<Vec<(Part, Type)>> {
-    let (position, name, mut parts) = (target.name.position, &column.name, Vec::<(Part, Type)>::new());
+    let position = target.name.position;
+    let name = &column.name;
+    let mut parts = Vec::<(Part, Type)>::new();
     for steps in indirection::operations(&target.path) {
         let ty = parts.last().map_or(&column.ty, |(_, ty)| ty);
         let part = match steps {

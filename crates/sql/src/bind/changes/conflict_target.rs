@@ -17,7 +17,8 @@ pub(super) fn keys(
     row: &[ColumnId],
     clause: &tree::OnConflict,
 ) -> Result<Vec<usize>> {
-    let (updates, position) = (matches!(clause.action, ConflictAction::Update { .. }), clause.position);
+    let updates = matches!(clause.action, ConflictAction::Update { .. });
+    let position = clause.position;
     let keys = match &clause.target {
         Some(ConflictTarget::Constraint(name)) => vec![named(b, table, row, name)?],
         Some(ConflictTarget::Index { elements, filter }) => {

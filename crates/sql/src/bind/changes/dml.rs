@@ -112,7 +112,8 @@ fn merge(b: &mut Binder<'_>, merge: &tree::Merge) -> Result<Output> {
         (true, true) => from::combine(source, JoinKind::Full, scan, condition),
     };
 
-    let (in_target, mut actions) = (Some(old_row(&table)?.row_id), Vec::new());
+    let in_target = Some(old_row(&table)?.row_id);
+    let mut actions = Vec::new();
     for clause in &merge.clauses {
         let visible = match clause.when {
             MergeMatch::Matched => &items[..],

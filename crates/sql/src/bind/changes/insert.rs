@@ -64,7 +64,8 @@ fn filter_rows(
     let columns = from::new_row(b, &table.table);
     let (item, _) = table.item(b, &columns)?;
     b.scopes.current().items = vec![item];
-    let (condition, mut computed) = (clause::condition(b, Clause::CopyCondition, Some(syntax))?, Vec::new());
+    let condition = clause::condition(b, Clause::CopyCondition, Some(syntax))?;
+    let mut computed = Vec::new();
     for index in b.accesses[table.access].select.clone().unwrap_or_default() {
         let column = &table.table.columns[index];
         if matches!(column.default, Some(ColumnDefault::Generated(_))) {

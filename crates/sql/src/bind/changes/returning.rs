@@ -44,7 +44,8 @@ pub(super) fn declare_versions(
     aliases: &RowAliases,
     list: &[tree::Target],
 ) -> Result<Computed> {
-    let (mut mentions, mut computed) = (Mentions::default(), Vec::new());
+    let mut mentions = Mentions::default();
+    let mut computed = Vec::new();
     mentions.targets(&mut list.to_vec());
     let old_row = modify.old_row.as_ref().map(|old| old.columns.as_slice()).or(modify.conflicting_row());
     let mut versions = [

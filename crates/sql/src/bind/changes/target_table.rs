@@ -75,7 +75,8 @@ impl TargetTable {
     pub fn scan(&mut self, b: &mut Binder<'_>) -> Result<(Relation, Item)> {
         let (mut relation, old_row) = if self.table.view.is_some() {
             let source = from::stored(b, &self.table, self.access, &self.table.name)?;
-            let (columns, row_id) = (source.relation.columns(), b.new_column(TypeId::BYTEA));
+            let columns = source.relation.columns();
+            let row_id = b.new_column(TypeId::BYTEA);
             columns.iter().for_each(|column| b.columns.info_mut(*column).level = b.scopes.level());
             let no_id = Expr::constant(Datum::Null, TypeId::BYTEA);
             (source.relation.map(vec![(row_id, no_id)]), ExistingRow { row_id, columns })
@@ -95,7 +96,8 @@ impl TargetTable {
 
     /// Binds each view over a row of the table, starting with the innermost. Also returns the item of the outermost.
     fn view_rows(&self, b: &mut Binder<'_>, row: &[ColumnId]) -> Result<(Vec<ViewRow>, Item)> {
-        let (mut rows, mut columns) = (Vec::new(), row.to_vec());
+        let mut rows = Vec::new();
+        let mut columns = row.to_vec();
         for view in self.views.iter().rev() {
             let row = view.row(b, &columns)?;
             columns = row.columns.iter().map(|(column, _)| *column).collect();
@@ -160,8 +162,11 @@ impl TargetTable {
 
     /// Builds the operator that applies `actions` for the rows of `input`.
     pub fn modify(&self, b: &mut Binder<'_>, actions: Vec<(Option<Expr>, Action)>) -> Result<Modify> {
-        let (table, new_row) = (Arc::clone(&self.table), from::new_row(b, &self.table));
-        let (mut generated, mut checks, mut row_checks) = (Vec::new(), Vec::new(), Vec::new());
+        let table = Arc::clone(&self.table);
+        let new_row = from::new_row(b, &self.table);
+        let mut generated = Vec::new();
+        let mut checks = Vec::new();
+        let mut row_checks = Vec::new();
         if actions.iter().any(|(_, action)| matches!(action, Action::Insert(..) | Action::Update(_))) {
             b.in_definition(|b| {
                 let item = from::table_item(b, &table, None, &new_row);
@@ -197,7 +202,8 @@ impl TargetTable {
 
     /// Binds the conditions of the views WITH CHECK OPTION, starting with the innermost.
     fn check_options(&self, b: &mut Binder<'_>, new_row: &[ColumnId]) -> Result<Vec<RowCheck>> {
-        let (mut checks, mut is_cascaded) = (Vec::new(), false);
+        let mut checks = Vec::new();
+        let mut is_cascaded = false;
         for (depth, UpdatableView { view, .. }) in self.views.iter().enumerate() {
             let option = rules::view_options(b, view).and_then(|options| options.check_option);
             is_cascaded |= option == Some(CheckOption::Cascaded);

@@ -97,7 +97,9 @@ impl UpdatableView {
     /// Returns the column of the base relation to which an assignment to a column of the view goes.
     pub fn assigned_column(&self, index: usize) -> Result<usize> {
         self.sources[index].ok_or_else(|| {
-            let (verb, column, view) = (verbs(self.event).0, &self.view.columns[index].name, &self.view.name);
+            let verb = verbs(self.event).0;
+            let column = &self.view.columns[index].name;
+            let view = &self.view.name;
             Error::unsupported(format!("cannot {verb} column \"{column}\" of view \"{view}\""))
                 .detail("View columns that are not columns of their base relation are not updatable.")
         })
@@ -123,9 +125,11 @@ pub(super) fn condition_over(b: &Binder<'_>, columns: Vec<(ColumnId, Expr)>, con
         return condition;
     }
     let relation = Relation::Unit.map(columns).filter(Some(condition));
-    let (own, mut outer_columns) = (relation.columns(), subquery::outer_columns(b, &relation));
+    let own = relation.columns();
+    let mut outer_columns = subquery::outer_columns(b, &relation);
     outer_columns.retain(|column| !own.contains(column));
-    let (kind, value) = (SubqueryKind::Exists, Expr::constant(true, TypeId::BOOL));
+    let kind = SubqueryKind::Exists;
+    let value = Expr::constant(true, TypeId::BOOL);
     let subquery = Subquery { kind, relation: relation.into(), value, outer_columns, correlated: true, digest: None };
     Expr::new(ExprKind::Subquery(Box::new(subquery)), TypeId::BOOL, Position::default())
 }

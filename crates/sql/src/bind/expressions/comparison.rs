@@ -173,7 +173,9 @@ pub(super) fn between(
     symmetric: bool,
     position: Position,
 ) -> Result<Expr> {
-    let (operand, low, high) = (Operand::bind(b, operand)?, Operand::bind(b, low)?, Operand::bind(b, high)?);
+    let operand = Operand::bind(b, operand)?;
+    let low = Operand::bind(b, low)?;
+    let high = Operand::bind(b, high)?;
     let combine = |all: bool, tests| boolean(if all { ExprKind::And(tests) } else { ExprKind::Or(tests) }, position);
     let range = |b: &mut Binder<'_>, operand: &Operand, low, high| -> Result<Expr> {
         let bounds = if negated { [("<", low), (">", high)] } else { [(">=", low), ("<=", high)] };
@@ -187,7 +189,8 @@ pub(super) fn between(
         if !symmetric {
             return range(b, operand, low, high);
         }
-        let (other_low, other_high) = (high.duplicate(b)?, low.duplicate(b)?);
+        let other_low = high.duplicate(b)?;
+        let other_high = low.duplicate(b)?;
         Ok(combine(negated, vec![range(b, operand, low, high)?, range(b, operand, other_low, other_high)?]))
     })
 }
@@ -263,7 +266,8 @@ pub(super) fn like(
         LikeKind::ILike => (["~~*", "!~~*"], escape.map(|_| "like_escape")),
         LikeKind::SimilarTo => (["~", "!~"], Some("similar_to_escape")),
     };
-    let (operand, mut pattern) = (expr::bind(b, operand)?, expr::bind(b, pattern)?);
+    let operand = expr::bind(b, operand)?;
+    let mut pattern = expr::bind(b, pattern)?;
     if let Some(function) = translation {
         let mut arguments = vec![pattern];
         arguments.extend(escape.map(|escape| expr::bind(b, escape)).transpose()?);

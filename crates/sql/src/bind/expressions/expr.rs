@@ -42,7 +42,8 @@ fn dispatch(b: &mut Binder<'_>, expr: &tree::Expr) -> Result<Expr> {
             comparison::like(b, *kind, [operand, pattern], escape.as_deref(), *negated, position)
         }
         Syntax::Quantified { left, operator, all, right: tree::QuantifiedSource::Array(array) } => {
-            let (left, array) = (bind(b, left)?, bind(b, array)?);
+            let left = bind(b, left)?;
+            let array = bind(b, array)?;
             operator::over_array(b, operator, left, array, *all)
         }
         Syntax::Quantified { left, operator, all, right: tree::QuantifiedSource::Subquery(query) } => {
@@ -153,7 +154,8 @@ pub(super) fn sharing(
         return build(b, &value);
     }
     let body = build(b, &Expr::new(ExprKind::Operand, value.ty.clone(), value.position))?;
-    let (ty, position) = (body.ty.clone(), body.position);
+    let ty = body.ty.clone();
+    let position = body.position;
     Ok(Expr::new(ExprKind::Let(Box::new(value), Box::new(body)), ty, position))
 }
 

@@ -107,7 +107,8 @@ fn row_of_item(b: &mut Binder<'_>, item: &Item, position: Position) -> Result<Ex
 
 /// Returns an expression that is NULL if `guard` is, and otherwise `value`.
 pub(crate) fn unless_null(guard: Expr, value: Expr) -> Expr {
-    let (ty, position) = (value.ty.clone(), value.position);
+    let ty = value.ty.clone();
+    let position = value.position;
     let branch = (guard.test(Test::Null), Expr::constant(Datum::Null, ty.clone()));
     Expr::new(ExprKind::Case(vec![branch], Box::new(value)), ty, position)
 }

@@ -45,8 +45,8 @@ pub(crate) fn current_of(b: &Binder<'_>, table: &Table, row_id: ColumnId, cursor
         Ok(Expr::new(ExprKind::Call(algebra::FunctionCall::new(function, arguments)), function.result, position))
     };
     // No expression of a user has the type `internal`, so only this clause can call the function.
-    let (cursor, table) =
-        (Expr::constant(cursor, TypeId::INTERNAL), Expr::constant(Datum::Oid(table.oid), TypeId::OID));
+    let cursor = Expr::constant(cursor, TypeId::INTERNAL);
+    let table = Expr::constant(Datum::Oid(table.oid), TypeId::OID);
     let current = apply("cursor_address", vec![cursor, table])?;
     apply("tideq", vec![apply("row_address", vec![b.columns.reference(row_id, position)])?, current])
 }

@@ -87,7 +87,8 @@ pub(crate) fn outer_columns(b: &Binder<'_>, relation: &Relation) -> Vec<ColumnId
 
 /// Returns true if the relation scans a correlated common table that it does not define itself.
 pub(crate) fn reads_correlated_table(relation: &Relation) -> bool {
-    let (mut scanned, mut defined) = (Vec::new(), HashSet::new());
+    let mut scanned = Vec::new();
+    let mut defined = HashSet::new();
     let mut pending = vec![relation];
     while let Some(relation) = pending.pop() {
         match relation {

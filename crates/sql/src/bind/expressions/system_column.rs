@@ -86,7 +86,8 @@ pub(super) fn row_version(
 
 /// Binds `name[index]`, which counts from 0.
 pub(super) fn name_character(b: &mut Binder<'_>, name: Expr, index: &tree::Expr) -> Result<Expr> {
-    let (position, one) = (name.position, Expr::constant(1, TypeId::INT4));
+    let position = name.position;
+    let one = Expr::constant(1, TypeId::INT4);
     let operands = vec![expr::bind(b, index)?, one.clone()];
     let start = operator::apply(b, &operator::named("+", position), operands)?;
     let character = call::apply(b, &call::plain("substr", position), vec![name, start, one])?;

@@ -33,7 +33,8 @@ impl Source {
 /// Binds a list of items and makes them visible. Returns their product with `first`, and the requested row locks.
 pub(crate) fn list(b: &mut Binder<'_>, first: Option<Relation>, list: &[FromItem]) -> Result<(Relation, Vec<RowLock>)> {
     b.nested(list.len(), |b| {
-        let (mut relation, mut locks) = (first, Vec::new());
+        let mut relation = first;
+        let mut locks = Vec::new();
         for syntax in list {
             let mut source = item(b, syntax)?;
             let items = &mut b.scopes.current().items;
@@ -89,7 +90,8 @@ pub(crate) fn laterally<T>(b: &mut Binder<'_>, lateral: bool, bind: impl FnOnce(
 pub(crate) fn declare(b: &mut Binder<'_>, mut item: Item, alias: Option<&Alias>) -> Result<Item> {
     b.scopes.current().declared.extend(item.name.clone());
     if let Some(alias) = alias {
-        let (available, given) = (item.star_columns().len(), alias.columns.len());
+        let available = item.star_columns().len();
+        let given = alias.columns.len();
         if given > available {
             let message =
                 format!("table \"{}\" has {available} columns available but {given} columns specified", alias.name);
@@ -210,7 +212,8 @@ pub(crate) fn table_item(b: &mut Binder<'_>, table: &Arc<Table>, access: Option<
 }
 
 pub(crate) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Scan, Item) {
-    let (columns, row_id) = (new_row(b, table), b.new_column(TypeId::BYTEA));
+    let columns = new_row(b, table);
+    let row_id = b.new_column(TypeId::BYTEA);
     if let Some(key) = table.unique_keys.iter().find(|key| key.primary) {
         let key = key.columns.iter().map(|index| columns[*index]).collect();
         b.scopes.current().aggregates.primary_keys.push((key, columns.clone()));

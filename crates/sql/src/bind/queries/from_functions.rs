@@ -42,7 +42,8 @@ pub(super) fn bind(b: &mut Binder<'_>, syntax: &FromFunctions) -> Result<Source>
     let first_name = functions.first().map(|(name, ..)| name.clone());
     // The alias of a single function also names its column.
     let scalar_name = syntax.alias.as_ref().filter(|_| functions.len() == 1).map(|alias| &alias.name);
-    let (mut calls, mut named) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut named = Vec::new();
     for (name, mut expr, definitions) in functions {
         coerce::resolve_unknown(b, &mut expr)?;
         let fields = fields(b, &mut expr, definitions)?;

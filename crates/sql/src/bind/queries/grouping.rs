@@ -192,7 +192,8 @@ impl Grouping {
             *expr = definition.clone();
             return b.nested(1, |b| self.replace(b, expr, false));
         }
-        let (position, mut result) = (expr.position, Ok(()));
+        let position = expr.position;
+        let mut result = Ok(());
         match &mut expr.kind {
             ExprKind::Column(column) => *column = self.key_column(b, *column, position, in_subquery)?,
             ExprKind::Subquery(subquery) if subquery.outer_columns.iter().any(|column| is_input(b, *column)) => {

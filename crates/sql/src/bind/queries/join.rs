@@ -117,7 +117,8 @@ struct Using {
 impl Using {
     /// Merges the named columns, removes them from the inputs, and returns the join condition.
     fn bind(&mut self, b: &mut Binder<'_>, kind: JoinKind, names: &[Name], inputs: &mut [Columns; 2]) -> Result<Expr> {
-        let (position, mut conditions) = (Position::default(), Vec::new());
+        let position = Position::default();
+        let mut conditions = Vec::new();
         for name in names {
             if self.columns.iter().any(|(merged, _)| merged == name) {
                 let message = format!("column name \"{name}\" appears more than once in USING clause");

@@ -169,7 +169,8 @@ impl Ordering {
             let expr = without_variables(b, clause, syntax, clause.name())?;
             coerce::to_required(b, expr, TypeId::INT8, clause.name()).map(Some)
         };
-        let (offset, count) = (count(Clause::Offset, &query.offset)?, count(Clause::Limit, &query.limit)?);
+        let offset = count(Clause::Offset, &query.offset)?;
+        let count = count(Clause::Limit, &query.limit)?;
         if let Some(limit) =
             query.limit.as_ref().filter(|limit| query.with_ties && limit.kind == Syntax::Literal(Literal::Null))
         {
@@ -251,7 +252,8 @@ fn compute(
     targets: &mut [Target],
     indexes: impl Iterator<Item = usize>,
 ) -> (Relation, BTreeMap<usize, ColumnId>) {
-    let (mut columns, mut computed) = (BTreeMap::new(), Vec::new());
+    let mut columns = BTreeMap::new();
+    let mut computed = Vec::new();
     for index in indexes {
         let expr = &mut targets[index].expr;
         // A column of an enclosing query is not among the columns of the relation, so it is copied.

@@ -47,7 +47,8 @@ impl Output {
 
     /// Computes the targets into new columns. Call this in the scope that encloses the query.
     pub fn project(self, b: &mut Binder<'_>) -> Result<Projection> {
-        let (mut columns, mut computed) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut computed = Vec::new();
         for Target { name, mut expr } in self.targets {
             coerce::resolve_unknown(b, &mut expr)?;
             let column = b.columns.add(expr.ty.clone(), b.scopes.level() + 1, Role::Input);
@@ -125,7 +126,8 @@ pub(crate) fn value_rows(
     rows: &[Vec<tree::Expr>],
     mut bind_row: impl FnMut(&[tree::Expr]) -> Result<(usize, Vec<Expr>)>,
 ) -> Result<Vec<Vec<Expr>>> {
-    let (mut bound, mut first_length) = (Vec::with_capacity(rows.len()), None);
+    let mut bound = Vec::with_capacity(rows.len());
+    let mut first_length = None;
     for row in rows {
         let (length, values) = bind_row(row)?;
         if *first_length.get_or_insert(length) != length {
@@ -169,12 +171,14 @@ fn set_operation(
         }
         recursion::behind_barrier(b, barrier.then_some(name), |b| bind(b, query, None))
     };
-    let (mut left, mut right) = (side(left, barriers[0])?, side(right, barriers[1])?);
+    let mut left = side(left, barriers[0])?;
+    let mut right = side(right, barriers[1])?;
     if by_name {
         lenient::align_by_name(&mut left.targets, &mut right.targets)?;
     }
     let named = match_columns(b, &mut left, &mut right, name, !(all && operator == SetOperator::Union))?;
-    let (left, right) = (left.project(b)?.relation.into(), right.project(b)?.relation.into());
+    let left = left.project(b)?.relation.into();
+    let right = right.project(b)?.relation.into();
     let columns = named.iter().map(|(_, column)| *column).collect();
     Ok((Relation::SetOperation(Box::new(SetOperation { operator, all, left, right, columns })), named))
 }

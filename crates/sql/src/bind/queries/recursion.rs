@@ -28,7 +28,8 @@ pub(crate) fn behind_barrier<T>(
 /// Binds a common table that refers to itself. `entry` is its index among those of the current query.
 pub(super) fn bind(b: &mut Binder<'_>, table: &tree::CommonTable, entry: usize) -> Result<(Relation, Vec<Field>)> {
     let (query, all, initial, step) = split(table)?;
-    let (level, id) = (b.scopes.level(), b.new_common_table());
+    let level = b.scopes.level();
+    let id = b.new_common_table();
     let set_state = |b: &mut Binder<'_>, state| b.scopes.at(level).common_tables[entry].state = state;
     b.in_query(|b| {
         set_state(b, State::InInitialTerm);
@@ -58,7 +59,8 @@ pub(super) fn bind(b: &mut Binder<'_>, table: &tree::CommonTable, entry: usize) 
             }
         }
         let step = tracking.extend_step(b, step, declared)?;
-        let (initial, step) = (initial.project(b)?.relation.into(), step.project(b)?.relation.into());
+        let initial = initial.project(b)?.relation.into();
+        let step = step.project(b)?.relation.into();
         let mut relation = Relation::Recursion(Box::new(Recursion { id, initial, step, distinct: !all, columns }));
         if !common_tables.is_empty() {
             relation = Relation::With(relation.into(), common_tables);

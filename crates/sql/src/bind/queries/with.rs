@@ -68,7 +68,8 @@ pub(crate) fn bind(b: &mut Binder<'_>, with: Option<&tree::With>) -> Result<Vec<
 }
 
 fn bind_in_dependency_order(b: &mut Binder<'_>, tables: &[tree::CommonTable]) -> Result<Vec<CommonTable>> {
-    let (mut bound, mut is_recursive) = (Vec::new(), vec![false; tables.len()]);
+    let mut bound = Vec::new();
+    let mut is_recursive = vec![false; tables.len()];
     for first in 0..tables.len() {
         let mut waiting = vec![first];
         while let Some(&index) = waiting.last() {
@@ -137,7 +138,8 @@ fn define(
         }
     };
     let correlated = !subquery::outer_columns(b, &relation).is_empty() || subquery::reads_correlated_table(&relation);
-    let (name, materialized) = (table.name.name.clone(), table.materialized);
+    let name = table.name.name.clone();
+    let materialized = table.materialized;
     let column_names: Vec<Name> = fields.iter().map(|field| field.name.clone()).collect();
     let fields = Some(fields).filter(|fields| !modifies || !fields.is_empty());
     let state = State::Bound { fields, sources: relation.columns(), correlated };
@@ -146,7 +148,8 @@ fn define(
 
 /// Returns the columns of a common table, with the names that its declaration gives them.
 pub(super) fn fields(b: &Binder<'_>, table: &tree::CommonTable, projection: &Projection) -> Result<Vec<Field>> {
-    let (available, given) = (projection.columns.len(), table.columns.len());
+    let available = projection.columns.len();
+    let given = table.columns.len();
     if given > available {
         let message = format!(
             "WITH query \"{}\" has {available} columns available but {given} columns specified",

@@ -95,7 +95,8 @@ pub(crate) fn convert(b: &mut Binder<'_>, expr: Expr, target: &Type, context: Ca
 }
 
 fn convert_to_base(b: &mut Binder<'_>, expr: Expr, target: &Type, context: CastContext) -> Result<Option<Expr>> {
-    let (source, position) = (expr.ty.id, expr.position);
+    let source = expr.ty.id;
+    let position = expr.position;
     let converted = if source == TypeId::UNKNOWN {
         let value = give_type(b, expr, target).map_err(located(position))?;
         Some(domain::validate(b, value)?)
@@ -250,14 +251,16 @@ fn convert_elements(b: &mut Binder<'_>, array: Expr, target: &Type, context: Cas
 
 /// Converts a row value to another row type, field by field.
 fn convert_fields(b: &mut Binder<'_>, mut record: Expr, target: &Type, context: CastContext) -> Result<Option<Expr>> {
-    let (position, source) = (record.position, record.ty.clone());
+    let position = record.position;
+    let source = record.ty.clone();
     let (Some(from), Some(to)) = (&source.row, &target.row) else { return Ok(None) };
     if from.fields.len() != to.fields.len() {
         let amount = if from.fields.len() < to.fields.len() { "few" } else { "many" };
         return Err(cannot_cast(&source, target, position).detail(format!("Input has too {amount} columns.")));
     }
     let convert_field = |b: &mut Binder<'_>, index: usize, value: Expr| -> Result<Expr> {
-        let (from, to) = (&from.fields[index].ty, &to.fields[index].ty);
+        let from = &from.fields[index].ty;
+        let to = &to.fields[index].ty;
         convert(b, value, to, context)?.ok_or_else(|| {
             let detail = format!("Cannot cast type {} to {} in column {}.", from.name(), to.name(), index + 1);
             cannot_cast(&source, target, position).detail(detail)
@@ -307,7 +310,8 @@ pub(crate) fn cast_all<'e, T: Into<Type>>(
     casts: impl IntoIterator<Item = (&'e mut Expr, T)>,
 ) -> Result<()> {
     for (expr, target) in casts {
-        let (target, position): (Type, _) = (target.into(), expr.position);
+        let target: Type = target.into();
+        let position = expr.position;
         *expr = match (expr.ty.id, target.id) {
             _ if expr.ty.is_same(&target) => continue,
             // The explicit cast would append the netmask to a host address.
@@ -320,7 +324,9 @@ pub(crate) fn cast_all<'e, T: Into<Type>>(
 
 /// Converts `expr` to a type that was chosen for it, such as a common type. `construct` names the syntax in errors.
 pub(crate) fn implicitly(b: &mut Binder<'_>, expr: Expr, target: impl Into<Type>, construct: &str) -> Result<Expr> {
-    let (source, target, position): (_, Type, _) = (expr.ty.clone(), target.into(), expr.position);
+    let source = expr.ty.clone();
+    let target: Type = target.into();
+    let position = expr.position;
     convert(b, expr, &target, CastContext::Implicit)?.ok_or_else(|| {
         let message = format!("{construct} could not convert type {} to {}", source.name(), target.name());
         error_at(position, ErrorKind::CannotCoerce, message)
@@ -329,7 +335,8 @@ pub(crate) fn implicitly(b: &mut Binder<'_>, expr: Expr, target: impl Into<Type>
 
 /// Converts the argument of a construct that requires a specific type.
 pub(crate) fn to_required(b: &mut Binder<'_>, expr: Expr, target: TypeId, construct: &str) -> Result<Expr> {
-    let (source, position) = (expr.ty.clone(), expr.position);
+    let source = expr.ty.clone();
+    let position = expr.position;
     let expr =
         if lenient::is_string_parameter(b, &expr) { lenient::assignable(b, expr, &target.into())? } else { expr };
     convert(b, expr, &target.into(), CastContext::Assignment)?.ok_or_else(|| {

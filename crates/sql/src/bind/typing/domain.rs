@@ -23,7 +23,8 @@ fn operand(ty: &Type) -> Expr {
 /// Converts a value of the base type to `target`, if that is a domain.
 pub(crate) fn enforce(b: &mut Binder<'_>, value: Expr, target: &Type) -> Result<Expr> {
     let Some(domain) = target.domain() else { return Ok(value) };
-    let (operand, position) = (operand(&domain.base), value.position);
+    let operand = operand(&domain.base);
+    let position = value.position;
     let failure = |check| coerce::wrap(Conversion::Violation(check), operand.clone(), target.clone());
     let mut branches = Vec::new();
     branches.extend(domain.not_null.then(|| (operand.clone().test(Test::Null), failure(None))));
@@ -84,7 +85,8 @@ pub(crate) fn validate(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
     if !value.ty.has_constraints() {
         return Ok(value);
     }
-    let (ty, position) = (value.ty.clone(), value.position);
+    let ty = value.ty.clone();
+    let position = value.position;
     let value = match ty.element() {
         _ if !ty.base().has_constraints() => value,
         Some(element) => {
@@ -102,7 +104,9 @@ pub(crate) fn validate(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
 
 /// Returns conditions that [`validate`] the columns. Each is true, or raises the error of a domain.
 pub(crate) fn assertions(b: &mut Binder<'_>, columns: &[ColumnId]) -> Result<Vec<Expr>> {
-    let (position, holds, mut conditions) = (Position::default(), Expr::constant(true, TypeId::BOOL), Vec::new());
+    let position = Position::default();
+    let holds = Expr::constant(true, TypeId::BOOL);
+    let mut conditions = Vec::new();
     for column in columns {
         let value = b.columns.reference(*column, position);
         if value.ty.has_constraints() {

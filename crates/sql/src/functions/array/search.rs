@@ -117,7 +117,8 @@ fn width_bucket(value: &Datum, thresholds: &Array) -> Result<i32> {
         return Err(Error::new(ErrorKind::NullValueNotAllowed, "thresholds array must not contain NULLs"));
     }
     thresholds.require_order()?;
-    let (mut low, mut high) = (0, thresholds.elements().len());
+    let mut low = 0;
+    let mut high = thresholds.elements().len();
     while low < high {
         let middle = usize::midpoint(low, high);
         if value.compare(&thresholds.elements()[middle])?.is_lt() {
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn searches_use_subscripts_and_match_nulls() -> Result<()> {
-        let (array, one) = (Array::of_integers("[3:6]={1,NULL,2,1}"), Datum::Int4(1));
+        let array = Array::of_integers("[3:6]={1,NULL,2,1}");
+        let one = Datum::Int4(1);
         assert_eq!(position(Some(&array), &one, Some(4))?, Some(6));
         assert_eq!(position(Some(&array), &Datum::Null, Some(i32::MIN))?, Some(4));
         assert_eq!(positions(&array, &one)?, Array::of_integers("{3,6}"));

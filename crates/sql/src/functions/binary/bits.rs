@@ -125,7 +125,8 @@ fn checked_index(bits: &Bits, index: i32) -> Result<usize> {
 }
 
 fn set_bit(bits: &Bits, index: i32, value: i32) -> Result<Bits> {
-    let (target, value) = (checked_index(bits, index)?, position::new_bit(value)?);
+    let target = checked_index(bits, index)?;
+    let value = position::new_bit(value)?;
     Ok(bits.iter().enumerate().map(|(index, bit)| if index == target { value } else { bit }).collect())
 }
 

@@ -85,7 +85,8 @@ fn get_bit(bytes: &[u8], index: i64) -> Result<i32> {
 
 fn set_bit(bytes: &[u8], index: i64, value: i32) -> Result<Vec<u8>> {
     let index = checked_index(index, bytes.len() * 8)?;
-    let (byte, mask) = (bytes[index / 8], 1_u8 << (index % 8));
+    let byte = bytes[index / 8];
+    let mask = 1_u8 << (index % 8);
     let mut result = bytes.to_vec();
     result[index / 8] = if position::new_bit(value)? { byte | mask } else { byte & !mask };
     Ok(result)

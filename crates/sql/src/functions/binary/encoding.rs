@@ -65,7 +65,9 @@ pub(crate) fn encode_base64(bytes: &[u8], out: &mut String) -> Result<()> {
 /// like the padded one.
 fn decode_base64(text: &str) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut group, mut symbols, mut bytes_per_group) = (0_u32, 0_usize, 3_usize);
+    let mut group = 0_u32;
+    let mut symbols = 0_usize;
+    let mut bytes_per_group = 3_usize;
     for symbol in text.chars().filter(|c| !matches!(c, ' ' | '\t' | '\n' | '\r')) {
         if symbol == '=' && bytes_per_group == 3 {
             if symbols < 2 {

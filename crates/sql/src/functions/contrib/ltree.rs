@@ -50,7 +50,8 @@ fn items(value: &Datum) -> Result<&[Datum]> {
 
 /// Returns the first path that matches a pattern, with that pattern. As a pattern, a path matches its descendants.
 fn find<'a>(call: &Call<'_>, paths: &'a Datum, patterns: &'a Datum) -> Result<Option<(&'a Datum, &'a Datum)>> {
-    let (patterns, mut timer) = (items(patterns)?, InterruptTimer::new(call.environment));
+    let patterns = items(patterns)?;
+    let mut timer = InterruptTimer::new(call.environment);
     for item in items(paths)? {
         let path: &Ltree = item.get()?;
         for pattern in patterns {
@@ -71,7 +72,9 @@ fn matches(labels: &[&str], query: &Lquery, timer: &mut InterruptTimer<'_>) -> R
     // The numbers of labels that the steps so far can consume, in ascending order.
     let mut consumed = vec![0];
     for step in &query.0 {
-        let ((low, high), mut run, mut next) = (step.bounds(), 0, Vec::new());
+        let (low, high) = step.bounds();
+        let mut run = 0;
+        let mut next = Vec::new();
         for end in 0..=labels.len() {
             timer.tick(16 * (1 + step.patterns.len()))?;
             run = if end > 0 && step.accepts(labels[end - 1]) { high.min(run + 1) } else { 0 };

@@ -40,7 +40,8 @@ fn crypt_digit(bits: u32) -> char {
 }
 
 fn new_salt(algorithm: &str, rounds: Option<i32>, environment: &dyn Environment) -> Result<String> {
-    let (mut random, cost) = ([0_u8; 16], rounds.unwrap_or(DEFAULT_COST));
+    let mut random = [0_u8; 16];
+    let cost = rounds.unwrap_or(DEFAULT_COST);
     environment.secure_random(&mut random);
     match algorithm.to_ascii_lowercase().as_str() {
         "bf" if COSTS.contains(&cost) => Ok(format!("$2a${cost:02}${}", BCRYPT_BASE64.encode(random))),
@@ -57,7 +58,8 @@ fn bcrypt(password: &[u8], setting: &str, environment: &dyn Environment) -> Resu
         cost.parse::<i32>().ok().filter(|cost| COSTS.contains(cost)).zip(BCRYPT_BASE64.decode(rest.get(..22)?).ok())
     });
     let (cost, salt) = parsed.ok_or_else(|| Error::invalid_value("invalid salt"))?;
-    let (key, mut cipher) = ([password, &[0][..]].concat(), Blowfish::bc_init_state());
+    let key = [password, &[0][..]].concat();
+    let mut cipher = Blowfish::bc_init_state();
     cipher.salted_expand_key(&salt, &key);
     for _ in 0..1_u32 << cost {
         environment.check_interrupt()?;
@@ -75,7 +77,8 @@ fn md5_crypt(password: &[u8], setting: &str, environment: &dyn Environment) -> R
     let md5 = |parts: &[&[u8]]| Md5::digest(parts.concat()).to_vec();
     let name = setting.split('$').next().and_then(|salt| salt.get(..salt.len().min(8)));
     let name = name.ok_or_else(|| Error::invalid_value("invalid salt"))?;
-    let (salt, length) = (name.as_bytes(), password.len());
+    let salt = name.as_bytes();
+    let length = password.len();
     let mut padding: Vec<u8> = md5(&[password, salt, password]).into_iter().cycle().take(length).collect();
     let bits = 0..usize::BITS - length.leading_zeros();
     padding.extend(bits.map(|bit| if (length >> bit) & 1 == 1 { 0 } else { password[0] }));

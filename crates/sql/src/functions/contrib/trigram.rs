@@ -60,7 +60,8 @@ impl Measure {
 
     /// Compares the argument at index `search` with the other one.
     fn score(self, call: &Call<'_>, search: usize) -> Result<f32> {
-        let (search, text): (&str, &str) = (call.argument(search)?, call.argument(1 - search)?);
+        let text: &str = call.argument(1 - search)?;
+        let search: &str = call.argument(search)?;
         check_value_size((search.len() + text.len()) * size_of::<Trigram>())?;
         let wanted = distinct(search);
         if self == Measure::Whole {
@@ -95,15 +96,19 @@ fn ratio(shared: usize, left: usize, right: usize) -> f32 {
 
 /// Searches greedily, as PostgreSQL does: for each end of the run, its start moves forward if that improves the score.
 fn best_run(wanted: &BTreeSet<Trigram>, text: &[Trigram], strict: bool, environment: &dyn Environment) -> Result<f32> {
-    let (mut timer, mut last_seen) = (InterruptTimer::new(environment), HashMap::new());
-    let (mut start, mut best) = (0, 0.0_f32);
+    let mut timer = InterruptTimer::new(environment);
+    let mut last_seen = HashMap::new();
+    let mut start = 0;
+    let mut best = 0.0_f32;
     for (end, trigram) in text.iter().enumerate() {
         last_seen.insert(trigram, end);
         if !(if strict { trigram[2] == ' ' } else { wanted.contains(trigram) }) {
             continue;
         }
         timer.tick(16 * (end - start))?;
-        let (mut shared, mut present, mut best_here) = (0, 0, 0.0_f32);
+        let mut shared = 0;
+        let mut present = 0;
+        let mut best_here = 0.0_f32;
         for (index, first) in text[..=end].iter().enumerate().skip(start).rev() {
             if last_seen.get(first) == Some(&index) {
                 present += 1;

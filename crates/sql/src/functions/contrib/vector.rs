@@ -55,7 +55,8 @@ fn pairs(a: &Vector, b: &Vector) -> Result<impl Iterator<Item = (f32, f32)>> {
 
 fn sum_pairs(a: &Vector, b: &Vector, term: impl Fn(f32, f32) -> f32) -> Result<f64> {
     check_same("vector dimensions", a.elements().len(), b.elements().len())?;
-    let ((a, a_rest), (b, b_rest)) = (a.elements().as_chunks::<LANES>(), b.elements().as_chunks::<LANES>());
+    let (a, a_rest) = a.elements().as_chunks::<LANES>();
+    let (b, b_rest) = b.elements().as_chunks::<LANES>();
     let mut sums = [0_f32; LANES];
     for (a, b) in a.iter().zip(b) {
         for ((sum, x), y) in sums.iter_mut().zip(a).zip(b) {

@@ -125,9 +125,10 @@ fn age(end: TimestampTz, start: TimestampTz, zone: &TimeZone) -> Result<Interval
     if end < start {
         return age(start, end, zone)?.checked_neg();
     }
-    let ((end_day, end_time), (start_day, start_time)) =
-        (end.local_days_and_time(zone), start.local_days_and_time(zone));
-    let (later, earlier) = (CivilDate::from_days(end_day), CivilDate::from_days(start_day));
+    let (end_day, end_time) = end.local_days_and_time(zone);
+    let (start_day, start_time) = start.local_days_and_time(zone);
+    let later = CivilDate::from_days(end_day);
+    let earlier = CivilDate::from_days(start_day);
     let time = end_time - start_time;
     let days = later.day - earlier.day + time.div_euclid(DAY);
     let month_length = earlier.days_in_month();

@@ -49,9 +49,14 @@ fn make_time(hour: i64, minute: i64, seconds: f64) -> Result<Time> {
 
 fn make_timestamp(call: &Call<'_>) -> Result<Timestamp> {
     let integer = |index: usize| call.argument::<i64>(index);
-    let (year, month, day, hour, minute) = (integer(0)?, integer(1)?, integer(2)?, integer(3)?, integer(4)?);
+    let year = integer(0)?;
+    let month = integer(1)?;
+    let day = integer(2)?;
+    let hour = integer(3)?;
+    let minute = integer(4)?;
     let seconds: f64 = call.argument(5)?;
-    let (date, time) = (make_date(year, month, day, year)?, make_time(hour, minute, seconds)?);
+    let date = make_date(year, month, day, year)?;
+    let time = make_time(hour, minute, seconds)?;
     TimestampTz::from_local(date.days().into(), time.micros(), |_| 0).map(TimestampTz::without_zone).map_err(|_| {
         overflow(format!("timestamp out of range: {year}-{month:02}-{day:02} {}", describe_time(hour, minute, seconds)))
     })
@@ -75,7 +80,8 @@ fn in_named_zone(local: Timestamp, name: &str) -> Result<TimestampTz> {
 
 fn make_interval(call: &Call<'_>) -> Result<Interval> {
     let integer = |index: usize| call.argument::<i64>(index);
-    let (months, days) = (integer(0)? * 12 + integer(1)?, integer(2)? * 7 + integer(3)?);
+    let months = integer(0)? * 12 + integer(1)?;
+    let days = integer(2)? * 7 + integer(3)?;
     let whole_minutes = i128::from(integer(4)?) * i128::from(HOUR) + i128::from(integer(5)? * MINUTE);
     let micros = (call.argument::<f64>(6)? * 1e6).round_ties_even();
     if !micros.is_finite() {

@@ -183,7 +183,9 @@ fn of_infinity(unit: Unit, is_negative: bool) -> Part {
 }
 
 fn of_interval(unit: Unit, span: Interval) -> Option<Part> {
-    let (years, months, days) = (i64::from(span.months / 12), i64::from(span.months % 12), i64::from(span.days));
+    let years = i64::from(span.months / 12);
+    let months = i64::from(span.months % 12);
+    let days = i64::from(span.days);
     Some(Part::Integer(match unit {
         Unit::Day => days,
         Unit::Month => months,

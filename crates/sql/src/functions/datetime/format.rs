@@ -35,7 +35,8 @@ pub(in crate::functions) fn prepare<'a>(key: &str, format: &'a str, settings: &'
     {
         return None;
     }
-    let (nodes, mut out) = (Template::new(format).collect::<Vec<_>>(), String::new());
+    let nodes = Template::new(format).collect::<Vec<_>>();
+    let mut out = String::new();
     Some(Box::new(move |value: &Datum| -> Result<Datum> {
         let (instant, zone) = match value {
             Datum::Timestamp(local) => (local.assume_utc(), None),
@@ -77,7 +78,8 @@ impl Value {
     }
 
     fn from_interval(span: Interval) -> Value {
-        let (months, day) = (i64::from(span.months), i64::from(span.days));
+        let months = i64::from(span.months);
+        let day = i64::from(span.days);
         Value {
             date: CivilDate { year: months / 12, month: months % 12, day },
             day_of_year: months * DAYS_PER_MONTH + day,
@@ -165,7 +167,8 @@ impl Value {
 
     /// Returns the value of a numeric field, and its width including a minus sign.
     fn number(&self, field: Field) -> Option<(i64, usize)> {
-        let (date, clock) = (self.date, Clock::from_micros(self.micros));
+        let date = self.date;
+        let clock = Clock::from_micros(self.micros);
         let two_digits = |value: i64| (value, 2 + usize::from(value < 0));
         let year = |year: i64, digits: u32| {
             let year = self.displayed_year(year);
@@ -222,7 +225,8 @@ impl Value {
 
     /// Writes the parts of the zone offset that the pattern stands for, if any.
     fn write_offset(&self, pattern: Pattern<'_>, out: &mut String) {
-        let (hours, seconds) = (self.offset.abs() / 3600, self.offset.abs() % 3600);
+        let hours = self.offset.abs() / 3600;
+        let seconds = self.offset.abs() % 3600;
         let is_whole_offset = pattern.field == Field::ZoneOffset;
         if is_whole_offset || pattern.field == Field::ZoneHour {
             out.push(if self.offset < 0 { '-' } else { '+' });

@@ -74,7 +74,8 @@ fn build_object(call: &Call<'_>, target: Target) -> Result<Datum> {
 
 /// Builds the result of `JSON_OBJECT`. Even the key of a skipped member must be unique.
 fn standard_object(call: &Call<'_>, skips_nulls: bool, unique_keys: bool) -> Result<Datum> {
-    let (mut keys, mut members) = (UniqueKeys::default(), Vec::new());
+    let mut keys = UniqueKeys::default();
+    let mut members = Vec::new();
     for [key, value] in call.variadic_arguments(2).unwrap_or_default().as_chunks::<2>().0 {
         if key.is_null() {
             return Err(null_key());

@@ -108,13 +108,16 @@ fn check_row_type(actual: &RowType, expected: &RowType) -> Result<()> {
         Error::new(ErrorKind::DatatypeMismatch, "function return row and query-specified return row do not match")
             .detail(detail)
     };
-    let (count, wanted) = (actual.fields.len(), expected.fields.len());
+    let count = actual.fields.len();
+    let wanted = expected.fields.len();
     if count != wanted {
         let noun = if count == 1 { "attribute" } else { "attributes" };
         return Err(mismatch(format!("Returned row contains {count} {noun}, but query expects {wanted}.")));
     }
     for (index, (actual, expected)) in actual.fields.iter().zip(&expected.fields).enumerate() {
-        let (actual, expected, position) = (actual.ty.id, expected.ty.id, index + 1);
+        let actual = actual.ty.id;
+        let expected = expected.ty.id;
+        let position = index + 1;
         if actual != expected {
             let detail =
                 format!("Returned type {actual} at ordinal position {position}, but query expects {expected}.");

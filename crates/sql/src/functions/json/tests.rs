@@ -153,7 +153,8 @@ fn paths_match_postgresql() {
         (r#""2020-01-02".datetime() < "2020-01-02T00:00:01".datetime()"#, "true"),
         (r#""03:04:05".datetime() < "03:04:05+01".datetime()"#, "0A000"),
     ];
-    let (target, variables) = (jsonb(r#"{"a": [1, 2.5, {"b": "xy"}], "c": null}"#), jsonb(r#"{"x": 3}"#));
+    let target = jsonb(r#"{"a": [1, 2.5, {"b": "xy"}], "c": null}"#);
+    let variables = jsonb(r#"{"x": 3}"#);
     for (text, expected) in cases {
         let path = Datum::JsonPath(JsonPath::parse(text).expect("a valid path"));
         let arguments = [target.clone(), path, variables.clone(), Datum::Bool(false)];

@@ -21,7 +21,8 @@ fn dotted(octets: &[u8]) -> String {
 }
 
 fn ipv6(address: Ipv6Addr, prefix: usize) -> String {
-    let (segments, octets) = (address.segments(), address.octets());
+    let segments = address.segments();
+    let octets = address.octets();
     let groups = &segments[..prefix.div_ceil(16).max(2)];
     let omitted = omitted_groups(groups);
     let ends_in_ipv4 = match (omitted.start, omitted.end) {
@@ -50,7 +51,8 @@ fn ipv6(address: Ipv6Addr, prefix: usize) -> String {
 /// Returns the groups that `::` replaces. As in PostgreSQL, a run of zeros that is not the longest so far is added to
 /// the next run.
 fn omitted_groups(groups: &[u16]) -> Range<usize> {
-    let (mut longest, mut run): (Range<usize>, Range<usize>) = (0..0, 0..0);
+    let mut longest: Range<usize> = 0..0;
+    let mut run: Range<usize> = 0..0;
     for (index, &group) in groups.iter().chain(&[1]).enumerate() {
         if group == 0 {
             run = if run.is_empty() { index..index + 1 } else { run.start..run.end + 1 };

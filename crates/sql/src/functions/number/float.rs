@@ -97,7 +97,8 @@ fn power(base: f64, exponent: f64) -> Result<f64> {
 
 /// Rounds half to even, and fails with 22003 if the result does not fit in `T`.
 pub(super) fn to_integer<T: SqlInteger>(value: f64) -> Result<T> {
-    let (rounded, limit) = (value.round_ties_even(), -(i64::MIN as f64));
+    let rounded = value.round_ties_even();
+    let limit = -(i64::MIN as f64);
     fit((-limit..limit).contains(&rounded).then_some(rounded as i64))
 }
 

@@ -47,7 +47,8 @@ impl Moments {
             *self = if own.count == 0.0 { *other } else { own };
             return Ok(0.0);
         }
-        let (count, sum) = (own.count + other.count, own.sum + other.sum);
+        let count = own.count + other.count;
+        let sum = own.sum + other.sum;
         let distance = own.sum / own.count - other.sum / other.count;
         let squares = own.squares + other.squares + own.count * other.count * distance * distance / count;
         *self = Moments { count, sum, squares };
@@ -122,7 +123,8 @@ impl Regression {
 
     pub(super) fn combine(&mut self, other: &Regression) -> Result<()> {
         let pairs = self.x.count * other.x.count;
-        let (x_distance, y_distance) = (self.x.combine(&other.x)?, self.y.combine(&other.y)?);
+        let x_distance = self.x.combine(&other.x)?;
+        let y_distance = self.y.combine(&other.y)?;
         self.products += other.products;
         if pairs > 0.0 {
             self.products += pairs * x_distance * y_distance / self.x.count;
@@ -137,7 +139,8 @@ impl Regression {
     }
 
     pub(super) fn read(bytes: &mut Reader<'_>) -> Result<Regression> {
-        let (x, y) = (Moments::read(bytes)?, Moments::read(bytes)?);
+        let x = Moments::read(bytes)?;
+        let y = Moments::read(bytes)?;
         Ok(Regression { x, y, products: f64::from_le_bytes(bytes.array()?) })
     }
 
@@ -159,13 +162,15 @@ impl Regression {
     }
 
     pub(super) fn correlation(&self) -> Option<f64> {
-        let (xx, yy) = (self.x.squares, self.y.squares);
+        let xx = self.x.squares;
+        let yy = self.y.squares;
         (xx != 0.0 && yy != 0.0).then(|| self.products / (xx * yy).sqrt())
     }
 
     /// Returns the coefficient of determination. A horizontal line is a perfect fit.
     pub(super) fn r_squared(&self) -> Option<f64> {
-        let (xx, yy) = (self.x.squares, self.y.squares);
+        let xx = self.x.squares;
+        let yy = self.y.squares;
         (xx != 0.0).then(|| if yy == 0.0 { 1.0 } else { self.products * self.products / (xx * yy) })
     }
 
@@ -192,7 +197,8 @@ mod tests {
         let points = [(1.0, 2.0), (4.0, 3.0), (-2.0, 7.0), (9.0, 11.0), (5.0, 0.5)];
         let results = |state: &Regression| [state.x.squares, state.y.squares, state.y.sum, state.products];
         for split in 0..=points.len() {
-            let (mut state, mut bytes) = (regression(&points[..split])?, Vec::new());
+            let mut state = regression(&points[..split])?;
+            let mut bytes = Vec::new();
             regression(&points[split..])?.write(&mut bytes);
             state.combine(&Regression::read(&mut Reader::new(&bytes))?)?;
             for (combined, whole) in results(&state).into_iter().zip(results(&regression(&points)?)) {

@@ -66,7 +66,8 @@ fn gcd(a: &Numeric, b: &Numeric, environment: &dyn Environment) -> Result<Numeri
     if !a.is_finite() || !b.is_finite() {
         return Ok(Numeric::nan());
     }
-    let (mut dividend, mut divisor) = (a.abs(), b.abs());
+    let mut dividend = a.abs();
+    let mut divisor = b.abs();
     while !divisor.is_zero() {
         environment.check_interrupt()?;
         let remainder = dividend.rem(&divisor)?;

@@ -55,7 +55,8 @@ impl<T: Continuous> Percentile<T> {
             return Err(out_of_range(format!("percentile value {} is not between 0 and 1", abbreviate(fraction))));
         }
         let position = fraction * self.values.len().saturating_sub(1) as f64;
-        let (below, above) = (position.floor() as usize, position.ceil() as usize);
+        let below = position.floor() as usize;
+        let above = position.ceil() as usize;
         match (self.values.get(below).copied(), self.values.get(above).copied()) {
             (Some(low), Some(high)) if below < above => low.interpolate(high, position.fract()).map(Into::into),
             (value, _) => Ok(value.map_or(Datum::Null, Into::into)),

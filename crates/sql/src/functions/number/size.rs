@@ -24,7 +24,8 @@ fn unit_bytes(unit: usize) -> i64 {
 }
 
 fn format_size(bytes: &Numeric) -> Result<String> {
-    let (mut amount, mut unit) = (bytes.clone(), 0);
+    let mut amount = bytes.clone();
+    let mut unit = 0;
     while unit + 1 < UNITS.len() && amount.abs().compare(&Numeric::from(UNIT_LIMIT)).is_ge() {
         unit += 1;
         // Counting half units first makes the rounding exact.

@@ -56,7 +56,9 @@ fn finite(x: f64) -> Result<f64> {
 }
 
 fn sin_cos_degrees(angle: f64) -> (f64, f64) {
-    let (mut angle, mut sin_sign, mut cos_sign) = (angle % 360.0, 1.0f64, 1.0f64);
+    let mut angle = angle % 360.0;
+    let mut sin_sign = 1.0f64;
+    let mut cos_sign = 1.0f64;
     if angle < 0.0 {
         (angle, sin_sign) = (-angle, -sin_sign);
     }

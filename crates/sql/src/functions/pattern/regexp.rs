@@ -180,7 +180,8 @@ fn count(call: &Call<'_>) -> Result<i32> {
 /// `regexp_instr(text, pattern, start, n, endoption, flags, subexpr)`
 fn position(call: &Call<'_>) -> Result<i32> {
     let text: &str = call.argument(0)?;
-    let (start, number) = (parameter(call, 2, "start", 1)?, parameter(call, 3, "n", 1)?);
+    let start = parameter(call, 2, "start", 1)?;
+    let number = parameter(call, 3, "n", 1)?;
     let wants_end = match parameter(call, 4, "endoption", 0)? {
         0 => false,
         1 => true,
@@ -197,7 +198,8 @@ fn position(call: &Call<'_>) -> Result<i32> {
 /// `regexp_substr(text, pattern, start, n, flags, subexpr)`
 fn substring<'a>(call: &Call<'a>) -> Result<Option<&'a str>> {
     let text: &'a str = call.argument(0)?;
-    let (start, number) = (parameter(call, 2, "start", 1)?, parameter(call, 3, "n", 1)?);
+    let start = parameter(call, 2, "start", 1)?;
+    let number = parameter(call, 3, "n", 1)?;
     let group = parameter(call, 5, "subexpr", 0)?;
     let regex = compile(call, "regexp_substr", 4)?;
     let mut matcher = regex.matcher(text, start - 1, call.environment)?;
@@ -304,7 +306,8 @@ mod tests {
     fn run<T: ToString>(function: impl Fn(&Call<'_>) -> Result<T>, arguments: &[&str]) -> String {
         let arguments: Vec<Datum> =
             arguments.iter().map(|&text| text.parse::<i32>().map_or_else(|_| Datum::from(text), Datum::Int4)).collect();
-        let (result_type, session) = (Type::from(TypeId::TEXT), Session::default());
+        let result_type = Type::from(TypeId::TEXT);
+        let session = Session::default();
         let call = Call {
             name: "",
             arguments: &arguments,

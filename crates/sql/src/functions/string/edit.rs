@@ -72,7 +72,8 @@ fn padding<'a>(text: &'a str, length: i32, fill: Option<&str>) -> Result<(&'a st
     }
     let missing = non_negative(length) - text.chars().count();
     let fill_length = fill.chars().count();
-    let (copies, remainder) = (missing / fill_length, split_after(fill, missing % fill_length).0);
+    let copies = missing / fill_length;
+    let remainder = split_after(fill, missing % fill_length).0;
     check_value_size(copies.saturating_mul(fill.len()).saturating_add(remainder.len() + text.len()))?;
     Ok((text, fill.repeat(copies) + remainder))
 }

@@ -109,7 +109,8 @@ impl<'a> Indexer<'a> {
     }
 
     fn add(&mut self, text: &str) -> Result<()> {
-        let (start, mut has_lexemes) = (self.offset, false);
+        let start = self.offset;
+        let mut has_lexemes = false;
         analyze(text, self.language, self.environment, &mut |word| {
             self.offset = start + word.position;
             let Some(lexeme) = word.lexeme else { return Ok(()) };
@@ -190,7 +191,8 @@ type TokenRow<'a> = &'a dyn Fn(Kind, &str) -> Result<Vec<Datum>>;
 
 /// Returns a row for each token of the argument at `index`.
 fn token_rows(call: &Call<'_>, index: usize, row: TokenRow<'_>) -> Result<Rows> {
-    let (mut rows, mut size) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut size = 0;
     tokens::split(call.argument(index)?, call.environment, &mut |kind, token| {
         let row = row(kind, token)?;
         size += row.iter().map(Datum::size).sum::<usize>();
@@ -201,7 +203,8 @@ fn token_rows(call: &Call<'_>, index: usize, row: TokenRow<'_>) -> Result<Rows> 
 }
 
 fn debug_row(language: &'static Language, kind: Kind, token: &str) -> Result<Vec<Datum>> {
-    let ((alias, description), dictionary) = (KINDS[kind as usize], dictionary(language, kind));
+    let (alias, description) = KINDS[kind as usize];
+    let dictionary = dictionary(language, kind);
     let name = dictionary.map(Language::dictionary);
     let names = Array::from_elements(TypeId::REGDICTIONARY, name.iter().cloned().collect());
     let lexemes = dictionary.map(|dictionary| text_array(dictionary.normalize(token))).transpose()?;

@@ -61,7 +61,8 @@ impl Matches {
             Connective::And | Connective::Or => (left_width.max(right_width), left_width.saturating_sub(right_width)),
         };
         let shifted = |side: &Matches, shift: usize| side.ends.iter().map(|end| end + shift).collect::<BTreeSet<_>>();
-        let (left_ends, right_ends) = (shifted(left, width - left_width), shifted(right, right_shift));
+        let left_ends = shifted(left, width - left_width);
+        let right_ends = shifted(right, right_shift);
         let holds = |a: bool, b: bool| if connective == Connective::Or { a || b } else { a && b };
         let inverted = holds(left.inverted, right.inverted);
         let ends = left_ends.union(&right_ends).copied().filter(|end| {
@@ -113,7 +114,8 @@ impl<'a> Matcher<'a> {
                 grow(|| self.locate(operand, lookup))?.map(|found| Matches { inverted: !found.inverted, ..found })
             }
             TsQuery::Binary(connective, left, right) => {
-                let (left, right) = (grow(|| self.locate(left, lookup))?, grow(|| self.locate(right, lookup))?);
+                let left = grow(|| self.locate(left, lookup))?;
+                let right = grow(|| self.locate(right, lookup))?;
                 if *connective != Connective::Or && left.iter().chain(&right).any(Matches::is_empty) {
                     return Ok(Some(Matches::default()));
                 }

@@ -46,14 +46,16 @@ struct Normalizer<'a> {
 impl<'a> Normalizer<'a> {
     /// Also returns the text of the query, which is the last argument.
     fn of(call: &Call<'a>) -> Result<(Self, &'a str)> {
-        let (language, environment) = (configured(call)?.0, call.environment);
+        let language = configured(call)?.0;
+        let environment = call.environment;
         let text = call.argument(call.arguments.len() - 1)?;
         Ok((Normalizer { language, environment, budget: NodeBudget::default() }, text))
     }
 
     /// Joins the lexemes of `text`, each with the weights and the prefix flag of `model`.
     fn words(&mut self, text: &str, model: &Operand, connective: Connective) -> Result<TsQuery> {
-        let (mut query, mut previous) = (TsQuery::Empty, 0);
+        let mut query = TsQuery::Empty;
+        let mut previous = 0;
         self.budget.spend(1)?;
         document::analyze(text, self.language, self.environment, &mut |word| {
             let Some(lexeme) = word.lexeme else { return Ok(()) };
@@ -80,7 +82,8 @@ pub(super) fn plain(call: &Call<'_>, connective: Connective) -> Result<TsQuery> 
 fn web_search(call: &Call<'_>) -> Result<TsQuery> {
     let is_separator = |c: char| c.is_whitespace() || OPERATORS.contains(c);
     let (mut normalizer, mut rest) = Normalizer::of(call)?;
-    let (mut alternatives, mut required) = (TsQuery::Empty, TsQuery::Empty);
+    let mut alternatives = TsQuery::Empty;
+    let mut required = TsQuery::Empty;
     while !rest.is_empty() {
         let start = rest.trim_start_matches(|c| c == '-' || is_separator(c));
         let negations = recognize::before(rest, start).matches('-').count();

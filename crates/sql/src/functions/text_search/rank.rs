@@ -45,7 +45,8 @@ impl<'a> Ranker<'a> {
             Datum::Array(array) => (weights(array)?, 1),
             _ => (DEFAULT_WEIGHTS, 0),
         };
-        let (vector, query) = (call.argument(first)?, call.argument(first + 1)?);
+        let vector = call.argument(first)?;
+        let query = call.argument(first + 1)?;
         let normalization = call.argument::<Option<i32>>(first + 2)?.unwrap_or(0);
         Ok(Ranker { weights, vector, query, normalization, matcher: Matcher::new(call.environment) })
     }
@@ -69,7 +70,8 @@ impl<'a> Ranker<'a> {
     }
 
     fn standard(mut self) -> Result<f32> {
-        let (vector, query) = (self.vector, self.query);
+        let vector = self.vector;
+        let query = self.query;
         if vector.lexemes().is_empty() || query.is_empty() {
             return Ok(0.0);
         }
@@ -91,7 +93,9 @@ impl<'a> Ranker<'a> {
     fn frequency(&self, found: &[&[Lexeme]]) -> f32 {
         let mut rank = 0.0_f32;
         for lexeme in found.iter().copied().flatten() {
-            let (mut sum, mut heaviest, mut its_share) = (0.0_f32, -1.0_f32, 0.0_f32);
+            let mut sum = 0.0_f32;
+            let mut heaviest = -1.0_f32;
+            let mut its_share = 0.0_f32;
             for (occurrence, number) in occurrences(lexeme).iter().zip(1_u32..) {
                 let weight = self.weight(*occurrence);
                 let share = weight / (number * number) as f32;
@@ -107,7 +111,8 @@ impl<'a> Ranker<'a> {
 
     /// Combines the closeness of each pair of occurrences of different operands, like independent probabilities.
     fn proximity(&mut self, found: &[&[Lexeme]]) -> Result<f32> {
-        let (mut rank, mut earlier) = (None::<f32>, Vec::<&Lexeme>::new());
+        let mut rank = None::<f32>;
+        let mut earlier = Vec::<&Lexeme>::new();
         for lexemes in found {
             for (lexeme, other) in lexemes.iter().flat_map(|lexeme| earlier.iter().map(move |other| (lexeme, *other))) {
                 let is_stripped = lexeme.occurrences.is_empty() || other.occurrences.is_empty();
@@ -130,7 +135,9 @@ impl<'a> Ranker<'a> {
     }
 
     fn hits(&mut self) -> Result<Vec<Hit<'a>>> {
-        let (vector, query, mut hits) = (self.vector, self.query, BTreeSet::new());
+        let vector = self.vector;
+        let query = self.query;
+        let mut hits = BTreeSet::new();
         for operand in query.operands() {
             for lexeme in vector.find(&operand.text, operand.is_prefix) {
                 self.matcher.timer.tick(1 + lexeme.occurrences.len())?;
@@ -160,10 +167,14 @@ impl<'a> Ranker<'a> {
         if hits.is_empty() {
             return Ok(0.0);
         }
-        let (mut rest, mut rank, mut centers) = (hits.as_slice(), 0.0_f64, Vec::new());
+        let mut rest = hits.as_slice();
+        let mut rank = 0.0_f64;
+        let mut centers = Vec::new();
         while let Some(range) = self.first_cover(rest)? {
-            let (cover, gaps) = (&rest[range.clone()], range.len() - 1);
-            let (first, last) = (cover[0].0.position, cover[gaps].0.position);
+            let cover = &rest[range.clone()];
+            let gaps = range.len() - 1;
+            let first = cover[0].0.position;
+            let last = cover[gaps].0.position;
             let inverse_sum: f64 = cover.iter().map(|(occurrence, _)| 1.0 / f64::from(self.weight(*occurrence))).sum();
             let other_words = usize::from(last - first).checked_sub(gaps).unwrap_or(gaps / 2);
             rank += cover.len() as f64 / inverse_sum / (1 + other_words) as f64;

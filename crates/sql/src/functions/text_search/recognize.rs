@@ -45,7 +45,9 @@ pub(super) fn hyphenated_part(text: &str) -> Option<&str> {
 
 /// Skips ASCII labels with single separators. Also returns the text after the last label that can end a host name.
 pub(super) fn labels(text: &str) -> (&str, Option<&str>) {
-    let (mut rest, mut label, mut after_domain) = (text, text, None);
+    let mut rest = text;
+    let mut label = text;
+    let mut after_domain = None;
     while let Some(next) = run(label, |c| c.is_ascii_alphanumeric()) {
         let name = before(label, next);
         if rest.starts_with('.') && name.len() >= 2 && name.bytes().all(|byte| byte.is_ascii_alphabetic()) {
@@ -82,7 +84,8 @@ pub(super) enum PathState {
 /// A file name. With [`PathState::Name`], this continues a word.
 pub(super) fn path(text: &str, mut state: PathState) -> Option<&str> {
     use PathState::{DotAfterSlash, DotInName, LeadingDot, Name, Parent, Slash, Start, Tilde};
-    let (mut characters, mut longest) = (text.chars(), None);
+    let mut characters = text.chars();
+    let mut longest = None;
     while let Some(c) = characters.next() {
         state = match (state, c) {
             (Start | Name | Tilde | LeadingDot | DotAfterSlash | Parent, '/') => Slash,
@@ -124,7 +127,8 @@ pub(super) fn tag(text: &str) -> Option<&str> {
         let rest = xml_name(body.strip_prefix('/').unwrap_or(body))?;
         (rest.starts_with("/>") || rest.starts_with(|c: char| c == '>' || c.is_whitespace())).then_some(rest)
     })?;
-    let (mut characters, mut quote) = (attributes.chars(), None);
+    let mut characters = attributes.chars();
+    let mut quote = None;
     loop {
         match (quote, characters.next()?) {
             (Some(_), '\\') => _ = characters.next(),

@@ -91,7 +91,8 @@ impl Rewriter<'_> {
 
 /// Returns the operands of a chain of one operator, from right to left.
 fn flatten(query: &TsQuery, by: Connective) -> Vec<&TsQuery> {
-    let (mut operands, mut pending) = (Vec::new(), vec![query]);
+    let mut operands = Vec::new();
+    let mut pending = vec![query];
     while let Some(node) = pending.pop() {
         match node {
             TsQuery::Binary(connective, left, right) if *connective == by => pending.extend([&**left, &**right]),

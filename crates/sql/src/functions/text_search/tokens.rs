@@ -67,7 +67,8 @@ pub(super) fn split<'a>(
     environment: &dyn Environment,
     visit: &mut dyn FnMut(Kind, &'a str) -> Result<()>,
 ) -> Result<()> {
-    let (mut timer, mut is_in_script) = (InterruptTimer::new(environment), false);
+    let mut timer = InterruptTimer::new(environment);
+    let mut is_in_script = false;
     while !text.is_empty() {
         // A recognizer that fails may have read all the remaining text, though it rarely does.
         timer.tick(1 + text.len() / 256)?;

@@ -134,7 +134,9 @@ fn table(call: &Call<'_>) -> Result<String> {
     let rows = call.argument::<Option<&Array>>(0)?.map(Array::elements).unwrap_or_default();
     let name = call.argument::<Option<&str>>(1)?.map(escape_name).transpose()?;
     let flag = |index: usize| matches!(call.arguments.get(index), Some(Datum::Bool(true)));
-    let (shows_nulls, is_forest, namespace) = (flag(2), flag(3), call.argument::<Option<&str>>(4)?);
+    let shows_nulls = flag(2);
+    let is_forest = flag(3);
+    let namespace = call.argument::<Option<&str>>(4)?;
     let row_name = name.as_deref().filter(|_| is_forest).unwrap_or("row");
     let mut out = String::from(if is_forest { "" } else { "\n" });
     for row in rows {

@@ -121,7 +121,8 @@ impl<'a> Parser<'a> {
     }
 
     fn path(&mut self) -> Result<Expr<'a>> {
-        let (mut predicates, mut steps) = (Vec::new(), Vec::new());
+        let mut predicates = Vec::new();
+        let mut steps = Vec::new();
         self.count_operand()?;
         let start = if let Some(primary) = self.primary()? {
             predicates = self.predicates()?;

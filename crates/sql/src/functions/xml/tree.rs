@@ -87,7 +87,8 @@ impl<'a> Tree<'a> {
             return Err(malformed());
         }
         let root = Node { declarations: vec![("xml", XML_NAMESPACE.into())], ..Node::default() };
-        let (mut tree, mut open) = (Tree { nodes: vec![root], declarations: 0 }, 0);
+        let mut tree = Tree { nodes: vec![root], declarations: 0 };
+        let mut open = 0;
         while rest.contains('<') {
             environment.check_interrupt()?;
             let text = until(&mut rest, "<")?;
@@ -135,7 +136,8 @@ impl<'a> Tree<'a> {
             self.push(parent, Kind::Comment, "", until(rest, "-->")?.to_owned())?;
         } else if let Some(after) = rest.strip_prefix("![CDATA[") {
             *rest = after;
-            let (text, last) = (until(rest, "]]>")?, self.nodes.len() - 1);
+            let text = until(rest, "]]>")?;
+            let last = self.nodes.len() - 1;
             if self.nodes[last].kind == Kind::Cdata && self.nodes[last].parent == Some(parent) {
                 self.nodes[last].value.push_str(text);
             } else {
@@ -281,7 +283,8 @@ fn write_attribute(name: &str, value: &str, only_ascii: bool, out: &mut String) 
 }
 
 pub(super) fn escape(text: &str) -> Result<String> {
-    let (mut out, mut buffer) = (String::new(), [0; 4]);
+    let mut out = String::new();
+    let mut buffer = [0; 4];
     for character in text.chars() {
         let escaped: &str = match character {
             '&' => "&amp;",

@@ -65,7 +65,8 @@ pub(super) fn run(call: &Call<'_>) -> Result<Datum> {
     if call.name != "xpath" {
         return Ok(Datum::Bool(value.is_true() || !matches!(value, Value::Nodes(_))));
     }
-    let (mut items, mut size) = (Vec::<Datum>::new(), 0);
+    let mut items = Vec::<Datum>::new();
+    let mut size = 0;
     match value {
         Value::Nodes(nodes) => {
             for node in nodes {
@@ -169,7 +170,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn step(&self, origins: &[usize], step: &Step<'_>) -> Result<Vec<usize>> {
-        let (mut found, held) = (BTreeSet::<usize>::new(), self.held.get());
+        let mut found = BTreeSet::<usize>::new();
+        let held = self.held.get();
         for origin in origins {
             self.environment.check_interrupt()?;
             let mut nodes = self.axis(step.axis, *origin)?;
@@ -188,7 +190,8 @@ impl<'a> Evaluator<'a> {
 
     /// Returns the nodes of an axis, nearest first.
     fn axis(&self, axis: &str, id: usize) -> Result<Vec<usize>> {
-        let (tree, node) = (&self.tree, &self.tree.nodes[id]);
+        let tree = &self.tree;
+        let node = &self.tree.nodes[id];
         let is_content = |own: &usize| tree.nodes[*own].kind != Kind::Attribute;
         let siblings = node.parent.filter(|_| is_content(&id)).into_iter().flat_map(|parent| tree.children(parent));
         Ok(match axis {
@@ -273,7 +276,8 @@ impl<'a> Evaluator<'a> {
             None => Ok(Value::Nodes(vec![focus.node])),
         };
         let text = |index: usize| -> Result<String> {
-            let (held, text) = (self.held.get(), self.text(&value(index)?));
+            let held = self.held.get();
+            let text = self.text(&value(index)?);
             self.set_held(held + text.len()).map(|()| text)
         };
         let number = |index: usize| value(index).map(|own| self.number(&own));
@@ -296,12 +300,14 @@ impl<'a> Evaluator<'a> {
             ("starts-with", 2) => Value::Bool(text(0)?.starts_with(text(1)?.as_str())),
             ("contains", 2) => Value::Bool(text(0)?.contains(text(1)?.as_str())),
             ("substring-before" | "substring-after", 2) => {
-                let (whole, separator) = (text(0)?, text(1)?);
+                let whole = text(0)?;
+                let separator = text(1)?;
                 let (before, after) = whole.split_once(separator.as_str()).unwrap_or_default();
                 Value::Text(String::from(if name == "substring-before" { before } else { after }))
             }
             ("substring", count @ (2 | 3)) => {
-                let (whole, start) = (text(0)?, round(number(1)?));
+                let whole = text(0)?;
+                let start = round(number(1)?);
                 let end = if count == 3 { start + round(number(2)?) } else { f64::INFINITY };
                 let kept = whole.chars().zip(1_u32..).filter(|(_, own)| (start..end).contains(&f64::from(*own)));
                 Value::Text(kept.map(|(character, _)| character).collect())
@@ -330,7 +336,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn has_language(&self, id: usize, language: &str) -> bool {
-        let (tree, tag) = (&self.tree, |text: &str| format!("{}-", text.to_ascii_lowercase()));
+        let tree = &self.tree;
+        let tag = |text: &str| format!("{}-", text.to_ascii_lowercase());
         let found =
             tree.lineage(id).flat_map(|own| tree.attributes(own)).find(|own| tree.nodes[*own].name == "xml:lang");
         found.is_some_and(|own| tag(&tree.nodes[own].value).starts_with(tag(language).as_str()))
@@ -342,7 +349,8 @@ fn normalize_space(text: &str) -> String {
 }
 
 fn translate(text: &str, from: &str, to: &str) -> Result<String> {
-    let (mut mapping, mut replacements) = (HashMap::<char, Option<char>>::new(), to.chars());
+    let mut mapping = HashMap::<char, Option<char>>::new();
+    let mut replacements = to.chars();
     for character in from.chars() {
         let replacement = replacements.next();
         mapping.entry(character).or_insert(replacement);
@@ -400,7 +408,8 @@ mod tests {
 
     /// Returns the markup of the resulting nodes, or the text of another value.
     fn select(path: &str, document: &str, available_bytes: usize) -> Result<String> {
-        let (session, mut out) = (Session::default(), String::new());
+        let session = Session::default();
+        let mut out = String::new();
         let evaluator = Evaluator::new(document, &session)?;
         evaluator.held.set(MAX_HELD_BYTES - available_bytes);
         let value = evaluator.evaluate(&syntax::parse(path, vec![("n", "u")])?, ROOT)?;

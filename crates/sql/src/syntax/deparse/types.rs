@@ -68,7 +68,8 @@ fn interval_spelling(modifiers: &[i32]) -> Option<String> {
     };
     let first = INTERVAL_FIELDS.iter().position(|(_, bit)| mask & bit != 0)?;
     let last = (first..interval_range_ends(first).end).find(|last| interval_mask(first, *last) == mask)?;
-    let (from, to) = (INTERVAL_FIELDS[first].0, INTERVAL_FIELDS[last].0);
+    let from = INTERVAL_FIELDS[first].0;
+    let to = INTERVAL_FIELDS[last].0;
     if !precision.is_empty() && to != Keyword::Second {
         None
     } else if from == to {

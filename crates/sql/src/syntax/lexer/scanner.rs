@@ -189,7 +189,8 @@ impl<'a> Scanner<'a> {
 
     /// Reads `$tag$…$tag$`. A dollar sign that starts no such string is a token of its own.
     fn dollar_string(&mut self) -> Result<TokenKind> {
-        let (text, start) = (self.text, self.offset);
+        let text = self.text;
+        let start = self.offset;
         self.offset += 1;
         self.skip_while(|byte| starts_word(byte) || byte.is_ascii_digit());
         if !matches!(self.rest(), [b'$', ..]) {
@@ -267,7 +268,8 @@ impl<'a> Scanner<'a> {
     }
 
     fn operator(&mut self) -> Result<TokenKind> {
-        let (text, start) = (self.text, self.offset);
+        let text = self.text;
+        let start = self.offset;
         self.offset += 1;
         while !matches!(self.rest(), [b'-', b'-', ..] | [b'/', b'*', ..])
             && self.rest().first().is_some_and(|byte| is_operator_byte(*byte))

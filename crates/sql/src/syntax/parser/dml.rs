@@ -109,8 +109,10 @@ pub(in crate::syntax) fn index_element(p: &mut Parser) -> Result<IndexElement> {
 
 fn update(p: &mut Parser, with: Option<With>) -> Result<Dml> {
     p.expect(K::Update)?;
-    let (target, assignments) = (target_table(p)?, assignments(p)?);
-    let (from, filter) = (from::optional_list(p, K::From)?, p.optional(K::Where, row_filter)?);
+    let target = target_table(p)?;
+    let assignments = assignments(p)?;
+    let from = from::optional_list(p, K::From)?;
+    let filter = p.optional(K::Where, row_filter)?;
     let (row_aliases, returning) = returning(p)?;
     Ok(Dml::Update(Box::new(Update { with, target, assignments, from, filter, row_aliases, returning })))
 }
@@ -118,7 +120,8 @@ fn update(p: &mut Parser, with: Option<With>) -> Result<Dml> {
 fn delete(p: &mut Parser, with: Option<With>) -> Result<Dml> {
     p.expect_all(&[K::Delete, K::From])?;
     let target = target_table(p)?;
-    let (using, filter) = (from::optional_list(p, K::Using)?, p.optional(K::Where, row_filter)?);
+    let using = from::optional_list(p, K::Using)?;
+    let filter = p.optional(K::Where, row_filter)?;
     let (row_aliases, returning) = returning(p)?;
     Ok(Dml::Delete(Box::new(Delete { with, target, using, filter, row_aliases, returning })))
 }

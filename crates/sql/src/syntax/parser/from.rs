@@ -44,7 +44,8 @@ fn join(p: &mut Parser, left: FromItem) -> Result<FromItem> {
     } else if p.eat(K::Natural) {
         (join_kind(p)?, p.nested(operand)?, JoinCondition::Natural)
     } else {
-        let (kind, right) = (join_kind(p)?, item(p)?);
+        let kind = join_kind(p)?;
+        let right = item(p)?;
         // In a chain of joins, the condition could belong to either.
         let is_cross = p.is_lenient()
             && kind == JoinKind::Inner

@@ -81,7 +81,8 @@ fn input_clauses(p: &mut Parser, function: F, json: &mut JsonClauses) -> Result<
     }
     if matches!(function, F::Exists | F::Value | F::Query | F::Table) && p.eat_word("passing") {
         json.passing = p.comma_list(|p| {
-            let (value, is_formatted) = (expr(p)?, format(p)?);
+            let value = expr(p)?;
+            let is_formatted = format(p)?;
             p.expect(K::As)?;
             Ok(JsonVariable { value, is_formatted, name: p.col_label()? })
         })?;

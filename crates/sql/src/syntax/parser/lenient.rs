@@ -92,7 +92,8 @@ pub(super) fn at_qualify(p: &Parser) -> bool {
 
 /// Parses `TRY_CAST(a AS t)` as `atoll.try_cast(CAST(a AS t))`, and `substr` like SUBSTRING.
 pub(super) fn function(p: &mut Parser) -> Result<Option<Expr>> {
-    let (position, is_call) = (p.position(), p.at_nth(1, '('));
+    let position = p.position();
+    let is_call = p.at_nth(1, '(');
     let kind = if is_call && eat_word(p, "try_cast") {
         let cast = Expr { kind: p.nested(|p| p.parenthesized(|p| special::cast(p, position)))?, position };
         let name = QualifiedName { position, ..build::qualified_name("atoll", "try_cast") };
@@ -130,7 +131,8 @@ pub(super) fn at_semijoin(p: &Parser) -> bool {
 /// Parses `{LEFT | RIGHT} {SEMI | ANTI} JOIN` as a join with `LATERAL (SELECT WHERE [NOT] EXISTS (…))`.
 pub(super) fn semijoin(p: &mut Parser, left: FromItem) -> Result<FromItem> {
     const ADDED_LEVELS: usize = 9;
-    let (keeps_left, is_anti) = (p.at(K::Left), p.at_word_nth(1, "anti"));
+    let keeps_left = p.at(K::Left);
+    let is_anti = p.at_word_nth(1, "anti");
     p.advance();
     p.advance();
     p.expect(K::Join)?;

@@ -43,8 +43,10 @@ fn end(s: &mut State<'_>, word: &str) -> Result<()> {
 }
 
 pub(super) fn block(s: &mut State<'_>, name: Option<&str>) -> Result<Statement> {
-    let (outer, label) = (s.scope, s.add_name(name.unwrap_or_default(), Meaning::Block)?);
-    let (variables, line) = (declarations::section(s)?, s.line());
+    let outer = s.scope;
+    let label = s.add_name(name.unwrap_or_default(), Meaning::Block)?;
+    let variables = declarations::section(s)?;
+    let line = s.line();
     s.p.expect_word("begin")?;
     let block = Block { label, variables, body: statements(s)?, exceptions: s.after("exception", exceptions)? };
     s.p.expect_word("end")?;
@@ -54,7 +56,8 @@ pub(super) fn block(s: &mut State<'_>, name: Option<&str>) -> Result<Statement> 
 
 fn exceptions(s: &mut State<'_>) -> Result<Exceptions> {
     let constant = |name: &str| Variable { name: name.into(), constant: true, ..Variable::default() };
-    let (sqlstate, sqlerrm) = (s.declare(constant("sqlstate"))?, s.declare(constant("sqlerrm"))?);
+    let sqlstate = s.declare(constant("sqlstate"))?;
+    let sqlerrm = s.declare(constant("sqlerrm"))?;
     let mut handlers = Vec::new();
     while handlers.is_empty() || s.p.at_word("when") {
         s.p.expect_word("when")?;
@@ -79,7 +82,9 @@ pub(super) fn conditional(s: &mut State<'_>) -> Result<StatementKind> {
 
 /// Parses the rest of CASE.
 pub(super) fn case(s: &mut State<'_>) -> Result<StatementKind> {
-    let (outer, mut operand, mut branches) = (s.scope, None, Vec::new());
+    let outer = s.scope;
+    let mut operand = None;
+    let mut branches = Vec::new();
     if !s.p.eat_word("when") {
         let value = embedded::expression_before(s, "WHEN")?;
         operand = Some((s.declare_plain(CASE_OPERAND, VariableType::Supplied)?, value));
@@ -110,11 +115,13 @@ fn compare_with_operand(values: &mut Sql) {
 
 /// Parses a loop of any kind, from its first keyword.
 pub(super) fn any_loop(s: &mut State<'_>, name: Option<&str>) -> Result<StatementKind> {
-    let (outer, label) = (s.scope, s.add_name(name.unwrap_or_default(), Meaning::Loop)?);
+    let outer = s.scope;
+    let label = s.add_name(name.unwrap_or_default(), Meaning::Loop)?;
     let kind = if s.p.eat_word("for") {
         for_header(s)?
     } else if s.p.eat_word("foreach") {
-        let (targets, slice) = (s.targets()?, s.after("slice", |s| s.p.integer())?.unwrap_or(0));
+        let targets = s.targets()?;
+        let slice = s.after("slice", |s| s.p.integer())?.unwrap_or(0);
         s.p.expect_word("in")?;
         s.p.expect_word("array")?;
         LoopKind::Array { targets, slice: slice.unsigned_abs() as usize, array: embedded::expression(s, &["loop"])? }
@@ -142,9 +149,11 @@ fn for_header(s: &mut State<'_>) -> Result<LoopKind> {
     let command = if s.p.at_word("execute") {
         embedded::command(s)?
     } else {
-        let (reverse, text) = (s.p.eat_word("reverse"), embedded::text_until(s, &["..", "loop"])?);
+        let reverse = s.p.eat_word("reverse");
+        let text = embedded::text_until(s, &["..", "loop"])?;
         if s.p.eat(TokenKind::DotDot) {
-            let (first, last) = (embedded::expression_from(s, text)?, embedded::expression(s, &["by", "loop"])?);
+            let first = embedded::expression_from(s, text)?;
+            let last = embedded::expression(s, &["by", "loop"])?;
             let step = s.after("by", |s| embedded::expression(s, &["loop"]))?;
             let variable = own_variable(s, "integer", "int4")?;
             return Ok(LoopKind::Range(IntegerRange { variable, reverse, first, last, step }));

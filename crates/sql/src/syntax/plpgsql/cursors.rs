@@ -24,7 +24,8 @@ pub(super) fn variable(s: &mut State<'_>) -> Result<VariableId> {
 pub(super) fn open(s: &mut State<'_>) -> Result<OpenCursor> {
     let variable = variable(s)?;
     if let Some(cursor) = &s.variables[variable].cursor {
-        let (parameters, no_scroll) = (cursor.parameters.clone(), cursor.no_scroll);
+        let parameters = cursor.parameters.clone();
+        let no_scroll = cursor.no_scroll;
         return Ok(OpenCursor { variable, arguments: arguments(s, variable, &parameters)?, query: None, no_scroll });
     }
     let no_scroll = no_scroll(s)?;
@@ -64,7 +65,8 @@ fn arguments(s: &mut State<'_>, cursor: VariableId, parameters: &[VariableId]) -
 pub(super) fn fetch(s: &mut State<'_>, has_targets: bool) -> Result<StatementKind> {
     let (direction, is_single) = direction(s)?;
     s.choose([("from", ()), ("in", ())]);
-    let (variable, mut targets) = (variable(s)?, Vec::new());
+    let variable = variable(s)?;
+    let mut targets = Vec::new();
     if has_targets {
         s.p.expect_word("into")?;
         targets = s.targets()?;

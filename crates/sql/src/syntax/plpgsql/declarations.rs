@@ -22,7 +22,8 @@ pub(super) fn section(s: &mut State<'_>) -> Result<Vec<VariableId>> {
 }
 
 fn declaration(s: &mut State<'_>) -> Result<Option<VariableId>> {
-    let (line, name) = (s.line(), s.p.col_label()?);
+    let line = s.line();
+    let name = s.p.col_label()?;
     let in_block = s.namespace.outwards(s.scope).take_while(|(.., meaning)| *meaning != Meaning::Block);
     if in_block.into_iter().any(|(_, other, _)| other == name.as_str()) {
         return Err(syntax_error(format!("duplicate declaration at or near \"{name}\"")));
@@ -40,7 +41,8 @@ fn declaration(s: &mut State<'_>) -> Result<Option<VariableId>> {
         let cursor = Some(bound_cursor(s, &name)?);
         return s.declare(Variable { name, ty: built_in("refcursor"), cursor, line, ..Variable::default() }).map(Some);
     }
-    let (constant, ty) = (s.p.eat_word("constant"), variable_type(s)?);
+    let constant = s.p.eat_word("constant");
+    let ty = variable_type(s)?;
     let collation = s.after("collate", |s| names::any_name(&mut s.p))?;
     let not_null = s.after("not", |s| s.p.expect_word("null"))?.is_some();
     let has_default = s.eat_assignment() || s.p.eat_word("default");
@@ -60,7 +62,8 @@ fn variable_type(s: &mut State<'_>) -> Result<VariableType> {
     if !s.p.at_nth(distance, '%') {
         return types::type_name(&mut s.p).map(VariableType::Named);
     }
-    let (position, names) = (s.p.position(), s.dotted_name()?);
+    let position = s.p.position();
+    let names = s.dotted_name()?;
     let mut qualifiers = names.clone();
     let name = QualifiedName { name: qualifiers.pop().unwrap_or_default(), qualifiers, position };
     s.p.expect('%')?;
@@ -78,12 +81,15 @@ fn variable_type(s: &mut State<'_>) -> Result<VariableType> {
 }
 
 fn bound_cursor(s: &mut State<'_>, name: &str) -> Result<BoundCursor> {
-    let (outer, no_scroll, mut parameters) = (s.scope, cursors::no_scroll(s)?, Vec::new());
+    let outer = s.scope;
+    let no_scroll = cursors::no_scroll(s)?;
+    let mut parameters = Vec::new();
     s.p.expect_word("cursor")?;
     s.add_name(name, Meaning::Block)?;
     if s.p.eat('(') {
         parameters = s.list(|s| {
-            let (name, ty) = (s.p.col_label()?, variable_type(s)?);
+            let name = s.p.col_label()?;
+            let ty = variable_type(s)?;
             s.declare_plain(&name, ty)
         })?;
         s.p.expect(')')?;

@@ -14,7 +14,9 @@ pub(super) const CURRENT_ROW: &str = "current row of cursor";
 
 /// Consumes the tokens before the first of `terminators`, and returns their text.
 pub(super) fn text_until<'a>(s: &mut State<'a>, terminators: &[&str]) -> Result<&'a str> {
-    let (start, mut depth, mut follows_dot) = (s.p.offset(), 0_usize, false);
+    let start = s.p.offset();
+    let mut depth = 0_usize;
+    let mut follows_dot = false;
     loop {
         let is_terminator = terminators.iter().any(|word| word.eq_ignore_ascii_case(s.p.token_text()));
         match s.p.peek() {
@@ -35,7 +37,8 @@ pub(super) fn text_until<'a>(s: &mut State<'a>, terminators: &[&str]) -> Result<
 /// Parses the text of a statement.
 pub(super) fn statement_from(s: &mut State<'_>, text: &str) -> Result<Sql> {
     let parsed = syntax::parse(text)?.pop().ok_or_else(|| s.p.error_near("missing SQL statement"))?;
-    let (id, statement) = (s.sql_count, Box::new(parsed.statement));
+    let id = s.sql_count;
+    let statement = Box::new(parsed.statement);
     s.sql_count += 1;
     Ok(Sql { id, statement, text: text.into(), is_expression: false, scope: s.scope, part: None })
 }
@@ -83,15 +86,21 @@ fn into(s: &mut State<'_>) -> Result<Option<IntoClause>> {
 
 /// Parses the rest of EXECUTE, whose INTO and USING clauses can have either order.
 pub(super) fn execute(s: &mut State<'_>) -> Result<StatementKind> {
-    let (text, first_into, parameters) = (expression(s, &["into", "using"])?, into(s)?, using(s)?);
+    let text = expression(s, &["into", "using"])?;
+    let first_into = into(s)?;
+    let parameters = using(s)?;
     let receiver = if first_into.is_some() { first_into } else { into(s)? };
     Ok(StatementKind::Run(Command::Dynamic { text, parameters }, receiver))
 }
 
 /// Parses an SQL statement, which can have an INTO clause almost anywhere.
 pub(super) fn statement_with_into(s: &mut State<'_>) -> Result<StatementKind> {
-    let (mut text, mut start, mut receiver) = (String::new(), s.p.offset(), None);
-    let (is_import, mut names_table, mut open_blocks) = (s.p.at_word("import"), false, 0_usize);
+    let mut text = String::new();
+    let mut start = s.p.offset();
+    let mut receiver = None;
+    let is_import = s.p.at_word("import");
+    let mut names_table = false;
+    let mut open_blocks = 0_usize;
     while open_blocks > 0 || !s.p.at(';') {
         if matches!(s.p.peek(), TokenKind::End | TokenKind::Invalid) {
             return Err(s.p.error_near("unexpected end of function definition"));
@@ -135,7 +144,8 @@ pub(super) fn current_of(s: &mut State<'_>, sql: &mut Sql) -> Result<Option<Curr
     };
     let Some(RowFilter::CurrentOf(name)) = filter else { return Ok(None) };
     let Some(cursor) = s.namespace.variable(s.scope, None, name) else { return Ok(None) };
-    let (table, address) = (target.table.name.clone(), s.declare_plain(CURRENT_ROW, VariableType::Supplied)?);
+    let table = target.table.name.clone();
+    let address = s.declare_plain(CURRENT_ROW, VariableType::Supplied)?;
     let ctid = build::qualified_column(target.alias.as_ref().unwrap_or(&table.name), "ctid");
     *filter = Some(RowFilter::Condition(build::binary(ctid, "=", build::column(CURRENT_ROW))));
     sql.scope = s.scope;

@@ -21,7 +21,8 @@ const FIELDS: [(ErrorField, &str, &str); 9] = [
 ];
 
 fn sqlstate(s: &mut State<'_>) -> Result<Name> {
-    let (written, code) = (s.p.token_text(), s.p.string()?);
+    let written = s.p.token_text();
+    let code = s.p.string()?;
     if !conditions::is_sqlstate(&code) {
         return Err(syntax_error(format!("invalid SQLSTATE code at or near \"{written}\"")));
     }
@@ -46,7 +47,9 @@ pub(super) fn raise(s: &mut State<'_>) -> Result<StatementKind> {
         return Ok(StatementKind::RaiseAgain);
     }
     let level = s.choose(["EXCEPTION", "WARNING", "NOTICE", "INFO", "LOG", "DEBUG"].map(|level| (level, level)));
-    let (mut condition, mut format, mut arguments) = (None, Vec::new(), Vec::new());
+    let mut condition = None;
+    let mut format = Vec::new();
+    let mut arguments = Vec::new();
     if s.p.at_string() {
         format = split_format(&s.p.string()?);
         while s.p.eat(',') {
@@ -68,7 +71,9 @@ pub(super) fn raise(s: &mut State<'_>) -> Result<StatementKind> {
 
 /// Splits a format string at each `%`. `%%` stands for the character itself.
 fn split_format(format: &str) -> Vec<String> {
-    let (mut parts, mut part, mut characters) = (Vec::new(), String::new(), format.chars().peekable());
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut characters = format.chars().peekable();
     while let Some(character) = characters.next() {
         if character == '%' && characters.next_if_eq(&'%').is_none() {
             parts.push(std::mem::take(&mut part));

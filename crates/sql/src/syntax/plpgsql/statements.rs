@@ -62,7 +62,8 @@ fn at_assignment(s: &State<'_>) -> bool {
 }
 
 fn statement(s: &mut State<'_>) -> Result<Statement> {
-    let (label, line) = (control::label(s)?, s.line());
+    let label = control::label(s)?;
+    let line = s.line();
     let kind = if at_any(s, &["declare", "begin"]) {
         return control::block(s, label.as_deref());
     } else if label.is_some() || at_any(s, &["loop", "while", "for", "foreach"]) {
@@ -80,9 +81,11 @@ fn statement(s: &mut State<'_>) -> Result<Statement> {
 }
 
 fn assignment(s: &mut State<'_>) -> Result<StatementKind> {
-    let (start, names) = (s.p.offset(), s.dotted_name()?);
+    let start = s.p.offset();
+    let names = s.dotted_name()?;
     let (_, fields) = s.resolve(&names)?;
-    let (mut target_names, mut part) = (names.as_slice(), None);
+    let mut target_names = names.as_slice();
+    let mut part = None;
     if s.p.at('[') || fields.len() > 1 {
         embedded::text_until(s, &[":=", "="])?;
         let mut path: Vec<PathStep> = fields.iter().cloned().map(PathStep::Field).collect();

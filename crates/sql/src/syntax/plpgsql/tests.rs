@@ -31,7 +31,8 @@ fn mutated_programs_parse_or_fail_cleanly() -> Result<()> {
     };
     for _ in 0..2000 {
         let mut mutated = words.clone();
-        let (index, word) = (below(words.len()), words[below(words.len())]);
+        let index = below(words.len());
+        let word = words[below(words.len())];
         match below(4) {
             0 => mutated.truncate(index),
             1 => mutated.insert(index, word),

@@ -31,7 +31,8 @@ impl Array {
     /// Returns the part of the array within the given bounds. All its dimensions start at 1.
     pub fn slice(&self, subscripts: &[Subscript]) -> Array {
         let clip = |(dimension, (lower, upper)): (Dimension, (i32, i32))| {
-            let (lower, upper) = (lower.max(dimension.lower), upper.min(dimension.upper()));
+            let lower = lower.max(dimension.lower);
+            let upper = upper.min(dimension.upper());
             (lower <= upper).then(|| Dimension { lower, length: upper - lower + 1 })
         };
         match self.bounds(subscripts).map(clip).collect::<Option<Vec<Dimension>>>() {

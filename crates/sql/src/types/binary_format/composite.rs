@@ -25,7 +25,8 @@ pub(super) fn decode_array(bytes: &[u8], element_type: &Type, settings: &Setting
     }
     let mut dimensions = Vec::new();
     for _ in 0..count {
-        let (length, lower) = (reader.i32()?, reader.i32()?);
+        let length = reader.i32()?;
+        let lower = reader.i32()?;
         dimensions.push(Dimension { lower, length });
     }
     let elements = (0..Array::element_count(&dimensions)?).map(|_| decode_item(&mut reader, element_type, settings));
@@ -37,7 +38,8 @@ pub(super) fn decode_array(bytes: &[u8], element_type: &Type, settings: &Setting
 pub(super) fn decode_record(bytes: &[u8], ty: &Type, settings: &Settings) -> Result<Record> {
     let row_type = ty.input_row()?;
     let mut reader = Reader::new(bytes);
-    let (count, expected) = (reader.i32()?, row_type.fields.len());
+    let count = reader.i32()?;
+    let expected = row_type.fields.len();
     if usize::try_from(count) != Ok(expected) {
         let message = format!("wrong number of columns: {count}, expected {expected}");
         return Err(Error::new(ErrorKind::DatatypeMismatch, message));

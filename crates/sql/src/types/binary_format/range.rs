@@ -29,7 +29,8 @@ fn decode_range(reader: &mut Reader<'_>, ty: &Type, settings: &Settings) -> Resu
     let Some(subtype) = ty.subtype().filter(|_| flags & EMPTY == 0) else { return Ok(Ranges::default()) };
     let mut bound =
         |infinite: u8| if flags & infinite == 0 { part(reader, &subtype, settings) } else { Ok(Datum::Null) };
-    let (lower, upper) = (bound(LOWER_INFINITE)?, bound(UPPER_INFINITE)?);
+    let lower = bound(LOWER_INFINITE)?;
+    let upper = bound(UPPER_INFINITE)?;
     Ranges::new(ty, (lower, flags & LOWER_INCLUDED != 0), (upper, flags & UPPER_INCLUDED != 0))
 }
 
@@ -43,7 +44,8 @@ fn part(reader: &mut Reader<'_>, ty: &Type, settings: &Settings) -> Result<Datum
 
 pub(super) fn encode(range: &Ranges, out: &mut Vec<u8>) {
     let Some(span) = range.spans().first() else { return out.push(EMPTY) };
-    let (lower, upper) = (&span.lower.value, &span.upper.value);
+    let lower = &span.lower.value;
+    let upper = &span.upper.value;
     let flags = [
         (span.includes_lower(), LOWER_INCLUDED),
         (span.includes_upper(), UPPER_INCLUDED),

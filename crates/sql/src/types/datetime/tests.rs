@@ -190,7 +190,8 @@ proptest! {
 
     #[test]
     fn timestamps_round_trip(micros in (JULIAN_EPOCH + 1) * DAY..4_000_000 * DAY) {
-        let (instant, settings) = (TimestampTz::from_micros(micros)?, berlin());
+        let instant = TimestampTz::from_micros(micros)?;
+        let settings = berlin();
         prop_assert_eq!(TimestampTz::parse(&outcome(Ok(instant), &settings), &settings)?, instant);
     }
 
@@ -221,7 +222,8 @@ proptest! {
 
     #[test]
     fn interval_keys_follow_the_order(a in intervals(), b in intervals()) {
-        let (mut key_a, mut key_b) = (Vec::new(), Vec::new());
+        let mut key_a = Vec::new();
+        let mut key_b = Vec::new();
         a.append_key(&mut key_a);
         b.append_key(&mut key_b);
         prop_assert_eq!(key_a.cmp(&key_b), a.compare(&b));

@@ -24,7 +24,8 @@ impl Hstore {
 
     /// Like [`Hstore::new`], for pairs that can fail.
     pub(crate) fn try_new<S: Into<SmolStr>>(pairs: impl Iterator<Item = Result<(S, Option<S>)>>) -> Result<Hstore> {
-        let (mut collected, mut size) = (Vec::<Pair>::new(), 0);
+        let mut collected = Vec::<Pair>::new();
+        let mut size = 0;
         for pair in pairs {
             let (key, value) = pair?;
             let pair: Pair = (key.into(), value.map(Into::into));

@@ -30,7 +30,9 @@ pub struct Language {
 static LANGUAGES: LazyLock<Vec<Language>> = LazyLock::new(|| {
     let language = |line: &'static str| {
         let mut fields = line.split_ascii_whitespace();
-        let (name, oid, dictionary_oid) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let name = fields.next()?;
+        let oid = fields.next()?.parse().ok()?;
+        let dictionary_oid = fields.next()?.parse().ok()?;
         Some(Language { name, oid, dictionary_oid, algorithm: algorithm(name), stop_words: fields.collect() })
     };
     include_str!("../../../data/languages.tsv").lines().skip(1).filter_map(language).collect()
@@ -75,7 +77,8 @@ impl Language {
     /// # Errors
     /// 42704 if there is none, and 0A000 if its language has no stemmer.
     pub fn of_configuration(text: &str) -> Result<&'static Language> {
-        let (name, oid) = (unqualified(text), text.parse::<u32>().ok());
+        let name = unqualified(text);
+        let oid = text.parse::<u32>().ok();
         find("configuration", &name, |language| language.name == name || Some(language.oid) == oid)
     }
 
@@ -119,7 +122,8 @@ impl Language {
 
 /// Reads a `regdictionary` value.
 pub(super) fn parse_dictionary(text: &str) -> Result<Datum> {
-    let (name, oid) = (unqualified(text), text.parse::<u32>().ok());
+    let name = unqualified(text);
+    let oid = text.parse::<u32>().ok();
     if name.rsplit('.').next() == Some("unaccent") || oid == Some(UNACCENT) {
         return Ok(Datum::NamedOid(UNACCENT, "unaccent".into()));
     }

@@ -59,7 +59,8 @@ pub struct LabelPattern {
 impl LabelPattern {
     pub(crate) fn matches(&self, label: &str) -> bool {
         let fold = |text: &str| if self.ignores_case { lowercase(text).collect() } else { text.to_owned() };
-        let (pattern, label) = (fold(&self.text), fold(label));
+        let pattern = fold(&self.text);
+        let label = fold(label);
         let test = |pattern: &str, word: &str| if self.is_prefix { word.starts_with(pattern) } else { word == pattern };
         if !self.by_words {
             return test(&pattern, &label);
@@ -199,7 +200,8 @@ impl<'a> Parser<'a> {
     }
 
     fn error(&self) -> Error {
-        let (name, position) = (self.type_name, self.scanner.consumed().chars().count() + 1);
+        let name = self.type_name;
+        let position = self.scanner.consumed().chars().count() + 1;
         match self.scanner.peek() {
             Some(_) => Error::new(ErrorKind::Syntax, format!("{name} syntax error at character {position}")),
             None => Error::new(ErrorKind::Syntax, format!("{name} syntax error")).detail("Unexpected end of input."),
@@ -259,7 +261,8 @@ impl<'a> Parser<'a> {
     fn quantifier(&mut self) -> Result<(usize, usize)> {
         let low = self.scanner.number();
         let high = if self.scanner.eat(',') { self.scanner.number() } else { Some(low.ok_or_else(|| self.error())?) };
-        let (low, high) = (low.unwrap_or(0) as usize, high.map_or(MAX_PARTS, |high| high as usize));
+        let low = low.unwrap_or(0) as usize;
+        let high = high.map_or(MAX_PARTS, |high| high as usize);
         check_count(low.max(high), self.type_name)?;
         if low > high {
             return Err(self.error().detail(format!("Low limit ({low}) is greater than high limit ({high}).")));

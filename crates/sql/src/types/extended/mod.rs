@@ -222,7 +222,8 @@ impl Extended {
             (Extended::Citext(a), Extended::Citext(b)) => lowercase(a).cmp(lowercase(b)),
             (Extended::Ltree(a), Extended::Ltree(b)) => a.as_str().cmp(b.as_str()),
             _ => {
-                let (mut left, mut right) = (Vec::new(), Vec::new());
+                let mut left = Vec::new();
+                let mut right = Vec::new();
                 self.append_key(&mut left);
                 other.append_key(&mut right);
                 left.cmp(&right)

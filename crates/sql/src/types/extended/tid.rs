@@ -91,7 +91,8 @@ impl Tid {
 
     pub(super) fn write(&self, out: &mut String) {
         let (block, offset) = self.number.split_at(self.number.len() - 2);
-        let (block, offset) = (BigUint::from_bytes_be(block), BigUint::from_bytes_be(offset));
+        let block = BigUint::from_bytes_be(block);
+        let offset = BigUint::from_bytes_be(offset);
         let point = if self.fraction.is_empty() { "" } else { "." };
         let _ = write!(out, "({block},{offset}{point}{})", self.fraction);
     }

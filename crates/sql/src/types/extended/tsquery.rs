@@ -216,7 +216,8 @@ impl TsQuery {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<TsQuery> {
-        let (mut reader, mut budget) = (Reader::new(bytes), NodeBudget::default());
+        let mut reader = Reader::new(bytes);
+        let mut budget = NodeBudget::default();
         let count = reader.i32()?.cast_unsigned() as usize;
         let query = if count == 0 { TsQuery::Empty } else { decode_node(&mut reader, &mut budget)? };
         reader.finish()?;

@@ -115,7 +115,8 @@ impl TsVector {
 
     pub(super) fn parse(text: &str) -> Result<TsVector> {
         let error = |problem: &str| Error::new(ErrorKind::Syntax, format!("{problem} in tsvector: \"{text}\""));
-        let (mut scanner, mut builder) = (Scanner::new(text), Builder::default());
+        let mut scanner = Scanner::new(text);
+        let mut builder = Builder::default();
         while scanner.skip_space().is_some() {
             let lexeme = parse_lexeme(&mut scanner, "").ok_or_else(|| error("syntax error"))?;
             let mut occurrences = Vec::new();
@@ -150,7 +151,8 @@ impl TsVector {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<TsVector> {
-        let (mut reader, mut builder) = (Reader::new(bytes), Builder::default());
+        let mut reader = Reader::new(bytes);
+        let mut builder = Builder::default();
         for _ in 0..reader.i32()?.cast_unsigned() {
             let text = decode_lexeme(&mut reader)?;
             let mut occurrences = Vec::new();

@@ -94,7 +94,9 @@ impl<T> Container<T> {
 
     /// Collects `items`, and stops as soon as they exceed a limit. `measure` returns an item's size and depth.
     fn collect(items: impl Iterator<Item = Result<T>>, measure: fn(&T) -> (usize, usize)) -> Result<Arc<Self>> {
-        let (mut collected, mut size, mut depth) = (Vec::new(), 0, 1);
+        let mut collected = Vec::new();
+        let mut size = 0;
+        let mut depth = 1;
         for item in items {
             let item = item?;
             let (item_size, item_depth) = measure(&item);

@@ -149,8 +149,8 @@ fn offsets_of_every_width_are_read() -> Result<()> {
 
 #[test]
 fn containment_finds_many_items() {
-    let (outer, contains) =
-        ("[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]", |a, b| order::contains(Cursor::new(&jsonb(a)), &jsonb(b), &|| Ok(())));
+    let outer = "[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]";
+    let contains = |a, b| order::contains(Cursor::new(&jsonb(a)), &jsonb(b), &|| Ok(()));
     assert_eq!(outcome(contains(outer, "[9, 8, 7, 6, 5, 4, 3, 2, 1.0]")), "true");
     assert_eq!(outcome(contains(outer, "[9, 8, 7, 6, 5, 4, 3, 2, 10]")), "false");
 }
@@ -201,7 +201,8 @@ proptest! {
         path in prop::collection::vec("[ab]{0,2}|-?[012]", 0..3),
     ) {
         let text = tree.to_string();
-        let (parsed, expected) = (jsonb(&text), follow(&tree, &path));
+        let parsed = jsonb(&text);
+        let expected = follow(&tree, &path);
         let found = Cursor::new(&parsed).follow(path.iter().map(|step| Some(step.as_str())))?;
         prop_assert_eq!(found.map(Cursor::unquoted).transpose()?, expected.map(Jsonb::unquoted));
         prop_assert_eq!(found.map(Cursor::to_jsonb).transpose()?, expected.cloned());

@@ -27,7 +27,8 @@ pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
         _ => (SIGN_POSITIVE, value.scale()),
     };
     if let Some((mut rest, fraction_groups)) = aligned_to_groups(value) {
-        let (mut groups, mut start) = ([0_u16; MAX_INLINE_GROUPS], MAX_INLINE_GROUPS);
+        let mut groups = [0_u16; MAX_INLINE_GROUPS];
+        let mut start = MAX_INLINE_GROUPS;
         while rest > 0 {
             start -= 1;
             // A division of 128 bits is slow, even by a constant.
@@ -76,7 +77,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Numeric> {
         |field: &str| Error::new(ErrorKind::InvalidBinary, format!("invalid {field} in external \"numeric\" value"));
     let (words, odd_byte) = bytes.as_chunks::<2>();
     let [count, weight, sign, scale, groups @ ..] = words else { return Err(invalid("length")) };
-    let (sign, scale) = (u16::from_be_bytes(*sign), u16::from_be_bytes(*scale));
+    let sign = u16::from_be_bytes(*sign);
+    let scale = u16::from_be_bytes(*scale);
     if !odd_byte.is_empty() || groups.len() != usize::from(u16::from_be_bytes(*count)) {
         return Err(invalid("length"));
     }
@@ -129,7 +131,8 @@ fn append_short(mantissa: i64, scale: i32, out: &mut Vec<u8>) {
     let log = mantissa.unsigned_abs().ilog10();
     let mut rest = mantissa.unsigned_abs() * if log.is_multiple_of(2) { 10 } else { 1 };
     // The tag, the exponent and the terminator take five bytes.
-    let (mut pairs, mut end) = (0_u128, out.len() + 5);
+    let mut pairs = 0_u128;
+    let mut end = out.len() + 5;
     while rest > 0 {
         let is_significant = pairs != 0 || !rest.is_multiple_of(100);
         pairs = (pairs << 8) | u128::from(rest % 100 + u64::from(is_significant));
@@ -215,7 +218,9 @@ mod tests {
         let powers = (0..18).flat_map(|log| [10_i64.pow(log), 10_i64.pow(log) + 1, 10_i64.pow(log + 1) - 1]);
         for mantissa in (1..1200).chain(powers).flat_map(|magnitude: i64| [magnitude, -magnitude]) {
             for scale in [0, 1, 2, 300, 16_383] {
-                let (value, mut short, mut long) = (Numeric::from_scaled(mantissa.into(), scale), vec![7], vec![7]);
+                let value = Numeric::from_scaled(mantissa.into(), scale);
+                let mut short = vec![7];
+                let mut long = vec![7];
                 append_key(&value, &mut short);
                 value.with_digits(|digits| append_digits(digits, mantissa < 0, &mut long));
                 assert_eq!(short, long, "{mantissa} {scale}");

@@ -132,7 +132,8 @@ impl Decimal {
 
     pub(super) fn div(&self, other: &Decimal, scale: i32, rounding: Rounding) -> Decimal {
         let shift = scale + other.scale - self.scale;
-        let (dividend, divisor) = (&self.mantissa * power_of_ten(shift), &other.mantissa * power_of_ten(-shift));
+        let dividend = &self.mantissa * power_of_ten(shift);
+        let divisor = &other.mantissa * power_of_ten(-shift);
         Decimal::new(divide(&dividend, &divisor, rounding), scale)
     }
 

@@ -52,7 +52,8 @@ pub(crate) fn log(base: &Numeric, value: &Numeric) -> Result<Numeric> {
     };
     check_logarithm(base.class())?;
     check_logarithm(value.class())?;
-    let (base_exponent, value_exponent) = (logarithm_exponent(&b), logarithm_exponent(&x));
+    let base_exponent = logarithm_exponent(&b);
+    let value_exponent = logarithm_exponent(&x);
     let exponent = value_exponent - base_exponent;
     let scale = result_scale(exponent, b.scale.max(x.scale));
     let precision = (scale + exponent).max(0) + GUARD_DIGITS;
@@ -105,7 +106,8 @@ fn integer_power(base: &Decimal, exponent: i32) -> Result<Decimal> {
         let excess = (value.mantissa.bits() as f64 / LOG2_10) as i32 - precision;
         if excess > 0 { value.round((value.scale - excess).max(0)) } else { value }
     };
-    let (one, count) = (Decimal::new(1, 0), exponent.unsigned_abs());
+    let one = Decimal::new(1, 0);
+    let count = exponent.unsigned_abs();
     let mut product = one.clone();
     for bit in (0..u32::BITS - count.leading_zeros()).rev() {
         product = shorten(product.mul(&product));
@@ -162,7 +164,9 @@ fn exponential(x: &Decimal, scale: i32) -> Result<Decimal> {
     let bits = working_bits(scale + (estimate.max(0.0) * DIGITS_PER_E) as i32) + halvings;
     let one = BigInt::ONE << bits;
     let reduced = (x.mantissa.abs() << (bits - halvings)) / power_of_ten(x.scale);
-    let (mut sum, mut term, mut index) = (BigInt::ZERO, one.clone(), 0u32);
+    let mut sum = BigInt::ZERO;
+    let mut term = one.clone();
+    let mut index = 0u32;
     while !term.is_zero() {
         sum += &term;
         index += 1;
@@ -196,7 +200,8 @@ fn logarithm(x: &Decimal, scale: i32) -> Decimal {
     // ln(r) = 2 * (z + z^3/3 + z^5/5 + ...), where z = (r - 1) / (r + 1).
     let mut odd_power = ((&reduced - &one) << bits) / (&reduced + &one);
     let square = (&odd_power * &odd_power) >> bits;
-    let (mut sum, mut index) = (BigInt::ZERO, 1u32);
+    let mut sum = BigInt::ZERO;
+    let mut index = 1u32;
     while !odd_power.is_zero() {
         sum += &odd_power / index;
         odd_power = (odd_power * &square) >> bits;

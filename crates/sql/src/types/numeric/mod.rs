@@ -465,7 +465,8 @@ fn assemble(negative: bool, digits: impl Iterator<Item = u8> + Clone, exponent: 
         return Err(overflow());
     }
     let length = if count == 0 { 0 } else { (count + exponent + scale).max(0) };
-    let (digits, padding) = (digits.take(length as usize), (length - count).max(0));
+    let digits = digits.take(length as usize);
+    let padding = (length - count).max(0);
     if length <= 38 {
         let magnitude = digits.fold(0, |sum: i128, digit| sum * 10 + i128::from(digit)) * 10i128.pow(padding as u32);
         return Ok(Numeric::from_scaled(if negative { -magnitude } else { magnitude }, scale as u16));

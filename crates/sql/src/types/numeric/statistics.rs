@@ -52,8 +52,10 @@ impl Total {
     }
 
     fn read(bytes: &mut Reader<'_>) -> Result<Total> {
-        let (recent, recent_scale) = (i128::from_le_bytes(bytes.array()?), i32::from_le_bytes(bytes.array()?));
-        let (scale, length) = (i32::from_le_bytes(bytes.array()?), usize::from_le_bytes(bytes.array()?));
+        let recent = i128::from_le_bytes(bytes.array()?);
+        let recent_scale = i32::from_le_bytes(bytes.array()?);
+        let scale = i32::from_le_bytes(bytes.array()?);
+        let length = usize::from_le_bytes(bytes.array()?);
         let mantissa = bytes.take(length)?;
         Ok(Total { recent, recent_scale, earlier: Decimal::new(BigInt::from_signed_bytes_le(mantissa), scale) })
     }
@@ -107,7 +109,8 @@ impl Sum {
     }
 
     pub(crate) fn read(bytes: &mut Reader<'_>) -> Result<Sum> {
-        let (count, special) = (i64::from_le_bytes(bytes.array()?), f64::from_le_bytes(bytes.array()?));
+        let count = i64::from_le_bytes(bytes.array()?);
+        let special = f64::from_le_bytes(bytes.array()?);
         Ok(Sum { count, finite: Total::read(bytes)?, special })
     }
 
@@ -177,7 +180,8 @@ impl SumOfSquares {
         if !self.values.special.is_finite() {
             return Ok(Some(Numeric::nan()));
         }
-        let (count, sum) = (Decimal::new(self.values.count, 0), self.values.finite.value());
+        let count = Decimal::new(self.values.count, 0);
+        let sum = self.values.finite.value();
         let numerator = count.mul(&self.squares.value()).add(&sum.mul(&sum).negate());
         if !numerator.mantissa.is_positive() {
             return Ok(Some(Numeric::ZERO));

@@ -226,13 +226,15 @@ proptest! {
 
     #[test]
     fn keys_keep_the_order(a in NUMBER, b in NUMBER) {
-        let (a, b) = (number(&a), number(&b));
+        let a = number(&a);
+        let b = number(&b);
         prop_assert_eq!(key(&a).cmp(&key(&b)), a.compare(&b));
     }
 
     #[test]
     fn quotient_and_remainder_restore_the_dividend(a in NUMBER, b in NUMBER) {
-        let (a, b) = (number(&a), number(&b));
+        let a = number(&a);
+        let b = number(&b);
         if a.is_finite() && b.is_finite() && !b.is_zero() {
             let restored = a.div_truncated(&b).unwrap().mul(&b).unwrap().add(&a.rem(&b).unwrap()).unwrap();
             prop_assert!(restored.compare(&a).is_eq());

@@ -29,7 +29,8 @@ static EXACT_POWERS_OF_TEN: [f64; 23] = [
 fn parse_short(text: &str) -> Option<Numeric> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     (1..=MAX_SHORT_LENGTH).contains(&unsigned.len()).then_some(())?;
-    let (mut magnitude, mut scale) = (0_i64, None);
+    let mut magnitude = 0_i64;
+    let mut scale = None;
     for (position, byte) in unsigned.bytes().enumerate() {
         match byte {
             b'0'..=b'9' => magnitude = magnitude * 10 + i64::from(byte - b'0'),

@@ -62,7 +62,8 @@ pub(super) fn parse(text: &str, ty: &Type, settings: &Settings) -> Result<Datum>
     if let Some(range) = ty.range() {
         return parse_multirange(text, &range, settings).map(Datum::Multirange);
     }
-    let (mut rest, malformed) = (text, |detail: &str| malformed("range", text, detail));
+    let mut rest = text;
+    let malformed = |detail: &str| malformed("range", text, detail);
     let bounds = take_range(&mut rest, "Missing left parenthesis or bracket.").map_err(malformed)?;
     match take_symbol(&mut rest) {
         None => convert(bounds, ty, settings).map(Datum::Range),
@@ -72,7 +73,8 @@ pub(super) fn parse(text: &str, ty: &Type, settings: &Settings) -> Result<Datum>
 }
 
 fn parse_multirange(text: &str, range: &Type, settings: &Settings) -> Result<Ranges> {
-    let (mut rest, malformed) = (text, |detail: &str| malformed("multirange", text, detail));
+    let mut rest = text;
+    let malformed = |detail: &str| malformed("multirange", text, detail);
     if take_symbol(&mut rest) != Some('{') {
         return Err(malformed("Missing left brace."));
     }

@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn input_and_output_match_postgresql() {
         let fields = [TypeId::INT4, TypeId::TEXT].map(|id| Field { name: "f".into(), ty: id.into() }).to_vec();
-        let (ty, settings) = (Type::record(Arc::new(RowType::new(fields))), Settings::default());
+        let ty = Type::record(Arc::new(RowType::new(fields)));
+        let settings = Settings::default();
         for (text, expected) in [
             (r#" (1,a"b""c"\,d) "#, r#"(1,"ab""c,d")"#),
             (r#"(,"")"#, r#"(,"")"#),

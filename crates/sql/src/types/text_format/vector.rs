@@ -26,7 +26,8 @@ mod tests {
 
     #[test]
     fn vectors_keep_their_format_until_they_are_converted() -> Result<()> {
-        let (settings, ty) = (Settings::default(), Type::from(TypeId::INT2VECTOR));
+        let settings = Settings::default();
+        let ty = Type::from(TypeId::INT2VECTOR);
         let vector = Datum::parse(" 3  1 ", &ty, &settings)?;
         assert_eq!(vector.to_text(&settings), "3 1");
         let mut bytes = Vec::new();

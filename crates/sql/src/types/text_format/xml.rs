@@ -162,7 +162,9 @@ impl<'a> Scanner<'a> {
 
     /// Returns true if the content is also a document.
     fn content(&mut self) -> Option<bool> {
-        let (mut open, mut roots, mut has_doctype) = (Vec::new(), 0, false);
+        let mut open = Vec::new();
+        let mut roots = 0;
+        let mut has_doctype = false;
         let mut is_document = self.declaration()?;
         while let Some(text) = self.until("<") {
             self.character_data(text)?;

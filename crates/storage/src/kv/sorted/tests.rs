@@ -102,7 +102,8 @@ proptest! {
         ranges in prop::collection::vec((key(), key()), 8),
         count in 1..9usize,
     ) {
-        let (mut map, mut model) = (SortedMap::default(), Model::new());
+        let mut map = SortedMap::default();
+        let mut model = Model::new();
         let mut snapshot = None;
         for (step_index, step) in steps.into_iter().enumerate() {
             if step_index == snapshot_step {

@@ -27,7 +27,8 @@ mod tests {
         let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         let space = store.space("main")?;
         for is_periodic in [true, false] {
-            let (txn, before) = (store.begin(TxnOptions::default()), store.write_count());
+            let txn = store.begin(TxnOptions::default());
+            let before = store.write_count();
             txn.put(&space, b"key", b"value")?;
             if is_periodic {
                 txn.mark_periodic();

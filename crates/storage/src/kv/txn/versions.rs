@@ -91,7 +91,8 @@ impl Txn {
         if self.has_written(space, key)? {
             return Ok((latest, false));
         }
-        let (read_time, newest) = (self.state.lock().read_time, self.shared.published.load_full());
+        let read_time = self.state.lock().read_time;
+        let newest = self.shared.published.load_full();
         let current = latest.as_ref().map(StoredValue::bytes);
         let changed = if let Some((at, fragment)) = read_time.zip(fragment) {
             let past = Past::find(&self.shared.undo, &newest, space, fragment, at)?;

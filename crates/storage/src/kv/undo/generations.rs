@@ -259,7 +259,8 @@ impl Generations {
 
     /// Returns the sorted keys of the recent records after `at`, and their lowest stamp.
     fn recent_keys(&self, replica: ReplicaId, at: CommitTime) -> (Vec<Slice>, u64) {
-        let (mut keys, mut first_stamp) = (Vec::new(), u64::MAX);
+        let mut keys = Vec::new();
+        let mut first_stamp = u64::MAX;
         for (_, recent) in self.recent.iter().rev().take_while(|(bound, _)| *bound > at) {
             if recent.replica == replica && recent.time > at {
                 keys.push(recent.key.clone());

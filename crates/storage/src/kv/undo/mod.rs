@@ -95,7 +95,8 @@ impl UndoLog {
     pub(super) fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>, options: &StoreOptions) -> bool {
         let mut generations = self.generations.write();
         (generations.unneeded_through, generations.disk_limit) = (horizon, disk_limit);
-        let (bytes, can_discard) = (generations.bytes, generations.can_discard(options, u64::MAX));
+        let bytes = generations.bytes;
+        let can_discard = generations.can_discard(options, u64::MAX);
         drop(generations);
         metrics::gauge!("atoll_storage_undo_bytes").set(bytes as f64);
         can_discard

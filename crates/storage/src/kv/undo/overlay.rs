@@ -101,8 +101,10 @@ impl Cursor {
 
     fn next_key(&mut self) -> Result<Option<Undone>> {
         let Some((first, value)) = self.next_record()? else { return Ok(None) };
-        let ((head, time), at) = (format::split(&first), format::encode_time(self.past.at));
-        let (key, mut oldest) = (format::key_of(&self.past.space, head), (time > at.as_slice()).then_some(value));
+        let (head, time) = format::split(&first);
+        let at = format::encode_time(self.past.at);
+        let key = format::key_of(&self.past.space, head);
+        let mut oldest = (time > at.as_slice()).then_some(value);
         for _ in 0..MAX_STEPS {
             self.lookahead = self.next_record()?;
             let Some((record, value)) = self.lookahead.take_if(|entry| format::split(&entry.0).0 == head) else {

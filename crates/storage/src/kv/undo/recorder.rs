@@ -90,7 +90,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         free_bytes: u64,
         write_ahead: W,
     ) -> Self {
-        let (mut generations, mut batch) = (context.undo.generations.write(), new_batch(context.db));
+        let mut generations = context.undo.generations.write();
+        let mut batch = new_batch(context.db);
         let has_discarded = generations.discard(context.options, free_bytes);
         if has_discarded {
             // This key outlives the dropped files. The engine keeps its journals until a tree has a newer file.
@@ -148,7 +149,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
                 return Ok(());
             }
         }
-        let (mut keys, mut run) = (part.map.iter().map(|(key, _)| key).peekable(), Vec::new());
+        let mut keys = part.map.iter().map(|(key, _)| key).peekable();
+        let mut run = Vec::new();
         while let Some(key) = keys.next() {
             let Some(fragment) = fragment_of(key) else { continue };
             run.push(key);
@@ -166,7 +168,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
 
     /// Records ascending keys of one fragment.
     fn record_run(&mut self, source: Source<'_>, keys: &[&[u8]], is_new: impl Fn(&[u8]) -> bool) -> fjall::Result<()> {
-        let (mut remaining, mut are_absent) = (keys.iter().copied().peekable(), false);
+        let mut remaining = keys.iter().copied().peekable();
+        let mut are_absent = false;
         // A large commit often writes adjacent keys, which a scan reads much faster than lookups do.
         if keys.len() == SCAN_KEYS && self.skipped != Some((source.replica(), source.time)) {
             let range = Slice::new(keys[0])..=Slice::new(keys[SCAN_KEYS - 1]);
@@ -185,7 +188,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
 
     /// Adds the record of a key. Reads its previous value unless that is `known`.
     fn add_record(&mut self, source: Source<'_>, key: &[u8], known: Option<Option<Slice>>) -> fjall::Result<()> {
-        let (Source { space, time, stamp, .. }, replica) = (source, source.replica());
+        let Source { space, time, stamp, .. } = source;
+        let replica = source.replica();
         if self.skipped == Some((replica, time)) {
             return Ok(());
         }

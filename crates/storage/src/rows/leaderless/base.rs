@@ -36,7 +36,8 @@ impl LeaderlessReplica {
             return Ok(false);
         }
         let mut rows = scan_prefix(&view, &self.key(ROWS, &[]));
-        let (mut examined, mut has_base_rows) = (0_usize, false);
+        let mut examined = 0_usize;
+        let mut has_base_rows = false;
         while !has_base_rows && let Some((key, _)) = rows.next().transpose()? {
             has_base_rows = match view.get(&self.key(VERSIONS, &key[KEY_PREFIX_LEN..]))? {
                 Some(stored) => decode::<EncodedVersion>(stored.payload())?.stamp() == 0,

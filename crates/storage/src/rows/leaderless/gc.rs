@@ -178,7 +178,8 @@ impl LeaderlessReplica {
         replicated_until: &(dyn Fn(FragmentId) -> Option<u64> + Sync),
     ) -> Result<()> {
         let view = begin_async_commit(store).view(space);
-        let (now, wall_time) = (view.timestamp(), super::wall_clock());
+        let now = view.timestamp();
+        let wall_time = super::wall_clock();
         let table_of =
             |key: &[u8]| key.get(KEY_PREFIX_LEN..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
         let is_dropped = |key: &[u8]| table_of(key).is_none_or(|table| !table_exists(RelationId(table)));
@@ -192,10 +193,11 @@ impl LeaderlessReplica {
                 })
         });
         delete_keys(store, space, requests.map(|entry| entry.map(|(key, _)| key))).await?;
-        let (from, to) =
-            (key_prefix(0, TransferItemKind::Loss as u16), key_prefix(0, TransferItemKind::Loss as u16 + 1));
+        let from = key_prefix(0, TransferItemKind::Loss as u16);
+        let to = key_prefix(0, TransferItemKind::Loss as u16 + 1);
         let newest_first = view.scan(std::ops::Bound::Included(&from), std::ops::Bound::Excluded(&to), true);
-        let (mut table, mut count) = (None, 0);
+        let mut table = None;
+        let mut count = 0;
         let expired_lost_updates = newest_first.filter(|entry| {
             let Ok((key, stored)) = entry else { return true };
             count = if table == table_of(key) { count + 1 } else { 1 };

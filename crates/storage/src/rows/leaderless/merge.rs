@@ -41,7 +41,8 @@ impl LeaderlessReplica {
             return Err(Error::new(ErrorKind::SerializationFailure, message));
         }
         replica_state.horizon.join(&header.progress.horizon);
-        let (mut txn, mut blocked) = (self.store.begin(TxnOptions::default()), vec![]);
+        let mut txn = self.store.begin(TxnOptions::default());
+        let mut blocked = vec![];
         for item in &chunk.items {
             if !self.merge_item(&txn, LockWait::Never, replica_state.role, header, item).await? {
                 blocked.push(item);
@@ -114,7 +115,8 @@ impl LeaderlessReplica {
         if !self.lock_row(txn, &item.key, wait).await? {
             return Ok(false);
         }
-        let (rules, (mut version, old)) = (self.rules()?, self.latest_version(txn, &item.key)?);
+        let rules = self.rules()?;
+        let (mut version, old) = self.latest_version(txn, &item.key)?;
         let prior_state = PriorRowState::of(&version, old.as_ref());
         if !version.join(self.decode_version(&decode::<EncodedVersion>(&item.state)?)?) {
             return Ok(true);

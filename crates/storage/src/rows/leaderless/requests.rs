@@ -59,8 +59,10 @@ impl LeaderlessReplica {
     /// Fails if the read fails.
     pub fn read_request_records(&self, after: &[u8]) -> Result<Vec<RequestRecord>> {
         let prefix = self.record_key(TransferItemKind::Request, &[]);
-        let (start, end) = (self.record_key(TransferItemKind::Request, after), after_prefix(prefix.clone()));
-        let (view, now) = (self.view(), wall_clock());
+        let start = self.record_key(TransferItemKind::Request, after);
+        let end = after_prefix(prefix.clone());
+        let view = self.view();
+        let now = wall_clock();
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut entries = view.scan(Bound::Excluded(start.as_slice()), end, false);
         let mut page = vec![];
@@ -132,7 +134,8 @@ impl LeaderlessReplica {
         if !txn.lock(self.codec.lock_namespace(REQUEST_LOCK_INDEX), id, LockMode::Exclusive, wait).await? {
             return Ok(false);
         }
-        let (remote, local_key) = (decode::<StoredRequest>(state)?, self.local_request_key(id));
+        let remote = decode::<StoredRequest>(state)?;
+        let local_key = self.local_request_key(id);
         if let Some(local) =
             self.read_request(txn, &local_key)?.filter(|local| local.dot > remote.dot && !local.increments.is_empty())
         {
@@ -160,7 +163,8 @@ impl LeaderlessReplica {
     }
 
     async fn undo_increment(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
-        let (rules, (mut version, old)) = (self.rules()?, self.latest_version(txn, key)?);
+        let rules = self.rules()?;
+        let (mut version, old) = self.latest_version(txn, key)?;
         let prior_state = PriorRowState::of(&version, old.as_ref());
         if !version.undo(rules, self.writer(txn)?, increment)? {
             return Ok(());

@@ -46,7 +46,8 @@ impl LeaderlessReplica {
     /// # Errors
     /// Fails if the read fails.
     pub fn has_lost_commits(&self, remote_clock: &Clock) -> Result<bool> {
-        let (view, position) = (self.view(), remote_clock.get(self.site));
+        let view = self.view();
+        let position = remote_clock.get(self.site);
         if position <= self.replica_state_in(&view)?.logged_since.get(self.site) {
             return Ok(false);
         }
@@ -60,7 +61,8 @@ impl LeaderlessReplica {
     /// Returns `SiteUnavailable` if this replica lacks the requested data, and `SerializationFailure` while the table
     /// definition is changing.
     pub fn send(&self, request: &TransferRequest) -> Result<Option<(TransferHeader, Transfer)>> {
-        let (view, fingerprint) = (self.view(), SchemaFingerprint::of(self.codec.table()));
+        let view = self.view();
+        let fingerprint = SchemaFingerprint::of(self.codec.table());
         self.check_schema_fingerprint(&view, fingerprint)?;
         let replica_state = self.replica_state_in(&view)?;
         let since = match request {
@@ -90,7 +92,8 @@ impl LeaderlessReplica {
     /// # Errors
     /// Fails if the read fails.
     pub fn send_stale(&self) -> Result<(TransferHeader, Transfer)> {
-        let (view, fingerprint) = (self.view(), SchemaFingerprint::of(self.codec.table()));
+        let view = self.view();
+        let fingerprint = SchemaFingerprint::of(self.codec.table());
         let header = TransferHeader { is_full: true, progress: self.replica_state_in(&view)?, fingerprint };
         let keys = self.all_keys(&view);
         Ok((header, Transfer { replica: self.clone(), view, keys, buffered: BTreeMap::new(), is_finished: false }))
@@ -153,7 +156,8 @@ impl Transfer {
     }
 
     fn next_transfer_chunk(&mut self) -> Result<TransferChunk> {
-        let (mut chunk, mut bytes) = (TransferChunk::default(), 0);
+        let mut chunk = TransferChunk::default();
+        let mut bytes = 0;
         while bytes < MAX_CHUNK_BYTES && chunk.items.len() < MAX_CHUNK_ITEMS {
             if self.buffered.is_empty() {
                 self.buffer_keys()?;

@@ -70,7 +70,8 @@ impl LeaderlessReplica {
         if let Some(request) = request {
             self.claim_request(txn, wait, request).await?;
         }
-        let (mut last_dot, mut increments) = (Dot::ZERO, Increments::new());
+        let mut last_dot = Dot::ZERO;
+        let mut increments = Increments::new();
         for change in changes {
             let (row, is_insert, is_live) = match change {
                 Change::Insert(row) => (row, true, true),
@@ -90,7 +91,8 @@ impl LeaderlessReplica {
                 (None, false) => return Err(Error::internal("row to update or delete does not exist")),
                 _ => {}
             }
-            let (rules, prior_state) = (self.rules()?, PriorRowState::of(&version, old.as_ref()));
+            let rules = self.rules()?;
+            let prior_state = PriorRowState::of(&version, old.as_ref());
             let (dot, added) = version.write(rules, self.writer(txn)?, is_live.then_some(row))?;
             self.put_version(txn, &key, prior_state, &version, is_live)?;
             self.replace_visible_row(txn, old, version.visible_row(rules)).await?;

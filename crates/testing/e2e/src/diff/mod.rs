@@ -34,7 +34,8 @@ impl Program {
     /// Generates a general program that repeats each query, both immediately and after later statements.
     pub fn with_repeated_queries(seed: u64) -> Self {
         let program = Self::new(seed);
-        let (mut statements, mut recent_queries) = (vec![], VecDeque::new());
+        let mut statements = vec![];
+        let mut recent_queries = VecDeque::new();
         for statement in program.statements {
             if statement.sql.starts_with("SELECT") {
                 statements.push(statement.clone());
@@ -172,7 +173,8 @@ pub fn describe_difference(
             if !ordered {
                 rows.sort();
             }
-            let (n, more) = (rows.len(), if rows.len() > 40 { "\n  ..." } else { "" });
+            let n = rows.len();
+            let more = if rows.len() > 40 { "\n  ..." } else { "" };
             rows.truncate(40);
             let kinds: String = reply.columns.iter().flatten().map(|c| ColumnKind::of(c.type_oid).letter()).collect();
             format!("  {} ({n} rows of {kinds})\n  {}{more}", reply.tag, rows.join("\n  "))

@@ -48,7 +48,8 @@ pub fn predicate(rng: &mut Rng, schema: &Schema, scope: &Scope, depth: usize) ->
     match rng.below(12) {
         0..=3 => format!("{name} {op} {}", literal(rng, ty)),
         4 => {
-            let (a, b) = (literal(rng, ty), literal(rng, ty));
+            let a = literal(rng, ty);
+            let b = literal(rng, ty);
             format!("{name} {}BETWEEN {a} AND {b}", if rng.chance(20) { "NOT " } else { "" })
         }
         5 | 6 => {
@@ -154,7 +155,8 @@ fn from(rng: &mut Rng, schema: &Schema) -> (String, Vec<(String, usize)>) {
         let table = rng.below(schema.tables.len());
         let join = rng.pick(&["JOIN", "JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"]);
         let (left, _) = rng.pick(&scope).clone();
-        let (right_column, other) = (*rng.pick(&["id", "ref"]), *rng.pick(&["id", "ref"]));
+        let right_column = *rng.pick(&["id", "ref"]);
+        let other = *rng.pick(&["id", "ref"]);
         let mut condition = format!("{alias}.{right_column} = {left}.{other}");
         // PostgreSQL supports FULL JOIN only with equality conditions.
         if *join != "FULL JOIN" && rng.chance(25) {
@@ -241,14 +243,16 @@ pub fn query(rng: &mut Rng, schema: &Schema) -> Statement {
                 let filter = predicate(rng, schema, &[("u".to_string(), table)], 1);
                 format!("SELECT u.id, u.ref FROM {} u WHERE {filter}", schema.tables[table].name)
             };
-            let (a, b) = (side(rng), side(rng));
+            let a = side(rng);
+            let b = side(rng);
             let op = rng.pick(&["UNION", "UNION ALL", "INTERSECT", "EXCEPT"]);
             (format!("{a} {op} {b}"), 2)
         }
         8 => {
             let inner = rng.below(schema.tables.len());
             let inner_predicate = predicate(rng, schema, &[("s".to_string(), inner)], 1);
-            let (table, key) = (&schema.tables[inner].name, column_of(rng, schema, &scope, |t| t == Ty::Int));
+            let table = &schema.tables[inner].name;
+            let key = column_of(rng, schema, &scope, |t| t == Ty::Int);
             let function = rng.pick(&["count(*)", "max(s.ref)", "sum(s.id)"]);
             let scalar = format!("(SELECT {function} FROM {table} s WHERE s.ref = {key} AND {inner_predicate})");
             (format!("SELECT {key}, {scalar} FROM {from}{filter}"), 2)

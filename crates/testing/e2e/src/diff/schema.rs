@@ -130,7 +130,8 @@ impl Schema {
             let (base_sql, atoll) = table.create(rng);
             statements.push(Statement { atoll_statements: Some(atoll), ..Statement::from_sql(base_sql) });
             for (n, (unique, column)) in table.indexes.iter().enumerate() {
-                let (unique, name) = (if *unique { "UNIQUE " } else { "" }, &table.name);
+                let unique = if *unique { "UNIQUE " } else { "" };
+                let name = &table.name;
                 statements.push(Statement::from_sql(format!(
                     "CREATE {unique}INDEX {name}_i{n} ON {name} ({})",
                     table.columns[*column].name
@@ -206,7 +207,8 @@ impl Table {
             let key: Vec<&str> = self.columns[..self.key_len].iter().map(|c| c.name.as_str()).collect();
             items.push(format!("PRIMARY KEY ({})", key.join(", ")));
         }
-        let (name, base_sql) = (&self.name, format!("CREATE TABLE {} ({})", self.name, items.join(", ")));
+        let name = &self.name;
+        let base_sql = format!("CREATE TABLE {} ({})", self.name, items.join(", "));
         let postgres_sql = if self.needs_parent {
             format!("CREATE TABLE {name} ({}, FOREIGN KEY (ref) REFERENCES t0 (id))", items.join(", "))
         } else {

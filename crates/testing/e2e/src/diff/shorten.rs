@@ -141,9 +141,11 @@ impl ServerPair<'_> {
     /// Minimizes a failing program by removing statements, and parts of the last statement, while the difference
     /// remains. The number of runs is bounded.
     pub fn shrink(&self, program: &Program, difference: Difference) -> (Program, Difference) {
-        let (mut best, mut difference) = (program.clone(), difference);
+        let mut best = program.clone();
+        let mut difference = difference;
         best.statements.truncate(difference.statement_index + 1);
-        let (mut remaining_runs, mut chunk) = (120, best.statements.len() / 2);
+        let mut remaining_runs = 120;
+        let mut chunk = best.statements.len() / 2;
         while chunk > 0 {
             let mut from = 0;
             // Keep the last statement, which shows the difference.

@@ -76,7 +76,8 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
             ))
         }
         7 if table.key_len == 1 => {
-            let (from, to) = (rng.between(0, 45), rng.between(0, 60));
+            let from = rng.between(0, 45);
+            let to = rng.between(0, 60);
             Statement::from_sql(format!("UPDATE {name} SET id = {to} WHERE id = {from}{returning}"))
         }
         8 => {

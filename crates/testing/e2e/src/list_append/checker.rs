@@ -64,7 +64,9 @@ impl Checker<'_> {
 
     /// Compares the final lists with the outcomes, and returns the transactions that have committed.
     fn check_writes(&mut self) -> Vec<usize> {
-        let (history, mut committed, mut expected) = (self.history, vec![], BTreeSet::new());
+        let history = self.history;
+        let mut committed = vec![];
+        let mut expected = BTreeSet::new();
         let is_stored = |(key, element): (usize, usize)| history.list(key).contains(&element);
         for (id, transaction) in history.transactions.iter().enumerate() {
             self.writers.extend(transaction.appends().map(|(_, element)| (element, id)));
@@ -91,7 +93,9 @@ impl Checker<'_> {
     fn check_reads(&mut self, id: usize) -> Dependencies {
         let history = self.history;
         let Transaction { operations, statements, began_at, .. } = &history.transactions[id];
-        let (mut seen, mut missed, mut own_last) = (BTreeSet::new(), BTreeSet::new(), HashMap::new());
+        let mut seen = BTreeSet::new();
+        let mut missed = BTreeSet::new();
+        let mut own_last = HashMap::new();
         for operation in operations {
             let writer = |element: &usize| self.writers[element];
             match operation {
@@ -137,7 +141,8 @@ impl Checker<'_> {
         let misses = || all.iter().flat_map(|own| own.missed.iter().map(|other| (own.id, *other)));
         let writes = |id: usize| self.history.transactions[id].appends().next().is_some();
         // Snapshot isolation holds if the snapshots and the commits of all transactions can be put in one order.
-        let (snapshot, commit) = (|id: usize| 2 * id, |id: usize| 2 * id + 1);
+        let snapshot = |id: usize| 2 * id;
+        let commit = |id: usize| 2 * id + 1;
         let events = all
             .iter()
             .map(|own| (snapshot(own.id), commit(own.id)))
@@ -178,7 +183,8 @@ fn find_cycle(edges: impl Iterator<Item = (usize, usize)>) -> Option<Vec<usize>>
     let mut successors: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     edges.for_each(|(from, to)| successors.entry(from).or_default().push(to));
     while let Some(root) = successors.keys().next().copied() {
-        let (mut path, mut depths) = (vec![root], HashMap::from([(root, 0)]));
+        let mut path = vec![root];
+        let mut depths = HashMap::from([(root, 0)]);
         while let Some(node) = path.last().copied() {
             if let Some(next) = successors.get_mut(&node).and_then(Vec::pop) {
                 if let Some(depth) = depths.insert(next, path.len()) {
@@ -257,7 +263,8 @@ mod tests {
     #[test]
     fn cycles_are_classified() {
         let check = |transactions: &[&[Operation]]| anomalies(Outcome::Committed, transactions, [&[1], &[2]]);
-        let (first, second) = ([Read(0, vec![1]), Read(1, vec![])], [Read(0, vec![]), Read(1, vec![2])]);
+        let first = [Read(0, vec![1]), Read(1, vec![])];
+        let second = [Read(0, vec![]), Read(1, vec![2])];
         assert_eq!(check(&[&[Append(0, 1)], &[Append(1, 2)], &first]), []);
         assert_eq!(check(&[&[Append(0, 1)], &[Append(1, 2)], &first, &second]), [SnapshotCycle, Cycle]);
         assert_eq!(check(&[&[Append(0, 1), Append(1, 2)], &first]), [FracturedTransaction, SnapshotCycle, Cycle]);

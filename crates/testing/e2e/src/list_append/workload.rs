@@ -91,7 +91,9 @@ impl Workload {
         run(client, &format!("CREATE TABLE lists ({columns}) {placement}; CREATE INDEX ON lists (indexed_k)"));
         run(client, ROUTINES);
         let (next_element, next_instant, commits, is_stopped) = Default::default();
-        let (addresses, user, database) = (addresses.to_vec(), server.user().into(), server.database().into());
+        let addresses = addresses.to_vec();
+        let user = server.user().into();
+        let database = server.database().into();
         Workload { addresses, user, database, isolation, next_element, next_instant, commits, is_stopped }
     }
 
@@ -113,7 +115,8 @@ impl Workload {
             let node = cluster.node(number % cluster.size() + 1);
             node.run_in_namespace(|| self.run_client(&[node.address()])).expect("namespace should exist")
         };
-        let (transactions, node) = (self.run_clients(&client, meanwhile), cluster.node(1));
+        let transactions = self.run_clients(&client, meanwhile);
+        let node = cluster.node(1);
         let lists = node.run_in_namespace(|| self.final_lists(node.address())).expect("namespace should exist");
         History { transactions, lists }
     }
@@ -167,7 +170,8 @@ impl Workload {
 
     fn run_client(&self, addresses: &[SocketAddr]) -> Vec<Transaction> {
         let _stop = StopOnDrop(self);
-        let (mut rng, mut transactions) = (Rng::new(Rng::fresh_seed()), vec![]);
+        let mut rng = Rng::new(Rng::fresh_seed());
+        let mut transactions = vec![];
         while !self.is_stopped.load(Relaxed) {
             let Ok(mut client) = self.connect(*rng.pick(addresses)) else {
                 thread::sleep(POLL_INTERVAL);

@@ -159,7 +159,8 @@ impl<const REQUIRED_REPLIES: usize> Process for NoCatchUpClient<REQUIRED_REPLIES
     type Report = Report;
 
     fn start(boot: Boot<'_, Settings>) -> (Self, Vec<EffectOf<Self>>) {
-        let (incarnation, settings) = (boot.incarnation, *boot.settings);
+        let incarnation = boot.incarnation;
+        let settings = *boot.settings;
         let (node, effects) = Node::start(boot);
         (NoCatchUpClient { node, incarnation, settings, session_counter: 0, waiting: BTreeMap::new() }, effects)
     }

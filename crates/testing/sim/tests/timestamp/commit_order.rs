@@ -55,7 +55,8 @@ impl World {
     fn advance(&mut self) -> u64 {
         for _ in 0..self.rng.below(24) {
             self.now += 1;
-            let (now, client) = (Some(self.now), self.rng.below(2));
+            let now = Some(self.now);
+            let client = self.rng.below(2);
             match self.transactions.iter_mut().filter(|txn| !txn.is_done()).nth(client) {
                 Some(txn) if txn.began.is_none() => txn.began = now.filter(|_| !self.is_locked),
                 Some(txn) if txn.stamp.is_none() => txn.stamp = now,
@@ -88,7 +89,8 @@ enum Guarantee {
 
 fn run(steps: &[Step], seed: u64) -> Option<Guarantee> {
     let mut world = World { rng: Rng::new(seed), now: 0, is_locked: false, transactions: vec![] };
-    let (mut limit, mut snapshots) = (u64::MAX, [0; SITES]);
+    let mut limit = u64::MAX;
+    let mut snapshots = [0; SITES];
     for step in steps {
         let now = world.advance();
         match step {

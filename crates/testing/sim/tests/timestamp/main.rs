@@ -63,7 +63,8 @@ fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(
 fn works_with_one_and_five_servers() -> Result<(), String> {
     for (number, seed) in [1, 5].into_iter().flat_map(|number| (0..20).map(move |seed| (number, seed))) {
         let mut rng = Rng::new(seed ^ run::CONFIG_SEED_SALT);
-        let (faults, mut settings) = (Faults::random(&mut rng), random_settings(&mut rng));
+        let faults = Faults::random(&mut rng);
+        let mut settings = random_settings(&mut rng);
         let servers = ServerCount::new(number).map_err(|e| e.to_string())?;
         settings.iter_mut().for_each(|settings| settings.servers = servers);
         run::run_with_faults::<Node>(Run { seed, trace: Trace::Off }, faults, settings)
@@ -84,7 +85,8 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
             .iter_mut()
             .for_each(|settings| settings.server_options.max_waiting = server::Options::default().max_waiting);
         let mut service = Service::<Node>::new(seed, Faults::none(), settings, trace);
-        let (clients, mut down) = ([NodeId(3), NodeId(4)], NodeId(rng.below(3) as u16));
+        let clients = [NodeId(3), NodeId(4)];
+        let mut down = NodeId(rng.below(3) as u16);
         for second in 0..20 {
             if second % 4 == 1 {
                 service.simulation.crash(down);
@@ -138,7 +140,8 @@ fn a_timestamp_takes_one_round_trip() -> Result<(), String> {
     service.request_until(SimTime(10_000_000))?;
     let mut latencies = service.latencies().to_vec();
     latencies.sort_unstable();
-    let (p50, p99) = (latencies[latencies.len() / 2], latencies[latencies.len() * 99 / 100]);
+    let p50 = latencies[latencies.len() / 2];
+    let p99 = latencies[latencies.len() * 99 / 100];
     println!("{} timestamps, round trip {round_trip:?}: p50 {p50:?}, p99 {p99:?}", latencies.len());
     assert!(latencies.len() > 1000);
     assert!(p50 <= round_trip.mul_f64(1.2), "p50 is {p50:?}");

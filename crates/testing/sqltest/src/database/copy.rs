@@ -28,7 +28,9 @@ pub(super) fn load(scope: &mut Scope<'_>, statement: &CopyStatement, input: Copy
 
     let names: Vec<_> = columns.iter().map(|column| quote_identifier(&column.name)).collect();
     let values: Vec<String> = (1..=columns.len()).map(|number| format!("${number}")).collect();
-    let (target, names, values) = (qualified_name(table), names.join(", "), values.join(", "));
+    let target = qualified_name(table);
+    let names = names.join(", ");
+    let values = values.join(", ");
     let insert = format!("INSERT INTO {target} ({names}) OVERRIDING SYSTEM VALUE VALUES ({values})");
     let types: Vec<_> = columns.iter().map(|column| Some(column.ty.id)).collect();
     let plan = scope.bind_generated(&insert, &types)?;

@@ -42,7 +42,8 @@ pub(super) fn run_prepared(scope: &mut Scope<'_>, prepared: &Prepared, parameter
 
 pub(super) fn run_execute(scope: &mut Scope<'_>, execute: &Execute) -> Result<Output> {
     let prepared = scope.session.prepared(&execute.name)?;
-    let (expected, actual) = (prepared.parameters.len(), execute.arguments.len());
+    let expected = prepared.parameters.len();
+    let actual = execute.arguments.len();
     // PostgreSQL ignores the arguments of a statement without parameters.
     if expected > 0 && expected != actual {
         let message = format!("wrong number of parameters for prepared statement \"{}\"", execute.name);

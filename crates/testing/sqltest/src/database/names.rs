@@ -77,7 +77,8 @@ pub(super) fn generate(table: &str, columns: &[&str], label: &str, is_taken: imp
     let mut number = 0;
     loop {
         let label = if number == 0 { label.to_owned() } else { format!("{label}{number}") };
-        let (mut first, mut second) = (table.to_owned(), columns.join("_"));
+        let mut first = table.to_owned();
+        let mut second = columns.join("_");
         let available = MAX_NAME_BYTES - label.len() - if columns.is_empty() { 1 } else { 2 };
         while first.len() + second.len() > available {
             let longer = if first.len() > second.len() { &mut first } else { &mut second };

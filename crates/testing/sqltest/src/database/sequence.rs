@@ -23,7 +23,11 @@ pub(super) struct Sequence {
 impl Sequence {
     /// Creates a sequence whose type is `ty`, unless the options name another.
     pub fn new(context: Context<'_>, mut ty: TypeId, options: &[SequenceOption]) -> Result<Sequence> {
-        let (mut increment, mut minimum, mut maximum, mut start, mut cycle) = (1, None, None, None, false);
+        let mut increment = 1;
+        let mut minimum = None;
+        let mut maximum = None;
+        let mut start = None;
+        let mut cycle = false;
         for (index, option) in options.iter().enumerate() {
             if options[..index].iter().any(|earlier| mem::discriminant(earlier) == mem::discriminant(option)) {
                 return Err(Error::new(ErrorKind::Syntax, "conflicting or redundant options"));

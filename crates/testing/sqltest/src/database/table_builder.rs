@@ -96,7 +96,8 @@ impl TableBuilder {
         let conflict = |what: &str| {
             Error::new(ErrorKind::Syntax, format!("{what} for column \"{name}\" of table \"{}\"", self.table.name))
         };
-        let (mut not_null, mut nullable) = (default.is_some(), false);
+        let mut not_null = default.is_some();
+        let mut nullable = false;
         let mut other_constraints = Vec::new();
         for constraint in &definition.constraints {
             let mut new_default = None;
@@ -184,7 +185,8 @@ impl TableBuilder {
 
 fn store(scope: &mut Scope<'_>, table: &Table, heap: &Arc<Heap>, uses: BTreeSet<u32>) -> Result<()> {
     let definition = Definition::Table(Arc::new(table.clone()), Arc::clone(heap));
-    let (schema, name) = (table.schema.clone(), table.name.clone());
+    let schema = table.schema.clone();
+    let name = table.name.clone();
     scope.catalog.put(Object { oid: table.oid, schema, name, definition, owner: None, uses })
 }
 

@@ -87,7 +87,8 @@ pub(super) fn argument_lists(rng: &mut Rng, signature: &Signature, limit: usize)
         }
     } else {
         for _ in 0..limit {
-            let (variant, only_ordinary) = (rng.below(pools.len()), rng.chance(30));
+            let variant = rng.below(pools.len());
+            let only_ordinary = rng.chance(30);
             lists.push(sample(rng, &signature.variants[variant], &pools[variant], only_ordinary));
         }
     }
@@ -178,7 +179,9 @@ pub(super) fn aggregate(rng: &mut Rng, signature: &Signature, function: &Functio
         FunctionKind::OrderedSet { direct_arguments } => direct_arguments,
         _ => 0,
     };
-    let (row_count, only_ordinary, uses_parameters) = (rng.below(6), rng.chance(60), rng.chance(25));
+    let row_count = rng.below(6);
+    let only_ordinary = rng.chance(60);
+    let uses_parameters = rng.chance(25);
     let mut parameters = Vec::new();
     let mut write =
         |argument: Argument| if uses_parameters { argument.parameter(&mut parameters) } else { argument.typed() };

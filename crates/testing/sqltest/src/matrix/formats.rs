@@ -60,7 +60,8 @@ fn compare_binary(reference: &mut Client, ty: TypeId, text: &'static str) -> Res
     let expected = row.join(" ");
     // If the encoded bytes match, then the decoder has read PostgreSQL's bytes.
     let actual = catch_panic(|| {
-        let (ty, settings) = (Type::from(ty), Settings::default());
+        let ty = Type::from(ty);
+        let settings = Settings::default();
         let mut bytes = Vec::new();
         Datum::parse(text, &ty, &settings)?.encode(&mut bytes);
         let decoded = Datum::decode(&bytes, &ty, &settings)?;
@@ -78,7 +79,8 @@ fn compare_order(reference: &mut Client, ty: TypeId) -> Result<Vec<Verdict>, Err
     let ranks = reference.query(&sql)?.rows.into_iter().flatten().flatten();
     let ranked: Vec<(&'static String, u32)> = texts.iter().zip(ranks.filter_map(|rank| rank.parse().ok())).collect();
     let with_key = |text: &str| -> atoll_model::Result<(Datum, Vec<u8>)> {
-        let (value, mut key) = (Datum::parse(text, &Type::from(ty), &Settings::default())?, Vec::new());
+        let value = Datum::parse(text, &Type::from(ty), &Settings::default())?;
+        let mut key = Vec::new();
         value.append_key(&mut key)?;
         Ok((value, key))
     };
@@ -87,7 +89,8 @@ fn compare_order(reference: &mut Client, ty: TypeId) -> Result<Vec<Verdict>, Err
         for &(right, right_rank) in &ranked[index..] {
             let expected = left_rank.cmp(&right_rank);
             let actual = catch_panic(|| {
-                let ((a, a_key), (b, b_key)) = (with_key(left)?, with_key(right)?);
+                let (a, a_key) = with_key(left)?;
+                let (b, b_key) = with_key(right)?;
                 Ok((a.compare(&b)?, a_key.cmp(&b_key)))
             });
             let description = match actual {
@@ -96,7 +99,8 @@ fn compare_order(reference: &mut Client, ty: TypeId) -> Result<Vec<Verdict>, Err
                 Err(error) => Some(error.to_string()),
             };
             verdicts.push(description.map_or(Verdict::Same, |actual| {
-                let (a, b) = (literal(ty, left), literal(ty, right));
+                let a = literal(ty, left);
+                let b = literal(ty, right);
                 Verdict::different(&format!("SELECT {a} < {b}, {a} = {b};"), &format!("{expected:?}"), &actual)
             }));
         }

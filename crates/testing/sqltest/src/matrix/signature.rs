@@ -77,7 +77,8 @@ pub(super) fn all() -> Vec<Signature> {
     for function in catalog::functions().iter().filter(|function| is_comparable(function) && !is_length_cast(function))
     {
         let variants = variants(&function.arguments, function.variadic == Some(TypeId::ANY));
-        let (name, syntax) = (format!("{function:?}"), Syntax::Call(function));
+        let name = format!("{function:?}");
+        let syntax = Syntax::Call(function);
         signatures.push(Signature { name, syntax, function: Some(function), variants });
     }
     signatures.retain(|signature| !signature.variants.is_empty());

@@ -51,7 +51,8 @@ fn literals(g: &mut Generator, columns: &[Column]) -> String {
 
 /// Returns a change, followed by a query for the table's contents unless the change returns rows itself.
 pub(super) fn change(g: &mut Generator) -> String {
-    let (table, alias) = (g.table(), g.alias());
+    let table = g.table();
+    let alias = g.alias();
     let sql = format!("{} AS {alias}", table.name);
     let target = Source { sql, references: qualified(&alias, &table.columns), columns: table.columns.clone() };
     let has_key = table.name == "t0";
@@ -137,7 +138,8 @@ fn joint_scope(target: &Source, other: &Source) -> Scope {
 
 fn merge(g: &mut Generator, target: &Source, has_key: bool) -> String {
     let source = from::item(g, &[], 1);
-    let (both, source_only) = (joint_scope(target, &source), Scope::new(source.references.clone(), &[]));
+    let both = joint_scope(target, &source);
+    let source_only = Scope::new(source.references.clone(), &[]);
     let on = from::equality(g, target, &source).unwrap_or_else(|| condition(g, &both, 0));
     let mut sql = format!("MERGE INTO {} USING {} ON {on}", target.sql, source.sql);
     for remaining in (0..=g.below(3)).rev() {

@@ -79,7 +79,8 @@ fn fill(g: &mut Generator, template: &str, scope: &Scope, depth: usize) -> Strin
 }
 
 fn conditional(g: &mut Generator, ty: Ty, scope: &Scope, depth: usize) -> String {
-    let (first, second) = (expr(g, ty, scope, depth), expr(g, ty, scope, depth));
+    let first = expr(g, ty, scope, depth);
+    let second = expr(g, ty, scope, depth);
     let divisor = scope.local.iter().find(|value| value.ty == Ty::Int && ty == Ty::Int);
     match (g.below(7), divisor) {
         (0, _) => format!("coalesce({first}, {second})"),
@@ -110,8 +111,11 @@ pub(super) fn condition(g: &mut Generator, scope: &Scope, depth: usize) -> Strin
         return fill(g, template, scope, depth);
     }
     let ty = g.any_type();
-    let (left, right) = (expr(g, ty, scope, depth.saturating_sub(1)), operand(g, ty, scope));
-    let (third, operator, not) = (operand(g, ty, scope), g.pick(&COMPARISONS), g.pick(&["", "", "NOT "]));
+    let left = expr(g, ty, scope, depth.saturating_sub(1));
+    let right = operand(g, ty, scope);
+    let third = operand(g, ty, scope);
+    let operator = g.pick(&COMPARISONS);
+    let not = g.pick(&["", "", "NOT "]);
     match g.below(12) {
         0 => format!("({left} IS {not}NULL)"),
         1 => format!("({left} IS {not}DISTINCT FROM {right})"),
@@ -134,7 +138,8 @@ fn subquery(g: &mut Generator, ty: Ty, scope: &Scope, depth: usize) -> String {
     let columns = g.subset(&COLUMNS, 2);
     let rows = query::query(g, &columns, &outer, depth);
     let left: Vec<String> = columns.iter().map(|column| operand(g, column.ty, scope)).collect();
-    let (left, not) = (left.join(", "), g.pick(&["", "NOT "]));
+    let left = left.join(", ");
+    let not = g.pick(&["", "NOT "]);
     match g.below(5) {
         0 | 1 => format!("({not}EXISTS ({rows}))"),
         2 | 3 => format!("(({left}) {not}IN ({rows}))"),
@@ -154,7 +159,8 @@ pub(super) fn aggregate(g: &mut Generator, ty: Ty, values: &[Value], over: &str)
         (Ty::Int, 0) => "count(*)".to_owned(),
         (Ty::Int, 1) => format!("count({distinct}{})", g.pick(values).sql),
         (Ty::Int, 5) if over.is_empty() && g.chance(40) => {
-            let (name, value) = (g.pick(&["rank", "dense_rank"]), literal(g, ty));
+            let name = g.pick(&["rank", "dense_rank"]);
+            let value = literal(g, ty);
             format!("{name}({value}) WITHIN GROUP (ORDER BY {argument}{})", window::direction(g))
         }
         (Ty::Int | Ty::Numeric, 2 | 3) => format!("sum({distinct}{argument})"),

@@ -52,13 +52,15 @@ pub(super) fn item(g: &mut Generator, outer: &[Value], depth: usize) -> Source {
     if (depth > 0 && g.grows(25)) || g.chance(8) {
         return derived(g, outer, depth);
     }
-    let (table, alias) = (g.table(), g.alias());
+    let table = g.table();
+    let alias = g.alias();
     Source::new(format!("{} {alias}", table.name), &alias, table.columns)
 }
 
 /// Returns an item that can refer to `outer`.
 fn derived(g: &mut Generator, outer: &[Value], depth: usize) -> Source {
-    let (alias, columns) = (g.alias(), g.subset(&COLUMNS, 3));
+    let alias = g.alias();
+    let columns = g.subset(&COLUMNS, 3);
     let scope = Scope::new(outer.to_vec(), &[]);
     if depth > 0 && g.chance(80) {
         return Source::new(format!("({}) {alias}", query::query(g, &columns, outer, depth - 1)), &alias, columns);

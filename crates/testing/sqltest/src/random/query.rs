@@ -32,7 +32,8 @@ pub(super) fn statement(g: &mut Generator) -> (String, bool) {
 pub(super) fn query(g: &mut Generator, columns: &[Column], outer: &[Value], depth: usize) -> String {
     match g.below(20) {
         0 => {
-            let (first, block) = (columns[0].name, select(g, columns, outer, depth));
+            let first = columns[0].name;
+            let block = select(g, columns, outer, depth);
             let targets = block.named_targets(columns);
             format!("SELECT DISTINCT ON ({first}) {targets} {} ORDER BY {}", block.clauses, column_list(columns))
         }
@@ -155,7 +156,8 @@ fn grouping(g: &mut Generator, columns: &[Column], input: &[Value]) -> (String, 
         keys[0].sql = format!("({} % 2)", keys[0].sql);
     }
     let list = keys.iter().map(|key| key.sql.as_str()).collect::<Vec<_>>().join(", ");
-    let (first, last) = (&keys[0].sql, &keys[keys.len() - 1].sql);
+    let first = &keys[0].sql;
+    let last = &keys[keys.len() - 1].sql;
     let items = match g.below(4) {
         _ if !has_sets => list.clone(),
         0 => format!("ROLLUP ({list})"),

@@ -31,7 +31,8 @@ pub(super) fn call(g: &mut Generator, ty: Ty, values: &[Value], positional: bool
         2 if positional => format!("{}({argument}){over}", g.pick(&["lag", "lead", "first_value", "last_value"])),
         3 if positional => format!("nth_value({argument}, {}){over}", 1 + g.below(3)),
         4 if positional => {
-            let (name, offset) = (g.pick(&["lag", "lead"]), g.pick(&["0", "1", "2", "-1"]));
+            let name = g.pick(&["lag", "lead"]);
+            let offset = g.pick(&["0", "1", "2", "-1"]);
             format!("{name}({argument}, {offset}, {}){over}", operand(g, ty, &scope))
         }
         _ => aggregate(g, ty, values, &over),
@@ -44,7 +45,8 @@ pub(super) fn direction(g: &mut Generator) -> &'static str {
 }
 
 fn frame(g: &mut Generator, unit: &str, allows_offset: bool) -> String {
-    let (preceding, following) = (format!("{} PRECEDING", g.below(3)), format!("{} FOLLOWING", g.below(3)));
+    let preceding = format!("{} PRECEDING", g.below(3));
+    let following = format!("{} FOLLOWING", g.below(3));
     let bounds = if allows_offset {
         vec!["UNBOUNDED PRECEDING", preceding.as_str(), "CURRENT ROW", following.as_str(), "UNBOUNDED FOLLOWING"]
     } else {

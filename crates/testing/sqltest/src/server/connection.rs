@@ -68,7 +68,8 @@ impl Connection<'_> {
         if fields.int32()? != PROTOCOL_VERSION {
             return Err(Error::unsupported("unsupported frontend protocol"));
         }
-        let (mut user, mut database) = ("", None);
+        let mut user = "";
+        let mut database = None;
         loop {
             match fields.string()? {
                 "" => break,
@@ -166,7 +167,8 @@ impl Connection<'_> {
     }
 
     fn parse(&mut self, mut fields: Fields<'_>) -> Result<()> {
-        let (name, text) = (fields.string()?, fields.string()?);
+        let name = fields.string()?;
+        let text = fields.string()?;
         let types = fields.list(Fields::oid)?.into_iter().map(declared_type).collect::<Result<_>>()?;
         self.database.prepare(name, text, types)?;
         self.channel.send(Message::new(b'1'));
@@ -174,12 +176,14 @@ impl Connection<'_> {
     }
 
     fn bind(&mut self, mut fields: Fields<'_>) -> Result<()> {
-        let (name, statement) = (fields.string()?, fields.string()?);
+        let name = fields.string()?;
+        let statement = fields.string()?;
         let parameter_formats = Formats(fields.list(Fields::int16)?);
         let values = fields.list(Fields::value)?;
         let formats = Formats(fields.list(Fields::int16)?);
         let prepared = self.database.prepared(statement)?;
-        let (actual, expected) = (values.len(), prepared.parameters.len());
+        let actual = values.len();
+        let expected = prepared.parameters.len();
         if actual != expected {
             let message = format!(
                 "bind message supplies {actual} parameters, but prepared statement \"{statement}\" requires {expected}"

@@ -101,7 +101,8 @@ impl Migration {
         if self.source.has_rows(WRITERS).await? {
             warn("the source has open transactions. If they commit changes of large objects, the target lacks those.");
         }
-        let (mut pass, mut are_equal) = (Pass::begin(self).await?, true);
+        let mut pass = Pass::begin(self).await?;
+        let mut are_equal = true;
         while let Some(differences) = pass.next_differences().await? {
             are_equal &= differences.is_empty();
             for id in differences.keys() {
@@ -199,7 +200,8 @@ impl<'a> Pass<'a> {
 /// Compares two sorted lists of IDs and versions, which are cut off after `limit` rows. Also returns the last ID that
 /// both lists cover.
 fn differences(lists: [Vec<[String; 2]>; 2], limit: usize) -> Result<(BTreeMap<u32, Versions>, u32)> {
-    let (mut objects, mut end) = (BTreeMap::<u32, Versions>::new(), u32::MAX);
+    let mut objects = BTreeMap::<u32, Versions>::new();
+    let mut end = u32::MAX;
     for (side, list) in lists.into_iter().enumerate() {
         if let Some([id, _]) = list.get(limit - 1) {
             end = end.min(number(id)?);

@@ -64,7 +64,8 @@ async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress
 impl Applier {
     /// Applies at least one batch after `from`, and returns the new position.
     async fn apply(&mut self, member: &Arc<Member>, from: Applied, last: u64) -> Result<Applied> {
-        let (keys, reader) = (&member.keys, member.clone());
+        let keys = &member.keys;
+        let reader = member.clone();
         let Step { commits, purge, end } = blocking(move || Step::read(&reader, from.index + 1, last)).await?;
         invariant!(from.index < end.index && end.index <= last, "batch {} is committed and not applied", end.index);
         if let Some(fragment) = purge {
@@ -110,7 +111,8 @@ impl Applier {
         txn: &Arc<Txn>,
         commits: Vec<(LoggedCommit, Pieces)>,
     ) -> Result<()> {
-        let (is_single, mut pending) = (commits.len() == 1, vec![]);
+        let is_single = commits.len() == 1;
+        let mut pending = vec![];
         for (commit, pieces) in commits {
             let may_have_marker = commit.origin.0 == member.id.member
                 || commit.origin == LoggedCommit::ANY_ORIGIN
@@ -135,7 +137,8 @@ async fn raise_when_urgent<F: Future>(
     limit: Duration,
     work: F,
 ) -> F::Output {
-    let (mut work, mut receiver) = (pin!(work), member.progress.subscribe());
+    let mut work = pin!(work);
+    let mut receiver = member.progress.subscribe();
     let urgency = async {
         let _ = timeout(limit, receiver.wait_for(|progress| progress.is_urgent(index))).await;
     };
@@ -186,7 +189,8 @@ async fn import(
     if member.progress.borrow().is_stopped {
         return Err(Error::new(ErrorKind::SiteUnavailable, "the member has stopped applying its log"));
     }
-    let (member, txn) = (member.clone(), txn.clone());
+    let member = member.clone();
+    let txn = txn.clone();
     blocking(move || {
         if let Some(index) = part {
             pieces.push((LogHeader::piece(&member.read(index, index)?[0])?, None));

@@ -82,7 +82,8 @@ impl Member {
         let txn = self.store.begin(TxnOptions::default());
         let log = self.log();
         let Promise { epoch, metadata } = Promise::of(&log);
-        let (lower, upper) = (self.id.group.to_be_bytes(), self.id.group.saturating_add(1).to_be_bytes());
+        let lower = self.id.group.to_be_bytes();
+        let upper = self.id.group.saturating_add(1).to_be_bytes();
         let mut table = txn.scan(&self.keys.space, Bound::Included(&lower[..]), Bound::Excluded(&upper[..]), false);
         Ok(LogState {
             epoch,
@@ -104,7 +105,8 @@ impl Member {
 
     async fn seal(&self, fence: Fence) -> Result<()> {
         let _guard = self.seal_lock.lock().await;
-        let (store, is_first) = (self.store.clone(), self.progress.borrow().fence.is_none());
+        let store = self.store.clone();
+        let is_first = self.progress.borrow().fence.is_none();
         blocking(move || {
             // The member stays out of its group for as long as appends would fail.
             store.write_error().map_or(Ok(()), Err)?;
@@ -161,7 +163,8 @@ impl Member {
 
     async fn update(&self, fence: Fence, metadata: Blob, keep: Option<u64>) -> Result<()> {
         let update = move |log: &StoredLog, progress: &Progress| {
-            let (last, needed) = (keep.unwrap_or(log.last), progress.committed.max(progress.released).max(log.trimmed));
+            let last = keep.unwrap_or(log.last);
+            let needed = progress.committed.max(progress.released).max(log.trimmed);
             if last < needed || last > log.last {
                 let reason = format!("it is committed up to batch {needed} of {}, and cannot end at {last}", log.last);
                 return Err(mismatch_error(&reason));
@@ -198,7 +201,8 @@ impl Member {
         // The closure must not own the store, which cannot be closed on the log's thread.
         let progress = self.progress.clone();
         let written = self.store.log().write(self.id, move |log| {
-            let (log, progress) = (log.cloned().unwrap_or_default(), progress.borrow());
+            let log = log.cloned().unwrap_or_default();
+            let progress = progress.borrow();
             progress.check_fence(fence, &log)?;
             decide(&log, &progress)
         });

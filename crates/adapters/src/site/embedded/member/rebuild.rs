@@ -35,7 +35,8 @@ impl Member {
     }
 
     pub(super) async fn load(self: Arc<Self>, piece: Blob) -> Result<()> {
-        let (txn, space) = (self.begin(), self.keys.space.clone());
+        let txn = self.begin();
+        let space = self.keys.space.clone();
         let txn = blocking(move || txn.import(&space, &piece.0).map(|()| txn)).await?;
         txn.commit().await.map(drop)
     }

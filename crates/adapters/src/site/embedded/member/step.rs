@@ -56,7 +56,8 @@ impl Reader<'_> {
     fn decode(&mut self, index: u64, batch: &Bytes) -> Result<Step> {
         let (header, entries) = LogEntry::decode_batch(batch)?;
         let end = Applied { index, epoch: header.epoch, checkpoint: header.checkpoint };
-        let (mut step, is_single) = (Step { end, ..Step::default() }, entries.len() == 1);
+        let mut step = Step { end, ..Step::default() };
+        let is_single = entries.len() == 1;
         for entry in entries {
             match entry {
                 LogEntry::Commit(commit, pieces) => step.commits.push((commit, pieces)),

@@ -75,7 +75,8 @@ impl Fixture {
 
     /// Returns the rows and their recorded number, which shows if an entry was applied twice.
     fn rows(&self) -> Result<(Vec<u8>, u64)> {
-        let (space, txn) = (self.0.storage.space(ID.site)?, self.0.storage.store.begin(TxnOptions::default()));
+        let space = self.0.storage.space(ID.site)?;
+        let txn = self.0.storage.store.begin(TxnOptions::default());
         let mut rows = vec![];
         for row in 0..10 {
             rows.extend(txn.get(&space, &key(row))?.map(|_| row));
@@ -85,7 +86,8 @@ impl Fixture {
 
     /// Returns an open transaction that inserts a row, and its piece.
     fn insert(&self, row: u8) -> Result<(Txn, Blob)> {
-        let (space, txn) = (self.0.storage.space(ID.site)?, self.0.storage.store.begin(TxnOptions::default()));
+        let space = self.0.storage.space(ID.site)?;
+        let txn = self.0.storage.store.begin(TxnOptions::default());
         txn.put(&space, &key(row), &[row])?;
         txn.record_size_change(&space, FRAGMENT, 1, 1);
         let (piece, _) = txn.export(&space, false).split_piece(usize::MAX)?;
@@ -177,7 +179,8 @@ async fn only_committed_batches_are_applied_and_trimmed() -> TestResult {
 
 #[tokio::test]
 async fn store_that_lost_unflushed_writes_applies_them_again() -> TestResult {
-    let (newer, older) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let newer = tempfile::tempdir()?;
+    let older = tempfile::tempdir()?;
     for (dir, count) in [(&newer, 3), (&older, 1)] {
         let fixture = Fixture::create(dir.path()).await?;
         fixture.append(1, fixture.insert_batches(count, OTHER_SITE)?).await?;
@@ -218,7 +221,8 @@ async fn leader_skips_only_the_entries_that_it_has_committed() -> TestResult {
 #[tokio::test]
 async fn prepared_parts_and_purges_are_applied_in_order() -> TestResult {
     let dir = tempfile::tempdir()?;
-    let (fixture, name) = (Fixture::create(dir.path()).await?, PreparedName::new("atoll_1")?);
+    let fixture = Fixture::create(dir.path()).await?;
+    let name = PreparedName::new("atoll_1")?;
     let part = [LogHeader { is_part: true, ..LogHeader::default() }.encode()?, fixture.insert(1)?.1.0.to_vec()];
     let pieces = Pieces { parts: vec![1], last: fixture.insert(2)?.1 };
     let batches = vec![
@@ -240,8 +244,10 @@ async fn prepared_parts_and_purges_are_applied_in_order() -> TestResult {
 
 #[tokio::test]
 async fn rebuilt_member_skips_the_entries_in_its_copy() -> TestResult {
-    let (donor_dir, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    let (donor, fixture) = (Fixture::create(donor_dir.path()).await?, Fixture::create(dir.path()).await?);
+    let donor_dir = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
+    let donor = Fixture::create(donor_dir.path()).await?;
+    let fixture = Fixture::create(dir.path()).await?;
     donor.insert(1)?.0.commit().await?;
     donor.marked_insert(3).await?.commit().await?;
     let source = donor.0.members.member(ID)?;
@@ -262,7 +268,8 @@ async fn rebuilt_member_skips_the_entries_in_its_copy() -> TestResult {
 async fn only_a_purge_of_the_group_removes_the_member() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::create(dir.path()).await?;
-    let (site, before) = (fixture.0.site(ID.site)?, fixture.state(LogRequest::Inspect).await?);
+    let site = fixture.0.site(ID.site)?;
+    let before = fixture.state(LogRequest::Inspect).await?;
     for fragment in [FRAGMENT, (1 << 31) | ID.group.0] {
         site.purge(FragmentId(fragment)).await?;
     }
@@ -291,7 +298,8 @@ async fn commits_of_one_batch_keep_their_own_times() -> TestResult {
     ];
     fixture.append(1, batches.into_iter().map(Blob::from).collect()).await?;
     assert_eq!(fixture.apply(3).await?, (vec![0, 1, 2, 3, 4, 5], 6));
-    let (member, txn) = (fixture.0.members.member(ID)?, fixture.0.storage.store.begin(TxnOptions::default()));
+    let member = fixture.0.members.member(ID)?;
+    let txn = fixture.0.storage.store.begin(TxnOptions::default());
     assert!(member.keys.markers(&txn)?.is_empty());
     for time in 0..=5 {
         txn.read_at(CommitTime::at(time));

@@ -66,7 +66,8 @@ async fn import(engine: &Arc<EmbeddedEngine>, pieces: Vec<Blob>) -> Result<Arc<d
 }
 
 async fn check_follower(engine: &Arc<EmbeddedEngine>, markers: &[CommitMarker]) -> Result<()> {
-    let (keys, txn) = (MemberKeys::new(&engine.storage, FOLLOWER)?, engine.storage.store.begin(TxnOptions::default()));
+    let keys = MemberKeys::new(&engine.storage, FOLLOWER)?;
+    let txn = engine.storage.store.begin(TxnOptions::default());
     assert_eq!(keys.definitions(&txn)?, [(FRAGMENT, "t".to_owned())]);
     assert_eq!(keys.markers(&txn)?, markers);
     assert_eq!(keys.applied(&txn)?, None);
@@ -81,7 +82,8 @@ async fn import_recreates_rows_and_locks_without_the_marker() -> Result<()> {
     let (original, pieces) = export(&engine).await?;
     original.rollback();
     assert!(original.physical(LEADER, PhysicalRequest::Mark(MARKER)).await.is_err());
-    let (recreated, other) = (import(&engine, pieces).await?, engine.begin(BranchOptions::default(), 0));
+    let recreated = import(&engine, pieces).await?;
+    let other = engine.begin(BranchOptions::default(), 0);
     let rows = other.lock(&replica(FOLLOWER), &[vec![Value::Int8(2)]], LockMode::Shared, LockWait::SkipLocked).await?;
     assert!(!rows[0].locked);
     recreated.commit().await?;
@@ -106,7 +108,8 @@ async fn taking_a_marker_waits_for_its_branch() -> Result<()> {
     let (_dir, engine) = open()?;
     let keys = MemberKeys::new(&engine.storage, LEADER)?;
     for commits in [false, true] {
-        let (branch, applier) = (export(&engine).await?.0, engine.storage.store.begin(TxnOptions::default()));
+        let branch = export(&engine).await?.0;
+        let applier = engine.storage.store.begin(TxnOptions::default());
         let mut taking = pin!(keys.take_marker(&applier, MARKER));
         assert!(taking.as_mut().now_or_never().is_none());
         if commits {

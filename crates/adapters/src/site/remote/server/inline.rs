@@ -70,7 +70,8 @@ pub(super) async fn serve<F: Future>(
     mut serving: Pin<&mut F>,
     mut revoked: oneshot::Receiver<()>,
 ) -> Option<F::Output> {
-    let (offload_until, mut busy_micros) = (&server.offload_branches_until, 0);
+    let offload_until = &server.offload_branches_until;
+    let mut busy_micros = 0;
     poll_fn(|context| {
         let start = server.now();
         let poll = serving.as_mut().poll(context);

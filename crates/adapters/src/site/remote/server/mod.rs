@@ -133,7 +133,8 @@ impl RpcHandler for SiteServer {
 
     async fn handle_stream(&self, _: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         let (sender, mut session, opening) = StreamSession::open(&self.0, opening)?;
-        let (server, is_shared) = (self.0.clone(), session.is_shared());
+        let server = self.0.clone();
+        let is_shared = session.is_shared();
         // A caller that is not an event loop also renews the node's lease, so it must not wait for the disk.
         let is_on_event_loop = current_event_loop().is_some();
         let is_admitted = sender.epoch == *self.0.epoch.borrow();

@@ -158,7 +158,8 @@ pub(super) async fn handle_site_request(
             ResponseBody::Log(site(member.site)?.member_log(member.group, request).await?)
         }
         SiteRequest::Purge(id, fragment) => {
-            let (site, workers) = (site(id)?, server.workers.clone());
+            let site = site(id)?;
+            let workers = server.workers.clone();
             let purging = workers.spawn(async move { site.purge(fragment).await });
             ResponseBody::Done(purging.await.unwrap_or_else(|panic| Err(task_error(&panic)))?)
         }
@@ -214,7 +215,9 @@ async fn read_rows(
         SiteEngine::Quorum => RowSource::Group(site),
         _ => RowSource::Snapshot(site.begin(options).await?),
     };
-    let (start_micros, mut results, mut rows) = (server.now(), Vec::with_capacity(rows.len()), rows.into_iter());
+    let start_micros = server.now();
+    let mut results = Vec::with_capacity(rows.len());
+    let mut rows = rows.into_iter();
     while start_micros >= server.offload_reads_until.load(Ordering::Relaxed)
         && let Some(row) = rows.next()
     {

@@ -235,7 +235,8 @@ impl StreamSession {
                 self.begin_scan(number, stream.map(scan::into_chunks), size)?;
             }
             Command::Request(number, Request::ScanRows(replica_ref, request)) => {
-                let (branch, size) = (self.branch().await?, request.batch_size);
+                let branch = self.branch().await?;
+                let size = request.batch_size;
                 let replica = self.server.definitions.replica(replica_ref);
                 self.begin_scan(number, replica.and_then(|replica| branch.scan_rows(&replica, request)), size)?;
             }

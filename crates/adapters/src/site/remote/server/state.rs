@@ -142,7 +142,8 @@ impl SharedState {
 
     /// Waits until the sender's epoch or incarnation has ended.
     pub(super) async fn wait_until_fenced(&self, SenderHeader { epoch, incarnation, .. }: SenderHeader) {
-        let (mut epochs, mut incarnations) = (self.epoch.subscribe(), self.incarnations.subscribe());
+        let mut epochs = self.epoch.subscribe();
+        let mut incarnations = self.incarnations.subscribe();
         // These cannot fail, because `self` owns the senders.
         tokio::select! {
             _ = epochs.wait_for(|newest| *newest > epoch) => {}

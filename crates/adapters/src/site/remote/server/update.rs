@@ -46,7 +46,8 @@ fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {
         }
         SiteExpr::Value(_, value) => Ok(value.clone()),
         SiteExpr::Arithmetic(operator, left, right, ty) => {
-            let (left, right) = (evaluate(row, left)?, evaluate(row, right)?);
+            let left = evaluate(row, left)?;
+            let right = evaluate(row, right)?;
             if left.is_null() || right.is_null() {
                 return Ok(Value::Null);
             }

@@ -96,7 +96,8 @@ fn query() -> SiteQuery<ReplicaRef> {
 }
 
 fn requests() -> Vec<Request<'static>> {
-    let (key, keys) = (|| Cow::Owned(vec![Value::Int4(1)]), || Cow::Owned(vec![vec![Value::Int4(1)]]));
+    let key = || Cow::Owned(vec![Value::Int4(1)]);
+    let keys = || Cow::Owned(vec![vec![Value::Int4(1)]]);
     let name = || PreparedName::new("atoll_1").expect("the name is valid");
     let range = KeyRange { lower: Bound::Included(values()), upper: Bound::Excluded(vec![]) };
     let request = ScanRequest {
@@ -107,7 +108,8 @@ fn requests() -> Vec<Request<'static>> {
         limit: Some(9),
         batch_size: 8192,
     };
-    let (old, new) = (values(), vec![Value::Null]);
+    let old = values();
+    let new = vec![Value::Null];
     let changes = vec![RowChange::Insert(values()), RowChange::Update { old, new }, RowChange::Delete(vec![])];
     let site_requests = vec![
         SiteRequest::Read(vec![RowRequest {

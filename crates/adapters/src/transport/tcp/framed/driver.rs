@@ -195,7 +195,8 @@ impl Driver {
             let message = format!("connection was silent for {:?}", self.keepalive_timeout);
             return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
-        let (now, interval) = (Instant::now(), self.keepalive_timeout / 2);
+        let now = Instant::now();
+        let interval = self.keepalive_timeout / 2;
         let mut state = self.link.state.lock();
         if now < state.last_read + interval {
             return Ok(state.last_read + interval);

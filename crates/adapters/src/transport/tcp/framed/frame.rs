@@ -102,7 +102,9 @@ impl<'a> Frame<'a> {
         if length > MAX_PAYLOAD_BYTES {
             return Err(violation("frame is too long"));
         }
-        let (kind, channel, argument) = (fields.get_u8(), fields.get_u64(), fields.get_u32());
+        let kind = fields.get_u8();
+        let channel = fields.get_u64();
+        let argument = fields.get_u32();
         Ok(rest.get(..length).map(|payload| Frame { kind, channel, argument, payload }))
     }
 }

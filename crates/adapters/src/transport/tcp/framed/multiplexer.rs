@@ -105,7 +105,8 @@ impl Multiplexer {
             return None;
         }
         self.last_id += 1;
-        let (id, kind) = (self.last_id, if call == CallKind::Unary { kind::CALL } else { kind::STREAM });
+        let id = self.last_id;
+        let kind = if call == CallKind::Unary { kind::CALL } else { kind::STREAM };
         self.channels.insert(id, Box::new(Channel::new(permit, Some(Frame::with_text(kind, id, service.name())))));
         self.update(id, |channel| channel.send(first, false));
         Some(id)
@@ -208,7 +209,8 @@ impl Multiplexer {
     }
 
     fn accept(&mut self, frame: Frame<'_>, call: CallKind) -> io::Result<Event> {
-        let (id, name) = (frame.channel, frame.text()?);
+        let id = frame.channel;
+        let name = frame.text()?;
         if id <= self.last_id {
             return Err(violation("channel number was reused"));
         }

@@ -66,7 +66,8 @@ fn small_messages_share_one_write_and_overtake_a_large_one() -> io::Result<()> {
 #[test]
 fn flow_control_bounds_even_empty_messages() -> io::Result<()> {
     let (mut client, mut server) = client_and_server();
-    let (id, mut sent) = (open(&mut client, b""), 1);
+    let id = open(&mut client, b"");
+    let mut sent = 1;
     while client.update(id, |channel| !channel.is_full() && channel.send(seal(b""), false)) == Some(true) {
         sent += 1;
         assert!(sent <= STREAM_WINDOW as usize / HEADER_BYTES + 2 * STREAM_BUFFER_MESSAGES);
@@ -114,7 +115,8 @@ fn cancelled_calls_leave_no_state() -> io::Result<()> {
 #[test]
 fn fuzzed_bytes_never_deliver_a_wrong_message() {
     for seed in 0..2000 {
-        let (mut rng, (mut client, mut server)) = (Rng::new(seed), client_and_server());
+        let mut rng = Rng::new(seed);
+        let (mut client, mut server) = client_and_server();
         let mut messages = Vec::new();
         for _ in 0..3 {
             let length = if rng.chance(5) { MAX_PAYLOAD_BYTES - 1 + rng.below(3) } else { rng.below(40) };
@@ -122,7 +124,8 @@ fn fuzzed_bytes_never_deliver_a_wrong_message() {
             messages.push((open(&mut client, &message), message));
         }
         let original = next_write(&mut client);
-        let (mut bytes, position) = (original.clone(), rng.below(original.len()));
+        let mut bytes = original.clone();
+        let position = rng.below(original.len());
         match rng.below(5) {
             0 => bytes[position] ^= 1_u8 << rng.below(8),
             1 => bytes.insert(position, rng.bits() as u8),
@@ -152,10 +155,12 @@ fn fuzzed_bytes_never_deliver_a_wrong_message() {
 fn fuzzed_frames_with_valid_checksums_cause_no_panic() {
     let filler = vec![0_u8; MAX_PAYLOAD_BYTES + 1];
     for seed in 0..100 {
-        let (mut rng, (mut client, mut server)) = (Rng::new(seed), client_and_server());
+        let mut rng = Rng::new(seed);
+        let (mut client, mut server) = client_and_server();
         open(&mut client, b"first");
         for _ in 0..200 {
-            let (kind, id) = (rng.below(usize::from(kind::GOODBYE) + 2) as u8, rng.below(4) as u64);
+            let kind = rng.below(usize::from(kind::GOODBYE) + 2) as u8;
+            let id = rng.below(4) as u64;
             let mut frame = Frame::with_text(kind, id, "sites");
             if rng.chance(50) {
                 frame.argument = *rng.pick(&[0, 1, STREAM_WINDOW, u32::MAX]);

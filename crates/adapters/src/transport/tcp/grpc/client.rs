@@ -83,7 +83,8 @@ impl Connection {
         service: Service,
         payload: Bytes,
     ) -> Result<Bytes, RpcError> {
-        let (class, codec) = (TrafficClass::of(service, CallKind::Unary), connections.codec());
+        let class = TrafficClass::of(service, CallKind::Unary);
+        let codec = connections.codec();
         let payload = stream::once(ready(Envelope::Message(payload)));
         let request = CallKind::Unary.request(&self.authority, service, connections.identity(), codec, payload);
         match self.send(connections, address, class, request).await?.message().await {
@@ -116,7 +117,9 @@ impl Connection {
             .take_until(send_closed);
         let codec = connections.codec();
         let request = CallKind::Streaming.request(&self.authority, service, connections.identity(), codec, envelopes);
-        let (connections, address, to) = (connections.clone(), address.to_owned(), transport_end.outgoing);
+        let connections = connections.clone();
+        let address = address.to_owned();
+        let to = transport_end.outgoing;
         tokio::spawn(async move {
             let received = match self.send(&connections, &address, class, request).await {
                 Ok(mut responses) => {

@@ -43,7 +43,8 @@ impl Decoder for Codec {
         if from.remaining() < HEADER_BYTES || from.get_u8() != FORMAT {
             return Err(status(InvalidEnvelope::Corrupted));
         }
-        let (kind, checksum) = (from.get_u8(), from.get_u32());
+        let kind = from.get_u8();
+        let checksum = from.get_u32();
         let content = from.copy_to_bytes(from.remaining());
         SealedEnvelope { kind, checksum, content }.open().map(Some).map_err(status)
     }

@@ -23,7 +23,8 @@ impl Table {
         if !fragment.lost {
             return Ok(());
         }
-        let (fragment, table) = (&fragment.name, &self.name);
+        let fragment = &fragment.name;
+        let table = &self.name;
         let message = format!("fragment \"{fragment}\" of table \"{table}\" has no up-to-date replica");
         Err(Error::new(ErrorKind::DataCorrupted, message)
             .detail("Its last serving replica is on a site whose data was erased or replaced with an older version.")
@@ -57,7 +58,8 @@ atoll.replicas lists all lost fragments."
 }
 
 pub(crate) fn mark_site_data_lost(catalog: &mut Catalog, site: &str) -> Result<()> {
-    let (site, since) = (catalog.placement().site_named(site)?, replica_moves::next_version(catalog));
+    let site = catalog.placement().site_named(site)?;
+    let since = replica_moves::next_version(catalog);
     let has_target_on_site =
         |table: &&Arc<Table>| table.target_fragments().iter().any(|target| target.replicas.contains(&site));
     let splitting: Vec<RelationId> = catalog.tables.values().filter(has_target_on_site).map(|table| table.id).collect();
@@ -75,8 +77,9 @@ pub(crate) fn mark_site_data_lost(catalog: &mut Catalog, site: &str) -> Result<(
 
 pub(crate) fn rebuild_replica(catalog: &mut Catalog, table: &RelationName, fragment: &str, site: &str) -> Result<()> {
     let (definition, position) = catalog.placement().fragment_named(Some(table), fragment)?;
-    let (id, damaged_site, since) =
-        (definition.id, catalog.placement().site_named(site)?, replica_moves::next_version(catalog));
+    let id = definition.id;
+    let damaged_site = catalog.placement().site_named(site)?;
+    let since = replica_moves::next_version(catalog);
     definition.check_may_rebuild(&definition.fragments[position], damaged_site, site)?;
     replica_moves::update_co_located_fragments(catalog, id, position, |fragment| {
         mark_stale(fragment, damaged_site, since);
@@ -86,8 +89,9 @@ pub(crate) fn rebuild_replica(catalog: &mut Catalog, table: &RelationName, fragm
 
 pub(crate) fn accept_loss(catalog: &mut Catalog, table: &RelationName, fragment: &str, site: &str) -> Result<()> {
     let (definition, position) = catalog.placement().fragment_named(Some(table), fragment)?;
-    let (id, chosen_site, since) =
-        (definition.id, catalog.placement().site_named(site)?, replica_moves::next_version(catalog));
+    let id = definition.id;
+    let chosen_site = catalog.placement().site_named(site)?;
+    let since = replica_moves::next_version(catalog);
     if !catalog.placement().co_located_tables(id).iter().any(|table| table.fragments[position].lost) {
         return Err(prerequisite_error(format!("fragment \"{fragment}\" is not lost")));
     }

@@ -56,7 +56,8 @@ fn begin_repartition(catalog: &mut Catalog, root: RelationId, plan: &Repartition
                 .collect(),
             _ => vec![],
         };
-        let (mut targets, mut names) = (vec![], vec![]);
+        let mut targets = vec![];
+        let mut names = vec![];
         for (position, target) in plan.targets.iter().enumerate() {
             let name = repartition_plan::choose_target_name(&catalog.names, &table, &plan.sources, target.name, &names);
             names.push(name.clone());

@@ -81,7 +81,8 @@ pub(super) fn plan_repartition(
 }
 
 fn plan_move(catalog: &Catalog, table: &Table, source: usize, to: &str) -> Result<RepartitionPlan> {
-    let (fragment, site) = (&table.fragments[source], catalog.placement().site_named(to)?);
+    let fragment = &table.fragments[source];
+    let site = catalog.placement().site_named(to)?;
     let name = &fragment.name;
     if fragment.replicas.contains(&site) {
         return Err(prerequisite_error(format!("fragment \"{name}\" already has a replica on site \"{to}\"")));
@@ -241,7 +242,8 @@ ALTER TABLE … SALT KEY.",
 }
 
 fn merge(table: &Table, a: usize, b: usize) -> Result<TargetLayout> {
-    let (one, other) = (&table.fragments[a], &table.fragments[b]);
+    let one = &table.fragments[a];
+    let other = &table.fragments[b];
     let in_order = one.bounds.merged_with(&other.bounds).map(|bounds| (vec![a, b], bounds));
     let Some((sources, bounds)) = in_order.or_else(|| Some((vec![b, a], other.bounds.merged_with(&one.bounds)?)))
     else {

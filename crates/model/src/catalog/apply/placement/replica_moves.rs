@@ -42,7 +42,8 @@ pub(crate) fn begin_move(
     to: &str,
 ) -> Result<()> {
     let (table, position) = catalog.placement().fragment_named(Some(table), fragment)?;
-    let (id, moved) = (table.id, &table.fragments[position]);
+    let id = table.id;
+    let moved = &table.fragments[position];
     let target = catalog.placement().site_named(to)?;
     let source = match (from, moved.replicas.as_slice()) {
         (Some(name), _) => catalog.placement().site_named(name)?,
@@ -83,7 +84,8 @@ pub(crate) fn begin_move(
 
 pub(crate) fn cancel_move(catalog: &mut Catalog, table: &RelationName, fragment: &str) -> Result<()> {
     let (table, position) = catalog.placement().fragment_named(Some(table), fragment)?;
-    let (id, moved) = (table.id, &table.fragments[position]);
+    let id = table.id;
+    let moved = &table.fragments[position];
     if table.repartition_of(position).is_some() {
         repartition_plan::abort_repartition(catalog, &catalog.placement().co_located(id));
         return Ok(());
@@ -101,12 +103,14 @@ pub(crate) fn cancel_move(catalog: &mut Catalog, table: &RelationName, fragment:
 
 pub(crate) fn promote_replica(catalog: &mut Catalog, table: &RelationName, fragment: &str, site: &str) -> Result<()> {
     let (table, position) = catalog.placement().fragment_named(Some(table), fragment)?;
-    let (id, site) = (table.id, catalog.placement().site_named(site)?);
+    let id = table.id;
+    let site = catalog.placement().site_named(site)?;
     update_co_located_fragments(catalog, id, position, |fragment| promote(fragment, site))
 }
 
 pub(crate) fn mark_site_stale(catalog: &mut Catalog, site: &str, lost: bool) -> Result<()> {
-    let (site, since) = (catalog.placement().site_named(site)?, next_version(catalog));
+    let site = catalog.placement().site_named(site)?;
+    let since = next_version(catalog);
     let mut changed = false;
     for table in catalog.tables.values_mut() {
         if !table.fragments.iter().any(|f| can_mark_stale(table, f, site, lost)) {
@@ -125,7 +129,8 @@ pub(crate) fn mark_site_stale(catalog: &mut Catalog, site: &str, lost: bool) -> 
 }
 
 pub(crate) fn rejoin(catalog: &mut Catalog, site: &str) -> Result<()> {
-    let (site, since) = (catalog.placement().site_named(site)?, next_version(catalog));
+    let site = catalog.placement().site_named(site)?;
+    let since = next_version(catalog);
     let mut changed = false;
     for table in catalog.tables.values_mut() {
         if !table.fragments.iter().any(|f| !f.lost && f.stale_replicas.contains_key(&site)) {

@@ -170,7 +170,8 @@ fn check_option_names(
     optional: &[&str],
     example: &str,
 ) -> Result<()> {
-    let (engine, valid_options) = (engine.name(), [required, optional].concat());
+    let engine = engine.name();
+    let valid_options = [required, optional].concat();
     if let Some(option) = options.keys().find(|option| !valid_options.contains(&option.as_str())) {
         return Err(invalid(format!("unrecognized site option \"{option}\""))
             .detail(format!("Valid options for engine {engine} are: {}.", valid_options.join(", "))));

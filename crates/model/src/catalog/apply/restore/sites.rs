@@ -88,7 +88,8 @@ impl<'a> Placer<'a> {
 
     /// Returns a table with the target's sites and without unfinished moves, and the allocation of its new fragments.
     pub(super) fn place(&mut self, source: &Table, warnings: &mut BTreeSet<String>) -> Result<(Table, Allocation)> {
-        let (mut table, name) = (source.clone(), self.source.display_name(&source.name));
+        let mut table = source.clone();
+        let name = self.source.display_name(&source.name);
         (table.repartitioning.in_progress, table.repartitioning.replica_change) = (None, None);
         for fragment in &mut table.fragments {
             let pending = fragment.joining.iter().chain(&fragment.stale_replicas);
@@ -178,7 +179,8 @@ impl<'a> Placer<'a> {
 
     /// Assigns the backup's nodes, or the sites of a standalone server, to the target's in turn.
     fn map_embedded(&self, site: &Site) -> Option<SiteId> {
-        let (source, target) = (self.source, &self.target.catalog);
+        let source = self.source;
+        let target = &self.target.catalog;
         let is_same_host =
             |other: &SiteId| *other == site.id || (site.node().is_some() && source.sites[other].node() == site.node());
         let position = hosts(source).iter().position(is_same_host)?;

@@ -67,7 +67,8 @@ pub(super) fn install(
 ) -> Result<()> {
     names::check(name)?;
     catalog.names.check_unused(name).map_err(|error| error.hint("Choose another name with RESTORE TABLE … AS …."))?;
-    let (id, old_name) = (table.id, std::mem::replace(&mut table.name, name.clone()));
+    let id = table.id;
+    let old_name = std::mem::replace(&mut table.name, name.clone());
     catalog.names.insert(name.clone(), NamedObject::Table(id));
     let database = catalog.schemas.database_of(name.schema());
     let original = source.tables.get(&old_id).map_or(database, |old| source.schemas.database_of(old.name.schema()));
@@ -127,7 +128,8 @@ impl Importer<'_> {
     }
 
     fn rename_parts(&mut self, table: &mut Table) {
-        let (mut indexes, mut fragments) = (BTreeMap::new(), BTreeMap::new());
+        let mut indexes = BTreeMap::new();
+        let mut fragments = BTreeMap::new();
         for name in table.indexes.iter_mut().map(|index| &mut index.name).chain(&mut table.primary_key) {
             let new = indexes.entry(name.clone()).or_insert_with(|| self.register(name, NamedObject::Index(table.id)));
             name.clone_from(new);

@@ -29,7 +29,8 @@ pub(crate) fn remove_changefeeds(catalog: &mut Catalog) {
 pub(crate) fn apply(catalog: &mut Catalog, name: &str, change: &ChangefeedChange) -> Result<()> {
     let feed = match change {
         ChangefeedChange::Create { tables, topic, tombstones } => {
-            let (tables, topic) = (table_ids(catalog, tables)?, catalog.table_named(topic)?);
+            let tables = table_ids(catalog, tables)?;
+            let topic = catalog.table_named(topic)?;
             let id = create_progress_table(catalog, name, &topic)?;
             Changefeed { id, name: name.into(), tables, topic: topic.id, tombstones: *tombstones }
         }

@@ -118,7 +118,8 @@ pub(super) fn is_derivation_key(table: &Table, key: &ForeignKey) -> bool {
 pub(super) fn check_key_types(child: &Table, parent: &Table, key: &ForeignKey) -> Result<()> {
     let pairs = key.columns.iter().zip(&key.parent_columns);
     for (c, p) in pairs.filter_map(|(c, p)| child.position(*c).zip(parent.position(*p))) {
-        let (c, p) = (&child.columns[c], &parent.columns[p]);
+        let c = &child.columns[c];
+        let p = &parent.columns[p];
         if !can_reference(&c.ty, &p.ty) {
             let message = format!("foreign key constraint \"{}\" cannot be implemented", key.name);
             return Err(Error::new(ErrorKind::DatatypeMismatch, message).detail(format!(

@@ -455,7 +455,8 @@ pub(crate) fn check_hash(table: &Table, name: &str, modulus: u32, remainder: u32
     }
     for other in &table.fragments {
         let FragmentBounds::Hash { modulus: m, remainder: r } = other.bounds else { continue };
-        let (small, large) = (m.min(modulus), m.max(modulus));
+        let small = m.min(modulus);
+        let large = m.max(modulus);
         if large % small != 0 {
             return Err(Error::new(
                 ErrorKind::InvalidObjectDefinition,

@@ -47,7 +47,8 @@ fn compared_columns(
     let mut compared = None;
     for (number, (own, other)) in key.columns.iter().zip(&key.parent_columns).enumerate() {
         let Some((own, other)) = child.position(*own).zip(parent.position(*other)) else { continue };
-        let (own, other) = (&child.columns[own], &parent.columns[other]);
+        let own = &child.columns[own];
+        let other = &parent.columns[other];
         if !catalog.objects().needs_sort_key(own) && !catalog.objects().needs_sort_key(other) {
             continue;
         }

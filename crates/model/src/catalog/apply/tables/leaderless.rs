@@ -104,7 +104,8 @@ fn check_leaderless_replicas(
         }
         let is_new = old.and_then(|old| old.leaderless()).is_none_or(|old| old.topology != options.topology);
         if let Some((from, to)) = options.topology.unreachable_pair(&fragment.replicas).filter(|_| is_new) {
-            let (from, to) = (sites.name_of(from), sites.name_of(to));
+            let from = sites.name_of(from);
+            let to = sites.name_of(to);
             return Err(invalid(format!("the topology has no path from site \"{from}\" to site \"{to}\""))
                 .hint("Every replica must be able to reach every other, as in 'a -> b, b -> a'."));
         }

@@ -141,7 +141,8 @@ fn detach_if_incompatible(catalog: &mut Catalog, table: &Arc<Table>) {
 }
 
 pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging: &RelationName) -> Result<()> {
-    let (old, staging) = (catalog.table_named(name)?, catalog.table_named(staging)?);
+    let old = catalog.table_named(name)?;
+    let staging = catalog.table_named(staging)?;
     catalog.names.remove(&staging.name);
     catalog.tables.remove(&staging.id);
     let Table { id, name, checks, foreign_keys, partition_members, mut repartitioning, replication, .. } =

@@ -26,7 +26,8 @@ fn revoke_command(from: Grant, cascade: bool) -> CatalogCommand {
 }
 
 fn member(role: &str, member: &str) -> CatalogCommand {
-    let (role, member) = (role.into(), member.into());
+    let role = role.into();
+    let member = member.into();
     CatalogCommand::GrantRole {
         role,
         member,

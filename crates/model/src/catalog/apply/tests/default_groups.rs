@@ -83,7 +83,8 @@ fn table_is_rejected_rather_than_unreplicated_without_default_groups() {
 
 #[test]
 fn layout_changes_keep_the_default_unless_they_contradict_it() -> Result<()> {
-    let (none, spread) = (LayoutRequest::default, "default_1 default_2 default_3");
+    let none = LayoutRequest::default;
+    let spread = "default_1 default_2 default_3";
     let election = BTreeMap::from([("election".to_owned(), "raft".to_owned())]);
     for (name, request, expected) in [
         ("t", LayoutRequest { fragments: Some(2), ..none() }, "default_1 default_2"),

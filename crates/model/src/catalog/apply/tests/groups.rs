@@ -76,7 +76,8 @@ impl Script {
 fn options_have_defaults_and_units() -> Result<()> {
     let defaults = GroupOptions::parse(&options(&[("members", r#"A, "B", c"#)]))?;
     let members = vec!["a".into(), "B".into(), "c".into()];
-    let (failure_timeout, max_log) = (Duration::from_millis(600), 1 << 30);
+    let failure_timeout = Duration::from_millis(600);
+    let max_log = 1 << 30;
     assert_eq!(
         defaults,
         GroupOptions {

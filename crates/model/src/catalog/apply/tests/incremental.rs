@@ -12,7 +12,8 @@ pub(super) fn apply_and_compare(catalog: &Catalog, command: &CatalogCommand) -> 
     let outcome = catalog.apply(command);
     assert_eq!(outcome.as_ref().map_err(Error::message), expected.as_ref().map_err(Error::message), "{command:?}");
     let next = outcome?;
-    let (updated, rebuilt) = (next.tags().lookups(), without_index(&next).tags().lookups());
+    let updated = next.tags().lookups();
+    let rebuilt = without_index(&next).tags().lookups();
     assert_eq!(updated.tagged, rebuilt.tagged, "{command:?}");
     for id in catalog.tables.keys().chain(next.tables.keys()) {
         assert_eq!(updated.dependents(*id), rebuilt.dependents(*id), "{command:?}");
@@ -35,9 +36,11 @@ fn truncate(name: &str) -> CatalogCommand {
 }
 
 fn random_command(catalog: &Catalog, below: &mut impl FnMut(u64) -> u64) -> CatalogCommand {
-    let (name, other) = (&format!("t{}", below(8)), &format!("t{}", below(8)));
+    let name = &format!("t{}", below(8));
+    let other = &format!("t{}", below(8));
     let id_of = |name: &str| catalog.table(RelationName::public(name)).map_or(RelationId(1), |table| table.id);
-    let (relation, column) = (RelationName::public(name), ["a", "b", "c"][below(3) as usize]);
+    let relation = RelationName::public(name);
+    let column = ["a", "b", "c"][below(3) as usize];
     let schema = catalog.schemas.keys().copied().max().filter(|id| *id != SchemaId::PUBLIC).unwrap_or(SchemaId(1));
     match below(23) {
         0..=3 => create(new_table(name)),
@@ -82,7 +85,8 @@ fn random_commands_agree_with_full_checks() {
         println!("seed {seed}");
         let mut script = if seed < 6 { Script::new() } else { default_groups::cluster(3) };
         script.ok(CatalogCommand::CreateRole { name: "app".into(), attributes: RoleChange::default() });
-        let (mut catalog, mut below) = (script.catalog, random(seed));
+        let mut catalog = script.catalog;
+        let mut below = random(seed);
         for _ in 0..200 {
             if let Ok(next) = apply_and_compare(&catalog, &random_command(&catalog, &mut below)) {
                 (catalog, accepted) = (next, accepted + 1);
@@ -104,7 +108,8 @@ fn commands_do_not_visit_unrelated_objects() -> Result<()> {
         };
         catalog = catalog.apply(&CatalogCommand::Namespace(database))?;
         for number in 0..2000 {
-            let (name, parent) = (format!("t{number}"), format!("t{}", number / 2));
+            let name = format!("t{number}");
+            let parent = format!("t{}", number / 2);
             catalog =
                 catalog.apply(&create(with_foreign_key(new_table(&name), new_foreign_key(&["a"], &parent, &[]))))?;
             catalog = catalog.apply(&view(&format!("v{number}"), &format!("TABLE {name}"), &[name.as_str()]))?;

@@ -427,7 +427,8 @@ mod tests {
         assert!(catalog.routes().newly_disabled(&initial).is_empty());
 
         // Earlier releases accepted this path.
-        let (id, definition) = (RelationId(catalog.next_id), definition(Method::Post, "/a/../query"));
+        let id = RelationId(catalog.next_id);
+        let definition = definition(Method::Post, "/a/../query");
         catalog.names.insert(RelationName::public(&definition.name()), NamedObject::Endpoint(id));
         catalog.endpoints.insert(id, Arc::new(Endpoint { id, definition, depends_on: vec![] }));
         assert!(catalog.routes().endpoints_at(&["a", "..", "query"]).is_empty());

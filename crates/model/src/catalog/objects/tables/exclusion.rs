@@ -76,7 +76,8 @@ impl<'t> Exclusion<'t> {
     pub fn conflicts(&self, a: &[Value], b: &[Value]) -> bool {
         // The first operands are usually equal.
         self.operands.iter().rev().all(|(position, operator)| {
-            let (a, b) = (&a[*position], &b[*position]);
+            let a = &a[*position];
+            let b = &b[*position];
             match operator {
                 _ if a.is_null() || b.is_null() => false,
                 Operator::Equal => a.matches(b),

@@ -34,7 +34,8 @@ struct Tree {
 
 impl Tree {
     fn build(list: &[Fragment]) -> Tree {
-        let (mut tree, mut path) = (Tree::default(), Vec::<usize>::new());
+        let mut tree = Tree::default();
+        let mut path = Vec::<usize>::new();
         for (position, fragment) in list.iter().enumerate() {
             let Some(nested) = fragment.bounds.nested() else { break };
             path.truncate(nested.depth);
@@ -144,7 +145,8 @@ impl Fragments {
     pub fn route(&self, scheme: &Fragmentation, key: &[&Value], row_key: &[&Value]) -> Option<usize> {
         let Fragmentation::Nested { columns, root } = scheme else { return self.find(key, row_key) };
         let value = |id: &ColumnId| key.get(columns.iter().position(|own| own == id)?).copied();
-        let (mut position, mut next) = (None, Some(&**root));
+        let mut position = None;
+        let mut next = Some(&**root);
         while let Some(scheme) = next {
             let level = self.level(position)?;
             let values = scheme.columns().iter().map(value).collect::<Option<Vec<_>>>()?;
@@ -185,7 +187,8 @@ impl Fragments {
 
     /// Returns a fragment and those under it.
     pub fn subtree(&self, position: usize) -> Range<usize> {
-        let (depth, next) = (self.list[position].bounds.depth(), position + 1);
+        let depth = self.list[position].bounds.depth();
+        let next = position + 1;
         position..next + self.list[next..].iter().take_while(|other| other.bounds.depth() > depth).count()
     }
 
@@ -206,7 +209,8 @@ impl Fragments {
     /// Returns the position of the fragment whose bounds contain `key`. That fragment stores the key's rows unless the
     /// key is salted.
     pub fn containing_fragment(&self, key: &[&Value]) -> Option<usize> {
-        let (index, hash) = (self.index(), LazyCell::new(|| hash_values(key)));
+        let index = self.index();
+        let hash = LazyCell::new(|| hash_values(key));
         let hashed = |modulus: &u32| {
             let remainder = if *modulus == 1 { 0 } else { (*hash % u64::from(*modulus)) as u32 };
             equal_range(&index.hashed, (*modulus, remainder)).next()

@@ -186,7 +186,8 @@ impl<C: Clone> IndexDefinition<C> {
             deferral,
             options,
         } = self.clone();
-        let (keys, include) = (keys.into_iter().map(convert_key).collect(), include.iter().map(&convert).collect());
+        let keys = keys.into_iter().map(convert_key).collect();
+        let include = include.iter().map(&convert).collect();
         IndexDefinition { method, unique, primary, keys, include, predicate, nulls_not_distinct, deferral, options }
     }
 }

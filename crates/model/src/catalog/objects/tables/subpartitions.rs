@@ -65,7 +65,8 @@ impl Table {
 
     /// Restores the first invariant of this module.
     fn normalize_nesting(&mut self) {
-        let (root, is_nested) = (self.fragmentation.root().clone(), self.partition_keys().count() > 1);
+        let root = self.fragmentation.root().clone();
+        let is_nested = self.partition_keys().count() > 1;
         let columns: BTreeSet<ColumnId> = self.partition_keys().flat_map(Fragmentation::columns).copied().collect();
         for fragment in self.fragments.iter_mut().filter(|own| own.bounds.nested().is_some() != is_nested) {
             let bounds = fragment.bounds.own().clone();

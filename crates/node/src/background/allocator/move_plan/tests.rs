@@ -5,7 +5,8 @@ use crate::background::allocator::topology::tests::topology;
 
 fn unit(bytes: u64, replicas: &[u16]) -> MoveUnit {
     let replicas = replicas.iter().map(|node| (NodeId(*node), SiteId(u32::from(*node)))).collect();
-    let (table, fragment) = (RelationName::public("t"), format!("t_{bytes}"));
+    let table = RelationName::public("t");
+    let fragment = format!("t_{bytes}");
     MoveUnit { table, fragment, id: FragmentId(3), replicas, is_movable: true, is_hashed: true, bytes, home: None }
 }
 
@@ -35,7 +36,8 @@ fn new_node_receives_equal_share() {
 
 #[test]
 fn only_statement_moves_fragment_to_older_site() {
-    let (all, mut units) = (topology("--"), vec![unit(1000, &[1]); 4]);
+    let all = topology("--");
+    let mut units = vec![unit(1000, &[1]); 4];
     assert_eq!(balance(&all, &mut units, Trigger::Automatic), 0);
     assert_eq!(balance(&all, &mut units, Trigger::Statement), 2);
 }
@@ -66,13 +68,15 @@ fn replicas_of_a_fragment_stay_on_different_nodes() {
     let all = topology("---");
     balance(&all, &mut units, Trigger::Statement);
     let loads = planner(&all, &units).bytes;
-    let (min_load, max_load) = (loads.values().min(), loads.values().max());
+    let min_load = loads.values().min();
+    let max_load = loads.values().max();
     assert!(max_load.zip(min_load).is_some_and(|(max_load, min_load)| max_load - min_load < 1100), "{loads:?}");
 }
 
 #[test]
 fn zones_take_precedence_over_balance() {
-    let (all, mut units) = (topology("aaba"), vec![unit(1000, &[1, 2]); 6]);
+    let all = topology("aaba");
+    let mut units = vec![unit(1000, &[1, 2]); 6];
     balance(&all, &mut units, Trigger::Statement);
     assert_eq!(planner(&all, &units).bytes.into_values().collect::<Vec<_>>(), [2000, 2000, 6000, 2000]);
     let crowded = unit(1, &[1, 2]);
@@ -82,7 +86,8 @@ fn zones_take_precedence_over_balance() {
 #[test]
 fn explicitly_placed_fragment_moves_only_on_drain() {
     let placed = MoveUnit { is_hashed: false, ..unit(9000, &[1]) };
-    let (all, mut units) = (topology("---"), [placed.clone(), placed, unit(10, &[2])]);
+    let all = topology("---");
+    let mut units = [placed.clone(), placed, unit(10, &[2])];
     assert_eq!(balance(&all, &mut units, Trigger::Statement), 0);
     let target = |units: &[MoveUnit]| planner(&all, units).drain_step(|node| node == NodeId(1)).map(|step| step.to);
     assert_eq!(target(&units), Some(SiteId(3)), "moves to the least loaded node");
@@ -93,7 +98,8 @@ fn explicitly_placed_fragment_moves_only_on_drain() {
 #[test]
 fn unspread_tables_move_only_off_a_leaving_node_and_to_their_home() {
     let unspread = MoveUnit { home: Some(SiteId(2)), ..unit(9000, &[1]) };
-    let (all, mut units) = (topology("---"), [unspread.clone(), unspread, unit(10, &[2])]);
+    let all = topology("---");
+    let mut units = [unspread.clone(), unspread, unit(10, &[2])];
     assert_eq!(balance(&all, &mut units, Trigger::Statement), 0);
     assert_eq!(planner(&all, &units).drain_step(|node| node == NodeId(1)).map(|step| step.to), Some(SiteId(2)));
 }

@@ -69,7 +69,8 @@ fn compares_runs_over_their_common_range() {
 
 #[test]
 fn computes_change_from_current_to_desired_row() {
-    let (a, b) = (row("1=1"), row("1=2"));
+    let a = row("1=1");
+    let b = row("1=2");
     assert_eq!(row_change(None, None), None);
     assert_eq!(row_change(None, Some(a.clone())), Some(RowChange::Insert(a.clone())));
     assert_eq!(row_change(Some(a.clone()), None), Some(RowChange::Delete(a.clone())));

@@ -25,7 +25,8 @@ fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
 
 impl Simulation {
     fn new(fragmentation: NewFragmentation, fragments: Option<u32>) -> Simulation {
-        let (name, ty) = ("k".to_owned(), SqlType::Int8);
+        let name = "k".to_owned();
+        let ty = SqlType::Int8;
         let column = NewColumn { not_null: true, ..NewColumn::new(name, ty) };
         let table = NewTable { fragmentation, fragments, ..NewTable::new("t", vec![column]) };
         let mut sim = Simulation { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
@@ -72,7 +73,8 @@ impl Simulation {
 
     /// Runs the policy for `seconds`, and returns each decision with the second in which it was made.
     fn run(&mut self, seconds: u64, demand: &Demand) -> Vec<(u64, Decision)> {
-        let (mut decisions, mut loads) = (vec![], self.loads(demand));
+        let mut decisions = vec![];
+        let mut loads = self.loads(demand);
         for second in 0..seconds {
             self.seconds += 1;
             let table = self.table();
@@ -109,7 +111,8 @@ impl Simulation {
 #[test]
 fn splits_hot_fragment_and_merges_it_when_load_ends() {
     let mut sim = Simulation::hashed(16);
-    let (before, skewed) = (sim.table(), sim.skewed(10_000.0));
+    let before = sim.table();
+    let skewed = sim.skewed(10_000.0);
     let splits = sim.run(300, &skewed);
     assert_eq!(splits[0], (3, Decision::Split(0)));
     assert!(splits.iter().all(|(_, decision)| matches!(decision, Decision::Split(_))), "{splits:?}");

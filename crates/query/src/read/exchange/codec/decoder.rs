@@ -113,7 +113,8 @@ impl Decoder<'_> {
                 null_aware,
             }),
             Operator::Aggregate { keys, calls } => {
-                let (keys, calls) = (self.list(keys)?, self.list(calls)?);
+                let keys = self.list(keys)?;
+                let calls = self.list(calls)?;
                 LogicalPlan::Aggregate(Aggregate::try_new_with_schema(self.plans.pop()?, keys, calls, schema).ok()?)
             }
             Operator::Window { calls } => {
@@ -159,7 +160,8 @@ impl Decoder<'_> {
             Term::Column(qualifier, name) => Expr::Column(Column::new(table(&qualifier), name)),
             Term::Literal(value, own) => Expr::Literal(self.constants.value(value)?, own.map(FieldMetadata::new)),
             Term::Alias(qualifier, name, metadata) => {
-                let (relation, metadata) = (table(&qualifier), metadata.map(FieldMetadata::new));
+                let relation = table(&qualifier);
+                let metadata = metadata.map(FieldMetadata::new);
                 Expr::Alias(Alias { expr: self.operand()?, relation, name, metadata })
             }
             Term::Binary(operator) => binary_expr(self.expr()?, *OPERATORS.get(operator)?, self.expr()?),
@@ -184,7 +186,8 @@ impl Decoder<'_> {
             }
             Term::Aggregate { function, arguments, distinct, order } => {
                 let function = AGGREGATES.get(function)?.clone();
-                let (arguments, order) = (self.list(arguments)?, self.order(order)?);
+                let arguments = self.list(arguments)?;
+                let order = self.order(order)?;
                 Expr::AggregateFunction(AggregateFunction::new_udf(function, arguments, distinct, None, order, None))
             }
             Term::Window { function, arguments, keys, order, units, bounds } => {

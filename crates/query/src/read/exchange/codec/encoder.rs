@@ -167,7 +167,8 @@ impl<'a> Encoder<'a> {
                 func,
                 params: AggregateFunctionParams { args, distinct, filter: None, order_by, null_treatment: None },
             }) => {
-                let (function, order) = (position(AGGREGATES.as_slice(), func)?, directions(order_by));
+                let function = position(AGGREGATES.as_slice(), func)?;
+                let order = directions(order_by);
                 let term = Term::Aggregate { function, arguments: args.len(), distinct: *distinct, order };
                 (term, args.iter().chain(sort_keys(order_by)).collect())
             }

@@ -73,7 +73,8 @@ fn expressions_keep_their_types_and_metadata() -> TestResult {
 #[test]
 fn aggregates_keep_their_implementation() -> TestResult {
     let aggregate = |calls| -> TestResult<LogicalPlan> { Ok(input()?.aggregate([col("b")], named(calls))?.build()?) };
-    let (value, order) = (|| cast(col("a"), DataType::Int64), vec![col("a").sort(false, true)]);
+    let value = || cast(col("a"), DataType::Int64);
+    let order = vec![col("a").sort(false, true)];
     let own = vec![SUM.call(vec![col("a")]), MIN.call(vec![col("a")])];
     assert_round_trip(&aggregate(own)?)?;
     assert_round_trip(&aggregate(vec![sum(value()), count_distinct(value()), first_value(value(), order)])?)?;

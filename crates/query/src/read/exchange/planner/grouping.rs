@@ -17,8 +17,10 @@ const MAX_GATHERED_ROWS: f64 = 8192.0;
 const MIN_BALANCED_GROUPS: f64 = 64.0;
 
 pub(super) fn aggregate(aggregate: &Aggregate, mut input: Placed, size: Size, policy: Policy) -> Result<Placed> {
-    let (plan, mut keys) = (LogicalPlan::Aggregate(aggregate.clone()), unaliased(&aggregate.group_expr));
-    let (calls, mut counted) = (unaliased(&aggregate.aggr_expr), Vec::new());
+    let plan = LogicalPlan::Aggregate(aggregate.clone());
+    let mut keys = unaliased(&aggregate.group_expr);
+    let calls = unaliased(&aggregate.aggr_expr);
+    let mut counted = Vec::new();
     let functions: Option<Vec<_>> = calls.iter().map(|call| splittable(call, &keys, &mut counted)).collect();
     counted.dedup();
     let is_split = !input.is_grouped_by(&keys)

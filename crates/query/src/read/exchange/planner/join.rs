@@ -88,7 +88,8 @@ fn shuffle_like(target: &Placed, target_keys: &[Expr], keys: &[Expr]) -> Option<
 impl Movement {
     /// Estimates the bytes that one node sends, plus those that one node receives.
     fn cost(&self, input: &Placed, other: &Placed) -> f64 {
-        let (all, share) = (input.bytes(), input.bytes() / input.nodes.len() as f64);
+        let all = input.bytes();
+        let share = input.bytes() / input.nodes.len() as f64;
         match self {
             Movement::Stay => 0.0,
             // The operators above a join inherit its nodes, so moving rows to fewer nodes gets no discount.

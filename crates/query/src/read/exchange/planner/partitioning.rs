@@ -48,7 +48,8 @@ impl Partitioning {
             _ => return None,
         };
         let names = ids.iter().map(|id| Some(table.columns[table.position(*id)?].name.clone()));
-        let (columns, read) = (names.collect::<Option<Vec<String>>>()?, scan.projected_schema.columns());
+        let columns = names.collect::<Option<Vec<String>>>()?;
+        let read = scan.projected_schema.columns();
         let keys = columns.iter().map(|name| {
             let key = Expr::Column(read.iter().find(|column| column.name == *name)?.clone());
             hashable_type(&key, &scan.projected_schema).map(|_| key)

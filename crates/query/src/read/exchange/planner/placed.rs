@@ -43,12 +43,14 @@ impl Placed {
     pub(super) fn operator(plan: LogicalPlan, inputs: Vec<Placed>, size: Size) -> Placed {
         let known: Vec<&[Partitioning]> = inputs.iter().map(|input| input.partitionings.as_slice()).collect();
         let partitionings = partitioning::of_operator(&plan, &known);
-        let (nodes, is_in_session) = (nodes_of(&inputs), inputs.iter().any(|input| input.is_in_session));
+        let nodes = nodes_of(&inputs);
+        let is_in_session = inputs.iter().any(|input| input.is_in_session);
         Placed { plan: Arc::new(plan), exchange: None, inputs, nodes, is_in_session, size, partitionings }
     }
 
     pub(super) fn project(self, exprs: Vec<Expr>) -> Result<Placed> {
-        let (projection, size) = (Projection::try_new(exprs, self.plan.clone())?, self.size);
+        let projection = Projection::try_new(exprs, self.plan.clone())?;
+        let size = self.size;
         Ok(Placed::operator(LogicalPlan::Projection(projection), vec![self], size))
     }
 
@@ -71,7 +73,8 @@ impl Placed {
     /// Divides the rows among `nodes` by the hash of `keys`.
     pub(super) fn shuffle(self, keys: Vec<Expr>, nodes: &[NodeId]) -> Result<Placed> {
         let columns = partitioning::columns(&self.plan);
-        let (mut sent, mut positions) = (columns.clone(), Vec::new());
+        let mut sent = columns.clone();
+        let mut positions = Vec::new();
         for key in &keys {
             let position = columns.iter().position(|column| column == key).unwrap_or(sent.len());
             if position == sent.len() {
@@ -89,7 +92,9 @@ impl Placed {
     }
 
     fn send(self, nodes: Vec<NodeId>, hash_columns: Option<Vec<usize>>) -> Placed {
-        let (plan, size, exchange) = (self.plan.clone(), self.size, Some(Exchange { hash_columns }));
+        let plan = self.plan.clone();
+        let size = self.size;
+        let exchange = Some(Exchange { hash_columns });
         Placed { plan, exchange, inputs: vec![self], nodes, is_in_session: false, size, partitionings: Vec::new() }
     }
 

@@ -76,7 +76,8 @@ impl Reducer {
     }
 
     fn semijoin(&self, input: Placed, column: Expr) -> Result<Placed> {
-        let (keys, size) = (self.keys.clone().broadcast(&input), self.reduced(input.size));
+        let keys = self.keys.clone().broadcast(&input);
+        let size = self.reduced(input.size);
         let join = Join::try_new(
             keys.plan.clone(),
             input.plan.clone(),
@@ -93,7 +94,8 @@ impl Reducer {
 
 /// Returns the lowest join input that has all keys of a build side and not many more rows, or the build side itself.
 fn key_source(build: &Placed, mut key: Expr) -> (&Placed, Expr) {
-    let (mut best, mut current) = ((build, key.clone()), build);
+    let mut best = (build, key.clone());
+    let mut current = build;
     while let Some((position, column)) = source(current, &key) {
         let input = &current.inputs[position];
         if current.inputs.len() > 1 && input.size.rows <= build.size.rows * MAX_KEY_GROWTH {

@@ -73,7 +73,9 @@ impl Execution {
         interrupt: &Interrupt,
     ) -> Result<Arc<Self>> {
         let registry = workspace.tasks.as_ref().ok_or_else(|| Error::internal("this server is not in a cluster"))?;
-        let (mut routes, mut reads, mut own) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut routes = Vec::new();
+        let mut reads = BTreeMap::new();
+        let mut own = Vec::new();
         let mut others: BTreeMap<NodeId, Vec<(usize, Vec<u8>)>> = BTreeMap::new();
         let mut logical_plans = BTreeMap::new();
         for (stage, StageSpec { tasks, consumers, hash_columns }) in stages.into_iter().enumerate() {
@@ -88,7 +90,8 @@ impl Execution {
                 }
             }
         }
-        let (query, routes) = (rand::random::<u128>(), Arc::<[Route]>::from(routes));
+        let query = rand::random::<u128>();
+        let routes = Arc::<[Route]>::from(routes);
         let mut requests = Vec::new();
         for (node, plans) in others {
             requests.push(prepare_on(
@@ -141,7 +144,8 @@ impl QueryTasks {
     /// Collects the operators and statistics of each stage from its nodes.
     pub async fn profile(&self, naming: Option<&Naming>) -> Result<Vec<StageProfile>> {
         let request = wire::encode(&naming)?;
-        let (mut tasks, mut remote) = (self.local.profiles(naming), self.remote.lock().await);
+        let mut tasks = self.local.profiles(naming);
+        let mut remote = self.remote.lock().await;
         for (node, stream) in remote.iter_mut() {
             stream.outgoing.send(request.clone()).await?;
             tasks.extend(wire::decode::<Vec<TaskProfile>>(&wire::receive(&mut stream.incoming, *node).await?)?);

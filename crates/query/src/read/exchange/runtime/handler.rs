@@ -81,7 +81,8 @@ impl RpcHandler for ExchangeHandler {
     }
 
     async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
-        let (canceller, peer) = (Arc::new(Canceller::default()), stream.outgoing.clone());
+        let canceller = Arc::new(Canceller::default());
+        let peer = stream.outgoing.clone();
         let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone(), Duration::ZERO));
         // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
         let outcome = tokio::select! {

@@ -32,8 +32,11 @@ pub(super) enum Rows {
 impl Build {
     /// Reads the first input. If it fits into memory, its keys are published to the filters.
     pub async fn read(spec: Arc<Spec>, filters: Arc<[KeyFilter]>, task: Task, partitions: usize) -> Result<Build> {
-        let (mut input, budget) = (task.start(0, 0)?, task.budget("a join"));
-        let (mut buffered, mut count, mut fits) = (Vec::new(), 0, true);
+        let mut input = task.start(0, 0)?;
+        let budget = task.budget("a join");
+        let mut buffered = Vec::new();
+        let mut count = 0;
+        let mut fits = true;
         while fits && let Some(batch) = input.try_next().await? {
             fits = budget.try_grow(batches::bytes(&batch) + batch.num_rows() * ROW_OVERHEAD).is_ok();
             count += batch.num_rows();
@@ -42,7 +45,8 @@ impl Build {
         let needs_matches = spec.build.needs_matches();
         let rows = if fits {
             drop(input);
-            let (schema, is_small) = (task.inputs[0].schema(), budget.reserved() <= MAX_INLINE_BYTES);
+            let schema = task.inputs[0].schema();
+            let is_small = budget.reserved() <= MAX_INLINE_BYTES;
             let build = move || -> Result<Rows> {
                 let rows = concat_batches(&schema, &buffered)?;
                 drop(buffered);
@@ -74,7 +78,8 @@ impl Rows {
     pub fn read(&self, batch_size: usize) -> batches::Stream {
         match self {
             Rows::InMemory(table) => {
-                let (all, ranges) = (table.rows.clone(), batches::ranges(table.rows.num_rows(), batch_size));
+                let all = table.rows.clone();
+                let ranges = batches::ranges(table.rows.num_rows(), batch_size);
                 stream::iter(ranges).map(move |rows| Ok(all.slice(rows.start, rows.len()))).boxed()
             }
             Rows::OnDisk(buckets) => spill::read(buckets.iter().flatten().flat_map(|own| own.pages.clone()).collect()),
@@ -95,7 +100,8 @@ pub(super) struct Chunk {
 impl Chunk {
     /// Divides a bucket whose first row has the given position, and advances that position.
     fn divide(pages: Vec<Page>, max_bytes: usize, position: &mut usize) -> Vec<Chunk> {
-        let (mut chunks, mut open) = (Vec::new(), Chunk { offset: *position, ..Chunk::default() });
+        let mut chunks = Vec::new();
+        let mut open = Chunk { offset: *position, ..Chunk::default() };
         for page in pages {
             if open.bytes >= max_bytes.max(1) {
                 chunks.push(std::mem::replace(&mut open, Chunk { offset: *position, ..Chunk::default() }));
@@ -113,7 +119,10 @@ impl Chunk {
         if let Some(table) = self.table.lock().upgrade() {
             return Ok(table);
         }
-        let (spec, pages, offset, schema) = (spec.clone(), self.pages.clone(), self.offset, task.inputs[0].schema());
+        let spec = spec.clone();
+        let pages = self.pages.clone();
+        let offset = self.offset;
+        let schema = task.inputs[0].schema();
         let budget = task.budget("a join");
         budget.resize(self.bytes);
         let table = spill::blocking(move || {

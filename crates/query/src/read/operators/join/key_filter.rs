@@ -75,8 +75,8 @@ struct Summary {
 
 impl Summary {
     fn of(values: &ArrayRef) -> Result<Summary> {
-        let (mut min, mut max) =
-            (MinAccumulator::try_new(values.data_type())?, MaxAccumulator::try_new(values.data_type())?);
+        let mut min = MinAccumulator::try_new(values.data_type())?;
+        let mut max = MaxAccumulator::try_new(values.data_type())?;
         min.update_batch(std::slice::from_ref(values))?;
         max.update_batch(std::slice::from_ref(values))?;
         let list = few_distinct(values)?;
@@ -131,7 +131,8 @@ impl Bitmap {
     }
 
     fn contains(&self, values: &[i64]) -> BooleanBuffer {
-        let (words, mask) = (self.words.as_slice(), self.words.len() - 1);
+        let words = self.words.as_slice();
+        let mask = self.words.len() - 1;
         let bit = |value: i64| (words[(value >> 6) as usize & mask] >> (value & 63)) & 1;
         let word = |values: &[i64]| values.iter().rev().fold(0_u64, |word, value| (word << 1) | bit(*value));
         BooleanBuffer::new(values.chunks(64).map(word).collect::<Vec<u64>>().into(), 0, values.len())

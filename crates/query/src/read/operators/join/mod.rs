@@ -68,7 +68,8 @@ impl Join {
     async fn join_buckets(&self, task: &Task, buckets: &[Vec<Chunk>], prober: &mut Prober<'_>) -> Result<()> {
         let capacity = task.budget("a join").working_bytes();
         let mut writer = BucketWriter::new(task.spill_file()?, self.spec.probe_keys.clone(), 0, capacity);
-        let (mut input, mut position) = (task.start(1, task.partition)?, 0);
+        let mut input = task.start(1, task.partition)?;
+        let mut position = 0;
         while let Some(batch) = input.try_next().await? {
             let (_, mut columns, rows) = batch.into_parts();
             if self.keeps_order {
@@ -88,7 +89,8 @@ impl Join {
             let mut matches: Vec<_> = pages.iter().map(|page| no_matches(page.rows)).collect();
             for (index, chunk) in chunks.iter().enumerate() {
                 let table = chunk.table(&self.spec, task).await?;
-                let (mut rows, mut page) = (spill::read(pages.clone()), 0);
+                let mut rows = spill::read(pages.clone());
+                let mut page = 0;
                 while let Some(batch) = rows.try_next().await? {
                     prober.probe(&table, &batch, &mut matches[page], index + 1 == chunks.len()).await?;
                     page += 1;

@@ -59,7 +59,8 @@ impl<'a> Prober<'a> {
         matches: &mut BooleanBufferBuilder,
         is_last_table: bool,
     ) -> Result<()> {
-        let (spec, count) = (self.spec, batch.num_rows());
+        let spec = self.spec;
+        let count = batch.num_rows();
         let keys = batches::keys(&spec.probe_keys, batch)?;
         if spec.is_not_in {
             self.build_matches.probe_has_rows.store(true, Ordering::Relaxed);
@@ -83,7 +84,8 @@ impl<'a> Prober<'a> {
                 if is_last_table && spec.probe.keeps_unmatched() {
                     pairs = pairs.with_unmatched(first_row..cursor.row, matches);
                 }
-                let (build, probe) = (Selection::new(&table.rows, pairs.build), Selection::new(batch, pairs.probe));
+                let build = Selection::new(&table.rows, pairs.build);
+                let probe = Selection::new(batch, pairs.probe);
                 self.send(gather(&spec.columns, &build, &probe)?, &probe).await?;
             } else if cursor.row < count && matches.get_bit(cursor.row) {
                 cursor.row += 1;
@@ -121,7 +123,8 @@ impl<'a> Prober<'a> {
 
     /// Sends the single rows of the build side, after all partitions have probed it.
     pub async fn send_build_rows(&mut self, mut rows: batches::Stream) -> Result<()> {
-        let (all_matches, mut offset) = (self.build_matches, 0);
+        let all_matches = self.build_matches;
+        let mut offset = 0;
         if all_matches.probe_has_null.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -145,7 +148,8 @@ impl<'a> Prober<'a> {
             SingleRows::Unmatched => (!&matches).set_indices_u32().collect(),
             SingleRows::Marked => (0..batch.num_rows() as u32).collect(),
         };
-        let (selection, mut columns) = (Selection::new(batch, rows), Vec::new());
+        let selection = Selection::new(batch, rows);
+        let mut columns = Vec::new();
         for (column, field) in self.spec.columns.iter().zip(self.spec.schema.fields()) {
             columns.push(match column.side {
                 own if own == side => selection.column(column.index)?,
@@ -178,10 +182,14 @@ struct Cursor {
 impl Cursor {
     /// Lists at most `limit` further pairs.
     fn advance(&mut self, table: &Table, limit: usize) -> Pairs {
-        let (chains, next, mut row) = (self.chains.as_mut_slice(), table.next.as_slice(), self.row);
+        let chains = self.chains.as_mut_slice();
+        let next = table.next.as_slice();
+        let mut row = self.row;
         let limit = limit.min((chains.len() - row) * next.len().max(1));
         let mut pairs = Pairs { build: vec![0; limit], probe: vec![0; limit] };
-        let (build, probe, mut count) = (&mut pairs.build[..limit], &mut pairs.probe[..limit], 0);
+        let build = &mut pairs.build[..limit];
+        let probe = &mut pairs.probe[..limit];
+        let mut count = 0;
         if next.is_empty() {
             // Without a branch that depends on the data.
             for other in &chains[row..row + limit] {
@@ -220,7 +228,8 @@ impl Pairs {
         if count == 0 {
             return Ok(self);
         }
-        let (build, probe) = (Selection::new(build, self.build), Selection::new(probe, self.probe));
+        let build = Selection::new(build, self.build);
+        let probe = Selection::new(probe, self.probe);
         let values =
             batches::new(condition.schema().clone(), gather(condition.column_indices(), &build, &probe)?, count)?;
         let results = condition.expression().evaluate(&values)?.into_array(count)?;
@@ -232,7 +241,8 @@ impl Pairs {
 
     /// Pairs each of the probe rows that has no match with [`NO_ROW`].
     fn with_unmatched(self, rows: Range<usize>, matches: &BooleanBufferBuilder) -> Pairs {
-        let (mut matched, mut all) = (self.build.into_iter().zip(self.probe).peekable(), Vec::new());
+        let mut matched = self.build.into_iter().zip(self.probe).peekable();
+        let mut all = Vec::new();
         for row in rows.filter(|row| !matches.get_bit(*row)).map(|row| row as u32) {
             all.extend(std::iter::from_fn(|| matched.next_if(|(_, earlier)| *earlier < row)));
             all.push((NO_ROW, row));

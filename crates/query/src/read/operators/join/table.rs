@@ -46,7 +46,8 @@ enum Slots {
 
 impl Table {
     pub fn new(spec: &Spec, rows: RecordBatch, offset: usize, memory: Budget) -> Result<Table> {
-        let (keys, count) = (batches::keys(&spec.build_keys, &rows)?, rows.num_rows());
+        let keys = batches::keys(&spec.build_keys, &rows)?;
+        let count = rows.num_rows();
         let codes = Codes::new(spec, &keys, &keys, count)?;
         let members = (0..count).rev().filter(|row| codes.nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row)));
         let mut next = vec![NO_ROW; count];
@@ -75,7 +76,8 @@ impl Table {
 
     /// Returns the first row of the chain for each of `count` probe rows.
     pub fn find(&self, spec: &Spec, keys: &[ArrayRef], count: usize) -> Result<Vec<u32>> {
-        let (codes, heads) = (Codes::new(spec, keys, &self.keys, count)?, self.heads.as_slice());
+        let codes = Codes::new(spec, keys, &self.keys, count)?;
+        let heads = self.heads.as_slice();
         let mut found: Vec<u32> = match &self.slots {
             Slots::Dense(bitmap) => codes.values.iter().map(|code| heads[bitmap.slot(*code)]).collect(),
             Slots::Hashed(bits, own) => (0..count).map(|row| heads[codes.slot(row, heads, *bits, own)]).collect(),
@@ -165,7 +167,8 @@ struct RankedBitmap {
 impl RankedBitmap {
     /// Returns `None` unless the values are dense.
     fn new(values: &[i64]) -> Option<Self> {
-        let (min, max) = (values.iter().copied().min()?, values.iter().copied().max()?);
+        let min = values.iter().copied().min()?;
+        let max = values.iter().copied().max()?;
         if max.abs_diff(min) > (values.len() as u64 + 1024) * DENSE_VALUES_PER_ROW {
             return None;
         }

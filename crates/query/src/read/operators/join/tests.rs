@@ -34,7 +34,8 @@ fn input(rows: i32, modulus: i32, partitions: usize) -> Result<Plan> {
         ("text", Arc::new(keys().map(|key| Some(key?.to_string())).collect::<StringArray>())),
         ("sign", Arc::new(Int32Array::from_iter_values((0..rows).map(|id| -(id % 2))))),
     ];
-    let (all, mut parts) = (RecordBatch::try_from_iter(columns)?, vec![Vec::new(); partitions]);
+    let all = RecordBatch::try_from_iter(columns)?;
+    let mut parts = vec![Vec::new(); partitions];
     (0..rows as usize / 10).for_each(|index| parts[index % partitions].push(all.slice(index * 10, 10)));
     let order = [PhysicalSortExpr::new_default(col("id", &all.schema())?)].into();
     let source = MemorySourceConfig::try_new(&parts, all.schema(), None)?.try_with_sort_information(vec![order])?;
@@ -77,7 +78,8 @@ async fn run(plan: Plan, memory: usize) -> Result<Vec<Vec<String>>> {
 
 async fn check(plan: Plan) -> Result<()> {
     let description = datafusion::physical_plan::displayable(&*plan).one_line().to_string();
-    let (in_memory, on_disk) = (run(install(plan.clone())?, 1 << 30).await?, run(install(plan.clone())?, 256).await?);
+    let in_memory = run(install(plan.clone())?, 1 << 30).await?;
+    let on_disk = run(install(plan.clone())?, 256).await?;
     let expected = run(plan, 1 << 30).await?;
     assert_eq!(in_memory, expected, "in memory: {description}");
     assert_eq!(on_disk, expected, "on disk: {description}");
@@ -86,7 +88,8 @@ async fn check(plan: Plan) -> Result<()> {
 
 #[tokio::test]
 async fn joins_with_keys() -> Result<()> {
-    let (build, probe) = (input(30, 11, 1)?, input(40, 13, 2)?);
+    let build = input(30, 11, 1)?;
+    let probe = input(40, 13, 2)?;
     for kind in KINDS {
         for keys in [&["id"][..], &["dense"], &["sparse"], &["dense", "sign"], &["text", "sign"]] {
             check(hash_join(&build, &probe, keys, kind)?.build_exec()?).await?;
@@ -103,7 +106,8 @@ async fn joins_with_keys() -> Result<()> {
 async fn joins_without_keys() -> Result<()> {
     for (build_rows, probe_rows) in [(30, 40), (0, 20), (20, 0)] {
         for kind in KINDS {
-            let (build, probe) = (input(build_rows, 11, 1)?, input(probe_rows, 13, 2)?);
+            let build = input(build_rows, 11, 1)?;
+            let probe = input(probe_rows, 13, 2)?;
             check(Arc::new(NestedLoopJoinExec::try_new(build, probe, Some(condition()?), &kind, None)?)).await?;
         }
     }
@@ -113,7 +117,8 @@ async fn joins_without_keys() -> Result<()> {
 #[tokio::test]
 async fn not_in_respects_null_on_both_sides() -> Result<()> {
     for (probe_rows, key) in [(0, "sign"), (20, "sign"), (20, "dense")] {
-        let (build, probe) = (input(30, 11, 1)?, input(probe_rows, 13, 2)?);
+        let build = input(30, 11, 1)?;
+        let probe = input(probe_rows, 13, 2)?;
         let on = vec![(col("dense", &build.schema())?, col(key, &probe.schema())?)];
         check(hash_join(&build, &probe, &[], JoinType::LeftAnti)?.with_on(on).with_null_aware(true).build_exec()?)
             .await?;

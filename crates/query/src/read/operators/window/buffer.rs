@@ -70,7 +70,8 @@ impl<'w> Buffer<'w> {
         lookahead: [usize; 2],
         task: &'w Task,
     ) -> Result<Self> {
-        let (input, budget) = (task.start(0, task.partition)?.fuse().boxed(), task.budget("a window"));
+        let input = task.start(0, task.partition)?.fuse().boxed();
+        let budget = task.budget("a window");
         let (file, chunks, groups) = Default::default();
         Ok(Buffer { keys, columns, lookahead, task, input, budget, file, chunks, groups, end: 0 })
     }
@@ -83,7 +84,8 @@ impl<'w> Buffer<'w> {
         if self.chunks.is_empty() {
             self.budget.resize(bytes);
         } else if self.budget.try_grow(bytes).is_err() {
-            let (file, mut offset) = (self.file.upgrade().map_or_else(|| self.task.spill_file(), Ok)?, 0);
+            let file = self.file.upgrade().map_or_else(|| self.task.spill_file(), Ok)?;
+            let mut offset = 0;
             self.file = Arc::downgrade(&file);
             for page in file.write(batch.clone()).await? {
                 let rows = batch.slice(offset, page.rows);
@@ -98,7 +100,8 @@ impl<'w> Buffer<'w> {
 
     /// Adds the arguments and the starts of the groups to a batch of the input.
     fn with_starts(&mut self, batch: &RecordBatch) -> Result<RecordBatch> {
-        let (mut columns, rows) = (batches::evaluate(self.columns, batch)?, batch.num_rows());
+        let mut columns = batches::evaluate(self.columns, batch)?;
+        let rows = batch.num_rows();
         let mut starts = BooleanBufferBuilder::new(rows);
         starts.append_n(rows, false);
         for (keys, groups) in self.keys.iter().zip(&mut self.groups) {
@@ -140,12 +143,14 @@ impl<'w> Buffer<'w> {
 
     /// Returns the group of each row of the next chunk. The last group may be cut off beyond the calls' lookahead.
     pub async fn extents(&mut self, chunk: &Chunk, level: Level) -> Result<Vec<Range<usize>>> {
-        let (limit, level) = (chunk.rows.end.saturating_add(self.lookahead[level as usize]), level as usize);
+        let limit = chunk.rows.end.saturating_add(self.lookahead[level as usize]);
+        let level = level as usize;
         if self.groups[level].first_starts.front().is_some_and(|start| *start < chunk.rows.end) {
             self.groups[level].first_starts.pop_front();
         }
         while self.groups[level].first_starts.is_empty() && self.end < limit && self.read().await? {}
-        let (groups, mut extents) = (&mut self.groups[level], Vec::with_capacity(chunk.rows.len()));
+        let groups = &mut self.groups[level];
+        let mut extents = Vec::with_capacity(chunk.rows.len());
         for row in chunk.columns[self.columns.len() + level].as_boolean().values().set_indices() {
             extents.resize(row, groups.current..chunk.rows.start + row);
             groups.current = chunk.rows.start + row;

@@ -92,7 +92,8 @@ pub(super) struct State {
 impl Call {
     /// Adds the computed arguments to `columns`. Returns `None` for a call that lowering does not create.
     pub fn new(expr: &dyn WindowExpr, columns: &mut Vec<PhysicalExprRef>) -> Option<Call> {
-        let (function, frame) = (function_of(expr)?, expr.get_window_frame());
+        let function = function_of(expr)?;
+        let frame = expr.get_window_frame();
         let counts_rows = frame.units == WindowFrameUnits::Rows;
         let reach = |bound: &WindowFrameBound, is_end: bool| match (bound, is_end) {
             _ if bound.is_unbounded() => Some(UNBOUNDED),
@@ -198,7 +199,8 @@ impl Call {
 
     /// Returns the first argument of each of the rows, which ascend.
     async fn gather(&self, rows: Vec<Option<usize>>, buffer: &mut Buffer<'_>) -> Result<ArrayRef> {
-        let (mut arrays, mut chunk) = (vec![new_null_array(&self.ty, 1)], Chunk::default());
+        let mut arrays = vec![new_null_array(&self.ty, 1)];
+        let mut chunk = Chunk::default();
         let mut places = Vec::with_capacity(rows.len());
         for row in rows {
             if let Some(row) = row
@@ -219,7 +221,8 @@ impl Call {
         frames: Vec<Range<usize>>,
         buffer: &mut Buffer<'_>,
     ) -> Result<ArrayRef> {
-        let (mut results, mut values) = (Vec::with_capacity(frames.len()), Vec::new());
+        let mut results = Vec::with_capacity(frames.len());
+        let mut values = Vec::new();
         for frame in frames {
             if frame.start >= state.frame.end {
                 let slides = self.start != UNBOUNDED;
@@ -256,7 +259,8 @@ impl Call {
         if rows.start >= chunk.rows.end {
             *chunk = buffer.load(rows.start).await?;
         }
-        let (offset, end) = (rows.start - chunk.rows.start, rows.end.min(chunk.rows.end));
+        let offset = rows.start - chunk.rows.start;
+        let end = rows.end.min(chunk.rows.end);
         values.clear();
         values.extend(self.arguments.iter().map(|at| chunk.columns[*at].slice(offset, end - rows.start)));
         Ok(end)

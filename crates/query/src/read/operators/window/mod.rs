@@ -34,7 +34,8 @@ impl Window {
             Some(own) if own.input_order_mode == InputOrderMode::Sorted => (own.window_expr(), own.input()),
             _ => plan.downcast_ref::<WindowAggExec>().map(|own| (own.window_expr(), own.input()))?,
         };
-        let (first, mut columns) = (exprs.first()?, batches::columns(0..input.schema().fields().len()));
+        let first = exprs.first()?;
+        let mut columns = batches::columns(0..input.schema().fields().len());
         let calls = exprs.iter().map(|expr| Call::new(&**expr, &mut columns)).collect::<Option<Vec<_>>>()?;
         let order = first.order_by().iter().filter(|_| calls.iter().any(Call::uses_peers));
         let keys = [first.partition_by().to_vec(), order.map(|key| key.expr.clone()).collect()];
@@ -52,7 +53,8 @@ impl Operator for Window {
         let lookahead = [Level::Partition, Level::Peers].map(|level| self.lookahead(level));
         let mut buffer = Buffer::new(&self.keys, &self.columns, lookahead, task)?;
         let width = task.inputs[0].schema().fields().len();
-        let (mut states, mut next) = (Vec::new(), 0);
+        let mut states = Vec::new();
+        let mut next = 0;
         states.resize_with(self.calls.len(), State::default);
         while next < buffer.end || buffer.read().await? {
             let chunk = buffer.load(next).await?;

@@ -34,7 +34,8 @@ struct Values {
 
 impl Values {
     async fn load(buffer: &mut Buffer<'_>, row: usize, column: usize, is_sum: bool) -> Result<Values> {
-        let (chunk, mut values) = (buffer.load(row).await?, Vec::new());
+        let chunk = buffer.load(row).await?;
+        let mut values = Vec::new();
         let array: &dyn Array = &*chunk.columns[column];
         if is_sum {
             values.reserve(array.len());
@@ -64,7 +65,9 @@ impl Total {
         column: usize,
         sum_type: Option<&DataType>,
     ) -> Result<ArrayRef> {
-        let (mut counts, mut sums, is_sum) = (Vec::<i64>::new(), Vec::new(), sum_type.is_some());
+        let mut counts = Vec::<i64>::new();
+        let mut sums = Vec::new();
+        let is_sum = sum_type.is_some();
         for frame in frames {
             if frame.start >= self.frame.end {
                 (self.frame, self.count, self.sum) = (frame.start..frame.start, 0, None);

@@ -23,7 +23,8 @@ pub(super) fn decoded(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
 
 /// Applies FORMAT JSON, which reads a string as a document.
 pub(super) fn formatted(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
-    let (position, value) = (value.position, decoded(b, value)?);
+    let position = value.position;
+    let value = decoded(b, value)?;
     if is_json(&value.ty) { Ok(value) } else { coerce::explicitly(b, value, &TypeId::JSON.into(), position) }
 }
 

@@ -76,7 +76,8 @@ struct JsonTable {
 
 impl JsonTable {
     fn path_rows(&mut self, b: &mut Binder<'_>, search: Search, columns: &[JsonColumn]) -> Result<Relation> {
-        let (item, number) = (b.new_column(TypeId::JSONB), b.new_column(TypeId::INT8));
+        let item = b.new_column(TypeId::JSONB);
+        let number = b.new_column(TypeId::INT8);
         let arguments = vec![search.document, search.path, search.variables, flag(self.raises)];
         let expr = invoke(b, "sql_json_rows", arguments, TypeId::JSONB)?;
         let calls = vec![TableFunction { expr, columns: vec![item], expand: false }];

@@ -116,7 +116,8 @@ impl<'b, 'a> Deriver<'b, 'a> {
                 self.expr(&mut subquery.value)
             }
             ExprKind::Call(call) if matches!(call.function.implementation, "upper" | "lower" | "initcap") => {
-                let (derived, case) = (self.call(call)?, call.function.implementation);
+                let derived = self.call(call)?;
+                let case = call.function.implementation;
                 if let Some(collation) = derived.case_mapping()? {
                     *expr = call.arguments.swap_remove(0);
                     change_case(expr, collation, case)?;
@@ -153,7 +154,8 @@ impl<'b, 'a> Deriver<'b, 'a> {
             ExprKind::NullIf(call) => {
                 let derived = Derived::combine(&self.each(&mut call.arguments)?)?;
                 if derived.matters_for(Purpose::Equality)? {
-                    let (mut equality, ty) = (call.clone(), call.arguments[0].ty.clone());
+                    let mut equality = call.clone();
+                    let ty = call.arguments[0].ty.clone();
                     let operand = Expr::new(ExprKind::Operand, ty.clone(), expr.position);
                     let value = std::mem::replace(&mut equality.arguments[0], operand.clone());
                     equality

@@ -11,7 +11,9 @@ pub(super) const MARKER: &str = "collate";
 /// Makes `expr` the first argument of a function that returns its type.
 pub(super) fn wrap(expr: &mut Expr, function: &str, mut arguments: Vec<Expr>) -> Result<()> {
     let declared: Vec<TypeId> = [TypeId::ANYELEMENT].into_iter().chain(arguments.iter().map(|it| it.ty.id)).collect();
-    let (function, ty, position) = (call::built_in(function, &declared)?, expr.ty.clone(), expr.position);
+    let function = call::built_in(function, &declared)?;
+    let ty = expr.ty.clone();
+    let position = expr.position;
     arguments.insert(0, std::mem::take(expr));
     *expr = Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), ty, position);
     Ok(())

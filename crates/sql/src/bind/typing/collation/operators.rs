@@ -136,7 +136,8 @@ fn sort(d: &mut Deriver<'_, '_>, input: &mut Relation, keys: &mut [SortKey]) -> 
 /// Replaces `column` with a new one for its collation key, and returns the old one.
 fn replace_column(d: &mut Deriver<'_, '_>, column: &mut ColumnId) -> ColumnId {
     let info = d.b.columns.info(*column);
-    let (ty, level) = (if info.ty.id.info().collatable { info.ty.id.into() } else { info.ty.clone() }, info.level);
+    let ty = if info.ty.id.info().collatable { info.ty.id.into() } else { info.ty.clone() };
+    let level = info.level;
     std::mem::replace(column, d.b.columns.add(ty, level, Role::Input))
 }
 
@@ -165,7 +166,8 @@ fn merge(d: &mut Deriver<'_, '_>, columns: &[ColumnId], left: &Relation, right: 
 }
 
 fn grouping(d: &mut Deriver<'_, '_>, aggregate: &mut Aggregate) -> Result<Computed> {
-    let (mut above, mut representatives) = (Computed::new(), Vec::new());
+    let mut above = Computed::new();
+    let mut representatives = Vec::new();
     for (column, expr) in &mut aggregate.keys {
         let derived = d.expr(expr)?;
         d.define(*column, derived.clone());
@@ -195,7 +197,8 @@ fn aggregate_clauses(d: &mut Deriver<'_, '_>, aggregate: &mut AggregateCall) -> 
     let AggregateCall { call, direct_arguments, distinct, order_by, sort_values, filter, .. } = aggregate;
     d.each(filter)?;
     sort_values.iter_mut().try_for_each(|value| key(d, Purpose::Order, value))?;
-    let (direct, derived) = (d.each(direct_arguments.iter_mut())?, d.each(&mut call.arguments)?);
+    let direct = d.each(direct_arguments.iter_mut())?;
+    let derived = d.each(&mut call.arguments)?;
     if call.function.kind == FunctionKind::Hypothetical {
         for (index, (value, argument)) in direct_arguments.iter_mut().zip(&mut call.arguments).enumerate() {
             let derived = Derived::combine([&direct[index], &derived[index]])?;

@@ -7,7 +7,8 @@ use atoll_model::Result;
 
 pub(super) fn prepare<'a>(call: &Call<'a>, use_zone: bool) -> Result<Context<'a>> {
     let path: &JsonPath = call.argument(1)?;
-    let (target, variables): (&Jsonb, Option<&Jsonb>) = (call.argument(0)?, call.argument(2)?);
+    let target: &Jsonb = call.argument(0)?;
+    let variables: Option<&Jsonb> = call.argument(2)?;
     Context::new(path.tree(), target, variables, use_zone, call.environment)
 }
 

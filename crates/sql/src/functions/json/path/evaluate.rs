@@ -85,7 +85,8 @@ fn single_number(items: &[Item]) -> Option<&Numeric> {
 }
 
 fn binary(scope: Scope<'_>, operator: Operator, left: &Expr, right: &Expr) -> Flow<Numeric> {
-    let (left, right) = (collect_operand(scope, left)?, collect_operand(scope, right)?);
+    let left = collect_operand(scope, left)?;
+    let right = collect_operand(scope, right)?;
     let invalid = |side: &str| {
         let message =
             format!("{side} operand of jsonpath operator {} is not a single numeric value", operator.symbol());

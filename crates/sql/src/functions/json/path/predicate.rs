@@ -90,6 +90,7 @@ fn starts_with(scope: Scope<'_>, text: &Expr, prefix: &Expr) -> Result<Option<bo
 
 fn like_regex(scope: Scope<'_>, text: &Expr, pattern: usize) -> Result<Option<bool>> {
     let Some(texts) = suppress(collect_operand(scope, text), true)? else { return Ok(None) };
-    let (regex, environment) = (&scope.context.regexes[pattern], scope.context.environment);
+    let regex = &scope.context.regexes[pattern];
+    let environment = scope.context.environment;
     any(scope, texts.iter().map(|item| item.as_str().map(|text| regex.is_match(text, environment)).transpose()))
 }

@@ -37,7 +37,8 @@ pub(super) fn find(call: &Call<'_>) -> Result<Datum> {
 }
 
 fn items(call: &Call<'_>, silent: bool) -> Flow<Vec<Item>> {
-    let (context, mut sink) = (prepare(call, true)?, Sink::new(false));
+    let context = prepare(call, true)?;
+    let mut sink = Sink::new(false);
     evaluate::evaluate(Scope::new(&context, silent), &context.tree.expr, &[], &mut sink)?;
     Ok(sink.items)
 }
@@ -76,7 +77,8 @@ fn not_scalar(kind: ErrorKind) -> Error {
 
 /// Converts the result of `JSON_VALUE`.
 fn scalar(call: &Call<'_>, item: Item) -> Result<Datum> {
-    let (ty, settings) = (call.result_type.base(), call.settings());
+    let ty = call.result_type.base();
+    let settings = call.settings();
     match item {
         Item::Json(Jsonb::Null) => Ok(Datum::Null),
         Item::Json(Jsonb::Array(_) | Jsonb::Object(_)) => Err(not_scalar(ErrorKind::JsonScalarRequired)),
@@ -89,7 +91,8 @@ fn scalar(call: &Call<'_>, item: Item) -> Result<Datum> {
 
 /// Converts the result of `JSON_QUERY`.
 fn document(call: &Call<'_>, value: &Jsonb, omits_quotes: bool) -> Result<Datum> {
-    let (ty, settings) = (call.result_type.base(), call.settings());
+    let ty = call.result_type.base();
+    let settings = call.settings();
     match value {
         Jsonb::String(text) if omits_quotes => Datum::parse(text, ty, settings),
         Jsonb::Array(_) | Jsonb::Object(_) => populate::convert(Value::Jsonb(value), ty, "$", None, settings),

@@ -142,7 +142,8 @@ impl<'a> Context<'a> {
         let mut adopt = |value: &Jsonb| if tree.uses_keyvalue { ids.add_base(value) } else { Ok(value.clone()) };
         let root = Item::Json(adopt(root)?);
         let variables = variables.map(adopt).transpose()?;
-        let (object_ids, steps) = (RefCell::new(ids), Cell::new(0));
+        let object_ids = RefCell::new(ids);
+        let steps = Cell::new(0);
         Ok(Context { tree, root, variables, regexes, use_zone, environment, object_ids, steps })
     }
 

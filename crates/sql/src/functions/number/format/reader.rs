@@ -112,7 +112,8 @@ impl Reader<'_> {
     fn finish(self) -> Result<Numeric> {
         let decimals = self.decimals.unwrap_or(0);
         let (integer, fraction) = self.digits.split_at(self.digits.len() - decimals);
-        let (sign, point) = (char::from(self.sign.unwrap_or(b' ')), if decimals > 0 { "." } else { "" });
+        let sign = char::from(self.sign.unwrap_or(b' '));
+        let point = if decimals > 0 { "." } else { "" };
         let value = Numeric::parse(&format!("{sign}{integer}{point}{fraction}"))?;
         let precision = i32::try_from(self.template.integer_digits + decimals).unwrap_or(i32::MAX);
         let value = value.with_precision(precision, i32::from(value.scale()))?;

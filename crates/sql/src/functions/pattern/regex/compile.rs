@@ -204,7 +204,8 @@ fn width(piece: &Piece) -> Option<usize> {
 /// brings in a second preference. The pieces between those form runs.
 fn segments(pieces: &[Piece]) -> Vec<(&[Piece], Traits)> {
     let mut segments = Vec::new();
-    let (mut start, mut run) = (0, Traits::default());
+    let mut start = 0;
+    let mut run = Traits::default();
     for (index, piece) in pieces.iter().enumerate() {
         let extended = run.then(piece.traits);
         if !extended.mixed && !extended.needs_dissection() {

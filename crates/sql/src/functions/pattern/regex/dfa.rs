@@ -43,9 +43,11 @@ impl Dfa {
         }
         // No edge leads to the entry, so no transition finds the sets of the first rows.
         let entry = program.root.fragment.entry;
-        let (mut sets, mut rows) = (vec![Vec::new(), vec![entry], vec![entry]], Vec::new());
+        let mut sets = vec![Vec::new(), vec![entry], vec![entry]];
+        let mut rows = Vec::new();
         while rows.len() < sets.len() {
-            let (index, mut next) = (rows.len(), [0_u8; 128]);
+            let index = rows.len();
+            let mut next = [0_u8; 128];
             let (edges, accepts) = closure(program, &sets[index], index == AT_START, false)?;
             let (_, accepts_at_end) = closure(program, &sets[index], index == AT_START, true)?;
             for (byte, row) in (0_u8..).zip(&mut next) {
@@ -79,9 +81,12 @@ impl Dfa {
     ) -> Option<Decided> {
         let wants_longest = preference == Some(Preference::Longest);
         while let Some(start) = program.prefilter.next_start(text, from) {
-            let (mut index, mut position, mut end) = (if start == 0 { AT_START } else { INSIDE }, start, None);
+            let mut index = if start == 0 { AT_START } else { INSIDE };
+            let mut position = start;
+            let mut end = None;
             while index != DEAD {
-                let (row, byte) = (&self.rows[index], text.as_bytes().get(position));
+                let row = &self.rows[index];
+                let byte = text.as_bytes().get(position);
                 if row.accepts || (byte.is_none() && row.accepts_at_end) {
                     end = Some(position);
                 }
@@ -102,7 +107,8 @@ impl Dfa {
 /// Returns the edges that can consume the next character from `states`, and whether the pattern can end there. Returns
 /// `None` for a constraint that depends on more than the ends of the text.
 fn closure(program: &Program, states: &[State], at_start: bool, at_end: bool) -> Option<(Vec<Edge>, bool)> {
-    let (mut edges, mut pending) = (Vec::new(), states.to_vec());
+    let mut edges = Vec::new();
+    let mut pending = states.to_vec();
     let mut visited = vec![false; program.nfa.state_count()];
     while let Some(state) = pending.pop() {
         if std::mem::replace(&mut visited[state], true) {
@@ -133,7 +139,8 @@ mod tests {
     /// Returns whether there is a match, and all matches.
     fn search(program: &Program, dfa: Option<&Dfa>, text: &str) -> Result<(bool, Vec<Range<usize>>)> {
         let session = Session::default();
-        let (mut matcher, mut spans) = (Matcher::new(program, dfa, text, Some(0), &session)?, Vec::new());
+        let mut matcher = Matcher::new(program, dfa, text, Some(0), &session)?;
+        let mut spans = Vec::new();
         while let Some(span) = matcher.next_match()? {
             spans.push(span);
         }
@@ -153,7 +160,8 @@ mod tests {
 
     #[test]
     fn simulation_takes_over_when_the_budget_is_spent() -> Result<()> {
-        let (regex, text) = (Regex::cached("a*b|c", Flags::default())?, "a".repeat(500) + "c");
+        let regex = Regex::cached("a*b|c", Flags::default())?;
+        let text = "a".repeat(500) + "c";
         let (has_match, spans) = search(&regex.program, Dfa::new(&regex.program).as_ref(), &text)?;
         assert_eq!((has_match, spans.last()), (true, Some(&(500..501))));
         Ok(())

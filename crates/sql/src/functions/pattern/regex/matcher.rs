@@ -39,7 +39,8 @@ impl<'a> Matcher<'a> {
         environment: &'a dyn Environment,
     ) -> Result<Self> {
         let simulator = Simulator::new(program, text, environment)?;
-        let (budget, captures) = (MAX_DFA_BYTES.min(DFA_PASSES * text.len()), Captures::default());
+        let budget = MAX_DFA_BYTES.min(DFA_PASSES * text.len());
+        let captures = Captures::default();
         Ok(Matcher { program, text, dfa, budget, simulator, captures, resume: start, undissected: None })
     }
 

@@ -31,7 +31,8 @@ pub(super) fn register(registry: &mut Registry) {
         "ts_headline_json" | "ts_headline_json_opt" | "ts_headline_json_byid" | "ts_headline_json_byid_opt"
             | "ts_headline_jsonb" | "ts_headline_jsonb_opt" | "ts_headline_jsonb_byid"
             | "ts_headline_jsonb_byid_opt" () => {
-            let (highlighter, mut out) = (Highlighter::new(call)?, String::new());
+            let highlighter = Highlighter::new(call)?;
+            let mut out = String::new();
             let text = highlighter.call.argument::<&Datum>(0)?.to_text(call.settings());
             highlighter.json(Document::parse(&text, Escapes::Representable)?.root(), &mut out)?;
             Datum::parse(&out, call.result_type, call.settings())?
@@ -54,7 +55,8 @@ impl<'a> Highlighter<'a> {
     }
 
     fn text(&self, text: &str) -> Result<String> {
-        let (options, mut matcher) = (&self.options, Matcher::new(self.call.environment));
+        let options = &self.options;
+        let mut matcher = Matcher::new(self.call.environment);
         let operands: Vec<&Operand> = self.query.operands().collect();
         // Only the words that the query mentions keep their lexeme.
         let mut words = Vec::new();

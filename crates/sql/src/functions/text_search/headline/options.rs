@@ -19,7 +19,10 @@ pub(super) struct Options {
 
 impl Options {
     pub(super) fn parse(text: &str) -> Result<Options> {
-        let (mut min_words, mut max_words, mut short_word, mut max_fragments) = (15, 35, 3, 0);
+        let mut min_words = 15;
+        let mut max_words = 35;
+        let mut short_word = 3;
+        let mut max_fragments = 0;
         let [mut start, mut stop, mut delimiter] = ["<b>", "</b>", " ... "].map(String::from);
         let mut highlight_all = false;
         let mut rest = text.trim_start_matches(is_separator);
@@ -63,7 +66,8 @@ fn is_separator(c: char) -> bool {
 /// Reads `name = value`, and returns the text after it too.
 fn entry(text: &str) -> Option<(&str, String, &str)> {
     let (name, rest) = text.split_once('=')?;
-    let (name, rest) = (name.trim_end().trim_matches('"'), rest.trim_start());
+    let name = name.trim_end().trim_matches('"');
+    let rest = rest.trim_start();
     let mut characters = rest.strip_prefix('E').filter(|rest| rest.starts_with('\'')).unwrap_or(rest).chars();
     let quote = characters.next()?;
     if !matches!(quote, '\'' | '"') {

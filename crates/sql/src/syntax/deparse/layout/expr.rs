@@ -247,7 +247,8 @@ pub(super) fn window(p: &mut Page, window: &Window) {
     if window.base.is_some() {
         return p.show(window);
     }
-    let (has_partitions, has_order) = (!window.partition_by.is_empty(), !window.order_by.is_empty());
+    let has_partitions = !window.partition_by.is_empty();
+    let has_order = !window.order_by.is_empty();
     p.put(if has_partitions { "(PARTITION BY " } else { "(" });
     p.list(&window.partition_by, ", ", key);
     p.put_if(has_order, if has_partitions { " ORDER BY " } else { "ORDER BY " });

@@ -23,9 +23,13 @@ pub(super) fn statement(p: &mut Parser) -> Result<Statement> {
 }
 
 fn create(p: &mut Parser) -> Result<(Name, ChangefeedAction)> {
-    let (if_not_exists, name, tables) = (words::if_not_exists(p)?, label(p)?, tables(p)?);
+    let if_not_exists = words::if_not_exists(p)?;
+    let name = label(p)?;
+    let tables = tables(p)?;
     p.expect(Keyword::Into)?;
-    let (topic, options, tablespace) = (label(p)?, with_options(p)?, p.optional(Keyword::Tablespace, label)?);
+    let topic = label(p)?;
+    let options = with_options(p)?;
+    let tablespace = p.optional(Keyword::Tablespace, label)?;
     Ok((name, ChangefeedAction::Create(CreateChangefeed { if_not_exists, tables, topic, options, tablespace })))
 }
 

@@ -312,7 +312,9 @@ fn references(p: &mut Parser, columns: Vec<Name>) -> Result<ConstraintKind> {
         return Err(p.error_at(ErrorKind::NotSupported, "MATCH PARTIAL not yet implemented", p.position()));
     }
     let match_full = words::choose(p, [("MATCH FULL", true), ("MATCH SIMPLE", false)])?.unwrap_or(false);
-    let (mut on_update, mut on_delete, mut on_delete_columns) = (None, None, Vec::new());
+    let mut on_update = None;
+    let mut on_delete = None;
+    let mut on_delete_columns = Vec::new();
     while (on_update.is_none() || on_delete.is_none()) && p.at(Keyword::On) {
         let position = p.position();
         p.advance();

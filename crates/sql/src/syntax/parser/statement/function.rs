@@ -30,7 +30,8 @@ pub(super) fn create_aggregate(p: &mut Parser, or_replace: bool) -> Result<State
     let name = names::function_name(p)?;
     // The old syntax has only the options, one of which is the argument's type.
     let parameters = if p.at_nth(2, '=') { None } else { Some(aggregate_parameters(p)?) };
-    let (signature, options) = (FunctionSignature { name, parameters }, option::storage_options(p)?);
+    let signature = FunctionSignature { name, parameters };
+    let options = option::storage_options(p)?;
     Ok(Statement::CreateAggregate(Box::new(CreateAggregate { or_replace, signature, options })))
 }
 

@@ -148,7 +148,8 @@ fn target(p: &mut Parser) -> Result<GrantTarget> {
 
 pub(super) fn alter_default_privileges(p: &mut Parser) -> Result<Statement> {
     use ObjectClass as C;
-    let (mut roles, mut schemas) = (Vec::new(), Vec::new());
+    let mut roles = Vec::new();
+    let mut schemas = Vec::new();
     loop {
         let position = p.position();
         let is_repeated = if clause(p, "IN SCHEMA")? {

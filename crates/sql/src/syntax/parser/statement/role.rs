@@ -34,7 +34,8 @@ pub(super) fn role_names(p: &mut Parser) -> Result<Vec<RoleName>> {
 
 /// Parses the name of a role where keywords such as CURRENT_USER are not allowed.
 fn plain_role_name(p: &mut Parser) -> Result<Name> {
-    let (position, word) = (p.position(), p.token_text());
+    let position = p.position();
+    let word = p.token_text();
     let message = match role_name(p)? {
         RoleName::Named(name) => return Ok(name),
         RoleName::Public => "role name \"public\" is reserved".to_owned(),

@@ -11,7 +11,8 @@ use atoll_model::Result;
 
 pub(super) fn create_endpoint(p: &mut Parser, or_replace: bool) -> Result<Statement> {
     let name = endpoint_name(p)?;
-    let (mut status, mut returns) = (None, EndpointResult::Rows);
+    let mut status = None;
+    let mut returns = EndpointResult::Rows;
     loop {
         if eat(p, "STATUS") {
             status = Some(success_status(p)?);

@@ -119,7 +119,9 @@ pub(super) fn deallocate(p: &mut Parser) -> Result<Statement> {
 pub(super) fn declare(p: &mut Parser) -> Result<Statement> {
     p.advance();
     let name = p.col_id()?;
-    let (mut binary, mut insensitive, mut scroll) = (false, None, None);
+    let mut binary = false;
+    let mut insensitive = None;
+    let mut scroll = None;
     while !p.eat(Keyword::Cursor) {
         if p.eat(Keyword::Binary) {
             binary = true;

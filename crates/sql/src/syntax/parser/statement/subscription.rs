@@ -21,7 +21,8 @@ pub(super) fn statement(p: &mut Parser) -> Result<Statement> {
     let (name, action) = if eat(p, "CREATE SUBSCRIPTION") {
         (p.col_id()?, creation(p)?)
     } else if eat(p, "DROP SUBSCRIPTION") {
-        let (if_exists, name) = (words::if_exists(p), p.col_id()?);
+        let if_exists = words::if_exists(p);
+        let name = p.col_id()?;
         // Nothing depends on a subscription.
         words::cascade(p);
         (name, SubscriptionAction::Drop { if_exists })

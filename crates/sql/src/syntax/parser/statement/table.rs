@@ -174,7 +174,8 @@ fn range_bound(value: Expr) -> RangeBound {
 }
 
 fn hash_bound(p: &mut Parser) -> Result<PartitionBound> {
-    let (mut modulus, mut remainder) = (None::<u32>, None::<u32>);
+    let mut modulus = None::<u32>;
+    let mut remainder = None::<u32>;
     for (position, name, value) in p.parenthesized_list(|p| Ok((p.position(), p.non_reserved_word()?, p.integer()?)))? {
         let slot = match name.as_str() {
             "modulus" => &mut modulus,

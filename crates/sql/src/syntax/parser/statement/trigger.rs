@@ -18,7 +18,10 @@ pub(super) fn create_trigger(p: &mut Parser, or_replace: bool, is_constraint: bo
     let (events, columns) = events(p)?;
     p.expect(Keyword::On)?;
     let table = names::qualified_name(p)?;
-    let (mut constraint, mut referenced_table, mut transitions, mut for_each_row) = (None, None, Vec::new(), true);
+    let mut constraint = None;
+    let mut referenced_table = None;
+    let mut transitions = Vec::new();
+    let mut for_each_row = true;
     if is_constraint {
         referenced_table = p.optional(Keyword::From, names::qualified_name)?;
         constraint = Some(constraint::attributes(p, "TRIGGER", &[Attribute::Deferrable])?);
@@ -57,7 +60,8 @@ pub(super) fn create_trigger(p: &mut Parser, or_replace: bool, is_constraint: bo
 
 /// Parses the events, and the columns after UPDATE OF.
 fn events(p: &mut Parser) -> Result<(Vec<TriggerEvent>, Vec<Name>)> {
-    let (mut events, mut columns) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut columns = Vec::new();
     loop {
         let event: TriggerEvent = words::phrase(p)?;
         if event == TriggerEvent::Update && p.eat(Keyword::Of) {

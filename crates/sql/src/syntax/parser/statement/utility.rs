@@ -11,7 +11,8 @@ use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn explain(p: &mut Parser) -> Result<Statement> {
     p.advance();
-    let (position, mut options) = (p.position(), option::options_or_keywords(p, &["analyze", "verbose"])?);
+    let position = p.position();
+    let mut options = option::options_or_keywords(p, &["analyze", "verbose"])?;
     if p.is_lenient() && p.eat_word("format") {
         options.push(UtilityOption { name: "format".into(), value: Some(option::simple_value(p)?), position });
     }
@@ -99,7 +100,8 @@ pub(super) fn refresh(p: &mut Parser) -> Result<Statement> {
 
 pub(super) fn do_block(p: &mut Parser) -> Result<Statement> {
     p.advance();
-    let (mut language, mut code) = (None::<Name>, None::<Name>);
+    let mut language = None::<Name>;
+    let mut code = None::<Name>;
     loop {
         let position = p.position();
         let previous =

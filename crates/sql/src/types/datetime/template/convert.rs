@@ -49,7 +49,8 @@ pub fn parse_with_template(text: &str, template: &str) -> Result<(Datum, Option<
 
 /// Validates the separators of a strict template. Returns whether it has date fields and whether it has time fields.
 fn inspect_strict_template(template: &str) -> Result<(bool, bool)> {
-    let (mut has_date, mut has_time) = (false, false);
+    let mut has_date = false;
+    let mut has_time = false;
     for node in Template::new(template) {
         match node {
             Node::Separator(c) | Node::Literal(c) if !STRICT_SEPARATORS.contains(c) => {

@@ -185,7 +185,8 @@ impl Parser<'_> {
 
     fn circle(&mut self) -> Result<Circle> {
         let is_enclosed = self.eat(&['<']) || (self.at_two_parentheses() && self.eat(&['(']));
-        let (center, radius) = (self.point()?, self.number()?);
+        let center = self.point()?;
+        let radius = self.number()?;
         if is_enclosed {
             self.expect(&['>', ')'])?;
         }

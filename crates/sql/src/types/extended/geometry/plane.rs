@@ -51,7 +51,8 @@ pub(crate) fn product([a, b]: Xy, [c, d]: Xy) -> Result<Xy> {
 }
 
 pub(crate) fn quotient(dividend: Xy, [c, d]: Xy) -> Result<Xy> {
-    let (norm, [x, y]) = (add(multiply(c, c)?, multiply(d, d)?)?, product(dividend, [c, -d])?);
+    let norm = add(multiply(c, c)?, multiply(d, d)?)?;
+    let [x, y] = product(dividend, [c, -d])?;
     Ok([divide(x, norm)?, divide(y, norm)?])
 }
 
@@ -65,7 +66,8 @@ pub(crate) fn slope(a: Xy, b: Xy) -> Result<f64> {
 
 /// Returns the length of a vector. The formula rounds as PostgreSQL does, which `f64::hypot` does not.
 pub(crate) fn length([x, y]: Xy) -> Result<f64> {
-    let (long, short) = (x.abs().max(y.abs()), x.abs().min(y.abs()));
+    let long = x.abs().max(y.abs());
+    let short = x.abs().min(y.abs());
     let is_plain = x.is_finite() && y.is_finite() && short > 0.0;
     checked(if is_plain { long * (1.0 + (short / long).powi(2)).sqrt() } else { x.hypot(y) }, x, y)
 }

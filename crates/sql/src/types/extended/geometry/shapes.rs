@@ -99,7 +99,8 @@ impl Line {
     }
 
     pub(crate) fn is_perpendicular(self, other: Line) -> Result<bool> {
-        let ([a, b, _], [c, d, _]) = (self.0, other.0);
+        let [a, b, _] = self.0;
+        let [c, d, _] = other.0;
         match [(a, d), (c, b), (b, c), (d, a)].into_iter().find(|pair| is_zero(pair.0)) {
             Some((_, opposite)) => Ok(is_zero(opposite)),
             None => Ok(is_close(divide(multiply(a, c)?, multiply(b, d)?)?, -1.0)),
@@ -147,7 +148,8 @@ impl Segment {
         if let Some(point) = self.line_crossing(line)? {
             return Ok((point, 0.0));
         }
-        let (first, second) = (line.nearest(self.0[0])?.1, line.nearest(self.0[1])?.1);
+        let first = line.nearest(self.0[0])?.1;
+        let second = line.nearest(self.0[1])?.1;
         Ok(if first < second { (self.0[0], first) } else { (self.0[1], second) })
     }
 
@@ -168,7 +170,8 @@ impl Segment {
 impl Rectangle {
     /// Returns the bounding box of at least one point. NaN is the greatest coordinate.
     pub(crate) fn around(points: &[Xy]) -> Rectangle {
-        let (mut high, mut low) = (points[0], points[0]);
+        let mut high = points[0];
+        let mut low = points[0];
         for (axis, value) in points.iter().flat_map(|point| point.iter().copied().enumerate()) {
             if float::compare(value, high[axis]).is_gt() {
                 high[axis] = value;
@@ -262,8 +265,10 @@ impl Path {
         // Counts the crossings of the ray to the right twice, and edges that end on it once.
         let mut winding = 0;
         for Segment([from, to]) in self.edges() {
-            let (from, to) = (difference(from, point)?, difference(to, point)?);
-            let ([x0, y0], [x1, y1]) = (from.map(sign), to.map(sign));
+            let from = difference(from, point)?;
+            let to = difference(to, point)?;
+            let [x0, y0] = from.map(sign);
+            let [x1, y1] = to.map(sign);
             let side = match (y0, y1) {
                 (0, 0) if x0 != x1 => 0,
                 (_, 0) => x1,
@@ -311,7 +316,8 @@ impl Polygon {
     }
 
     pub(crate) fn overlaps(&self, other: &Polygon, check: Interrupt<'_>) -> Result<bool> {
-        let (a, b) = (&self.0, &other.0);
+        let a = &self.0;
+        let b = &other.0;
         Ok(a.bounds().overlaps(b.bounds())
             && (a.crosses(b, check)? || b.contains(a.points[0])? || a.contains(b.points[0])?))
     }
@@ -341,7 +347,8 @@ impl Polygon {
 
     /// Compares the points, from any start and in either direction.
     pub(crate) fn is_same(&self, other: &Polygon, check: Interrupt<'_>) -> Result<bool> {
-        let (a, b) = (&self.0.points, &other.0.points);
+        let a = &self.0.points;
+        let b = &other.0.points;
         let agree = |start: usize, step: usize| {
             a.iter().enumerate().all(|(index, point)| is_same(*point, b[(start + index * step) % b.len()]))
         };
@@ -351,7 +358,8 @@ impl Polygon {
 
     /// Returns the circle with the mean of the points and their mean distance from it.
     pub(crate) fn circle(&self) -> Result<Circle> {
-        let (points, count) = (&self.0.points, self.0.points.len() as f64);
+        let points = &self.0.points;
+        let count = self.0.points.len() as f64;
         let [x, y] = points.iter().copied().try_fold([0.0; 2], sum)?;
         let center = [divide(x, count)?, divide(y, count)?];
         let total = points.iter().try_fold(0.0, |total, point| add(total, distance(*point, center)?))?;

@@ -124,7 +124,8 @@ impl<'a> Parser<'a> {
 
     /// Runs `parse` one level further down, and then restores the context.
     fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        let (context, deepest) = (self.context, replace(&mut self.deepest, 0));
+        let context = self.context;
+        let deepest = replace(&mut self.deepest, 0);
         self.context.level += 1;
         self.reach(self.context.level)?;
         let result = grow(|| parse(self));

@@ -46,7 +46,8 @@ pub fn operand(rng: &mut Rng, scopes: &[Scope]) -> String {
 }
 
 fn with_subquery(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
-    let (left, operator) = (operand(rng, scopes), *rng.pick(&COMPARISON_OPERATORS));
+    let left = operand(rng, scopes);
+    let operator = *rng.pick(&COMPARISON_OPERATORS);
     match rng.below(12) {
         0 | 1 => format!("{left} IN ({})", single_column_query(rng, schema, scopes, depth)),
         2..=4 => format!("{left} NOT IN ({})", single_column_query(rng, schema, scopes, depth)),

@@ -86,7 +86,8 @@ fn joined_write(rng: &mut Rng, schema: &Schema) -> Statement {
     let (table, scope) = target(rng, schema);
     let name = scope.tables[0].0.clone();
     let (joined_tables, joined_scope) = from(rng, schema, &[], &mut vec![name.clone()], 2);
-    let (column, source) = (pick_updatable_column(rng, &scope), rng.pick(&scope.unqualified).clone());
+    let column = pick_updatable_column(rng, &scope);
+    let source = rng.pick(&scope.unqualified).clone();
     let condition = condition(rng, schema, &[scope.combined_with(&joined_scope)], 1);
     rolled_back(if rng.chance(50) {
         format!(
@@ -125,7 +126,8 @@ fn query(rng: &mut Rng, schema: &Schema) -> Statement {
         6 => {
             // ORDER BY must resolve to output columns, even if input columns have the same names.
             let (one, other) = *rng.pick(&[("x", "id"), ("id", "ref"), ("ref", "y")]);
-            let (a, b) = (scope.column(rng), scope.column(rng));
+            let a = scope.column(rng);
+            let b = scope.column(rng);
             let sql = format!("SELECT {a} AS {one}, {b} AS {other} {body} ORDER BY {other}, {one}");
             return Statement { ordered: true, ..Statement::from_sql(sql) };
         }
@@ -142,9 +144,11 @@ fn query(rng: &mut Rng, schema: &Schema) -> Statement {
 
 /// Generates a query in which a WITH query shadows a table.
 fn shadowed_table_query(rng: &mut Rng, schema: &Schema) -> Statement {
-    let (mut schema, table_index) = (schema.clone(), rng.below(schema.tables.len()));
+    let table_index = rng.below(schema.tables.len());
+    let mut schema = schema.clone();
     schema.tables[table_index].columns.truncate(2);
-    let (shadowed_name, source) = (schema.tables[table_index].name.clone(), rng.pick(&schema.tables).name.clone());
+    let shadowed_name = schema.tables[table_index].name.clone();
+    let source = rng.pick(&schema.tables).name.clone();
     let query = query(rng, &schema);
     Statement {
         sql: format!("WITH {shadowed_name} AS (SELECT ref AS id, id AS ref FROM {source}) {}", query.sql),

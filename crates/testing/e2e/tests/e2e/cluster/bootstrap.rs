@@ -49,7 +49,8 @@ fn assert_exit_code(code: i32, command: Child) -> io::Result<String> {
 
 /// Waits until a node rejects SQL clients with `reason`, and returns its response to `/ready`.
 fn wait_for_not_ready(cluster: &Cluster, id: usize, reason: &str) -> io::Result<String> {
-    let (node, started) = (cluster.node(id), Instant::now());
+    let node = cluster.node(id);
+    let started = Instant::now();
     while !node.connect().is_err_and(|error| error.sqlstate() == Some("57P03") && error.to_string().contains(reason)) {
         assert!(started.elapsed() < CLUSTER_TIMEOUT, "node {id} did not report {reason:?}");
         std::thread::sleep(Duration::from_millis(50));
@@ -74,7 +75,8 @@ fn init_creates_one_cluster_once_all_nodes_respond() -> TestResult {
 
     // Node 1, which will found the cluster, is restarted while two `atoll init` commands wait.
     cluster.kill(1);
-    let (first, second) = (start_init(&join, "60s")?, start_init(&join, "60s")?);
+    let first = start_init(&join, "60s")?;
+    let second = start_init(&join, "60s")?;
     cluster.launch(3)?;
     cluster.launch(1)?;
     let output = [assert_exit_code(0, first)?, assert_exit_code(0, second)?].concat();
@@ -139,7 +141,8 @@ fn shared_password_works_when_init_returns() -> TestResult {
 
 #[test]
 fn configuration_error_stops_waiting_node() -> TestResult {
-    let (mut cluster, mut duplicate) = (Cluster::unstarted(1)?, Cluster::unstarted(1)?);
+    let mut cluster = Cluster::unstarted(1)?;
+    let mut duplicate = Cluster::unstarted(1)?;
     let join = ("ATOLL_JOIN", host_name(&cluster, 1));
     duplicate.set_settings(1, vec![join.clone(), ("ATOLL_CLUSTER_ADVERTISE", "0.0.0.0:7433".to_owned())]);
     duplicate.launch(1)?;

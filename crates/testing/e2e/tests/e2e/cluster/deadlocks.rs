@@ -8,7 +8,8 @@ use std::time::Instant;
 /// Runs a two-statement transaction on each of two nodes. Both first statements finish before either second statement
 /// starts. Returns each transaction's SQLSTATE, or `None` if it committed.
 fn run_interleaved(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Option<String>> {
-    let (barrier, started) = (std::sync::Barrier::new(2), Instant::now());
+    let barrier = std::sync::Barrier::new(2);
+    let started = Instant::now();
     let run = |node: usize, [first, second]: [&str; 2]| {
         let mut client = cluster.node(node).connect()?;
         client.query("BEGIN")?;

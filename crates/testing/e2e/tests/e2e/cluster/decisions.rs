@@ -22,8 +22,8 @@ struct Fixture {
 
 impl Fixture {
     fn start(nodes: usize, members: &str) -> Result<Fixture, Box<dyn Error>> {
-        let (cluster, postgres) =
-            (Cluster::start_unreplicated(nodes), PostgreSql::start_with(&["max_prepared_transactions=16"]));
+        let cluster = Cluster::start_unreplicated(nodes);
+        let postgres = PostgreSql::start_with(&["max_prepared_transactions=16"]);
         let forwarder = Forwarder::to(postgres.address())?;
         let url = postgres.url().replace(&postgres.address().to_string(), &forwarder.address().to_string());
         let mut client = connect(cluster.node(1));
@@ -70,7 +70,8 @@ impl Fixture {
     }
 
     fn expect_rows(&self, table: &str, expected: usize) -> TestResult {
-        let (sql, mut found) = (format!("SELECT id FROM {table}"), 0);
+        let sql = format!("SELECT id FROM {table}");
+        let mut found = 0;
         self.cluster.eventually(&sql, |client| {
             found = client.query(&sql)?.rows.len();
             Ok(true)

@@ -16,8 +16,10 @@ fn open_transactions_keep_their_locks_when_the_coordinator_fails() -> TestResult
     cluster.connect()?.query("CREATE SEQUENCE s")?;
     for signal in ["KILL", "TERM", "RESTART", "STOP"] {
         let old = cluster.coordinator()?;
-        let (first, second) = (old % 3 + 1, (old + 1) % 3 + 1);
-        let (writer, other) = (&mut cluster.node(first).connect()?, &mut cluster.node(second).connect()?);
+        let first = old % 3 + 1;
+        let second = (old + 1) % 3 + 1;
+        let writer = &mut cluster.node(first).connect()?;
+        let other = &mut cluster.node(second).connect()?;
         let site = writer.query(&format!("SELECT name FROM atoll.sites WHERE node = {second}"))?;
         let site = site.scalar().ok_or("the node has no site")?;
         writer.query(&format!("CREATE TABLE t (id bigint PRIMARY KEY) WITH (sites = '{site}')"))?;

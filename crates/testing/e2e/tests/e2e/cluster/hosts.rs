@@ -54,7 +54,8 @@ impl Worker for Visitor {
     }
 
     fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
-        let (id, [first, last]) = (self.id, [[1, 3], [3, 1]][self.id % 2]);
+        let id = self.id;
+        let [first, last] = [[1, 3], [3, 1]][self.id % 2];
         let statements = [
             "BEGIN".to_owned(),
             format!("UPDATE t{first} SET n = n + 1 WHERE id = {id}"),
@@ -78,7 +79,8 @@ fn leadership_follows_the_first_member_without_failing_transactions() -> TestRes
     let rounds: usize = std::env::var("ATOLL_HANDOVER_ROUNDS").map_or(Ok(2), |rounds| rounds.parse())?;
     let cluster = Cluster::start_unreplicated(3);
     create_groups(&cluster);
-    let (mut leaders, mut client) = ([1, 2, 3], connect(&cluster));
+    let mut leaders = [1, 2, 3];
+    let mut client = connect(&cluster);
     await_leaders(&cluster, leaders)?;
     let mut visitors = [0, 1, 2].map(|id| Visitor { id, commits: 0, errors: vec![] });
     let workers = visitors.iter_mut().map(|visitor| visitor as &mut dyn Worker).collect();
@@ -118,7 +120,8 @@ fn leadership_follows_the_first_member_without_failing_transactions() -> TestRes
 
 /// Repeats an idempotent statement on one node until it succeeds.
 fn run_eventually(cluster: &Cluster, node: usize, sql: &str) -> io::Result<()> {
-    let (started, mut last_error) = (std::time::Instant::now(), String::new());
+    let started = std::time::Instant::now();
+    let mut last_error = String::new();
     while started.elapsed() < atoll_e2e::cluster::CLUSTER_TIMEOUT {
         match cluster.node(node).connect().and_then(|mut client| client.query(sql)) {
             Ok(_) => return Ok(()),
@@ -151,7 +154,8 @@ fn failure_of_a_node_interrupts_only_the_groups_that_it_hosts() -> TestResult {
     await_leaders(&cluster, [1, 2, 3])?;
 
     // A host that was paused must not answer from its own member, which lacks the next host's commits.
-    let (mut reader, read) = (connect(cluster.node(host)), format!("SELECT n FROM t{host} WHERE id = 0"));
+    let mut reader = connect(cluster.node(host));
+    let read = format!("SELECT n FROM t{host} WHERE id = 0");
     assert_eq!(rows(&mut reader, &read), ["1"]);
     cluster.signal(host, "-STOP")?;
     run_eventually(&cluster, entry, &format!("UPDATE t{host} SET n = 2 WHERE id = 0"))?;
@@ -202,8 +206,10 @@ fn full_disk_moves_the_group_that_its_node_leads() -> TestResult {
 
 #[test]
 fn groups_of_databases_are_spread_over_the_nodes() -> TestResult {
-    let (server, mut cluster) = (Host::postgresql(), Cluster::start_unreplicated(3));
-    let (databases, mut client) = ([(); 3].map(|()| server.create_member()), connect(cluster.node(3)));
+    let server = Host::postgresql();
+    let mut cluster = Cluster::start_unreplicated(3);
+    let databases = [(); 3].map(|()| server.create_member());
+    let mut client = connect(cluster.node(3));
     for (n, database) in (1..).zip(&databases) {
         run(&mut client, &server.create_site(&format!("m{n}"), database));
     }

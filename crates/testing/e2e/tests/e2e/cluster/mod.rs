@@ -154,7 +154,8 @@ fn foreign_keys_hold_across_nodes() -> TestResult {
     client.query("CREATE INDEX ON kept (parent); CREATE INDEX ON gone (parent)")?;
     let counts = run_concurrently(6, Duration::from_secs(4), |n, stop| {
         let node = 1 + n % 3;
-        let (mut client, mut rng) = (cluster.node(node).connect()?, Rng::new(node as u64));
+        let mut client = cluster.node(node).connect()?;
+        let mut rng = Rng::new(node as u64);
         let mut counts = [0, 0];
         // A client can spend the whole period waiting for deadlocks to be detected.
         while !stop.load(Ordering::Relaxed) || counts[0] + counts[1] < 40 {
@@ -192,7 +193,8 @@ fn no_lost_updates_across_replicas() -> TestResult {
     client.query("CREATE TABLE counters (id int PRIMARY KEY, n int) WITH (replicas = 2)")?;
     client.query("INSERT INTO counters VALUES (1, 0), (2, 0)")?;
     let updates = run_concurrently(3, Duration::from_secs(3), |n, stop| {
-        let (mut client, mut updates) = (cluster.node(1 + n).connect()?, 0);
+        let mut client = cluster.node(1 + n).connect()?;
+        let mut updates = 0;
         while !stop.load(Ordering::Relaxed) || updates == 0 {
             match client.query("UPDATE counters SET n = n + 1 WHERE n >= 0 RETURNING n") {
                 Ok(_) => updates += 1,
@@ -226,7 +228,8 @@ fn data_moves_to_added_node_and_off_removed_node() -> TestResult {
     let stop = AtomicBool::new(false);
     let updates = std::thread::scope(|scope| {
         let write = |id: usize| {
-            let (mut client, mut update_count) = (cluster.node(id).connect().map_err(|e| e.to_string())?, 0);
+            let mut client = cluster.node(id).connect().map_err(|e| e.to_string())?;
+            let mut update_count = 0;
             let mut pacer = Pacer::one_of(3);
             while !stop.load(Ordering::Relaxed) {
                 pacer.pause();
@@ -287,7 +290,8 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     let error = cluster.node(1).connect()?.query("TABLE pg_prepared_xacts").expect_err("the list may be stale");
     assert!(error.to_string().contains("cannot list prepared transactions"), "{error}");
 
-    let (mut successful_writes, started) = (0, Instant::now());
+    let mut successful_writes = 0;
+    let started = Instant::now();
     for id in 1..=400 {
         let written = match id {
             1..=300 => client.query(&format!("UPDATE t SET n = n + 1 WHERE id = {id}")),
@@ -359,8 +363,10 @@ fn check_rolling_restart(mut cluster: Cluster, rounds: usize) -> TestResult {
         let stop = AtomicBool::new(false);
         let written = std::thread::scope(|scope| {
             let write = |mut client: atoll_e2e::wire::Client| {
-                let (mut written, mut last, mut longest, mut failed_statements) =
-                    (0, Instant::now(), Duration::ZERO, vec![]);
+                let mut written = 0;
+                let mut last = Instant::now();
+                let mut longest = Duration::ZERO;
+                let mut failed_statements = vec![];
                 while !stop.load(Ordering::Relaxed) {
                     for sql in ["UPDATE probe SET n = n + 1 WHERE id = 1", "SELECT n FROM probe"] {
                         match client.query(sql) {
@@ -443,7 +449,9 @@ fn survives_node_crashes_under_load() -> TestResult {
     create_in_cluster(&cluster, CLIENTS)?;
     create_probe_table(&cluster)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, seed)).collect();
-    let (started, duration, mut round) = (Instant::now(), budget("ATOLL_CLUSTER_SECONDS", 0), 0);
+    let started = Instant::now();
+    let duration = budget("ATOLL_CLUSTER_SECONDS", 0);
+    let mut round = 0;
     let acknowledged = |tellers: &[Teller]| tellers.iter().map(Teller::acknowledged).sum::<usize>();
     while round < 2 || started.elapsed() < duration || acknowledged(&tellers) < 10 {
         assert!(started.elapsed() < duration + Duration::from_secs(180), "too few transfers were acknowledged");

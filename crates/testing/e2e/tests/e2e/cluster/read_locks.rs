@@ -7,7 +7,9 @@ use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows
 const HAS_WAITER: &str = "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted";
 
 fn check_locks(locking: &dyn Server, reading: &dyn Server) {
-    let (admin, locker, reader) = (&mut connect(locking), &mut connect(locking), &mut connect(reading));
+    let admin = &mut connect(locking);
+    let locker = &mut connect(locking);
+    let reader = &mut connect(reading);
     run(admin, "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int); CREATE VIEW v AS TABLE t");
 
     run(reader, "BEGIN; TABLE t");
@@ -41,7 +43,8 @@ fn check_locks(locking: &dyn Server, reading: &dyn Server) {
 }
 
 fn check_share_locks(one: &dyn Server, other: &dyn Server) {
-    let (first, second) = (&mut connect(one), &mut connect(other));
+    let first = &mut connect(one);
+    let second = &mut connect(other);
     run(first, "CREATE TABLE s (id int)");
     let [row_share, share_update, share, exclusive] =
         ["ROW SHARE", "SHARE UPDATE EXCLUSIVE", "SHARE", "EXCLUSIVE"].map(|mode| format!("LOCK s IN {mode} MODE"));

@@ -10,9 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Runs transactions like pgbench's, single writes and scans. Returns the number of rounds.
 fn run_workload(mut client: Client, seed: u64, stop: &AtomicBool) -> Result<usize, String> {
-    let (mut rng, mut rounds) = (Rng::new(seed), 0);
+    let mut rng = Rng::new(seed);
+    let mut rounds = 0;
     while !stop.load(Ordering::Relaxed) {
-        let (account, branch) = (rng.below(100), rng.below(2));
+        let account = rng.below(100);
+        let branch = rng.below(2);
         let mut query = |sql: &str| client.query(sql).map_err(|error| format!("{sql}: {error}"));
         query("BEGIN")?;
         query(&format!("UPDATE accounts SET n = n + 1 WHERE id = {account}"))?;
@@ -50,7 +52,8 @@ fn check_rolling_restart(mut cluster: Cluster) -> TestResult {
     let mut rounds = 0;
     for id in (1..=3).cycle().take(restarts) {
         let others = (1..=3).filter(|other| *other != id).map(|other| cluster.node(other).connect());
-        let (clients, stop) = (others.collect::<Result<Vec<_>, _>>()?, &AtomicBool::new(false));
+        let clients = others.collect::<Result<Vec<_>, _>>()?;
+        let stop = &AtomicBool::new(false);
         std::thread::scope(|scope| -> TestResult {
             let spawn = |(client, seed)| scope.spawn(move || run_workload(client, seed, stop));
             let workers: Vec<_> = clients.into_iter().zip(1..).map(spawn).collect();
@@ -73,7 +76,8 @@ fn check_rolling_restart(mut cluster: Cluster) -> TestResult {
 #[test]
 fn stopping_node_fails_readiness_and_lets_transactions_finish() -> TestResult {
     let mut cluster = Cluster::start_with(1, &|_| vec![("ATOLL_SHUTDOWN_GRACE", "120s".to_owned())]);
-    let (mut idle, mut busy) = (cluster.connect()?, cluster.connect()?);
+    let mut idle = cluster.connect()?;
+    let mut busy = cluster.connect()?;
     busy.query("CREATE TABLE t (id int PRIMARY KEY)")?;
     busy.query("BEGIN; INSERT INTO t VALUES (1)")?;
     cluster.signal(1, "-TERM")?;

@@ -117,9 +117,11 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
                   JOIN atoll.sites s ON s.name = g.leader WHERE r.table_name = 'users'";
     let leader: usize = rows(first, leader).concat().parse()?;
     let other = cluster.node(leader % 3 + 1);
-    let (local, remote) = (&mut connect(cluster.node(leader)), &mut connect(other));
+    let local = &mut connect(cluster.node(leader));
+    let remote = &mut connect(other);
     for case in SHIPPED {
-        let (before, expected) = (shipped_count(other)?, outcome(local, case));
+        let before = shipped_count(other)?;
+        let expected = outcome(local, case);
         // The second run sends only the identity of the plan.
         for _ in 0..2 {
             assert_eq!(outcome(remote, case), expected, "{case:?}");
@@ -130,7 +132,8 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
         assert!(outcome(remote, case) == outcome(local, case), "{case:?}");
     }
     // Only the session's node checks that a range of blocks covers its table.
-    let (before, blocks) = (shipped_count(other)?, ("", "SELECT id FROM users WHERE ctid BETWEEN '(0,0)' AND '(1,0)'"));
+    let before = shipped_count(other)?;
+    let blocks = ("", "SELECT id FROM users WHERE ctid BETWEEN '(0,0)' AND '(1,0)'");
     assert_eq!(outcome(remote, blocks), outcome(local, blocks));
     assert_eq!(shipped_count(other)?, before);
     check_snapshot_and_read_set(local, remote);
@@ -228,7 +231,8 @@ fn effects(client: &mut Client, node: &Node, (before, sql): (&str, &str)) -> io:
     run(client, &format!("BEGIN; {before}; SAVEPOINT s"));
     let count = shipped_count(node)?;
     let result = client.query(sql).map(|reply| reply.rows);
-    let (mut effects, count) = (format!("{result:?} {:?}", client.notices()), shipped_count(node)? - count);
+    let mut effects = format!("{result:?} {:?}", client.notices());
+    let count = shipped_count(node)? - count;
     if result.is_err() {
         effects.push_str(client.detail_and_hint());
         run(client, "ROLLBACK TO s");

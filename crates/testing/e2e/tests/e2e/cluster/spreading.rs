@@ -54,7 +54,8 @@ fn repeat_during(cluster: &Cluster, statements: &[(usize, &str)], wait: impl FnO
         let mut clients = Vec::new();
         for &(node, sql) in statements {
             clients.push(scope.spawn(move || {
-                let (mut client, mut runs) = (connect(cluster.node(node)), 0_usize);
+                let mut client = connect(cluster.node(node));
+                let mut runs = 0_usize;
                 while !stop.load(Ordering::Relaxed) {
                     if sql.starts_with("COPY") {
                         client.copy_in(sql, b"2\n").unwrap_or_else(|error| panic!("{sql}: {error}"));
@@ -145,7 +146,8 @@ fn statements_that_need_fragments_spread_the_table_first() {
 #[test]
 fn automatic_spreading_yields_to_loads_ddl_and_dumps() -> TestResult {
     let cluster = Cluster::start(3);
-    let (client, loader) = (&mut connect(cluster.node(2)), &mut connect(cluster.node(3)));
+    let client = &mut connect(cluster.node(2));
+    let loader = &mut connect(cluster.node(3));
     create(client, "t");
     create(client, "pinned");
     run(client, "CREATE TABLE child (id int REFERENCES t)");
@@ -205,7 +207,8 @@ fn table_spreads_between_overlapping_writers_that_lock_in_both_orders() {
     let client = &mut connect(cluster.node(2));
     create(client, "t");
     run(client, "CREATE TABLE child (id int REFERENCES t) WITH (fragments = 1)");
-    let (parent, child) = ("INSERT INTO t VALUES (nextval('ids'))", "INSERT INTO child VALUES (1)");
+    let parent = "INSERT INTO t VALUES (nextval('ids'))";
+    let child = "INSERT INTO child VALUES (1)";
     run(client, "CREATE SEQUENCE ids START 101");
     let parent_first = format!("DO $$ BEGIN {parent}; PERFORM pg_sleep(2.2); {child}; END $$");
     let child_first = format!("DO $$ BEGIN {child}; PERFORM pg_sleep(0.3); {parent}; END $$");
@@ -228,7 +231,8 @@ fn busy_table_spreads_if_its_leader_reports_saturation() -> TestResult {
     let client = &mut connect(cluster.node(2));
     run(client, "CREATE TABLE quiet (n int)");
     create(client, "t");
-    let (started, mut updates) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut updates = 0;
     while shape(client, "t") != SPREAD {
         assert!(started.elapsed() < CLUSTER_TIMEOUT, "the table has not spread\n{}", cluster.logs());
         // The clocks of these machines run ten times as fast.

@@ -20,7 +20,9 @@ fn status(client: &mut Client, id: &str) -> String {
 
 /// Ends transactions in every way, and returns their IDs. The last one stays prepared.
 fn end_transactions(owner: &dyn Server, observer: &dyn Server) -> Vec<String> {
-    let (client, observer, mut ids) = (&mut connect(owner), &mut connect(observer), vec![]);
+    let client = &mut connect(owner);
+    let observer = &mut connect(observer);
+    let mut ids = vec![];
     run(client, "CREATE TABLE t (id integer PRIMARY KEY)");
     // The node's first ID has to wait for a block. The default is still a constant, so the table is not rewritten.
     run(client, "CREATE TABLE altered AS SELECT 1 AS id");

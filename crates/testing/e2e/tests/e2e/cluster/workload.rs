@@ -13,7 +13,8 @@ pub(super) fn run_concurrently<T: Send>(
     duration: Duration,
     work: impl Fn(usize, &AtomicBool) -> Result<T, atoll_e2e::wire::Error> + Sync,
 ) -> Result<Vec<T>, atoll_e2e::wire::Error> {
-    let (work, stop) = (&work, &AtomicBool::new(false));
+    let work = &work;
+    let stop = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..clients).map(|n| scope.spawn(move || work(n, stop))).collect();
         std::thread::sleep(duration);
@@ -29,7 +30,8 @@ pub(super) fn run_with_fault(
     tellers: &mut [Teller],
     inject_fault: impl FnOnce() -> std::io::Result<()>,
 ) -> Result<Duration, Box<dyn std::error::Error>> {
-    let (stop, clients) = (AtomicBool::new(false), tellers.len() + 1 + cluster.size());
+    let stop = AtomicBool::new(false);
+    let clients = tellers.len() + 1 + cluster.size();
     let run_teller = |teller: &mut Teller| {
         teller.run_across_faults(cluster, Pacer::one_of(clients), |_| stop.load(Ordering::Relaxed))
     };
@@ -60,7 +62,8 @@ pub(super) fn run_with_fault(
 /// Repeatedly sums all accounts on one node and checks that concurrent transfers never change the total. Returns the
 /// number of successful reads.
 fn check_sums(cluster: &Cluster, id: usize, mut pacer: Pacer, stop: &AtomicBool) -> Result<usize, String> {
-    let (mut successful_reads, mut client) = (0, None);
+    let mut successful_reads = 0;
+    let mut client = None;
     while !stop.load(Ordering::Relaxed) {
         pacer.pause();
         let connection = match client.take() {
@@ -86,7 +89,8 @@ fn check_sums(cluster: &Cluster, id: usize, mut pacer: Pacer, stop: &AtomicBool)
 /// Updates the probe row repeatedly, reconnecting after each failure. Returns the longest interval between successful
 /// writes.
 fn longest_write_gap(cluster: &Cluster, mut pacer: Pacer, stop: &AtomicBool) -> Duration {
-    let (mut last_write_at, mut longest) = (Instant::now(), Duration::ZERO);
+    let mut last_write_at = Instant::now();
+    let mut longest = Duration::ZERO;
     let mut client = None;
     while !stop.load(Ordering::Relaxed) {
         pacer.pause();

@@ -36,7 +36,8 @@ fn example_configuration_is_valid() {
 /// The shell works with any PostgreSQL-compatible server, so PostgreSQL serves as the reference.
 #[test]
 fn shell_prints_results_in_requested_format() {
-    let (postgres, atoll_server) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let atoll_server = Atoll::start();
     for server in [&postgres as &dyn Server, &atoll_server] {
         let sql = |arguments: &[&str]| run(atoll().arg("sql").args(arguments).arg(server.url()));
         let output = sql(&[
@@ -109,7 +110,8 @@ fn load_imports_valid_rows_and_writes_reject_file() {
 
 #[test]
 fn shell_runs_the_backslash_commands_of_dumps() {
-    let (server, directory) = (Atoll::start(), tempfile::tempdir().expect("should create a temporary directory"));
+    let server = Atoll::start();
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("dump.sql");
     let dump =
         "--\n\n\\restrict k\nCREATE DATABASE d;\n\\unrestrict k\n\\connect d\nSELECT 'in ' || current_database();\n";
@@ -129,7 +131,8 @@ fn shell_runs_the_backslash_commands_of_dumps() {
 #[test]
 fn password_file_sets_only_initial_password() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
-    let (file, port) = (directory.path().join("password"), free_port()?);
+    let file = directory.path().join("password");
+    let port = free_port()?;
     // A server restricted to loopback listens only on 127.0.0.1, so it would not be reachable at 127.0.0.2.
     let url = |password: &str| format!("postgres://atoll:{password}@127.0.0.2:{port}/atoll");
     let login = |password: &str| run(atoll().args(["sql", "-c", "SELECT current_user", &url(password)]));

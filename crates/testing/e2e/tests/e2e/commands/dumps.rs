@@ -37,7 +37,8 @@ fn atoll_dump(server: &Atoll) -> String {
 
 #[test]
 fn pg_dump_round_trip_keeps_schema_and_rows() {
-    let (mut postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let mut postgres = PostgreSql::start();
+    let atoll = Atoll::start();
     run(&mut connect(&postgres), "CREATE ROLE reader");
     restore(&postgres, EVERY_OBJECT);
     let original = pg_dump(&postgres, &[]);
@@ -52,7 +53,8 @@ fn pg_dump_round_trip_keeps_schema_and_rows() {
 /// `pg_dump` reads large objects through the fast path.
 #[test]
 fn dumps_keep_large_objects() {
-    let (source, target) = (Atoll::start(), Atoll::start());
+    let source = Atoll::start();
+    let target = Atoll::start();
     run(&mut connect(&target), "CREATE ROLE reader");
     restore(
         &source,
@@ -69,7 +71,8 @@ fn dumps_keep_large_objects() {
 
 #[test]
 fn atoll_dump_keeps_definitions_and_placement() {
-    let (source, target) = (Atoll::start(), Atoll::start());
+    let source = Atoll::start();
+    let target = Atoll::start();
     restore(
         &source,
         "CREATE ROLE reader; CREATE SITE a; CREATE SITE b;

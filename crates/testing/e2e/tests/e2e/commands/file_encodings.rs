@@ -58,8 +58,10 @@ fn output_of(command: &mut Command, succeeds: bool) -> String {
 
 #[test]
 fn scripts_run_in_every_encoding() {
-    let (atoll, directory) = (Atoll::start(), Directory::create());
-    let (url, mut client) = (atoll.url(), connect(&atoll));
+    let atoll = Atoll::start();
+    let directory = Directory::create();
+    let url = atoll.url();
+    let mut client = connect(&atoll);
     run(&mut client, "CREATE TABLE t (id int, name text)");
     let script = "TRUNCATE t;\nCOPY t FROM STDIN;\n1\tZoë\n\\.\n\\i inner.sql\n\\copy t from 'rows.csv' csv\n";
     let files = [("main.sql", script), ("inner.sql", "INSERT INTO t VALUES (2, '€\n😀');"), ("rows.csv", "3,Åsa\n")];
@@ -103,7 +105,8 @@ limits.connections = "${APP_CONNECTIONS}"
 "#;
     const LOGIN: &str = "Authorization: Basic YXRvbGw6c2VjcmV0";
     let directory = Directory::create();
-    let (sql, http) = (free_port().expect("a port should be free"), free_port().expect("a port should be free"));
+    let sql = free_port().expect("a port should be free");
+    let http = free_port().expect("a port should be free");
     let dotenv = format!(
         "APP_SCHEMA=schema\nAPP_SQL={sql}\nAPP_HTTP={http}\nAPP_STATISTICS=false\nAPP_ORIGINS=http://localhost:5173\n"
     );

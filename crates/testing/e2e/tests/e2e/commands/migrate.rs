@@ -88,7 +88,8 @@ fn start_writes(source: &PostgreSql) -> io::Result<Running> {
 }
 
 fn assert_bank_has_moved(source: &PostgreSql, target: &dyn Server) {
-    let (mut old, mut new) = (connect(source), connect_to_shop(target, "atoll"));
+    let mut old = connect(source);
+    let mut new = connect_to_shop(target, "atoll");
     for query in [
         "SELECT * FROM pgbench_accounts ORDER BY aid",
         "SELECT * FROM pgbench_tellers ORDER BY tid",
@@ -113,7 +114,8 @@ fn assert_bank_has_moved(source: &PostgreSql, target: &dyn Server) {
 
 #[test]
 fn pgbench_database_moves_into_a_cluster_under_writes() -> io::Result<()> {
-    let (source, cluster) = (start_source(), Cluster::start(3));
+    let source = start_source();
+    let cluster = Cluster::start(3);
     create_bank(&source)?;
     let mut writes = start_writes(&source)?;
     assert_outcome(migrate(&source, cluster.node(2), &[]), 0, &["rows are equal", "Writes paused", "is complete"]);
@@ -124,7 +126,8 @@ fn pgbench_database_moves_into_a_cluster_under_writes() -> io::Result<()> {
 
 #[test]
 fn migration_resumes_after_kills_and_crashes() -> io::Result<()> {
-    let (mut source, mut atoll) = (start_source(), Atoll::start());
+    let mut source = start_source();
+    let mut atoll = Atoll::start();
     create_bank(&source)?;
     let writes = start_writes(&source)?;
     for step in ["schema...", "copy...", "compare..."] {
@@ -158,7 +161,8 @@ const LARGE_OBJECT_STATE: &str = "SELECT oid, md5(lo_get(oid)), pg_get_userbyid(
 
 #[test]
 fn large_objects_move_with_their_later_changes() {
-    let (source, atoll) = (start_source(), Atoll::start());
+    let source = start_source();
+    let atoll = Atoll::start();
     let mut old = connect(&source);
     run(&mut old, LARGE_OBJECTS);
     let privileges = rows(&mut old, FUNCTION_PRIVILEGES);
@@ -179,7 +183,8 @@ fn large_objects_move_with_their_later_changes() {
 
 #[test]
 fn large_objects_need_a_superuser() {
-    let (source, atoll) = (start_source(), Atoll::start());
+    let source = start_source();
+    let atoll = Atoll::start();
     // PostgreSQL 15 lets its only superuser give up the attribute.
     run(&mut connect(&source), "SELECT lo_create(1); ALTER ROLE CURRENT_USER NOSUPERUSER");
     assert_outcome(migrate(&source, &atoll, &[]), 1, &["large objects, which only a superuser can copy"]);
@@ -187,7 +192,8 @@ fn large_objects_need_a_superuser() {
 
 #[test]
 fn source_without_large_objects_keeps_its_privileges() {
-    let (source, atoll) = (start_source(), Atoll::start());
+    let source = start_source();
+    let atoll = Atoll::start();
     let mut old = connect(&source);
     run(&mut old, "CREATE TABLE t (id int PRIMARY KEY)");
     let privileges = rows(&mut old, FUNCTION_PRIVILEGES);
@@ -197,8 +203,10 @@ fn source_without_large_objects_keeps_its_privileges() {
 
 #[test]
 fn report_names_all_problems_and_changes_nothing() {
-    let (source, atoll) = (start_source(), Atoll::start());
-    let (mut old, mut new) = (connect(&source), connect(&atoll));
+    let source = start_source();
+    let atoll = Atoll::start();
+    let mut old = connect(&source);
+    let mut new = connect(&atoll);
     let unchanged = "SELECT (SELECT count(*) FROM pg_roles WHERE rolname = 'ann') \
                      + (SELECT count(*) FROM pg_database WHERE datname = 'shop')";
     run(&mut old, "CREATE ROLE ann; CREATE TABLE t (id int PRIMARY KEY)");
@@ -297,7 +305,8 @@ fn hosted_database_moves_without_what_belongs_to_its_provider() {
 
 #[test]
 fn differences_prevent_the_cutover_and_abandoning_needs_no_target() {
-    let (source, mut atoll) = (start_source(), Atoll::start());
+    let source = start_source();
+    let mut atoll = Atoll::start();
     let mut old = connect(&source);
     run(&mut old, "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, NULL), (2, 'b')");
     assert_outcome(migrate(&source, &atoll, &["--no-cutover"]), 0, &["All 2 rows are equal"]);

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 fn check(atoll: &dyn Server, engine: &str, url: &str, mut leftovers: impl FnMut() -> Vec<String>) {
     let create = format!("CREATE SITE s ENGINE {engine} OPTIONS (url '{url}')");
     let table = "CREATE TABLE t (k int PRIMARY KEY) WITH (sites = 's')";
-    let (mut client, mut older) = (connect(atoll), connect(atoll));
+    let mut client = connect(atoll);
+    let mut older = connect(atoll);
     let is_table = |name: &str| name.strip_prefix('f').is_some_and(|id| id.parse::<u32>().is_ok());
     let mut await_cleanup = |allows_tables: bool| {
         let started = Instant::now();

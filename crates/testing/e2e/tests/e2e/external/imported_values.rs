@@ -62,8 +62,10 @@ fn infinite_intervals_at_a_postgres_site_are_errors() {
     // PostgreSQL 17 and later use the representation of this interval for infinity.
     const GREATEST: &str = "2147483647 months 2147483647 days 9223372036854775807 microseconds";
     const LEAST: &str = "-2147483648 months -2147483648 days -9223372036854775808 microseconds";
-    let (server, atoll) = (PostgreSql::start(), Atoll::start());
-    let (mut site, mut client) = (connect(&server), connect(&atoll));
+    let server = PostgreSql::start();
+    let atoll = Atoll::start();
+    let mut site = connect(&server);
+    let mut client = connect(&atoll);
     let has_infinity = site.query("SELECT 'infinity'::interval").is_ok();
     let (high, low) = if has_infinity { ("infinity", "-infinity") } else { (GREATEST, LEAST) };
     run(&mut site, "CREATE TABLE t (id int PRIMARY KEY, i interval, a interval[])");

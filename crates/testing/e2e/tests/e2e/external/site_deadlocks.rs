@@ -85,7 +85,8 @@ fn check_one_victim(sites: &[&str]) {
 
 #[test]
 fn resolves_deadlock_across_two_postgresql_sites() {
-    let (one, other) = (PostgreSql::start(), PostgreSql::start());
+    let one = PostgreSql::start();
+    let other = PostgreSql::start();
     check_one_victim(&[&postgresql_site(&one), &postgresql_site(&other)]);
 }
 
@@ -107,7 +108,8 @@ fn resolves_deadlock_across_postgresql_and_embedded_site() {
 
 #[test]
 fn resolves_deadlock_across_mariadb_and_other_sites() {
-    let (mut mariadb, postgresql) = (MariaDb::start(&[]).expect("MariaDB should start"), PostgreSql::start());
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
+    let postgresql = PostgreSql::start();
     check_one_victim(&[&mariadb_site(&mut mariadb), &postgresql_site(&postgresql)]);
     check_one_victim(&[&mariadb_site(&mut mariadb), &mariadb_site(&mut mariadb)]);
     check_one_victim(&[&mariadb_site(&mut mariadb), "ENGINE embedded"]);
@@ -117,7 +119,8 @@ fn resolves_deadlock_across_mariadb_and_other_sites() {
 /// that another holds.
 #[test]
 fn detects_cycle_through_direct_client_of_site() {
-    let (one, other) = (PostgreSql::start(), PostgreSql::start());
+    let one = PostgreSql::start();
+    let other = PostgreSql::start();
     let (_atoll, mut clients) = start_with_locked_rows(&[&postgresql_site(&one), &postgresql_site(&other)]);
     let mut direct_client = connect(&one);
     let table =
@@ -139,7 +142,8 @@ fn detects_cycle_through_direct_client_of_site() {
 /// A transaction that is not part of a cycle is not aborted, however long it waits.
 #[test]
 fn waiting_without_cycle_is_not_a_deadlock() {
-    let (one, other) = (PostgreSql::start(), PostgreSql::start());
+    let one = PostgreSql::start();
+    let other = PostgreSql::start();
     let (_atoll, mut clients) = start_with_locked_rows(&[&postgresql_site(&one), &postgresql_site(&other)]);
     let (first, second) = clients.split_at_mut(1);
     std::thread::scope(|scope| {
@@ -154,7 +158,8 @@ fn waiting_without_cycle_is_not_a_deadlock() {
 /// Checks that a failed transaction releases its locks before its client sends ROLLBACK, because a deadlock victim may
 /// be slow to react.
 fn check_failed_transaction_releases_locks(server: &dyn Server, placement: &str) {
-    let (mut failed, mut other) = (connect(server), connect(server));
+    let mut failed = connect(server);
+    let mut other = connect(server);
     run(&mut failed, &format!("CREATE TABLE t (id int PRIMARY KEY, n int) {placement}"));
     run(&mut failed, "INSERT INTO t VALUES (1, 0)");
     run(&mut failed, "BEGIN");
@@ -178,16 +183,19 @@ fn failed_transaction_releases_locks_in_atoll() {
 
 #[test]
 fn failed_transaction_releases_locks_on_external_site() {
-    let (atoll, server) = (Atoll::start(), PostgreSql::start());
+    let atoll = Atoll::start();
+    let server = PostgreSql::start();
     run(&mut connect(&atoll), &format!("CREATE SITE s {}", postgresql_site(&server)));
     check_failed_transaction_releases_locks(&atoll, "WITH (sites = 's')");
 }
 
 #[test]
 fn waiting_update_follows_row_to_another_fragment() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
-    let (mut mover, mut counter) = (connect(&atoll), connect(&atoll));
+    let mut mover = connect(&atoll);
+    let mut counter = connect(&atoll);
     run(&mut mover, &format!("CREATE SITE p {}", postgresql_site(&postgres)));
     run(&mut mover, &format!("CREATE SITE m {}", mariadb_site(&mut mariadb)));
     for (first, second) in [("main", "main"), ("p", "p"), ("p", "m")] {

@@ -38,7 +38,8 @@ impl Fixture {
     /// Starts the fixture. `url` builds the second site's URL from the forwarder's address.
     fn start(far_address: SocketAddr, engine: &str, url: impl Fn(SocketAddr) -> String) -> (Fixture, Client) {
         let forwarder = Forwarder::to(far_address).expect("forwarder should bind a port");
-        let (atoll, near) = (Atoll::start(), PostgreSql::start());
+        let atoll = Atoll::start();
+        let near = PostgreSql::start();
         let mut client = connect(&atoll);
         run(&mut client, &format!("CREATE SITE near ENGINE postgres OPTIONS (url '{}')", near.url()));
         run(&mut client, &format!("CREATE SITE far ENGINE {engine} OPTIONS (url '{}')", url(forwarder.address())));

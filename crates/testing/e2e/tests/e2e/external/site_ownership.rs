@@ -107,7 +107,8 @@ fn assert_copy_is_rejected(original: &Atoll) {
 fn copied_directory_cannot_use_postgresql_site() {
     let server = PostgreSql::start();
     let (original, mut client) = start("postgres", &server.url());
-    let (mut site_client, (_, branch)) = (connect(&server), transaction_names(&mut client));
+    let mut site_client = connect(&server);
+    let (_, branch) = transaction_names(&mut client);
     prepare(&mut site_client, &branch);
     assert_copy_is_rejected(&original);
     assert_eq!(rows(&mut site_client, "SELECT gid FROM pg_prepared_xacts"), [branch]);
@@ -196,7 +197,8 @@ fn count_rows_at_site(site_client: &mut Client, table: &str) -> Option<String> {
 fn emptied_postgresql_site_is_rebuilt() {
     let server = PostgreSql::start();
     let (_atoll, mut client) = start("postgres", &server.url());
-    let (mut site_client, table) = (connect(&server), pair_table(&mut client));
+    let mut site_client = connect(&server);
+    let table = pair_table(&mut client);
     run(&mut site_client, "DROP SCHEMA atoll CASCADE");
     assert_loss_is_handled(&mut client, "20", || count_rows_at_site(&mut site_client, &table));
 }
@@ -223,7 +225,8 @@ fn restored_site_does_not_serve_stale_rows() {
     atoll.kill();
     run(&mut admin, "DROP DATABASE test0 WITH (FORCE)");
     run(&mut admin, "ALTER DATABASE backup RENAME TO test0");
-    let (mut client, mut site_client) = (restart(&mut atoll), connect(&server));
+    let mut client = restart(&mut atoll);
+    let mut site_client = connect(&server);
     assert_loss_is_handled(&mut client, "21", || count_rows_at_site(&mut site_client, &table));
 }
 
@@ -231,7 +234,8 @@ fn restored_site_does_not_serve_stale_rows() {
 fn rebuild_recreates_dropped_table() {
     let server = PostgreSql::start();
     let (_atoll, mut client) = start("postgres", &server.url());
-    let (mut site_client, table) = (connect(&server), pair_table(&mut client));
+    let mut site_client = connect(&server);
+    let table = pair_table(&mut client);
     let fragment = rows(&mut client, "SELECT fragment FROM atoll.replicas WHERE table_name = 'pair'").remove(0);
     run(&mut site_client, &format!("DROP TABLE atoll.{table}"));
     run(&mut client, &format!("REBUILD FRAGMENT {fragment} OF pair AT s"));

@@ -80,7 +80,8 @@ fn advance_transaction_id(server: &mut PostgreSql, next: u32) {
     // The number of transaction statuses in each `pg_xact` file.
     const XACTS_PER_FILE: u32 = 1 << 20;
     let file = next / XACTS_PER_FILE;
-    let (account, xact_file) = (server_account().expect("accounts"), data.join(format!("pg_xact/{file:04X}")));
+    let account = server_account().expect("accounts");
+    let xact_file = data.join(format!("pg_xact/{file:04X}"));
     std::fs::write(&xact_file, vec![0; XACTS_PER_FILE as usize / 4]).expect("should write the pg_xact file");
     let programs = postgres_programs().expect("PostgreSQL should be installed");
     let mut reset = Command::new(programs.join("pg_resetwal"));
@@ -180,7 +181,8 @@ fn compares_text_across_collations() {
 #[test]
 fn reports_prepared_statement_limit() {
     let mut server = MariaDb::start(&["max-prepared-stmt-count=0"]).expect("MariaDB should start");
-    let (atoll, url) = (Atoll::start(), server.fresh_database().expect("should create a database"));
+    let atoll = Atoll::start();
+    let url = server.fresh_database().expect("should create a database");
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE s ENGINE mysql OPTIONS (url '{url}')"));
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 's')");
@@ -195,7 +197,9 @@ fn reports_prepared_statement_limit() {
 fn verifies_certificate_against_sslrootcert() {
     let mut server = PostgreSql::start();
     let data = PathBuf::from(rows(&mut connect(&server), "SHOW data_directory").remove(0));
-    let (atoll, server_ca, other_ca) = (Atoll::start(), data.join("own"), data.join("other"));
+    let atoll = Atoll::start();
+    let server_ca = data.join("own");
+    let other_ca = data.join("other");
     for directory in [&server_ca, &other_ca] {
         let mut command = atoll_command().expect("atoll binary should be built");
         let output =

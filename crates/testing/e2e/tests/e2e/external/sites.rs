@@ -204,7 +204,8 @@ fn run_txn_command(fixture: &Fixture, arguments: &[&str]) -> Output {
 
 #[test]
 fn connects_to_local_server_over_unix_socket() {
-    let (atoll, server) = (Atoll::start(), PostgreSql::start());
+    let atoll = Atoll::start();
+    let server = PostgreSql::start();
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE near ENGINE postgres OPTIONS (url '{}')", server.socket_url()));
     run(&mut client, "CREATE TABLE notes (id int PRIMARY KEY, text text) WITH (sites = 'near')");

@@ -19,7 +19,9 @@ const HEAD: &[u8] = b"head";
 /// Returns the applied position in a data directory, and the keys of its log entries.
 fn read_replica(data: &Path) -> TestResult<(Vec<u8>, Vec<Vec<u8>>)> {
     let store = Store::open(data, StoreOptions::default())?;
-    let (txn, log, state) = (store.begin(TxnOptions::default()), store.space(LOG)?, store.space(STATE)?);
+    let txn = store.begin(TxnOptions::default());
+    let log = store.space(LOG)?;
+    let state = store.space(STATE)?;
     let head = txn.get(&state, HEAD)?.ok_or("the node has no state")?.payload().to_vec();
     let entries = txn.scan(&log, Bound::Included(b"e".as_slice()), Bound::Excluded(b"f".as_slice()), false);
     let keys = entries.map(|entry| entry.map(|(key, _)| key.to_vec())).collect::<Result<Vec<_>, _>>()?;
@@ -57,8 +59,10 @@ fn node_exits_if_its_log_lacks_an_entry() -> TestResult {
     extend_log(&cluster, 20..24)?;
     cluster.stop(1)?;
     let intact = cluster.copy_disk(1)?;
-    let ((head, old_keys), (_, keys)) = (read_replica(earlier.path())?, read_replica(intact.path())?);
-    let (middle, around_head) = (keys.len() - 2..keys.len() - 1, old_keys.len() - 5..old_keys.len() + 1);
+    let (head, old_keys) = read_replica(earlier.path())?;
+    let (_, keys) = read_replica(intact.path())?;
+    let middle = keys.len() - 2..keys.len() - 1;
+    let around_head = old_keys.len() - 5..old_keys.len() + 1;
     // The state machine finds a gap in the middle. Raft finds a missing first entry.
     for (lost, expected) in [(middle, "is applied in order"), (around_head, "get log at index")] {
         cluster.replace_disk(1, Some(&intact))?;

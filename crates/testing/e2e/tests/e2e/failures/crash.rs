@@ -25,7 +25,8 @@ fn run_crash_rounds(server: &mut dyn Crash, is_distributed: bool, duration: Dura
         client.query(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, seed)).collect();
-    let (started, mut round) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut round = 0;
     let mut slowest_restart = Duration::ZERO;
     let acknowledged = |tellers: &[Teller]| tellers.iter().map(Teller::acknowledged).sum::<usize>();
     while round < min_rounds || started.elapsed() < duration || acknowledged(&tellers) < MIN_TRANSFERS {

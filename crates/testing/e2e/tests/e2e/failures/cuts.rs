@@ -103,7 +103,8 @@ fn check_partitions(cluster: &Cluster, half: usize) -> TestResult {
     let isolate = |node, a, b| ([between(node, a), between(node, b)].concat(), vec![a, b]);
     for partition in if atoll_e2e::is_thorough() { PARTITIONS.as_flattened() } else { &PARTITIONS[half] } {
         let coordinator = cluster.coordinator()?;
-        let (b, c) = (1 + coordinator % NODES, 1 + (coordinator + 1) % NODES);
+        let b = 1 + coordinator % NODES;
+        let c = 1 + (coordinator + 1) % NODES;
         println!("\n{partition:?}, with coordinator {coordinator}");
         // If only one link is cut, the third node relays its messages, so all nodes keep working.
         let all_nodes = vec![1, 2, 3];
@@ -141,7 +142,8 @@ fn run_with_partition(
     let stop = AtomicBool::new(false);
     let probes: Vec<Probe> = (1..=NODES).map(Probe::new).collect();
     let result: TestResult = std::thread::scope(|scope| {
-        let (stop, probes) = (&stop, &probes);
+        let stop = &stop;
+        let probes = &probes;
         let workers: Vec<_> = tellers
             .iter_mut()
             .zip(1..)
@@ -184,7 +186,8 @@ fn run_teller(teller: &mut Teller, node: &Node, stop: &AtomicBool) -> Result<(),
 
 /// Cuts and heals the links, and checks how long writes stall on each node.
 fn cut_and_heal(cluster: &Cluster, links: &[(usize, usize)], majority: &[usize], probes: &[Probe]) -> TestResult {
-    let (network, all_nodes): (_, Vec<usize>) = (cluster.network(), (1..=NODES).collect());
+    let network = cluster.network();
+    let all_nodes: Vec<usize> = (1..=NODES).collect();
     wait_for_writes(probes, &all_nodes, CLUSTER_TIMEOUT)?;
     let cut_at = Instant::now();
     links.iter().try_for_each(|(from, to)| network.cut(*from, *to))?;
@@ -199,7 +202,8 @@ fn cut_and_heal(cluster: &Cluster, links: &[(usize, usize)], majority: &[usize],
     for probe in probes {
         let (write_count, stall) = probe.writes_between(cut_at, healed_at);
         let (_, stall_after_heal) = probe.writes_between(healed_at, end);
-        let (node, partition_duration) = (probe.node, healed_at - cut_at);
+        let node = probe.node;
+        let partition_duration = healed_at - cut_at;
         println!(
             "node {node}: {write_count} writes in {partition_duration:.1?} of partition; longest stall {stall:.1?} during it, \
 {stall_after_heal:.1?} after it"
@@ -240,7 +244,8 @@ impl Probe {
     }
 
     fn write(&self, cluster: &Cluster, stop: &AtomicBool) {
-        let (mut client, sql) = (None, format!("UPDATE probe SET n = n + 1 WHERE id = {} RETURNING n", self.node));
+        let mut client = None;
+        let sql = format!("UPDATE probe SET n = n + 1 WHERE id = {} RETURNING n", self.node);
         let mut pacer = Pacer::one_of(CLIENTS);
         while !stop.load(Ordering::Relaxed) {
             pacer.pause();
@@ -263,7 +268,8 @@ impl Probe {
 /// Reads repeatedly through one node. Checks that the sum of all accounts is constant and that each probe is at least
 /// its last acknowledged value. Returns the number of successful reads.
 fn check_reads(cluster: &Cluster, id: usize, probes: &[Probe], stop: &AtomicBool) -> Result<usize, String> {
-    let (mut successful_reads, mut client) = (0, None);
+    let mut successful_reads = 0;
+    let mut client = None;
     let mut pacer = Pacer::one_of(CLIENTS);
     while !stop.load(Ordering::Relaxed) {
         pacer.pause();

@@ -65,7 +65,8 @@ fn detects_corrupted_data_directory() {
     let seed = Rng::fresh_seed();
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
-    let (mut failed, mut intact) = (0, 0);
+    let mut failed = 0;
+    let mut intact = 0;
     for round in 0..6 {
         let mut atoll = Atoll::start();
         let mut client = atoll.connect().expect("should connect");

@@ -105,7 +105,8 @@ fn nodes_commit_again_soon_after_each_kind_of_failure() -> TestResult {
     let network = require!(Network::if_permitted(), NAMESPACES).with_host_names()?;
     let mut cluster = Cluster::start_in_network(NODES.len(), network, &vec![]);
     cluster.connect()?.query("CREATE TABLE t (id int PRIMARY KEY)")?;
-    let (mut writer, mut too_slow) = (Writer::default(), vec![]);
+    let mut writer = Writer::default();
+    let mut too_slow = vec![];
     let cut_off = Failure::CutOff(atoll_e2e::budget("ATOLL_CUT_SECONDS", 120));
     for failure in [Failure::Killed, Failure::Paused, cut_off, Failure::OneLink, Failure::NewAddress] {
         cluster.wait_for_default_groups()?;

@@ -68,7 +68,8 @@ fn with_concurrent_writes<T>(
         let joined = writers.into_iter().map(|writer| writer.join().expect("client thread should not panic"));
         (fault_result, joined.collect::<Result<Vec<usize>, String>>())
     });
-    let (fault_result, written) = (fault_result?, written?);
+    let fault_result = fault_result?;
+    let written = written?;
     println!("concurrent writes on nodes {nodes:?}: {written:?}");
     Ok(fault_result)
 }
@@ -87,7 +88,8 @@ fn increment_and_verify(id: usize, local: &mut Client, remote: &mut Client, stop
     let number = |client: &mut Client| -> TestResult<usize> {
         Ok(client.query(&read)?.scalar().ok_or("the row is missing")?.parse()?)
     };
-    let (initial, mut written) = (number(local)?, 0);
+    let initial = number(local)?;
+    let mut written = 0;
     let mut pacer = Pacer::one_of(3);
     while !stop.load(Ordering::Relaxed) || written == 0 {
         pacer.pause();
@@ -107,7 +109,8 @@ fn increment_and_verify(id: usize, local: &mut Client, remote: &mut Client, stop
 
 #[test]
 fn rejects_node_from_another_cluster() -> TestResult {
-    let (mut cluster, mut other) = (Cluster::start(3), Cluster::start(1));
+    let mut cluster = Cluster::start(3);
+    let mut other = Cluster::start(1);
     create_counter_table(&cluster, &[1, 2, 3])?;
     let id = |cluster: &Cluster| -> TestResult<String> {
         let line = cluster.wait_for_log_line(1, &["founded a cluster", "cluster="])?;
@@ -272,7 +275,8 @@ struct RowTracker {
 
 impl RowTracker {
     fn insert(&mut self, cluster: &Cluster, node_id: usize) -> Result<(), Error> {
-        let (first, last) = (self.acknowledged, self.acknowledged + 99);
+        let first = self.acknowledged;
+        let last = self.acknowledged + 99;
         let sql = format!("INSERT INTO t SELECT g, 'through node {node_id}' FROM generate_series({first}, {last}) g");
         cluster.node(node_id).connect()?.query(&sql)?;
         self.acknowledged += 100;

@@ -133,7 +133,8 @@ fn writes_continue_after_primary_is_killed() -> TestResult {
 
 #[test]
 fn fails_immediately_if_port_is_in_use() -> TestResult {
-    let (listener, directory) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, tempfile::tempdir()?);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let directory = tempfile::tempdir()?;
     let output = script(listener.local_addr()?.port(), directory.path())?.output()?;
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && text.contains("set HTTP_PORT to another port"), "{text}");

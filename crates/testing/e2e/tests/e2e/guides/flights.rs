@@ -85,7 +85,8 @@ fn atoll_equals_postgres() {
                     })
                     .collect();
                 let format_rows = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
-                let (a, b) = (format_rows(&expected), format_rows(&actual));
+                let a = format_rows(&expected);
+                let b = format_rows(&actual);
                 if !same_rows(&kinds, &a, &b, sql.contains("ORDER BY")) {
                     mismatches.push(format!("{sql}\nPostgreSQL:\n  {}\nAtoll:\n  {}", a.join("\n  "), b.join("\n  ")));
                 }

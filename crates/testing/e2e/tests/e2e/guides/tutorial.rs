@@ -25,7 +25,8 @@ struct Step<'a> {
 }
 
 fn parse_steps(page: &str) -> Vec<Step<'_>> {
-    let (mut parts, mut steps) = (page.split("```"), Vec::<Step>::new());
+    let mut parts = page.split("```");
+    let mut steps = Vec::<Step>::new();
     while let (Some(prose), Some(block)) = (parts.next(), parts.next()) {
         if let Some(commands) = block.strip_prefix("sh\n") {
             let sqlstate = prose.split_once("fails with ").and_then(|(_, rest)| rest.get(..5));

@@ -39,7 +39,8 @@ fn run(command: &mut Command, input: &str) -> String {
     });
     let output = child.wait_with_output().expect("should read the client's output");
     writer.join().expect("writer thread should not panic");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command_line}: {}\n{out}\n{err}", output.status);
     format!("{out}\n{err}")
 }
@@ -197,7 +198,9 @@ fn tokio_postgres(server: &dyn Server) {
             .await
             .expect("CREATE TABLE should succeed");
         let insert = client.prepare("INSERT INTO tp VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)").await.expect("statement should be prepared");
-        let (bytes, numbers, texts) = (vec![0_u8, 255], vec![Some(1), None], vec!["a".to_string(), "b,\"".to_string()]);
+        let bytes = vec![0_u8, 255];
+        let numbers = vec![Some(1), None];
+        let texts = vec!["a".to_string(), "b,\"".to_string()];
         let n = client
             .execute(&insert, &[&1_i64, &true, &-2_i16, &3_i32, &0.5_f32, &1e300_f64, &"ä", &bytes, &numbers, &texts])
             .await
@@ -259,7 +262,8 @@ fn console_operates_a_cluster_and_reports_its_failures() {
     cluster
         .eventually("each node has an embedded site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
         .expect("sites should be created");
-    let (console_node, victim_pid) = (cluster.node(1), cluster.node(3).process_id().expect("node should be running"));
+    let console_node = cluster.node(1);
+    let victim_pid = cluster.node(3).process_id().expect("node should be running");
     let mut command = Command::new("node");
     command
         .env("NODE_PATH", test_env_dir().join("node/node_modules"))
@@ -286,7 +290,8 @@ fn exports_logs_to_collectors() {
 #[ignore = "long tier: needs OpenSearch"]
 fn exports_logs_to_opensearch() -> std::io::Result<()> {
     let programs = atoll_e2e::require!(atoll_e2e::prerequisite::installed("ATOLL_TEST_OPENSEARCH"), "OpenSearch");
-    let (atoll, mut command) = (atoll_e2e::server::atoll_command()?, Command::new("python3"));
+    let atoll = atoll_e2e::server::atoll_command()?;
+    let mut command = Command::new("python3");
     command.arg(repository().join("tests/clients/opensearch_test.py")).arg(atoll.get_program()).arg(programs);
     run(command.arg(atoll_e2e::server::free_port()?.to_string()), "");
     Ok(())
@@ -294,6 +299,7 @@ fn exports_logs_to_opensearch() -> std::io::Result<()> {
 
 #[test]
 fn connects_to_kafka_broker_with_password_and_aborted_transactions() {
-    let (atoll, mut command) = (Atoll::start(), Command::new(test_env_dir().join("venv/bin/python")));
+    let atoll = Atoll::start();
+    let mut command = Command::new(test_env_dir().join("venv/bin/python"));
     run(command.arg(repository().join("tests/clients/broker_test.py")).arg(atoll.address().port().to_string()), "");
 }

@@ -106,7 +106,8 @@ fn written_files_load_the_same_rows_unless_truncated() -> TestResult {
     ] {
         let file = client.copy_out(&format!("COPY t TO STDOUT ({options})"))?;
         assert_eq!(file[0], magic, "{options}");
-        let (expected, sql) = (take_rows(client, "t"), format!("COPY t FROM STDIN ({options})"));
+        let expected = take_rows(client, "t");
+        let sql = format!("COPY t FROM STDIN ({options})");
         assert_eq!(copy_in(client, &sql, &file[..file.len() - 1]), "22P04", "{options}");
         assert_eq!(copy_in(client, &sql, &file), "COPY 1100", "{options}");
         assert_eq!(rows(client, "SELECT r::text FROM t r ORDER BY id"), expected, "{options}");
@@ -171,8 +172,10 @@ fn parquet_and_binary_files_mean_the_same_under_all_settings() -> TestResult {
 
 #[test]
 fn loader_reads_parquet_and_zstd() -> TestResult {
-    let (server, directory) = (Atoll::start(), tempfile::tempdir()?);
-    let (client, file) = (&mut connect(&server), directory.path().join("data").display().to_string());
+    let server = Atoll::start();
+    let directory = tempfile::tempdir()?;
+    let client = &mut connect(&server);
+    let file = directory.path().join("data").display().to_string();
     run(client, &format!("{PYARROW_TABLE}; CREATE TABLE few (id int CHECK (id <> 2))"));
     std::fs::write(&file, PYARROW)?;
     expect_load(&server, &["p", &file], true, "3 rows");

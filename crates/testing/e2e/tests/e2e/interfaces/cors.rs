@@ -73,7 +73,8 @@ fn listed_origin_can_use_endpoints_but_not_sql() {
         run(&mut client, sql);
     }
     let server = cluster.node(2).http_address();
-    let (app, other) = (Page { server, origin: LISTED_ORIGIN }, Page { server, origin: UNLISTED_ORIGIN });
+    let app = Page { server, origin: LISTED_ORIGIN };
+    let other = Page { server, origin: UNLISTED_ORIGIN };
 
     for path in ["/", "/things/1", "/blobs", "/blobs/0", "/tokens", "/openapi.json", "/health", "/ready"] {
         let response = app.preflight(path);

@@ -141,7 +141,8 @@ async fn rejects_leaderless_write_after_table_is_recreated() -> TestResult {
     let cluster = Cluster::start(3);
     let mut admin = connect(&cluster);
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (replicas = 3, replication = 'leaderless')");
-    let ((mut client, _forwarders), key_1) = (connect_through_forwarders(&cluster).await?, key("t", 1));
+    let (mut client, _forwarders) = connect_through_forwarders(&cluster).await?;
+    let key_1 = key("t", 1);
     client.write(&key_1, "INSERT INTO t VALUES (1, 0)", &[]).await?;
     run(&mut admin, "DROP TABLE t");
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)");
@@ -159,7 +160,8 @@ async fn increments_apply_once_despite_lost_responses_and_node_crash() -> TestRe
     let table = "CREATE TABLE t (id int PRIMARY KEY, n counter, note text)
                  WITH (fragments = 1, replicas = 3, replication = 'leaderless', conflict = 'crdt', write_quorum = 2)";
     run(&mut connect(&cluster), table);
-    let ((mut client, forwarders), key_1) = (connect_through_forwarders(&cluster).await?, key("t", 1));
+    let (mut client, forwarders) = connect_through_forwarders(&cluster).await?;
+    let key_1 = key("t", 1);
     let inserted = client.write(&key_1, "INSERT INTO t VALUES (1, 0, '')", &[]).await?;
     assert!(inserted.achieved.is_some_and(|achieved| achieved.natural >= 2), "{inserted:?}");
     let first = usize::from(client.owners(&key_1).await?[0]);

@@ -8,7 +8,8 @@ use atoll_e2e::sql_helpers::{connect, rows, run};
 use serde_json::{Value, json};
 
 fn post(atoll: &Atoll, path: &str, key: &str, body: &Value) -> HttpResponse {
-    let (line, key) = (format!("POST {path}"), format!("Idempotency-Key: {key}"));
+    let line = format!("POST {path}");
+    let key = format!("Idempotency-Key: {key}");
     let head = [line.as_str(), key.as_str(), "Content-Type: application/json"];
     request(atoll.http_address(), &head, body.to_string().as_bytes()).expect("server should respond")
 }

@@ -176,7 +176,9 @@ fn random_frames(server: &dyn Server) {
         message(b'c', b""),
         message(b'f', b"failed\0"),
     ];
-    let (started, duration, mut count) = (Instant::now(), budget("ATOLL_HOSTILE_SECONDS", 4), 0);
+    let started = Instant::now();
+    let duration = budget("ATOLL_HOSTILE_SECONDS", 4);
+    let mut count = 0;
     while started.elapsed() < duration {
         let mut bytes = if rng.chance(90) { valid_startup.clone() } else { Vec::new() };
         for _ in 0..rng.between(1, 8) {

@@ -40,7 +40,8 @@ fn encode(line: &str) -> io::Result<BytesMut> {
         frontend::query(line, &mut request)?;
         return Ok(request);
     };
-    let (mut types, mut values) = (Vec::new(), Vec::new());
+    let mut types = Vec::new();
+    let mut values = Vec::new();
     for parameter in comment.split(' ') {
         let (oid, value) = parameter.split_once('=').map_or((parameter, None), |(oid, value)| (oid, Some(value)));
         types.push(oid.parse::<u32>().map_err(io::Error::other)?);
@@ -85,7 +86,8 @@ fn origin(client: &mut Client, table: u32, number: i16) -> String {
 fn report_lines(kind: &str, mut fields: ErrorFields<'_>, compared: &[u8]) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
     while let Some(field) = fields.next()? {
-        let (tag, value) = (field.type_(), String::from_utf8_lossy(field.value_bytes()).into_owned());
+        let tag = field.type_();
+        let value = String::from_utf8_lossy(field.value_bytes()).into_owned();
         if compared.contains(&tag) && (tag != b'R' || ROUTINES.contains(&value.as_str())) {
             lines.push(format!("{kind} {}: {value}", char::from(tag)));
         }
@@ -97,7 +99,8 @@ fn report_lines(kind: &str, mut fields: ErrorFields<'_>, compared: &[u8]) -> io:
 
 /// Runs a line of a script, and returns the response as lines of text.
 fn record(client: &mut Client, line: &str) -> io::Result<Vec<String>> {
-    let (messages, mut lines) = (client.exchange(&encode(line)?)?, Vec::new());
+    let messages = client.exchange(&encode(line)?)?;
+    let mut lines = Vec::new();
     let has_failed = messages.iter().any(|message| matches!(message, Message::ErrorResponse(_)));
     for message in messages {
         match message {
@@ -106,8 +109,11 @@ fn record(client: &mut Client, line: &str) -> io::Result<Vec<String>> {
             Message::RowDescription(body) => {
                 let mut fields = body.fields();
                 while let Some(field) = fields.next()? {
-                    let (name, ty) = (field.name(), type_name(client, field.type_oid()));
-                    let (size, modifier, format) = (field.type_size(), field.type_modifier(), field.format());
+                    let name = field.name();
+                    let ty = type_name(client, field.type_oid());
+                    let size = field.type_size();
+                    let modifier = field.type_modifier();
+                    let format = field.format();
                     let origin = origin(client, field.table_oid(), field.column_id());
                     lines
                         .push(format!("column {name}: {ty}({modifier}), {size} bytes, format {format}, from {origin}"));
@@ -138,13 +144,16 @@ fn new_database(server: &dyn Server, name: &str) -> Client {
 }
 
 fn compare_with_postgres(atoll: &dyn Server) -> io::Result<()> {
-    let (postgres, mut differences) = (PostgreSql::start(), Vec::new());
+    let postgres = PostgreSql::start();
+    let mut differences = Vec::new();
     let is_hint = |line: &String| line.starts_with("error H");
     for name in SCRIPTS {
         let script = std::fs::read_to_string(repository().join(format!("tests/messages/{name}.sql")))?;
-        let (mut reference, mut client) = (new_database(&postgres, name), new_database(atoll, name));
+        let mut reference = new_database(&postgres, name);
+        let mut client = new_database(atoll, name);
         for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with("--")) {
-            let (expected, mut actual) = (record(&mut reference, line)?, record(&mut client, line)?);
+            let expected = record(&mut reference, line)?;
+            let mut actual = record(&mut client, line)?;
             // Atoll gives hints where PostgreSQL has none.
             if !expected.iter().any(is_hint) {
                 actual.retain(|line| !is_hint(line));

@@ -13,7 +13,8 @@ fn received(listener: &mut Client, sender: &mut Client) -> Vec<String> {
 }
 
 fn check_notifications(mut listener: Client, mut sender: Client) {
-    let (listener, sender) = (&mut listener, &mut sender);
+    let listener = &mut listener;
+    let sender = &mut sender;
     run(listener, "LISTEN marker; LISTEN jobs; LISTEN jobs");
     run(listener, "BEGIN; LISTEN other; UNLISTEN jobs; ROLLBACK");
     assert_eq!(rows(listener, "SELECT * FROM pg_listening_channels() ORDER BY 1"), ["jobs", "marker"]);
@@ -39,7 +40,9 @@ fn check_notifications(mut listener: Client, mut sender: Client) {
 }
 
 fn check_termination(server: &dyn Server) {
-    let (mut admin, mut idle, mut busy) = (connect(server), connect(server), connect(server));
+    let mut admin = connect(server);
+    let mut idle = connect(server);
+    let mut busy = connect(server);
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY)");
     run(&mut idle, "BEGIN; INSERT INTO t VALUES (1)");
     let [idle_id, busy_id] = [&mut idle, &mut busy].map(|client| rows(client, "SELECT pg_backend_pid()").remove(0));
@@ -68,7 +71,8 @@ fn standalone_server_behaves_like_postgres() {
 fn notifications_reach_other_nodes_or_the_listener_is_disconnected() -> std::io::Result<()> {
     let mut cluster = Cluster::start(3);
     let coordinator = cluster.coordinator()?;
-    let (first, second) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
+    let first = coordinator % 3 + 1;
+    let second = (coordinator + 1) % 3 + 1;
     check_notifications(connect(cluster.node(first)), connect(cluster.node(second)));
 
     let mut listener = connect(cluster.node(first));

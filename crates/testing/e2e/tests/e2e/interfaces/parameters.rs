@@ -189,7 +189,8 @@ fn date_and_timestamp_parameters_use_the_session_zone() {
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, tz timestamptz, plain timestamp)");
     run(&mut client, "INSERT INTO t VALUES (1, '2024-06-01 00:30', '2024-05-31 23:30')");
     // 2024-06-01 in days and microseconds since 2000-01-01.
-    let (day, midnight) = (8918_i32, 8918 * 86_400_000_000_i64);
+    let day = 8918_i32;
+    let midnight = 8918 * 86_400_000_000_i64;
     for start in [
         ("date", DATE, "2024-06-01", day.to_be_bytes().to_vec()),
         ("timestamp", TIMESTAMP, "2024-06-01 00:00", midnight.to_be_bytes().to_vec()),

@@ -42,7 +42,9 @@ impl Http {
 
     /// Follows the pagination from `path`. Returns the values of `column` from all pages, and the number of pages.
     fn pages(&self, path: &str, column: &str) -> (Vec<Value>, usize) {
-        let (mut next, mut values, mut pages) = (Some(path.to_owned()), vec![], 0);
+        let mut next = Some(path.to_owned());
+        let mut values = vec![];
+        let mut pages = 0;
         while let Some(path) = next {
             let page = self.ok(&format!("GET {path}"));
             values.extend(
@@ -166,8 +168,8 @@ fn enforces_caller_privileges_and_prefers_endpoints() {
     assert_eq!(http.ok("POST /cluster/actions/rebalance"), json!({ "whose": "mine" }));
     http.assert_error("DELETE /data/records/own/7", &Value::Null, 405, "0A000");
 
-    let (ann, row) =
-        (http.with_header("Authorization: Basic YW5uOnB3"), json!({ "partition_key": "a", "clustering_key": "b" }));
+    let ann = http.with_header("Authorization: Basic YW5uOnB3");
+    let row = json!({ "partition_key": "a", "clustering_key": "b" });
     assert_eq!(ann.expect("POST /data/records", &row, 201), json!({ "success": true }));
     for line in [
         "GET /data/records",

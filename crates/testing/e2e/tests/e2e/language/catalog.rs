@@ -7,7 +7,8 @@ use std::process::Command;
 /// `ATOLL_BLESS=1` regenerates the page.
 #[test]
 fn catalog_page_matches_the_comparison_with_postgresql() -> std::io::Result<()> {
-    let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
     let output = Command::new(atoll_e2e::repository().join("scripts/check-catalog"))
         .args(std::env::var_os("ATOLL_BLESS").map(|_| "--write"))
         .arg(atoll_command()?.get_program())

@@ -73,8 +73,10 @@ fn create_database(server: &dyn Server, options: &str) -> Client {
 
 #[test]
 fn icu_locale_orders_like_postgres() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
-    let (mut expected, mut actual) = (create_database(&postgres, GERMAN), create_database(&atoll, GERMAN));
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
+    let mut expected = create_database(&postgres, GERMAN);
+    let mut actual = create_database(&atoll, GERMAN);
     let sorts = KEYS.map(|key| format!("SELECT w FROM words ORDER BY {key} LIMIT 6"));
     for query in sorts.iter().map(String::as_str).chain(QUERIES) {
         assert_eq!(rows(&mut actual, query), rows(&mut expected, query), "{query}");

@@ -54,7 +54,9 @@ fn compare(pair: ServerPair, programs: &ProgramFamily, test: &str, duration: Dur
     let fixed_run =
         Some((programs.default_run.0, program_count)).filter(|_| explicit_seed.is_none() && !uses_random_seeds);
     let first = explicit_seed.or(fixed_run.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
-    let (started, mut stats, mut count) = (Instant::now(), RunStats::default(), 0);
+    let started = Instant::now();
+    let mut stats = RunStats::default();
+    let mut count = 0;
     for seed in first.. {
         let program = (programs.generate)(seed);
         match pair.run(&program) {
@@ -82,7 +84,8 @@ fn compare(pair: ServerPair, programs: &ProgramFamily, test: &str, duration: Dur
 #[test]
 fn postgres_equals_itself() {
     // Confirms that the programs' results are deterministic and that most of their statements succeed.
-    let (a, b) = (PostgreSql::start(), PostgreSql::start());
+    let a = PostgreSql::start();
+    let b = PostgreSql::start();
     // Make the second server choose different plans, so that it returns rows in a different order.
     let mut client = b.connect().expect("should connect");
     for setting in ["hashjoin", "hashagg", "indexscan", "bitmapscan"] {
@@ -120,21 +123,23 @@ fn compare_on_server(atoll: &Atoll, sites: [String; 3], programs: &ProgramFamily
 #[test]
 fn with_tiny_segments() {
     let programs = ProgramFamily { default_run: (1, 2), ..GENERAL_PROGRAMS };
-    let (atoll, sites) = (Atoll::start_with_tiny_segments(), [embedded(), embedded(), embedded()]);
+    let atoll = Atoll::start_with_tiny_segments();
+    let sites = [embedded(), embedded(), embedded()];
     compare_on_server(&atoll, sites, &programs, "with_tiny_segments", budget("ATOLL_DIFF_SECONDS", 5));
 }
 
 #[test]
 fn distributed_over_three_nodes() {
-    let (postgres, mut nodes) = (PostgreSql::start(), DistributingCluster::start_unreplicated(vec![]));
+    let postgres = PostgreSql::start();
+    let mut nodes = DistributingCluster::start_unreplicated(vec![]);
     let mut client = nodes.connect().expect("should connect");
     for n in 1..=3 {
         client.query(&format!("CREATE SITE s{n} {}", embedded())).expect("CREATE SITE should succeed");
     }
     for (first_seed, mode) in atoll_e2e::share([1, 101].into_iter().zip(MODES), 1, 2) {
         nodes.mode = mode;
-        let (programs, tasks) =
-            (ProgramFamily { default_run: (first_seed, 2), ..GENERAL_PROGRAMS }, nodes.started_tasks());
+        let programs = ProgramFamily { default_run: (first_seed, 2), ..GENERAL_PROGRAMS };
+        let tasks = nodes.started_tasks();
         let pair = ServerPair { reference: &postgres, under_test: &nodes, dialect: Dialect::Atoll };
         let stats = compare(pair, &programs, "distributed_over_three_nodes", budget("ATOLL_DIFF_SECONDS", 10) / 2);
         assert!(stats.unsupported * programs.unsupported_one_in < stats.matching, "{stats:?}");
@@ -189,7 +194,8 @@ fn name_resolution_matches_postgres() {
 
 #[test]
 fn over_postgresql_servers() {
-    let (mut one, mut two) = (PostgreSql::start(), PostgreSql::start());
+    let mut one = PostgreSql::start();
+    let mut two = PostgreSql::start();
     compare_over_sites(
         [postgres_database(&mut one), postgres_database(&mut two), postgres_database(&mut one)],
         &FEWER_PROGRAMS,
@@ -200,21 +206,24 @@ fn over_postgresql_servers() {
 
 #[test]
 fn over_mariadb_servers() {
-    let (mut one, mut two) = (mariadb(), mariadb());
+    let mut one = mariadb();
+    let mut two = mariadb();
     let sites = [mariadb_database(&mut one), mariadb_database(&mut two), mariadb_database(&mut one)];
     compare_over_sites(sites, &FEWER_PROGRAMS, "over_mariadb_servers", external_sites_budget());
 }
 
 #[test]
 fn over_mixed_engines() {
-    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let mut postgres = PostgreSql::start();
+    let mut mariadb = mariadb();
     let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     compare_over_sites(sites, &FEWER_PROGRAMS, "over_mixed_engines", external_sites_budget());
 }
 
 #[test]
 fn name_resolution_matches_over_mixed_engines() {
-    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let mut postgres = PostgreSql::start();
+    let mut mariadb = mariadb();
     let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     compare_over_sites(
         sites,
@@ -235,7 +244,8 @@ fn check_result_cache(sites: [String; 3], test: &str) {
     let number = |column: usize| {
         stats.rows[0][column].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("value should be a number")
     };
-    let (hits, misses) = (number(0), number(1));
+    let hits = number(0);
+    let misses = number(1);
     println!("{hits} hits, {misses} misses");
     assert!(hits > (hits + misses) / MAX_LOOKUPS_PER_HIT, "cache hit rate is too low: {hits} hits, {misses} misses");
 }
@@ -247,7 +257,8 @@ fn cached_results_are_correct() {
 
 #[test]
 fn cached_results_are_correct_over_mixed_engines() {
-    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let mut postgres = PostgreSql::start();
+    let mut mariadb = mariadb();
     let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     check_result_cache(sites, "cached_results_are_correct_over_mixed_engines");
 }
@@ -255,7 +266,8 @@ fn cached_results_are_correct_over_mixed_engines() {
 /// By default, the planner runs most of the generated queries.
 #[test]
 fn on_the_row_executor() {
-    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let mut postgres = PostgreSql::start();
+    let mut mariadb = mariadb();
     let sites = [embedded(), postgres_database(&mut postgres), mariadb_database(&mut mariadb)];
     let atoll = Atoll::start().with_setting("SET atoll.executor = rows");
     compare_on_server(&atoll, sites, &FEWER_PROGRAMS, "on_the_row_executor", external_sites_budget());

@@ -42,8 +42,10 @@ fn assert_verified(client: &mut Client) {
 
 #[test]
 fn binary_copy_matches_postgresql() -> TestResult {
-    let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
-    let (mut client, mut reference) = (connect(&atoll), connect(&postgres));
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut client = connect(&atoll);
+    let mut reference = connect(&postgres);
     create(&mut reference, "t", "")?;
     assert_eq!(dump(&mut reference, "t")?, ROWS);
     let infinite = "ALTER TABLE t ADD d date DEFAULT 'infinity', ADD z timestamptz DEFAULT '-infinity'";
@@ -104,7 +106,8 @@ fn every_replication_mode_keeps_values_across_a_crash() -> TestResult {
 #[test]
 fn values_cross_nodes() -> TestResult {
     let cluster = Cluster::start_spread(2);
-    let (mut first, mut second) = (connect(cluster.node(1)), connect(cluster.node(2)));
+    let mut first = connect(cluster.node(1));
+    let mut second = connect(cluster.node(2));
     create(&mut first, "t", "")?;
     let expected = rescale(&mut second, "t");
     assert_eq!(dump(&mut first, "t")?, expected);
@@ -114,7 +117,9 @@ fn values_cross_nodes() -> TestResult {
 
 #[test]
 fn values_move_and_replicate_between_engines() -> TestResult {
-    let (atoll, postgres, mut mariadb) = (Atoll::start(), PostgreSql::start(), MariaDb::start(&[])?);
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut mariadb = MariaDb::start(&[])?;
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, &format!("CREATE SITE my ENGINE mysql OPTIONS (url '{}')", mariadb.fresh_database()?));
@@ -135,8 +140,10 @@ fn values_move_and_replicate_between_engines() -> TestResult {
 
 #[test]
 fn imported_tables_are_exact_and_verify_compares_scales() -> TestResult {
-    let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
-    let (mut client, mut site) = (connect(&atoll), connect(&postgres));
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut client = connect(&atoll);
+    let mut site = connect(&postgres);
     create(&mut site, "imported", "")?;
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, "IMPORT FOREIGN SCHEMA public LIMIT TO (imported) FROM SERVER pg");

@@ -10,7 +10,8 @@ use std::io;
 
 /// Lets two transactions write conflicting rows. The second must wait for the first, and then fail.
 fn second_writer_loses(first: &dyn Server, second: &dyn Server, placement: &str) {
-    let (mut winner, mut loser) = (connect(first), connect(second));
+    let mut winner = connect(first);
+    let mut loser = connect(second);
     run(&mut loser, "SET lock_timeout = '20s'");
     for (constraint, sqlstate) in [
         ("CREATE UNIQUE INDEX ON t (upper(during)) WHERE room > 0", "23505"),
@@ -46,7 +47,9 @@ fn constraints_hold_across_nodes() {
 
 #[test]
 fn constraints_hold_on_every_engine() -> io::Result<()> {
-    let (atoll, postgres, mut mariadb) = (Atoll::start(), PostgreSql::start(), MariaDb::start(&[])?);
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut mariadb = MariaDb::start(&[])?;
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, &format!("CREATE SITE my ENGINE mysql OPTIONS (url '{}')", mariadb.fresh_database()?));
@@ -72,7 +75,8 @@ fn referenced_key_stops_being_deferrable() {
 #[test]
 fn index_is_not_built_from_an_outdated_snapshot() {
     let atoll = Atoll::start();
-    let (mut builder, mut writer) = (connect(&atoll), connect(&atoll));
+    let mut builder = connect(&atoll);
+    let mut writer = connect(&atoll);
     run(&mut writer, "CREATE TABLE t (id int PRIMARY KEY, name text)");
     run(&mut builder, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM t");
     run(&mut writer, "INSERT INTO t VALUES (1, 'Al')");
@@ -98,7 +102,8 @@ fn compare(client: &mut Client, sql: &str) {
 
 #[test]
 fn indexes_are_used_and_change_no_result() -> io::Result<()> {
-    let (mut atoll, mut rng) = (Atoll::start(), Rng::new(1));
+    let mut atoll = Atoll::start();
+    let mut rng = Rng::new(1);
     let mut client = connect(&atoll);
     compare(
         &mut client,
@@ -128,7 +133,8 @@ fn indexes_are_used_and_change_no_result() -> io::Result<()> {
             client = connect(&atoll);
         }
         for _ in 0..20 {
-            let (filter, order) = (condition(&mut rng), rng.pick(&orders));
+            let filter = condition(&mut rng);
+            let order = rng.pick(&orders);
             let limit = rng.pick(&[3, 50]);
             compare(&mut client, &format!("SELECT id, tags FROM %t WHERE {filter} ORDER BY {order}, id LIMIT {limit}"));
         }

@@ -31,7 +31,9 @@ fn known_failures(label: &str, script_paths: &[PathBuf]) -> BTreeSet<(String, St
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .filter_map(|line| {
             let mut fields = line.splitn(3, '\t');
-            let (layouts, script, sql) = (fields.next()?, fields.next()?, fields.next()?);
+            let layouts = fields.next()?;
+            let script = fields.next()?;
+            let sql = fields.next()?;
             let applies = layouts.split(',').any(|l| l == label) && script_names.iter().any(|c| c == script);
             applies.then(|| (script.to_string(), sql.to_string()))
         })
@@ -89,7 +91,8 @@ fn on_fresh_servers<S: Server>(
     start: impl Fn() -> S,
     mut databases: impl FnMut() -> Vec<String>,
 ) {
-    let (mut count, mut failures) = (0, Vec::new());
+    let mut count = 0;
+    let mut failures = Vec::new();
     let script_paths = scripts_for(layout, protocol);
     for path in &script_paths {
         let server = start();
@@ -131,7 +134,9 @@ impl Server for ScriptDatabase<'_> {
 
 /// Runs each script in a new database of one cluster. The nodes take turns, so most scripts run away from their data.
 fn in_fresh_databases(layout: Layout, cluster: &Cluster) {
-    let (mut count, mut failures, mut admin) = (0, Vec::new(), connect(cluster));
+    let mut count = 0;
+    let mut failures = Vec::new();
+    let mut admin = connect(cluster);
     let script_paths = scripts_for(layout, Protocol::Simple);
     for (path, node) in script_paths.iter().zip((1..=cluster.size()).cycle()) {
         run(&mut admin, "CREATE DATABASE script");
@@ -153,7 +158,8 @@ fn on_sites(layout: Layout, protocol: Protocol, databases: impl FnMut() -> Vec<S
 fn postgres() {
     let mut server = PostgreSql::start();
     let bless = std::env::var_os("ATOLL_SLT_BLESS").is_some();
-    let (mut count, mut failures) = (0, Vec::new());
+    let mut count = 0;
+    let mut failures = Vec::new();
     for path in scripts() {
         let mut script = Script::read(&path);
         if script.is_for(Layout::PostgreSql) {
@@ -237,7 +243,8 @@ fn with_distributed_queries(layout: Layout, mode: &'static str, sample: &[&str])
     let is_sampled = |path: &PathBuf| sample.iter().any(|name| path.ends_with(name));
     let mut paths = scripts();
     paths.retain(|path| (is_sampled(path) || !is_sampling()) && Script::read(path).is_for(layout));
-    let (mut count, mut failures) = (0, Vec::new());
+    let mut count = 0;
+    let mut failures = Vec::new();
     for path in &paths {
         let mut nodes = match layout {
             Layout::Spread => DistributingCluster::start_spread(),
@@ -285,7 +292,8 @@ fn mariadb_database(server: &mut MariaDb) -> String {
 
 #[test]
 fn two_postgresql_servers() {
-    let (mut one, mut two) = (PostgreSql::start(), PostgreSql::start());
+    let mut one = PostgreSql::start();
+    let mut two = PostgreSql::start();
     on_sites(Layout::PostgreSqlSites, Protocol::Simple, || {
         vec![postgres_database(&mut one), postgres_database(&mut two), postgres_database(&mut one)]
     });
@@ -293,7 +301,8 @@ fn two_postgresql_servers() {
 
 #[test]
 fn two_mariadb_servers() {
-    let (mut one, mut two) = (mariadb(), mariadb());
+    let mut one = mariadb();
+    let mut two = mariadb();
     on_sites(Layout::MariaDbSites, Protocol::Simple, || {
         vec![mariadb_database(&mut one), mariadb_database(&mut two), mariadb_database(&mut one)]
     });
@@ -301,7 +310,8 @@ fn two_mariadb_servers() {
 
 #[test]
 fn mixed_engines() {
-    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let mut postgres = PostgreSql::start();
+    let mut mariadb = mariadb();
     on_sites(Layout::Engines, Protocol::Simple, || {
         vec![postgres_database(&mut postgres), mariadb_database(&mut mariadb)]
     });
@@ -327,7 +337,8 @@ fn on_the_row_executor() {
 
 #[test]
 fn on_the_row_executor_with_mixed_engines() {
-    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let mut postgres = PostgreSql::start();
+    let mut mariadb = mariadb();
     on_fresh_servers(
         Layout::Engines,
         Protocol::Extended,

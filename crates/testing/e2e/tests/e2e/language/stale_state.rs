@@ -46,7 +46,8 @@ fn sequence_restart_is_transactional_on_every_node() {
 #[test]
 fn refresh_uses_settings_of_creating_session() {
     let server = Atoll::start();
-    let (mut tokyo, mut utc) = (connect(&server), connect(&server));
+    let mut tokyo = connect(&server);
+    let mut utc = connect(&server);
     run(&mut tokyo, "SET TimeZone = 'Asia/Tokyo'; SET DateStyle = 'ISO, DMY'");
     run(&mut tokyo, "CREATE TABLE t (id int PRIMARY KEY, at timestamptz, written text)");
     run(&mut tokyo, "INSERT INTO t VALUES (1, '2024-05-31 20:00+00', '02.01.2001')");

@@ -34,7 +34,8 @@ fn every_path_reads_the_same_values() -> Result<(), Box<dyn std::error::Error>> 
     let list = |item: fn(usize, &str, &str) -> String| {
         fields.iter().zip(1..).map(|((ty, input), n)| item(n, ty, input)).collect::<Vec<_>>().join(",")
     };
-    let (names, columns) = (list(|n, _, _| format!("c{n}")), list(|n, ty, _| format!("c{n} {ty}")));
+    let names = list(|n, _, _| format!("c{n}"));
+    let columns = list(|n, ty, _| format!("c{n} {ty}"));
     let tables = ["literals", "parameters", "copied", "posted", "loaded"];
     for table in tables {
         run(&mut reader, &format!("CREATE TABLE {table} ({columns})"));

@@ -68,9 +68,11 @@ fn check_policies(client: &mut Client, options: &str) {
 
 #[test]
 fn triggers_and_policies_hold_on_every_engine() {
-    let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
-    let (client, mariadb_url) = (&mut connect(&atoll), mariadb.fresh_database().expect("should create a database"));
+    let client = &mut connect(&atoll);
+    let mariadb_url = mariadb.fresh_database().expect("should create a database");
     run(client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{mariadb_url}')"));
     for site in ["main", "pg", "maria"] {

@@ -14,8 +14,10 @@ const COPY_OUT: &str = "COPY (SELECT * FROM t ORDER BY m) TO STDOUT (FORMAT bina
 
 #[test]
 fn copy_has_the_formats_of_postgres_and_checks_values() -> TestResult {
-    let (postgres, mut atoll) = (PostgreSql::start(), Atoll::start());
-    let (mut reference, mut client) = (connect(&postgres), connect(&atoll));
+    let postgres = PostgreSql::start();
+    let mut atoll = Atoll::start();
+    let mut reference = connect(&postgres);
+    let mut client = connect(&atoll);
     run(&mut reference, &format!("{TYPES}; {TABLE}"));
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, &format!("{TYPES}; {TABLE} WITH (fragments = 2, sites = 'main, pg')"));
@@ -59,7 +61,8 @@ fn a_driver_can_look_up_types() -> TestResult {
 #[test]
 fn a_new_constraint_of_a_domain_applies_to_writers_on_other_nodes() {
     let cluster = Cluster::start(3);
-    let (mut owner, mut writer) = (connect(cluster.node(1)), connect(cluster.node(2)));
+    let mut owner = connect(cluster.node(1));
+    let mut writer = connect(cluster.node(2));
     run(&mut owner, &format!("{TYPES}; {TABLE}"));
     run(&mut writer, "INSERT INTO t VALUES (1)");
     run(&mut owner, "BEGIN; ALTER DOMAIN positive ADD CHECK (VALUE < 10)");

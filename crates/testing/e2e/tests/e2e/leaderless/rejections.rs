@@ -153,7 +153,8 @@ fn rejects_invalid_settings() {
 
 #[test]
 fn rejects_replicas_on_postgresql() {
-    let (mut server, postgresql) = (Standalone::start(), PostgreSql::start());
+    let mut server = Standalone::start();
+    let postgresql = PostgreSql::start();
     server.run(&format!("CREATE SITE far ENGINE postgres OPTIONS (url '{}')", postgresql.url()));
     server.run("CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 'main, node2', replication = 'leaderless')");
     let create = "CREATE TABLE x (id int PRIMARY KEY) WITH (sites = 'main, far', replication = 'leaderless')";

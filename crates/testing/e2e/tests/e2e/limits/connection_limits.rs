@@ -19,7 +19,9 @@ fn check_role_limit(server: &dyn Server) {
     assert_eq!(rows(&mut admin, limits), ["2", "0"]);
     assert_eq!(expect_sql_error(&mut admin, "ALTER ROLE ann CONNECTION LIMIT -2").0, "22023");
 
-    let (_boss, mut first, second) = (open("boss"), open("ann"), open("ann"));
+    let _boss = open("boss");
+    let mut first = open("ann");
+    let second = open("ann");
     assert_eq!(rejection(server, "ann", server.database()), "53300: too many connections for role \"ann\"");
     assert_eq!(expect_sql_error(&mut first, "ALTER ROLE ann CONNECTION LIMIT -1").0, "42501");
 
@@ -38,12 +40,14 @@ fn check_role_limit(server: &dyn Server) {
 
 fn check_database_limit(server: &dyn Server) {
     let open = |user: &str| Client::connect(server.address(), user, "shop").expect("there should be room");
-    let (mut admin, own) = (connect(server), server.database());
+    let mut admin = connect(server);
+    let own = server.database();
     run(&mut admin, "CREATE ROLE bob LOGIN");
     run(&mut admin, "CREATE DATABASE shop CONNECTION LIMIT 2");
     let limit = "SELECT datconnlimit FROM pg_database WHERE datname = current_database()";
 
-    let (_superuser, mut bob) = (open(server.user()), open("bob"));
+    let _superuser = open(server.user());
+    let mut bob = open("bob");
     assert_eq!(rows(&mut bob, limit), ["2"]);
     assert_eq!(rejection(server, "bob", "shop"), "53300: too many connections for database \"shop\"");
     assert_eq!(expect_sql_error(&mut bob, "ALTER DATABASE shop CONNECTION LIMIT 9").0, "42501");
@@ -58,7 +62,8 @@ fn check_database_limit(server: &dyn Server) {
 
 #[test]
 fn limits_behave_like_postgres() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
     for server in [&postgres as &dyn Server, &atoll] {
         check_role_limit(server);
         check_database_limit(server);

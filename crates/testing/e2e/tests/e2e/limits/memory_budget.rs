@@ -28,7 +28,8 @@ pub(crate) fn assert_peak_below(server: &dyn Server, limit_mib: u64) {
 #[test]
 fn open_snapshots_do_not_keep_later_writes_in_memory() {
     let atoll = Atoll::start();
-    let (mut writer, mut readers) = (connect(&atoll), Vec::new());
+    let mut writer = connect(&atoll);
+    let mut readers = Vec::new();
     run(&mut writer, "CREATE TABLE t (id int PRIMARY KEY, n int); CREATE TABLE wide (pad text)");
     run(&mut writer, "INSERT INTO t VALUES (1, 0)");
     for n in 0..150 {

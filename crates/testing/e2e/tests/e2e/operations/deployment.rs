@@ -11,7 +11,8 @@ use std::io;
 use std::process::Command;
 
 fn run(script: &str) -> io::Result<()> {
-    let (atoll, directory) = (atoll_command()?, tempfile::tempdir()?);
+    let atoll = atoll_command()?;
+    let directory = tempfile::tempdir()?;
     let python = test_env_dir().join("venv/bin/python");
     let output = Command::new(&python)
         .arg("-B")

@@ -36,7 +36,8 @@ fn expressions(text: &str, name: &str) -> Vec<String> {
 /// Strips the comparison and label filters from an alert condition, so that it returns data on a healthy server.
 fn strip_alert_threshold(condition: &str) -> String {
     let expression = condition.rsplit_once(['>', '=']).map_or(condition, |(expression, _)| expression);
-    let (mut out, mut depth) = (String::new(), 0);
+    let mut out = String::new();
+    let mut depth = 0;
     for c in expression.trim_end_matches(['=', ' ']).chars() {
         depth += usize::from(c == '{');
         if depth == 0 {
@@ -185,7 +186,8 @@ fn every_node_exports_storage_table_and_transaction_gauges() -> TestResult {
 #[test]
 fn dropping_or_renaming_table_removes_its_gauges() -> TestResult {
     let atoll = Atoll::start();
-    let (mut client, http) = (connect(&atoll), atoll.http_address());
+    let mut client = connect(&atoll);
+    let http = atoll.http_address();
     run(&mut client, "CREATE TABLE old_name (id int PRIMARY KEY)");
     await_metrics(http, |text| text.contains("table=\"old_name\""))?;
     run(&mut client, "ALTER TABLE old_name RENAME TO new_name");

@@ -78,7 +78,8 @@ struct Service {
 impl Service {
     fn start(command: &mut Command) -> TestResult<Self> {
         let directory = tempfile::tempdir()?;
-        let (notifications, sql) = (NotifySocket::bind(directory.path())?, free_address()?);
+        let notifications = NotifySocket::bind(directory.path())?;
+        let sql = free_address()?;
         let process = command
             .env("NOTIFY_SOCKET", &notifications.path)
             .env("ATOLL_SQL_ADDR", sql.to_string())
@@ -218,7 +219,8 @@ fn unit_starts_server_that_reports_ready_and_stopping() -> TestResult {
     run(atoll_command()?.args(["sql", "-c", "SELECT 1", &url]))?;
     assert!(prefix.path().join("data").is_dir());
 
-    let (deadline, without_password) = (Instant::now() + TIMEOUT, url.replace(":s3cret", ""));
+    let deadline = Instant::now() + TIMEOUT;
+    let without_password = url.replace(":s3cret", "");
     while run(atoll_command()?.env_remove("PGPASSWORD").args(["sql", "-c", "SELECT 1", &without_password])).is_ok() {
         assert!(Instant::now() < deadline, "the server did not start requiring a password");
         std::thread::sleep(Duration::from_millis(20));
@@ -256,7 +258,8 @@ fn node_waiting_for_cluster_reports_ready_with_status() -> TestResult {
 fn application_server_does_not_notify_systemd() -> TestResult {
     let directory = tempfile::tempdir()?;
     let notifications = NotifySocket::bind(directory.path())?;
-    let (sql, http) = (free_address()?, free_address()?);
+    let sql = free_address()?;
+    let http = free_address()?;
     let manifest = format!("files = [\"schema.sql\"]\n[server]\nsql_addr = \"{sql}\"\nhttp_addr = \"{http}\"\n");
     fs::write(directory.path().join("atoll.toml"), manifest)?;
     fs::write(directory.path().join("schema.sql"), "CREATE TABLE t (id int PRIMARY KEY);")?;
@@ -265,7 +268,8 @@ fn application_server_does_not_notify_systemd() -> TestResult {
         command.env("NOTIFY_SOCKET", &notifications.path).env("XDG_STATE_HOME", directory.path());
         run(command.arg(subcommand).arg(directory.path()))
     };
-    let (up, down) = (atoll("up"), atoll("down"));
+    let up = atoll("up");
+    let down = atoll("down");
     up.and(down)?;
     notifications.socket.set_nonblocking(true)?;
     assert_eq!(notifications.socket.recv(&mut [0; 4096]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));

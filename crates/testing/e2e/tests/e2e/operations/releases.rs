@@ -190,9 +190,11 @@ fn wait_until_whole(cluster: &Cluster) -> std::io::Result<()> {
 
 /// Verifies and restores a repository on a new server that has `sites`, and checks the result with `script`.
 fn check_restore(archive: &Path, sites: &[&str], script: &str) {
-    let (atoll, directory) = (Atoll::start(), tempfile::tempdir().expect("should create a directory"));
+    let atoll = Atoll::start();
+    let directory = tempfile::tempdir().expect("should create a directory");
     extract(archive, directory.path());
-    let (client, url) = (&mut connect(&atoll), directory.path().display());
+    let client = &mut connect(&atoll);
+    let url = directory.path().display();
     sites.iter().for_each(|site| run(client, &format!("CREATE SITE {site} ENGINE embedded")));
     run(client, &format!("VERIFY BACKUP ALL IN '{url}'"));
     run(client, &format!("RESTORE FROM '{url}' AS OF 'latest'"));

@@ -19,7 +19,8 @@ fn assert_ends_with(client: &mut Client, sqlstate: &str) {
 
 /// Checks that one session sees a second wait for a third, and frees it by terminating the third.
 fn check_lock_waits(servers: [&dyn Server; 3]) {
-    let (admin, waiter) = (&mut connect(servers[0]), &mut connect(servers[1]));
+    let admin = &mut connect(servers[0]);
+    let waiter = &mut connect(servers[1]);
     run(admin, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)");
     let waiter_id = process_id(waiter);
     for (holds, waits, lock_type) in [
@@ -66,7 +67,8 @@ fn check_addresses(servers: [&dyn Server; 3]) {
         CREATE TRIGGER stamp BEFORE INSERT ON audit FOR EACH ROW EXECUTE FUNCTION stamp()";
     run(&mut connect(servers[0]), setup);
     for server in servers {
-        let (client, address) = (&mut connect(server), server.address());
+        let client = &mut connect(server);
+        let address = server.address();
         run(client, "INSERT INTO audit DEFAULT VALUES");
         let stored = "SELECT server, (client, port) = (client_addr, client_port) \
             FROM audit JOIN pg_stat_activity USING (pid) WHERE pid = pg_backend_pid()";
@@ -78,7 +80,8 @@ fn check_addresses(servers: [&dyn Server; 3]) {
 
 /// Checks the progress of commands that wait for an advisory lock at row 20,000.
 fn check_progress(observer: &dyn Server, server: &dyn Server) {
-    let (admin, worker) = (&mut connect(observer), &mut connect(server));
+    let admin = &mut connect(observer);
+    let worker = &mut connect(server);
     let setup = "CREATE FUNCTION pause() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_xact_lock(8)';
         CREATE FUNCTION gate(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql
           AS 'BEGIN IF n = 20000 THEN PERFORM public.pause(); END IF; RETURN n; END';
@@ -125,7 +128,8 @@ fn check_progress(observer: &dyn Server, server: &dyn Server) {
 }
 
 fn check_idle_timeouts(server: &dyn Server) {
-    let (inside, outside) = (&mut connect(server), &mut connect(server));
+    let inside = &mut connect(server);
+    let outside = &mut connect(server);
     run(inside, "SET idle_in_transaction_session_timeout = 20");
     // Neither timeout applies in the other state, or to a running statement.
     run(outside, "BEGIN; SET idle_session_timeout = 20; SELECT pg_sleep(0.1)");
@@ -205,7 +209,8 @@ fn tls_can_be_required_and_certificates_are_reloaded() -> io::Result<()> {
     let server = cluster.node(1);
     assert_eq!(server.connect().map(drop).expect_err("TLS should be required").sqlstate(), Some("28000"));
     let trusts = |authority: &Path| {
-        let (port, authority) = (server.address().port(), authority.display());
+        let port = server.address().port();
+        let authority = authority.display();
         let url = format!("postgres://atoll@127.0.0.1:{port}/atoll?sslmode=verify-ca&sslrootcert={authority}");
         Command::new("psql").args(["-Xc", "SELECT 1", &url]).output().map(|output| output.status.success())
     };
@@ -246,7 +251,8 @@ fn tls_can_be_required_and_certificates_are_reloaded() -> io::Result<()> {
 #[test]
 fn transaction_timeout_ends_the_session_and_rolls_back() {
     let server = Atoll::start();
-    let (idle, other) = (&mut connect(&server), &mut connect(&server));
+    let idle = &mut connect(&server);
+    let other = &mut connect(&server);
     run(other, "CREATE TABLE t (id int PRIMARY KEY)");
     run(idle, "BEGIN; INSERT INTO t VALUES (1); SET transaction_timeout = 200");
     assert_ends_with(idle, "25P04");

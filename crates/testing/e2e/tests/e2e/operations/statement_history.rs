@@ -10,7 +10,9 @@ const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t V
 
 /// Makes a client of `waiting` wait once for a row lock, a table lock and an advisory lock.
 fn wait_for_locks(waiting: &dyn Server, holding: &dyn Server) {
-    let (admin, waiter, holder) = (&mut connect(holding), &mut connect(waiting), &mut connect(holding));
+    let admin = &mut connect(holding);
+    let waiter = &mut connect(waiting);
+    let holder = &mut connect(holding);
     for (holds, waits) in [
         ("UPDATE t SET n = 0", "UPDATE t SET n = n + 1 WHERE id = 1"),
         ("LOCK TABLE t", "DELETE FROM t WHERE id = 7"),

@@ -46,7 +46,8 @@ fn results_equal_those_of_unfragmented_tables() -> Result<(), atoll_e2e::wire::E
         let cases = CONDITIONS.into_iter().flat_map(|condition| QUERIES.map(|query| (condition, query)));
         for (condition, query) in atoll_e2e::share(cases, number, 3) {
             let [fragmented, plain] = ["", "plain_"].map(|prefix| {
-                let (a, b) = (format!("{prefix}{left} WHERE {condition}"), format!("{prefix}{right}"));
+                let a = format!("{prefix}{left} WHERE {condition}");
+                let b = format!("{prefix}{right}");
                 let mut result = rows(client, &format!("WITH a AS (SELECT * FROM {a}), b AS (TABLE {b}) {query}"));
                 result.sort();
                 result

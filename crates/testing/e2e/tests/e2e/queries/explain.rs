@@ -155,7 +155,8 @@ fn large_queries_show_the_plan_of_the_batch_executor() {
 fn only_analyze_runs_a_statement() {
     let server = Atoll::start();
     let client = &mut shop(&server);
-    let (update, total) = ("UPDATE orders SET total = 99 WHERE id = 7", "SELECT count(*) FROM orders WHERE total = 99");
+    let update = "UPDATE orders SET total = 99 WHERE id = 7";
+    let total = "SELECT count(*) FROM orders WHERE total = 99";
     assert_shows(client, ESTIMATED, update, &["Update on orders", "Index Scan using orders_pkey", "Site main: reads"]);
     assert_eq!(rows(client, total), ["0"]);
     assert_shows(client, MEASURED, update, &["Update on orders (actual rows=0 ", "on orders (actual rows=1 loops=1)"]);

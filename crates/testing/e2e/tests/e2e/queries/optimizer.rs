@@ -40,7 +40,8 @@ impl JoinGenerator {
             return (format!("t{} r{}", self.rng.pick(&SIZES), self.aliases - 1), vec![self.aliases - 1]);
         }
         let on_right = if self.rng.chance(70) { 1 } else { 1 + self.rng.below(tables - 1) };
-        let ((left, left_aliases), (right, right_aliases)) = (self.joins(tables - on_right), self.joins(on_right));
+        let (left, left_aliases) = self.joins(tables - on_right);
+        let (right, right_aliases) = self.joins(on_right);
         let kind = *self.rng.pick(&["", "", "", "", "", "LEFT", "LEFT", "LEFT", "RIGHT", "FULL"]);
         let on = self.condition(&left_aliases, &right_aliases);
         (format!("({left} {kind} JOIN {right} ON {on})"), [left_aliases, right_aliases].concat())
@@ -49,8 +50,10 @@ impl JoinGenerator {
     fn filter(&mut self, outer: &[usize]) -> String {
         let tables = 1 + self.rng.below(2);
         let (from, inner) = self.joins(tables);
-        let (on, a, b, own) =
-            (self.condition(outer, &inner), self.column(outer), self.column(outer), self.column(&inner));
+        let on = self.condition(outer, &inner);
+        let a = self.column(outer);
+        let b = self.column(outer);
+        let own = self.column(&inner);
         match self.rng.below(8) {
             0 => format!("EXISTS (SELECT FROM {from} WHERE {on})"),
             1 => format!("NOT EXISTS (SELECT FROM {from} WHERE {on} AND {own} < 3)"),
@@ -76,7 +79,8 @@ impl JoinGenerator {
 #[test]
 fn random_joins_match_the_row_executor() {
     let server = Atoll::start();
-    let (mut batches, mut reference) = (connect(&server), connect(&server));
+    let mut batches = connect(&server);
+    let mut reference = connect(&server);
     for size in SIZES {
         let layout = if size % 2 == 0 { "PARTITION BY HASH (id) WITH (fragments = 2)" } else { "" };
         run(&mut batches, &format!("CREATE TABLE t{size} (id int PRIMARY KEY, a int, b bigint) {layout}"));
@@ -99,7 +103,8 @@ fn random_joins_match_the_row_executor() {
 #[test]
 fn offset_in_a_subquery_skips_the_first_rows_of_its_order() {
     let server = Atoll::start();
-    let (mut batches, mut reference) = (connect(&server), connect(&server));
+    let mut batches = connect(&server);
+    let mut reference = connect(&server);
     let size: u32 = std::env::var("ATOLL_OFFSET_ROWS").map_or(300, |count| count.parse().expect("a number"));
     run(&mut batches, "SET atoll.small_plans = off");
     run(&mut reference, "SET atoll.executor = 'rows'");

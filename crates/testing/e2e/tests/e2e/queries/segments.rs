@@ -147,9 +147,11 @@ fn jsonb_in_segments_gives_the_results_of_rows() {
 #[test]
 fn crashes_during_builds_change_no_result() {
     let (mut atoll, mut client) = analyzed_server();
-    let (seed, started) = (Rng::fresh_seed(), Instant::now());
+    let seed = Rng::fresh_seed();
+    let started = Instant::now();
     println!("seed {seed}");
-    let (mut rng, duration) = (Rng::new(seed), budget("ATOLL_SEGMENT_CRASH_SECONDS", 0));
+    let mut rng = Rng::new(seed);
+    let duration = budget("ATOLL_SEGMENT_CRASH_SECONDS", 0);
     for _ in (0..).take_while(|round| *round < 3 || started.elapsed() < duration) {
         change_rows(&mut client, 5 + rng.below(150));
         let analyze = std::thread::spawn(move || drop(client.query("ANALYZE facts")));

@@ -41,8 +41,10 @@ const QUERIES: &[&str] = &[
 #[test]
 fn small_plans_match_postgresql() {
     const SMALL_PLANS_METRIC: &str = "atoll_small_plans_total{outcome=\"answered\"}";
-    let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
-    let (mut atoll_client, mut postgres_client) = (connect(&atoll), connect(&postgres));
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut atoll_client = connect(&atoll);
+    let mut postgres_client = connect(&postgres);
     for options in ["", "WITH (fragments = 3)"] {
         for (client, options) in [(&mut atoll_client, options), (&mut postgres_client, "")] {
             run(client, "DROP TABLE IF EXISTS c, o, i");

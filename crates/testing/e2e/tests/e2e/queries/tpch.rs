@@ -175,7 +175,8 @@ fn run_query(client: &mut Client, number: usize, is_atoll: bool) -> Result<Reply
 
 fn compare(atoll: &dyn Server, is_distributed: bool) {
     let postgres = PostgreSql::start();
-    let (mut postgres_client, mut atoll_client) = (load(&postgres, false), load(atoll, is_distributed));
+    let mut postgres_client = load(&postgres, false);
+    let mut atoll_client = load(atoll, is_distributed);
     postgres_client.query("ANALYZE").expect("statistics");
     let mut mismatches = Vec::new();
     for number in 1..=22 {
@@ -193,7 +194,8 @@ fn compare(atoll: &dyn Server, is_distributed: bool) {
             .map(|c| if ColumnKind::of(c.type_oid) == ColumnKind::Text { ColumnKind::Text } else { ColumnKind::Real })
             .collect();
         let format_rows = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
-        let (a, b) = (format_rows(&expected), format_rows(&actual));
+        let a = format_rows(&expected);
+        let b = format_rows(&actual);
         if !same_rows(&kinds, &a, &b, false) {
             let first = |rows: &[String]| rows.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
             mismatches.push(format!(

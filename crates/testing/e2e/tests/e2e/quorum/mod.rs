@@ -167,7 +167,8 @@ impl<'a> GroupFixture<'a> {
     /// Runs a scenario while clients write to `entries` and `counter`, which are created on `site`. Afterwards, checks
     /// the tables against the clients' recorded outcomes.
     fn under_load(&mut self, site: &str, scenario: impl FnOnce(&mut Self, &Workload)) {
-        let (mut inserters, address) = (Inserter::create(&mut self.client, site), self.atoll.address());
+        let mut inserters = Inserter::create(&mut self.client, site);
+        let address = self.atoll.address();
         let workers = inserters.iter_mut().map(|inserter| inserter as &mut dyn Worker).collect();
         let mut violations =
             Workload::run_during(workers, &|_| Client::connect(address, "atoll", "atoll"), |workload| {

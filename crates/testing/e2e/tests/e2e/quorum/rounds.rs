@@ -102,8 +102,8 @@ impl Deployment for ExternalServerDeployment {
     }
 
     fn inject(&self, fault: Fault, member: usize, rng: &mut Rng) -> io::Result<()> {
-        let (host, forwarder) =
-            (&mut self.hosts.lock().expect("mutex should not be poisoned")[member], &self.members[member].forwarder);
+        let host = &mut self.hosts.lock().expect("mutex should not be poisoned")[member];
+        let forwarder = &self.members[member].forwarder;
         match fault {
             Fault::Kill => {
                 host.kill()?;
@@ -134,8 +134,8 @@ impl Deployment for ExternalServerDeployment {
     }
 
     fn heal(&self, fault: Fault, member: usize) -> io::Result<()> {
-        let (host, forwarder) =
-            (&mut self.hosts.lock().expect("mutex should not be poisoned")[member], &self.members[member].forwarder);
+        let host = &mut self.hosts.lock().expect("mutex should not be poisoned")[member];
+        let forwarder = &self.members[member].forwarder;
         match fault {
             Fault::Kill => {
                 host.start_again()?;
@@ -260,7 +260,8 @@ fn run_rounds(deployment: &dyn Deployment) {
     workers.extend(tellers.iter_mut().map(|worker| worker as &mut dyn Worker));
     workers.push(&mut balance_checker);
     let mut violations = Workload::run_during(workers, &|worker_index| deployment.connect(worker_index), |workload| {
-        let (mut rng, mut remaining_faults) = (Rng::new(seed), vec![]);
+        let mut rng = Rng::new(seed);
+        let mut remaining_faults = vec![];
         for n in 0..count {
             if remaining_faults.is_empty() {
                 remaining_faults = deployment.faults();

@@ -66,7 +66,8 @@ fn reopened(fixture: &mut GroupFixture) {
 fn salvaged(fixture: &mut GroupFixture) {
     create_table(fixture);
     fixture.take_down(2);
-    let (stored, database) = (fixture.fragments(3).remove(0), &fixture.members[2].database);
+    let stored = fixture.fragments(3).remove(0);
+    let database = &fixture.members[2].database;
     // The lock lets the member store the log, but not apply it.
     let mut blocker = Client::connect(fixture.host.address(), "postgres", database).expect("should connect");
     run(&mut blocker, "BEGIN");
@@ -82,7 +83,8 @@ fn salvaged(fixture: &mut GroupFixture) {
     assert!(code == Some(0) && output.contains("2 of its 3 members are lost"), "{output}");
     assert_eq!(fixture.query_member(3, &format!("SELECT count(*) FROM {stored}")), ["2"]);
     let target = Atoll::start();
-    let (mut client, location) = (target.connect().expect("should connect"), repository.path().display());
+    let mut client = target.connect().expect("should connect");
+    let location = repository.path().display();
     run(&mut client, &format!("RESTORE FROM '{location}' WITH (salvaged = true, sites = '* = main')"));
     assert_eq!(rows(&mut client, SELECT_SQL), ["1,7", "3,7", "4,4"]);
     assert_eq!(rows(&mut client, "TABLE later"), ["5"]);

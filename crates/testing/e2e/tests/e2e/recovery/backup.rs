@@ -45,8 +45,10 @@ fn command(arguments: &[&str], code: i32) -> io::Result<String> {
 
 #[test]
 fn invalid_statements_and_other_roles_are_rejected() -> TestResult {
-    let (directory, atoll) = (tempfile::tempdir()?, Atoll::start());
-    let (mut client, path) = (connect(&atoll), directory.path().display());
+    let directory = tempfile::tempdir()?;
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let path = directory.path().display();
     create_repository(&mut client, directory.path(), "");
     for (sql, expected) in [
         ("CREATE REPOSITORY s", "22023"),
@@ -79,7 +81,9 @@ fn invalid_statements_and_other_roles_are_rejected() -> TestResult {
 
 #[test]
 fn commands_report_each_damaged_object() -> TestResult {
-    let (directory, mut atoll, target) = (tempfile::tempdir()?, Atoll::start(), Atoll::start());
+    let directory = tempfile::tempdir()?;
+    let mut atoll = Atoll::start();
+    let target = Atoll::start();
     let path = &directory.path().display().to_string();
     create_table(&mut connect(&atoll), "t", "WITH (fragments = 1)");
     assert_eq!(request(atoll.http_address(), &["POST /blobs", "Content-Type: image/png"], b"content")?.status, 201);
@@ -92,7 +96,8 @@ fn commands_report_each_damaged_object() -> TestResult {
     let objects = files(directory.path())?;
     assert_eq!(objects.len(), 5, "{objects:?}");
     for file in objects {
-        let (intact, name) = (fs::read(&file)?, file.strip_prefix(path)?.display().to_string());
+        let intact = fs::read(&file)?;
+        let name = file.strip_prefix(path)?.display().to_string();
         let mut flipped = intact.clone();
         flipped[intact.len() / 2] ^= 1;
         for content in [Some(&flipped[..]), Some(&intact[..intact.len() - 1]), None] {
@@ -136,7 +141,8 @@ fn full_disk_fails_the_backup_and_leaves_the_repository_unchanged() -> TestResul
 fn bucket_holds_backups_and_the_log_and_expires_them() -> TestResult {
     let bucket = require!(Bucket::start()?, "SeaweedFS");
     let atoll = Atoll::start();
-    let (mut client, create) = (connect(&atoll), bucket.definition().replace("ENGINE s3", "CREATE REPOSITORY r"));
+    let mut client = connect(&atoll);
+    let create = bucket.definition().replace("ENGINE s3", "CREATE REPOSITORY r");
     assert_eq!(expect_sql_error(&mut client, &create.replace("'secret'", "'wrong'")).0, "28P01");
     create_table(&mut client, "t", "");
     run(&mut client, &create);
@@ -156,8 +162,10 @@ fn bucket_holds_backups_and_the_log_and_expires_them() -> TestResult {
 
 #[test]
 fn waiting_backup_can_be_canceled() -> TestResult {
-    let (directory, atoll) = (tempfile::tempdir()?, Atoll::start());
-    let (mut client, mut blocker) = (connect(&atoll), connect(&atoll));
+    let directory = tempfile::tempdir()?;
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    let mut blocker = connect(&atoll);
     create_repository(&mut client, directory.path(), "");
     run(&mut blocker, "BEGIN; CREATE SITE other; CREATE TABLE t (id int) TABLESPACE main");
     run(&mut client, "SET statement_timeout = '300ms'");
@@ -173,8 +181,11 @@ fn waiting_backup_can_be_canceled() -> TestResult {
 
 #[test]
 fn columns_altered_at_an_external_site_restart_the_backup() -> TestResult {
-    let (directory, atoll, postgres) = (tempfile::tempdir()?, Atoll::start(), PostgreSql::start());
-    let (mut client, mut site) = (connect(&atoll), connect(&postgres));
+    let directory = tempfile::tempdir()?;
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut client = connect(&atoll);
+    let mut site = connect(&postgres);
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     create_repository(&mut client, directory.path(), "");
     ["copied", "blocked", "pending"].iter().for_each(|name| create_table(&mut client, name, "TABLESPACE pg"));
@@ -195,7 +206,9 @@ fn columns_altered_at_an_external_site_restart_the_backup() -> TestResult {
 
 #[test]
 fn copy_of_a_data_directory_cannot_use_the_same_repository() -> TestResult {
-    let (directory, mut original, mut copy) = (tempfile::tempdir()?, Atoll::start(), Atoll::start());
+    let directory = tempfile::tempdir()?;
+    let mut original = Atoll::start();
+    let mut copy = Atoll::start();
     create_repository(&mut connect(&original), directory.path(), "");
     run(&mut connect(&original), "BACKUP TO r");
     original.terminate()?;
@@ -211,7 +224,8 @@ fn copy_of_a_data_directory_cannot_use_the_same_repository() -> TestResult {
 
 #[test]
 fn schedule_and_retention_continue_after_the_coordinator_is_killed() -> TestResult {
-    let (directory, mut cluster) = (tempfile::tempdir()?, Cluster::start(3));
+    let directory = tempfile::tempdir()?;
+    let mut cluster = Cluster::start(3);
     let coordinator = cluster.coordinator()?;
     let survivor = coordinator % 3 + 1;
     let mut client = connect(cluster.node(survivor));

@@ -94,7 +94,8 @@ fn one_of_three_nodes_has_the_last_commit_over_all_groups() -> std::io::Result<(
     (0..5).for_each(|_| run(client, "UPDATE t SET n = n + 1"));
     [3, 1].into_iter().for_each(|id| cluster.kill(id));
 
-    let ((repository, _, output), target) = (salvage(&cluster.node(3).data()), Atoll::start());
+    let (repository, _, output) = salvage(&cluster.node(3).data());
+    let target = Atoll::start();
     let client = &mut connect(&target);
     run(client, &from_manual("RESTORE", &repository));
     assert_eq!(rows(client, "SELECT n, count(*) FROM t GROUP BY n"), ["5,30"], "{output}");

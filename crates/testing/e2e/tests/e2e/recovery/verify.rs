@@ -21,7 +21,8 @@ fn rejects_url_in_place_of_table_without_printing_it() {
 
 #[test]
 fn detects_changes_made_outside_atoll() {
-    let (mut atoll, hongkong) = (Atoll::start(), PostgreSql::start());
+    let mut atoll = Atoll::start();
+    let hongkong = PostgreSql::start();
     let mut client = connect(&atoll);
     let url = hongkong.url();
     run(&mut client, "CREATE SITE home");

@@ -214,10 +214,14 @@ fn crash_never_leaves_blob_row_without_content() -> TestResult {
     let acknowledged = Mutex::new(vec![]);
     for round in 0..6_u64 {
         let count = || acknowledged.lock().expect("mutex should not be poisoned").len();
-        let (stop, target, started) = (AtomicBool::new(false), count() + 20, Instant::now());
+        let stop = AtomicBool::new(false);
+        let target = count() + 20;
+        let started = Instant::now();
         std::thread::scope(|scope| {
             for thread in 0..4_u64 {
-                let (atoll, acknowledged, stop) = (&atoll, &acknowledged, &stop);
+                let atoll = &atoll;
+                let acknowledged = &acknowledged;
+                let stop = &stop;
                 scope.spawn(move || {
                     let mut rng = Rng::new(round * 10 + thread);
                     while !stop.load(Ordering::Relaxed) {

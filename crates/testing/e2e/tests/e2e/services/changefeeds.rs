@@ -16,7 +16,8 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 const STATE_SQL: &str = "SELECT state FROM atoll.changefeeds";
 
 fn start_log(server: &dyn Server) -> (TempDir, Client) {
-    let (repository, mut client) = (TempDir::new().expect("should create a directory"), connect(server));
+    let repository = TempDir::new().expect("should create a directory");
+    let mut client = connect(server);
     run(&mut client, &format!("CREATE REPOSITORY vault OPTIONS (url '{}', log 'on')", repository.path().display()));
     (repository, client)
 }
@@ -127,7 +128,8 @@ fn read_first_partition(servers: &str, topic: &str) -> rdkafka::error::KafkaResu
 #[test]
 fn kafka_records_do_not_overtake_a_rejected_request() -> TestResult {
     use RDKafkaRespErr::{RD_KAFKA_RESP_ERR_INVALID_RECORD as REJECTED, RD_KAFKA_RESP_ERR_NO_ERROR as ACCEPTED};
-    let (kafka, atoll) = (MockCluster::new(1)?, Atoll::start());
+    let kafka = MockCluster::new(1)?;
+    let atoll = Atoll::start();
     kafka.create_topic("changes", 1, 1)?;
     let (_repository, mut client) = start_log(&atoll);
     run(&mut client, &format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()));
@@ -157,7 +159,8 @@ fn kafka_records_do_not_overtake_a_rejected_request() -> TestResult {
 
 #[test]
 fn every_record_for_a_compacted_topic_has_a_key() -> TestResult {
-    let (kafka, atoll) = (MockCluster::new(1)?, Atoll::start());
+    let kafka = MockCluster::new(1)?;
+    let atoll = Atoll::start();
     kafka.create_topic("changes", 8, 1)?;
     let (_repository, mut client) = start_log(&atoll);
     run(&mut client, &format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()));
@@ -178,7 +181,8 @@ fn every_record_for_a_compacted_topic_has_a_key() -> TestResult {
 
 #[test]
 fn kafka_records_have_the_envelope_of_debezium() -> TestResult {
-    let (kafka, atoll) = (MockCluster::new(1)?, Atoll::start());
+    let kafka = MockCluster::new(1)?;
+    let atoll = Atoll::start();
     kafka.create_topic("shop.t", 1, 1)?;
     let (_repository, mut client) = start_log(&atoll);
     run(&mut client, &format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()));
@@ -195,7 +199,8 @@ fn kafka_records_have_the_envelope_of_debezium() -> TestResult {
         assert_eq!(record.key(), Some(&br#"{"k":1}"#[..]));
         assert_eq!(record.payload().is_some(), expected.is_some());
         let Some(((before, after, op), value)) = expected.zip(record.payload()) else { continue };
-        let (text, json) = (std::str::from_utf8(value)?, serde_json::from_slice::<serde_json::Value>(value)?);
+        let text = std::str::from_utf8(value)?;
+        let json = serde_json::from_slice::<serde_json::Value>(value)?;
         assert!(text.starts_with(&format!(r#"{{"before":{before},"after":{after},"#)), "{text}");
         assert!(json["op"] == op && json["ts_ms"].is_i64() && json["source"]["table"] == "t", "{text}");
     }

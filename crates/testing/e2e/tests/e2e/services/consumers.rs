@@ -130,7 +130,8 @@ fn rejects_invalid_topic_and_consumer_statements() {
 #[test]
 fn new_consumer_does_not_miss_concurrent_events() {
     let atoll = Atoll::start();
-    let (mut client, mut other) = (connect(&atoll), connect(&atoll));
+    let mut client = connect(&atoll);
+    let mut other = connect(&atoll);
     run(&mut client, "CREATE TOPIC events (n int); CREATE TABLE t (n int)");
     let create = "CREATE CONSUMER c ON events AS INSERT INTO t SELECT n FROM events";
     run(&mut client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
@@ -237,7 +238,8 @@ fn application_objects_can_change_owner() {
 
 /// Publishes consecutive numbers as events. Returns the acknowledged numbers and those whose outcome is unknown.
 fn produce(server: &dyn Server, from: i64, stop: &AtomicBool) -> (Vec<i64>, Vec<i64>) {
-    let (mut acknowledged, mut in_doubt) = (vec![], vec![]);
+    let mut acknowledged = vec![];
+    let mut in_doubt = vec![];
     let Ok(mut client) = server.connect() else { return (acknowledged, in_doubt) };
     for n in (from..).step_by(10) {
         if stop.load(Ordering::Relaxed) {
@@ -257,7 +259,8 @@ fn produce(server: &dyn Server, from: i64, stop: &AtomicBool) -> (Vec<i64>, Vec<
 
 #[test]
 fn events_are_processed_exactly_once_across_crashes() {
-    let (mut atoll, postgres) = (Atoll::start(), PostgreSql::start());
+    let mut atoll = Atoll::start();
+    let postgres = PostgreSql::start();
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let mut client = connect(&atoll);
     let mariadb_url = mariadb.fresh_database().expect("should create a database");
@@ -271,8 +274,11 @@ fn events_are_processed_exactly_once_across_crashes() {
         "CREATE TABLE done (n bigint) PARTITION BY HASH (n) WITH (fragments = 3, sites = 'main, pg, maria')",
     );
     run(&mut client, "CREATE CONSUMER done ON events AS INSERT INTO done SELECT n FROM events");
-    let (started, duration) = (Instant::now(), budget("ATOLL_EVENTS_SECONDS", 0));
-    let (mut acknowledged, mut in_doubt, mut round) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let started = Instant::now();
+    let duration = budget("ATOLL_EVENTS_SECONDS", 0);
+    let mut acknowledged = BTreeSet::new();
+    let mut in_doubt = BTreeSet::new();
+    let mut round = 0;
     while round < 4 || started.elapsed() < duration || (acknowledged.len() <= 100 && round < 40) {
         round += 1;
         let stop = AtomicBool::new(false);

@@ -280,7 +280,8 @@ fn records_are_processed_exactly_once_across_crashes() {
     const EVENTS_PER_ROUND: u64 = 35_000;
     let crashes = std::env::var("ATOLL_KAFKA_CRASHES").ok().and_then(|n| n.parse().ok()).unwrap_or(6);
     let (kafka, mut atoll, mut client) = start(16);
-    let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("MariaDB should start"));
+    let postgres = PostgreSql::start();
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let database = mariadb.fresh_database().expect("should create a database");
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{database}')"));

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 /// Repeats `query` until it is served from the cache. Every result must equal `expected`.
 #[track_caller]
 fn await_cache_hit(client: &mut Client, query: &str, expected: &str) {
-    let (started, hits) = (Instant::now(), rows(client, "SELECT hits FROM atoll.cache"));
+    let started = Instant::now();
+    let hits = rows(client, "SELECT hits FROM atoll.cache");
     while rows(client, "SELECT hits FROM atoll.cache") == hits {
         assert_eq!(rows(client, query), [expected], "{query}");
         assert!(started.elapsed() < Duration::from_secs(30), "{query} was not cached");
@@ -18,7 +19,9 @@ fn await_cache_hit(client: &mut Client, query: &str, expected: &str) {
 
 #[test]
 fn results_are_correct_despite_cache_server_faults() {
-    let (mut atoll, postgres, mut redis) = (Atoll::start(), PostgreSql::start(), Redis::start());
+    let mut atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut redis = Redis::start();
     let mut client = connect(&atoll);
     let create = format!("CREATE SITE c ENGINE redis OPTIONS (url '{}')", redis.url());
     for login in [":wrong@", ""] {

@@ -66,7 +66,8 @@ fn every_kind_of_table_and_change_is_replicated() {
         (E'tab\there ''ü''', NULL, '2024-02-29 12:00:00.5+02', '{}', NULL, NULL)"#;
     let atoll = Atoll::start();
     let postgres = publisher(&atoll, SCHEMA);
-    let (mut source, mut target) = (connect(&postgres), connect(&atoll));
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
     run(
         &mut source,
         "ALTER TABLE keyed ALTER body SET STORAGE EXTERNAL; ALTER TABLE whole REPLICA IDENTITY FULL;
@@ -114,7 +115,8 @@ fn every_kind_of_table_and_change_is_replicated() {
 fn publications_select_rows_and_columns_and_a_mismatch_stops_the_subscription() {
     let atoll = Atoll::start();
     let postgres = publisher(&atoll, "CREATE TABLE t (id int PRIMARY KEY, v int)");
-    let (mut source, mut target) = (connect(&postgres), connect(&atoll));
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
     run(
         &mut source,
         "CREATE TABLE parts (k int PRIMARY KEY, v int, hidden int) PARTITION BY RANGE (k);
@@ -352,7 +354,8 @@ fn only_superusers_manage_subscriptions_and_nobody_sees_the_password() -> io::Re
     let atoll = Atoll::start();
     let mut postgres = publisher(&atoll, "CREATE TABLE t (id int PRIMARY KEY)");
     run(&mut connect(&postgres), "CREATE PUBLICATION p FOR TABLE t");
-    let (mut target, create) = (connect(&atoll), subscription(&postgres, "p"));
+    let mut target = connect(&atoll);
+    let create = subscription(&postgres, "p");
     assert_eq!(expect_sql_error(&mut target, &format!("SELECT 1; {create}")).0, "25001");
     assert_eq!(expect_sql_error(&mut target, &format!("{create} WITH (copy_data = false)")).0, "0A000");
     let malformed = "CREATE SUBSCRIPTION s CONNECTION 'password=a s3cret=b' PUBLICATION p";
@@ -444,7 +447,8 @@ fn changes_apply_once_across_crashes_of_both_servers() -> io::Result<()> {
     // The slot returns to its position at the last checkpoint, and the server to another port.
     postgres.crash();
     postgres.start_again()?;
-    let (mut source, mut target) = (connect(&postgres), connect(&atoll));
+    let mut source = connect(&postgres);
+    let mut target = connect(&atoll);
     run(&mut source, "INSERT INTO history VALUES (-1)");
     run(&mut target, &format!("ALTER SUBSCRIPTION s CONNECTION '{}'", postgres.url()));
     assert_same(&mut source, &mut target, &BANK_QUERIES);

@@ -65,7 +65,8 @@ fn header_blocks(text: &str) -> Vec<String> {
 
 /// Returns the problems of the headers in `directories`.
 fn violations(sources: &Sources, directories: &[PathBuf]) -> TestResult<Vec<String>> {
-    let (reference, tests) = (Regex::new("(Checked in|Tests?:)((?:,? `[^`]+`)+)")?, test_names(sources));
+    let reference = Regex::new("(Checked in|Tests?:)((?:,? `[^`]+`)+)")?;
+    let tests = test_names(sources);
     let mut violations = vec![];
     for (path, text) in sources.iter().filter(|(path, _)| directories.iter().any(|parent| path.starts_with(parent))) {
         let mut report =
@@ -98,7 +99,8 @@ fn violations(sources: &Sources, directories: &[PathBuf]) -> TestResult<Vec<Stri
 
 #[test]
 fn every_stated_invariant_has_a_check_or_a_test() -> TestResult {
-    let (crates, mut sources) = (atoll_e2e::repository().join("crates"), Sources::new());
+    let crates = atoll_e2e::repository().join("crates");
+    let mut sources = Sources::new();
     read_sources(&crates, &mut sources)?;
     let directories: Vec<PathBuf> = CHECKED.iter().map(|directory| crates.join(directory)).collect();
     assert!(directories.iter().all(|directory| directory.is_dir()), "{directories:?}");

@@ -275,7 +275,8 @@ impl DependencyGraph {
             dependencies: BTreeMap::new(),
         };
         for package in list(&metadata["packages"]) {
-            let (id, name) = (text(&package["id"]), text(&package["name"]));
+            let id = text(&package["id"]);
+            let name = text(&package["name"]);
             if members.contains(&id) {
                 graph.workspace_crates.insert(name.clone(), id.clone());
             }
@@ -431,7 +432,8 @@ fn source_directory(name: &str) -> PathBuf {
 
 #[test]
 fn sibling_modules_have_no_import_cycles() -> TestResult {
-    let (mut violations, mut unused) = (vec![], RECURSIVE.to_vec());
+    let mut violations = vec![];
+    let mut unused = RECURSIVE.to_vec();
     for (name, _) in ALLOWED {
         let name = name.trim_start_matches("atoll-");
         for cycle in imports::cycles(&source_directory(name))? {

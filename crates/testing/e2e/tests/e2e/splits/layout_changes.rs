@@ -47,7 +47,8 @@ fn each_kind_of_change_can_be_cancelled_and_survives_a_crash() {
         ("PARTITION BY HASH (id) WITH (fragments = 4,", "4,8"),
     ];
     for (change, shape) in changes {
-        let (sql, before) = (format!("ALTER TABLE items {change} wait = false)"), rows(&mut client, SHAPE));
+        let sql = format!("ALTER TABLE items {change} wait = false)");
+        let before = rows(&mut client, SHAPE);
         let _blocker = pin_rows(connect(&atoll));
         run(&mut client, &sql);
         assert_eq!(rows(&mut client, LAST_STATE), ["copying"]);
@@ -103,7 +104,8 @@ fn new_coordinator_continues_the_change() -> std::io::Result<()> {
 
 #[test]
 fn adopted_table_is_distributed_and_only_a_dead_replica_is_dropped() -> std::io::Result<()> {
-    let ((_atoll, mut client), mut host) = (with_sites(&["a"]), Host::postgresql());
+    let (_atoll, mut client) = with_sites(&["a"]);
+    let mut host = Host::postgresql();
     let member = host.create_member();
     run(&mut client, &host.create_site("p", &member));
     host.query_directly(&member.database, "CREATE TABLE public.old (id int PRIMARY KEY)");

@@ -53,7 +53,8 @@ struct Writer(i64, Rng);
 
 impl Worker for Writer {
     fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
-        let (id, k) = (self.0 + 3 * self.1.between(0, 120), self.1.between(0, 9));
+        let id = self.0 + 3 * self.1.between(0, 120);
+        let k = self.1.between(0, 9);
         let sql = match self.1.below(4) {
             0 => format!("DELETE FROM $ WHERE id = {id}"),
             1 => format!("UPDATE $ SET k = {k} WHERE id IN ({id}, {id} + 3)"),

@@ -25,9 +25,11 @@ fn fragment_with_most_of_pgbench_load_is_split_automatically() -> std::io::Resul
     std::fs::write(&script, transaction)?;
     let mut pgbench = Command::new("pgbench");
     pgbench.args(["-n", "-c", "4", "-T", "10", "-M", "prepared", "--max-tries=10", "-f"]).arg(script.path());
-    let (began, mut pgbench) = (Instant::now(), pgbench.arg(atoll.url()).stdout(Stdio::piped()).spawn()?);
+    let began = Instant::now();
+    let mut pgbench = pgbench.arg(atoll.url()).stdout(Stdio::piped()).spawn()?;
     await_query_result(&mut client, "SELECT count(*) FROM atoll.fragments", &["3"]);
-    let (elapsed, was_running) = (began.elapsed(), pgbench.try_wait()?.is_none());
+    let elapsed = began.elapsed();
+    let was_running = pgbench.try_wait()?.is_none();
     let output = pgbench.wait_with_output()?;
     let report = String::from_utf8_lossy(&output.stdout);
     println!("split after {elapsed:?}, while pgbench ran: {was_running}\n{report}");

@@ -45,7 +45,8 @@ fn by_range(low: &str, high: &str) -> String {
 fn under_load(server: &dyn Server, scenario: impl FnOnce(&Workload)) {
     let seed = Rng::fresh_seed();
     println!("seed {seed}");
-    let (mut writers, mut reader) = (Writer::all(seed), Reader);
+    let mut writers = Writer::all(seed);
+    let mut reader = Reader;
     let mut workers: Vec<&mut dyn Worker> = writers.iter_mut().map(|writer| writer as &mut dyn Worker).collect();
     workers.push(&mut reader);
     assert_eq!(Workload::run_during(workers, &|_| server.connect(), scenario), [""; 0]);
@@ -183,7 +184,8 @@ fn old_snapshot_reads_split_fragment() {
 
 #[test]
 fn externally_modified_target_fragment_fails_the_split() {
-    let ((atoll, mut client), host) = (with_sites(&[]), Host::postgresql());
+    let (atoll, mut client) = with_sites(&[]);
+    let host = Host::postgresql();
     let member = host.create_member();
     run(&mut client, &host.create_site("p", &member));
     twins::create(&mut client, &by_hash("sites = 'p'"), "k");
@@ -199,7 +201,8 @@ fn externally_modified_target_fragment_fails_the_split() {
 
 #[test]
 fn split_is_aborted_when_only_its_target_site_is_down() -> std::io::Result<()> {
-    let ((atoll, mut client), mut host) = (with_sites(&["a"]), Host::postgresql());
+    let (atoll, mut client) = with_sites(&["a"]);
+    let mut host = Host::postgresql();
     let member = host.create_member();
     run(&mut client, &host.create_site("p", &member));
     twins::create(&mut client, &by_hash("sites = 'a, p'"), "k");

@@ -60,8 +60,8 @@ impl Writer {
 
 impl Worker for Writer {
     fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
-        let (id, k) =
-            (self.first_id + self.rng.between(0, ROWS_PER_CLIENT - 1), self.rng.between(0, 5) * self.rng.between(0, 7));
+        let id = self.first_id + self.rng.between(0, ROWS_PER_CLIENT - 1);
+        let k = self.rng.between(0, 5) * self.rng.between(0, 7);
         let sql = match self.rng.below(7) {
             0 => format!("DELETE FROM items$ WHERE id = {id}"),
             1 => format!("UPDATE items$ SET k = {k} WHERE id = {id}"),

@@ -35,7 +35,8 @@ impl Sessions {
     }
 
     fn run_schedule(&mut self, schedule: &'static str, level: usize) {
-        let (isolation, reset) = (LEVELS[level], self.bind(RESET));
+        let isolation = LEVELS[level];
+        let reset = self.bind(RESET);
         run(&mut self.observer, &reset);
         self.idle.values_mut().for_each(|client| run(client, &format!("BEGIN ISOLATION LEVEL {isolation}")));
         for line in schedule.lines().skip(1) {

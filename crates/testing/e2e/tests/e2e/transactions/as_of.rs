@@ -153,10 +153,12 @@ fn check_reads_stay_on_node(node: &Node) -> TestResult {
 }
 
 fn check_exported_snapshots(first: &dyn Server, second: &dyn Server) -> TestResult {
-    let (exporter, importer) = (&mut connect(first), &mut connect(second));
+    let exporter = &mut connect(first);
+    let importer = &mut connect(second);
     run(exporter, "BEGIN ISOLATION LEVEL REPEATABLE READ");
     let id = rows(exporter, "SELECT pg_export_snapshot() WHERE NOT EXISTS (TABLE pg_stat_wal_receiver)").concat();
-    let (begin, import) = ("BEGIN ISOLATION LEVEL REPEATABLE READ", format!("SET TRANSACTION SNAPSHOT '{id}'"));
+    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+    let import = format!("SET TRANSACTION SNAPSHOT '{id}'");
     run(importer, "UPDATE t SET n = n + 100");
     assert_eq!(rows(exporter, TOTAL), ORIGINAL);
     assert_fails(importer, &format!("BEGIN; {import}"), "0A000");
@@ -166,7 +168,8 @@ fn check_exported_snapshots(first: &dyn Server, second: &dyn Server) -> TestResu
 
     let programs = postgres_programs().ok_or("PostgreSQL is not installed")?;
     for (option, last_row) in [(format!("--snapshot={id}"), "30\t30"), ("--no-sync".to_owned(), "30\t130")] {
-        let (directory, mut dump) = (tempfile::tempdir()?, Command::new(programs.join("pg_dump")));
+        let directory = tempfile::tempdir()?;
+        let mut dump = Command::new(programs.join("pg_dump"));
         dump.args(["--jobs=2", "--format=directory", "--file"]).arg(directory.path()).arg(option).arg(second.url());
         let output = dump.output()?;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -204,7 +207,8 @@ fn standalone_server_reads_earlier_snapshots() -> TestResult {
 
 #[test]
 fn three_nodes_read_and_back_up_earlier_snapshots() -> TestResult {
-    let (cluster, repository) = (Cluster::start(3), tempfile::tempdir()?);
+    let cluster = Cluster::start(3);
+    let repository = tempfile::tempdir()?;
     let client = &mut connect(cluster.node(1));
     create(client, SHARDED);
     check_past_reads(client, &mut connect(cluster.node(2)))?;
@@ -219,7 +223,8 @@ fn three_nodes_read_and_back_up_earlier_snapshots() -> TestResult {
 
 /// Checks a time at which each row's `n` was its `id` plus `offset`.
 fn check_rows_at(client: &mut Client, time: &str, offset: usize) {
-    let (past, seventh) = (format!("AS OF SYSTEM TIME '{time}'"), (7 + offset).to_string());
+    let past = format!("AS OF SYSTEM TIME '{time}'");
+    let seventh = (7 + offset).to_string();
     for (query, condition, expected) in [
         (TOTAL, String::new(), format!("30,{}", 465 + 30 * offset)),
         ("SELECT n FROM t", "WHERE id = 7".to_owned(), seventh.clone()),
@@ -243,7 +248,8 @@ fn increment(client: &mut Client) -> String {
 #[test]
 fn past_is_readable_after_spreading_moving_and_splitting() {
     let cluster = Cluster::start(3);
-    let (client, reader) = (&mut connect(cluster.node(1)), &mut connect(cluster.node(2)));
+    let client = &mut connect(cluster.node(1));
+    let reader = &mut connect(cluster.node(2));
     create(client, "");
     run(client, "CREATE INDEX ON t (n)");
     let first = increment(client);
@@ -341,7 +347,9 @@ fn read_only_transaction_locks_rows_unless_it_reads_the_past() {
 #[test]
 fn waiting_change_ignores_rows_that_begin_to_match() {
     let server = Atoll::start();
-    let (first, second, observer) = (&mut connect(&server), &mut connect(&server), &mut connect(&server));
+    let first = &mut connect(&server);
+    let second = &mut connect(&server);
+    let observer = &mut connect(&server);
     create(first, "");
     run(first, "CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'");
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE cardinality(pg_blocking_pids(pid)) > 0";

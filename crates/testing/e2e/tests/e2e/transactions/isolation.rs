@@ -73,7 +73,8 @@ fn every_snapshot_has_the_same_total(fixture: &Fixture) {
             .collect();
         let readers: Vec<_> = (0..3)
             .map(|kind| {
-                let (stop, reads) = (&stop, &reads);
+                let stop = &stop;
+                let reads = &reads;
                 scope.spawn(move || {
                     let mut client = fixture.connect();
                     while !stop.load(Ordering::Relaxed) {
@@ -141,7 +142,8 @@ fn increments_are_not_lost(fixture: &Fixture) {
         for thread in 0..4u64 {
             let committed = &committed;
             scope.spawn(move || {
-                let (mut client, mut rng) = (fixture.connect(), Rng::new(thread));
+                let mut client = fixture.connect();
+                let mut rng = Rng::new(thread);
                 for _ in 0..60 {
                     let id = rng.between(1, 4);
                     if attempt(&mut client, &format!("UPDATE incremented SET v = v + 1 WHERE id = {id}")) {
@@ -250,18 +252,22 @@ fn predicates_are_protected_when_serializable(fixture: &Fixture) {
 /// Runs concurrent withdrawals from pairs of accounts whose combined balance must not become negative.
 fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
     let mut client = fixture.create_counters("pairs", 10, 100);
-    let (committed, aborted) = (AtomicI64::new(0), AtomicI64::new(0));
+    let committed = AtomicI64::new(0);
+    let aborted = AtomicI64::new(0);
     let duration = budget("ATOLL_ISOLATION_SECONDS", 2) / 2;
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
-            let (committed, aborted) = (&committed, &aborted);
+            let committed = &committed;
+            let aborted = &aborted;
             scope.spawn(move || {
-                let (mut client, mut rng) = (fixture.connect(), Rng::new(thread));
+                let mut client = fixture.connect();
+                let mut rng = Rng::new(thread);
                 let started = Instant::now();
                 let needs_more_load = || committed.load(Ordering::Relaxed) < 100 && started.elapsed() < LOAD_TIMEOUT;
                 while started.elapsed() < duration || needs_more_load() {
                     let pair = rng.between(0, 4) * 2 + 1;
-                    let (pair_ids, from) = (format!("{pair}, {}", pair + 1), pair + rng.between(0, 1));
+                    let pair_ids = format!("{pair}, {}", pair + 1);
+                    let from = pair + rng.between(0, 1);
                     let amount = rng.between(1, 60);
                     let step = |client: &mut Client| -> Result<bool, Error> {
                         client.query("BEGIN ISOLATION LEVEL SERIALIZABLE")?;
@@ -286,7 +292,8 @@ fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
             });
         }
     });
-    let (committed, aborted) = (committed.load(Ordering::Relaxed), aborted.load(Ordering::Relaxed));
+    let committed = committed.load(Ordering::Relaxed);
+    let aborted = aborted.load(Ordering::Relaxed);
     println!("{committed} withdrawals, {aborted} aborted");
     let reply = client
         .query("SELECT (id - 1) / 2, sum(v) FROM pairs GROUP BY 1 HAVING sum(v) < 0")

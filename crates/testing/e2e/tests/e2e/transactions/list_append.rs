@@ -142,9 +142,11 @@ fn three_nodes_are_isolated_across_one_way_cuts() {
 #[test]
 fn three_nodes_are_isolated_across_spreading_moves_splits_and_clock_jumps() -> io::Result<()> {
     let directory = tempfile::tempdir()?;
-    let (clock, next) = (directory.path().join("clock"), directory.path().join("next"));
+    let clock = directory.path().join("clock");
+    let next = directory.path().join("next");
     fs::write(&clock, "+0")?;
-    let (settings, victim) = (clock_offset_in(&clock)?, sample_number() % 3 + 1);
+    let settings = clock_offset_in(&clock)?;
+    let victim = sample_number() % 3 + 1;
     let cluster = Cluster::start_with(3, &|node| if node.id == victim { settings.clone() } else { vec![] });
     let client = &mut connect(cluster.node(victim));
     let jump = |client: &mut Client, hours: i32| {

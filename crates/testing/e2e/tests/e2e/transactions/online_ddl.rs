@@ -23,7 +23,8 @@ fn create_table(client: &mut Client, placement: &str, count: u32) {
 
 /// Runs `sql` until it reaches the [`GATE`], calls `meanwhile`, and lets it finish.
 fn while_paused(server: &dyn Server, sql: &str, meanwhile: impl FnOnce()) {
-    let (mut keeper, mut client) = (connect(server), connect(server));
+    let mut keeper = connect(server);
+    let mut client = connect(server);
     run(&mut keeper, "SELECT pg_advisory_lock(1)");
     thread::scope(|scope| {
         scope.spawn(|| run(&mut client, sql));
@@ -40,7 +41,9 @@ fn check_index(client: &mut Client) {
 }
 
 fn builds_under_writes(first: &dyn Server, second: &dyn Server, placement: &str) {
-    let (mut builder, mut writer, mut rng) = (connect(first), connect(second), Rng::new(1));
+    let mut builder = connect(first);
+    let mut writer = connect(second);
+    let mut rng = Rng::new(1);
     create_table(&mut builder, placement, 300);
     run(&mut builder, "INSERT INTO t SELECT n, 1 FROM generate_series(301, 303) n");
     let create = "CREATE UNIQUE INDEX CONCURRENTLY i ON t (n) INCLUDE (v)";
@@ -68,7 +71,8 @@ fn builds_under_writes(first: &dyn Server, second: &dyn Server, placement: &str)
 
 /// Above READ COMMITTED, a validation must tell the writes of others from those of its own transaction.
 fn validates_all_rows(server: &dyn Server, placement: &str, earlier: &[&str]) {
-    let (mut client, mut writer) = (connect(server), connect(server));
+    let mut client = connect(server);
+    let mut writer = connect(server);
     create_table(&mut client, placement, 9);
     for earlier in earlier {
         let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM t; {earlier}");
@@ -87,7 +91,9 @@ fn validates_all_rows(server: &dyn Server, placement: &str, earlier: &[&str]) {
 
 #[test]
 fn works_on_every_engine() -> io::Result<()> {
-    let (atoll, postgres, mut mariadb) = (Atoll::start(), PostgreSql::start(), MariaDb::start(&[])?);
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    let mut mariadb = MariaDb::start(&[])?;
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, &format!("CREATE SITE my ENGINE mysql OPTIONS (url '{}')", mariadb.fresh_database()?));
@@ -105,7 +111,8 @@ fn works_on_every_engine() -> io::Result<()> {
 }
 
 fn blocks_no_writer(first: &dyn Server, second: &dyn Server) {
-    let (mut writer, mut idle) = (connect(second), connect(second));
+    let mut writer = connect(second);
+    let mut idle = connect(second);
     create_table(&mut writer, "fragments = 1", 1100);
     run(&mut writer, GATE);
     while_paused(first, "CREATE INDEX CONCURRENTLY i ON t (gate(n))", || {
@@ -131,7 +138,8 @@ fn blocks_no_writer(first: &dyn Server, second: &dyn Server) {
 }
 
 fn temporary_tables_block_no_ddl(first: &dyn Server, second: &dyn Server) {
-    let (mut client, mut other) = (connect(first), connect(second));
+    let mut client = connect(first);
+    let mut other = connect(second);
     run(&mut other, "CREATE ROLE app; CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE p (n int); GRANT ALL ON p TO app");
     run(&mut client, "SET ROLE app");
     run(&mut client, "BEGIN; CREATE TEMP TABLE a (id serial PRIMARY KEY); INSERT INTO a DEFAULT VALUES; SAVEPOINT s");

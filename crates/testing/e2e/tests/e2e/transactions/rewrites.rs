@@ -30,7 +30,8 @@ fn rewrites_tables_in_a_cluster() {
 
 #[test]
 fn rewrites_tables_in_external_databases() -> std::io::Result<()> {
-    let (atoll, mut mariadb) = (Atoll::start(), MariaDb::start(&[])?);
+    let atoll = Atoll::start();
+    let mut mariadb = MariaDb::start(&[])?;
     let postgres = PostgreSql::start_with(&["max_prepared_transactions=20"]);
     let client = &mut connect(&atoll);
     run(client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
@@ -44,7 +45,8 @@ fn rewrites_tables_in_external_databases() -> std::io::Result<()> {
 #[test]
 fn rewrite_from_an_old_snapshot_or_without_a_commit_changes_nothing() -> std::io::Result<()> {
     let mut atoll = Atoll::start();
-    let (client, writer) = (&mut connect(&atoll), &mut connect(&atoll));
+    let client = &mut connect(&atoll);
+    let writer = &mut connect(&atoll);
     run(client, "CREATE TABLE t (id int)");
     run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t");
     run(writer, "INSERT INTO t VALUES (1)");

@@ -37,7 +37,8 @@ fn assert_blocked(client: &mut Client, sql: &str, is_blocked: bool) {
 
 /// Runs `sql` in a new session, and calls `release` once the query `waits` reports that it is blocked.
 fn run_until_released(server: &dyn Server, sql: &str, waits: &str, release: impl FnOnce()) {
-    let (mut client, mut observer) = (connect(server), connect(server));
+    let mut client = connect(server);
+    let mut observer = connect(server);
     run(&mut client, "SET lock_timeout = '20s'");
     std::thread::scope(|scope| {
         scope.spawn(move || run(&mut client, sql));
@@ -50,7 +51,9 @@ fn run_until_released(server: &dyn Server, sql: &str, waits: &str, release: impl
 fn lock_timeout_applies_if_set_before_the_first_query() {
     let server = Atoll::start();
     create_tables(&server, "");
-    let (mut holder, mut other, sql) = (connect(&server), connect(&server), lock(1, "UPDATE"));
+    let mut holder = connect(&server);
+    let mut other = connect(&server);
+    let sql = lock(1, "UPDATE");
     run(&mut holder, &format!("BEGIN; {sql}"));
     run(&mut other, "SET lock_timeout = 0; SET statement_timeout = '20s'");
     for (before, sqlstate) in [
@@ -68,7 +71,9 @@ fn lock_timeout_applies_if_set_before_the_first_query() {
 }
 
 fn lock_timeout_changes_within_a_transaction(server: &dyn Server) {
-    let (mut holder, mut other, sql) = (connect(server), connect(server), lock(1, "UPDATE"));
+    let mut holder = connect(server);
+    let mut other = connect(server);
+    let sql = lock(1, "UPDATE");
     run(&mut holder, &format!("BEGIN; {sql}"));
     run(&mut other, "SET lock_timeout = 0; SET statement_timeout = '20s'");
     for (before, sqlstate) in [
@@ -88,7 +93,8 @@ fn lock_timeout_changes_within_a_transaction(server: &dyn Server) {
 }
 
 fn statements_take_their_modes(server: &dyn Server) {
-    let (mut holder, mut other) = (connect(server), connect(server));
+    let mut holder = connect(server);
+    let mut other = connect(server);
     let writes = [
         (0, INSERT_CHILD),
         (2, "UPDATE parent SET n = n + 1 WHERE id = 1"),
@@ -113,7 +119,8 @@ fn statements_take_their_modes(server: &dyn Server) {
 }
 
 fn rollback_to_savepoint_releases_locks(server: &dyn Server, waits: &str) {
-    let (mut holder, mut other) = (connect(server), connect(server));
+    let mut holder = connect(server);
+    let mut other = connect(server);
     for sql in ["BEGIN", "SAVEPOINT a", &lock(1, "SHARE"), "SAVEPOINT b", "UPDATE parent SET n = 7"] {
         run(&mut holder, sql);
     }
@@ -136,7 +143,8 @@ fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
 }
 
 fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {
-    let (mut holder, mut other) = (connect(server), connect(server));
+    let mut holder = connect(server);
+    let mut other = connect(server);
     for sql in [
         "CREATE TABLE users (id int PRIMARY KEY, region text, n int) PARTITION BY LIST (region)",
         &format!("CREATE TABLE east PARTITION OF users FOR VALUES IN ('east') TABLESPACE {site}"),
@@ -180,7 +188,8 @@ fn on_another_node() {
 
 #[test]
 fn on_a_postgresql_site() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
     run(&mut connect(&atoll), &format!("CREATE SITE s1 ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run_scenarios(&atoll, "WITH (sites = 's1')", ATOLL_WAITS);
     moving_parent_excludes_child_inserts(&atoll, "s1");

@@ -16,7 +16,8 @@ fn version(client: &mut Client, id: u32) -> String {
 }
 
 fn check_versions(server: &dyn Server, other: &dyn Server) {
-    let (owner, app) = (&mut connect(server), &mut connect(other));
+    let owner = &mut connect(server);
+    let app = &mut connect(other);
     run(owner, TABLES);
     run(app, "SET ROLE ann");
     run(app, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY");
@@ -66,7 +67,8 @@ fn check_versions(server: &dyn Server, other: &dyn Server) {
 
 #[test]
 fn xmin_changes_only_with_its_row() -> std::io::Result<()> {
-    let (mut server, postgres) = (Atoll::start(), PostgreSql::start());
+    let mut server = Atoll::start();
+    let postgres = PostgreSql::start();
     check_versions(&postgres, &postgres);
     check_versions(&server, &server);
     let query = "SELECT xmin FROM t ORDER BY id";

@@ -12,7 +12,8 @@ const KEYS: [u32; 4] = [5, 12, 13, 14];
 
 /// Runs each statement on each row, after another transaction has changed all rows since the snapshot.
 fn assert_stale_writes_fail(server: &dyn Server, placement: &str, statements: &[&str]) {
-    let (a, b) = (&mut connect(server), &mut connect(server));
+    let a = &mut connect(server);
+    let b = &mut connect(server);
     run(a, &format!("CREATE TABLE t (id int PRIMARY KEY, code int UNIQUE, n int) {placement}"));
     run(a, &format!("INSERT INTO t SELECT id, id, 0 FROM unnest(ARRAY{KEYS:?}) id"));
     for statement in statements {
@@ -129,12 +130,11 @@ fn standalone_interrupted_commits() {
 
 #[test]
 fn stale_writes_at_external_databases() {
-    let (server, postgres, mut mariadb) = (
-        Atoll::start(),
-        PostgreSql::start_with(&["max_prepared_transactions=10"]),
-        MariaDb::start(&[]).expect("MariaDB should start"),
-    );
-    let (client, url) = (&mut connect(&server), mariadb.fresh_database().expect("should create a database"));
+    let server = Atoll::start();
+    let postgres = PostgreSql::start_with(&["max_prepared_transactions=10"]);
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
+    let client = &mut connect(&server);
+    let url = mariadb.fresh_database().expect("should create a database");
     run(client, &format!("CREATE SITE p ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(client, &format!("CREATE SITE m ENGINE mysql OPTIONS (url '{url}')"));
     for placement in ["WITH (sites = 'm')", "WITH (fragments = 4, sites = 'p, m')"] {

@@ -54,7 +54,8 @@ fn assert_original_rows(client: &mut Client, table: &str) {
 #[test]
 fn readers_on_three_nodes_do_not_conflict_with_other_commits() -> std::io::Result<()> {
     let cluster = Cluster::start(3);
-    let (reader, writer) = (&mut connect(cluster.node(2)), &mut connect(cluster.node(3)));
+    let reader = &mut connect(cluster.node(2));
+    let writer = &mut connect(cluster.node(3));
     create(writer, "quiet", SHARDED);
     create(writer, "busy", SHARDED);
     run(
@@ -67,7 +68,8 @@ fn readers_on_three_nodes_do_not_conflict_with_other_commits() -> std::io::Resul
          CREATE TABLE a_top PARTITION OF ranges FOR VALUES FROM (21) TO (31);
          INSERT INTO ranges TABLE quiet",
     );
-    let (keys, write) = (keys_in_each_group(reader, "quiet"), "UPDATE busy SET n = n + 1");
+    let keys = keys_in_each_group(reader, "quiet");
+    let write = "UPDATE busy SET n = n + 1";
 
     for level in ["REPEATABLE READ READ ONLY", "SERIALIZABLE READ ONLY DEFERRABLE"] {
         let total = rows(writer, "SELECT sum(n) FROM busy");
@@ -98,7 +100,8 @@ fn readers_on_three_nodes_do_not_conflict_with_other_commits() -> std::io::Resul
         }
     });
 
-    let (program, file) = (postgres_programs().expect("PostgreSQL is installed"), tempfile::NamedTempFile::new()?);
+    let program = postgres_programs().expect("PostgreSQL is installed");
+    let file = tempfile::NamedTempFile::new()?;
     let mut dump =
         Command::new(program.join("pg_dump")).arg(cluster.url()).stdout(Stdio::from(file.reopen()?)).spawn()?;
     while dump.try_wait()?.is_none() {
@@ -119,7 +122,8 @@ fn readers_on_three_nodes_do_not_conflict_with_other_commits() -> std::io::Resul
 #[test]
 fn snapshots_on_three_nodes_survive_layout_changes_and_retention_until_the_disk_limit() {
     let cluster = Cluster::start(3);
-    let (admin, tables) = (&mut connect(cluster.node(1)), ["sharded", "plain"]);
+    let admin = &mut connect(cluster.node(1));
+    let tables = ["sharded", "plain"];
     run(admin, SHORTEST_RETENTION);
     create(admin, "sharded", SHARDED);
     create(admin, "plain", "");
@@ -160,7 +164,8 @@ fn snapshots_on_three_nodes_survive_layout_changes_and_retention_until_the_disk_
 #[test]
 fn statement_on_three_nodes_does_not_read_an_index_that_was_dropped_before_its_snapshot() {
     let cluster = Cluster::start(3);
-    let (reader, writer) = (&mut connect(cluster.node(2)), &mut connect(cluster.node(3)));
+    let reader = &mut connect(cluster.node(2));
+    let writer = &mut connect(cluster.node(3));
     for (table, placement) in [("sharded", SHARDED), ("plain", "")] {
         create(writer, table, placement);
         run(writer, "SELECT pg_advisory_lock(1)");
@@ -195,7 +200,8 @@ fn moves_on_three_nodes_keep_concurrent_inserts_without_a_key() {
             (1..=12).for_each(|round| run(admin, &format!("MOVE FRAGMENT events TO default_{}", round % 3 + 1)));
         }));
         let writers = [1, 2, 3].map(|id| {
-            let (moves, mut client) = (moves.clone(), connect(cluster.node(id)));
+            let moves = moves.clone();
+            let mut client = connect(cluster.node(id));
             scope.spawn(move || {
                 let mut count = 0;
                 while !moves.is_finished() {
@@ -222,7 +228,8 @@ fn open_snapshot_of_wide_table(writer: &mut Client, reader: &mut Client) {
 /// Writes until the reader loses its snapshot. No write may fail, and no read may return newer rows.
 fn exceed_disk_limit(writer: &mut Client, reader: &mut Client) {
     run(writer, "ALTER CLUSTER SET snapshot_disk_limit = '1MB'");
-    let (sum, started) = ("SELECT sum(n) FROM wide", Instant::now());
+    let sum = "SELECT sum(n) FROM wide";
+    let started = Instant::now();
     let error = loop {
         run(writer, UPDATE_WIDE);
         match reader.query(sum) {
@@ -242,9 +249,11 @@ fn exceed_disk_limit(writer: &mut Client, reader: &mut Client) {
 #[test]
 #[ignore = "long tier: keeps a gigabyte of old versions on each of three nodes"]
 fn old_versions_stay_within_the_budget_of_three_nodes() {
-    let (budget_mib, updates) = (768, 1000);
+    let budget_mib = 768;
+    let updates = 1000;
     let cluster = memory_budget::start(3, budget_mib);
-    let (writer, reader) = (&mut connect(cluster.node(1)), &mut connect(cluster.node(2)));
+    let writer = &mut connect(cluster.node(1));
+    let reader = &mut connect(cluster.node(2));
     run(writer, SHORTEST_RETENTION);
     open_snapshot_of_wide_table(writer, reader);
     for update in 1..=updates {

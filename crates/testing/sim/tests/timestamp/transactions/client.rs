@@ -67,7 +67,8 @@ const TWO_PHASE_COMMIT: [Step; 6] = [RequestVotes, AwaitVotes, EnterWindow, Awai
 
 fn random_steps(kind: usize, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = [(); 3].map(|()| rng.below(KEYS));
-    let (own, rival) = (RIVALS[a % 2], RIVALS[1 - a % 2]);
+    let own = RIVALS[a % 2];
+    let rival = RIVALS[1 - a % 2];
     let writes = match (kind, rng.below(4)) {
         // The first commits far above its proposals, and the second can then overwrite what it has read.
         (SERIALIZABLE, 0) => return [[Snapshot, Get(0), Update(c)].as_slice(), &TWO_PHASE_COMMIT].concat(),
@@ -95,7 +96,8 @@ impl Client {
     pub const KINDS: usize = 6;
 
     pub fn begin(id: CommitId, kind: usize, cx: &mut Context) -> Client {
-        let (txn, steps) = (cx.history.records.len(), random_steps(kind, &mut cx.rng));
+        let txn = cx.history.records.len();
+        let steps = random_steps(kind, &mut cx.rng);
         cx.history.records.push(Record {
             began: cx.history.instant,
             is_serializable: kind == SERIALIZABLE,
@@ -103,7 +105,8 @@ impl Client {
             writes_externally: steps.contains(&CommitExternally),
             ..Record::default()
         });
-        let (participants, early_timestamp) = (BTreeSet::new(), cx.timestamp());
+        let participants = BTreeSet::new();
+        let early_timestamp = cx.timestamp();
         Client { id, txn, steps, position: 0, participants, locks: vec![], early_timestamp, tally: Tally::new([]) }
     }
 
@@ -191,7 +194,8 @@ impl Client {
             return if cx.rng.chance(100) { Failed } else { Waiting };
         }
         self.locks.push(key);
-        let (record, latest) = (&mut cx.history.records[self.txn], group.store().rows[key]);
+        let record = &mut cx.history.records[self.txn];
+        let latest = group.store().rows[key];
         if record.snapshot.is_some_and(|at| group.store().read(key, at) != latest) {
             return Failed;
         }
@@ -213,7 +217,8 @@ impl Client {
         };
         self.tally = Tally::new(self.participants.iter().copied().map(participant));
         for &group in &self.participants {
-            let (record, is_here) = (&cx.history.records[self.txn], |key: &usize| key % GROUPS == group);
+            let record = &cx.history.records[self.txn];
+            let is_here = |key: &usize| key % GROUPS == group;
             let keys_read: Vec<usize> = record.reads.iter().map(|read| read.key).filter(is_here).collect();
             let vote = Vote {
                 id: self.id,

@@ -141,7 +141,8 @@ impl Group {
 
     /// Reads at the leader. Returns `None` if the reader must wait.
     pub fn read(&mut self, key: usize, at: Option<CommitTime>, cx: &Context) -> Option<Version> {
-        let (clock, writes_key) = (&mut self.leader.clock, |vote: &Rc<Vote>| vote.writes.contains_key(&key));
+        let clock = &mut self.leader.clock;
+        let writes_key = |vote: &Rc<Vote>| vote.writes.contains_key(&key);
         let must_wait = if let Some(at) = at {
             if !cx.has(Mutation::ReadLeavesClock) {
                 clock.raise(at);
@@ -243,7 +244,8 @@ impl Group {
     /// Applies the verdict of a replicated prepare, ahead of the log.
     pub fn resolve(&mut self, id: CommitId, verdict: Verdict, cx: &mut Context) {
         let Some(Pending { vote, recovery: Some(_), .. }) = self.leader.pending.get(&id) else { return };
-        let (vote, store) = (vote.clone(), &mut self.stores[self.leader.member]);
+        let vote = vote.clone();
+        let store = &mut self.stores[self.leader.member];
         if let Verdict::Commit(at) = verdict {
             if !cx.has(Mutation::CommitLeavesClock) {
                 self.leader.clock.raise(at);

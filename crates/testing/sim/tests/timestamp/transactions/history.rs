@@ -100,7 +100,8 @@ impl History {
 
     /// Checks all transactions, and returns the rows that they must have left.
     pub fn check(&mut self) -> [Version; KEYS] {
-        let (commits, records) = (self.commits(), std::mem::take(&mut self.records));
+        let commits = self.commits();
+        let records = std::mem::take(&mut self.records);
         let mut rows = [Version::default(); KEYS];
         for &(at, txn) in &commits {
             records[txn].writes.iter().for_each(|(key, version)| rows[*key] = *version);
@@ -120,7 +121,8 @@ impl History {
 
     /// Checks another transaction against a writer that has committed at `at`.
     fn check_pair(&mut self, txn: usize, writer: &Record, at: CommitTime, other: &Record) {
-        let (pair, is_visible) = ((writer, other), other.snapshot.is_some_and(|snapshot| at <= snapshot));
+        let pair = (writer, other);
+        let is_visible = other.snapshot.is_some_and(|snapshot| at <= snapshot);
         self.require(Invariant::NoLaterCommit, !is_visible || writer.commit_began < other.snapshot_taken, pair);
         if let Some(seen) = other.external_read.as_ref().filter(|_| writer.writes_externally) {
             self.require(Invariant::AtomicExternalRead, seen.contains(&txn) == is_visible, pair);

@@ -139,7 +139,8 @@ impl World {
 
     fn new(seed: u64, mutation: Option<Mutation>) -> World {
         let mut rng = Rng::new(seed);
-        let (fault_rate, usual_kind) = ([0, 10, 30, 80][rng.below(4)], rng.below(Client::KINDS));
+        let fault_rate = [0, 10, 30, 80][rng.below(4)];
+        let usual_kind = rng.below(Client::KINDS);
         let mut cx = Context {
             rng,
             history: History::default(),

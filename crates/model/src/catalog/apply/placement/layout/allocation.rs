@@ -33,7 +33,8 @@ impl<'a> Allocator<'a> {
         request: &'a LayoutRequest,
         is_unfragmented: bool,
     ) -> Result<Self> {
-        let (named, used) = (catalog.placement().sites_named(&request.sites)?, used_sites(table));
+        let named = catalog.placement().sites_named(&request.sites)?;
+        let used = used_sites(table);
         let is_default = catalog.placement().is_default_table(table)
             && (used.is_empty() || used.iter().any(|site| catalog.sites.is_default_group(*site)));
         if request.on_default_groups || (is_default && agrees_with_default(catalog, request)) {
@@ -193,7 +194,8 @@ impl<'a> Allocator<'a> {
 
     /// Returns the sites of each existing fragment, with as few new replicas as possible.
     fn converge(&self) -> Vec<Vec<SiteId>> {
-        let (names_sites, on_groups) = (!self.request.sites.is_empty(), are_groups(self.catalog, &self.sites));
+        let names_sites = !self.request.sites.is_empty();
+        let on_groups = are_groups(self.catalog, &self.sites);
         let is_down = |site: &SiteId| self.request.down_sites.contains(site);
         let mut kept_counts: BTreeMap<SiteId, usize> = BTreeMap::new();
         let kept = |old: &Fragment| {
@@ -234,7 +236,8 @@ impl<'a> Allocator<'a> {
             && let Some(to) = (0..loads.len()).min_by_key(|index| loads[*index])
             && loads[from] > loads[to] + 1
         {
-            let (source, target) = (self.sites[from], self.sites[to]);
+            let source = self.sites[from];
+            let target = self.sites[to];
             let has_room = |set: &&mut Vec<SiteId>| set.iter().all(|own| *own == source || !conflicts(own, &target));
             let Some(replica) = sets.iter_mut().rev().filter(has_room).flatten().find(|own| **own == source) else {
                 break;
@@ -261,7 +264,9 @@ fn inherited_sites(catalog: &Catalog, table: &Table, replicas: usize) -> Option<
     let members = |sites: &[SiteId]| distinct(sites.iter().flat_map(|site| catalog.sites.storage_sites(*site)));
     let root = catalog.tables.get(&table.id).map_or(table.id, |table| catalog.tables.root_of(table).id);
     let given = catalog.allocations.get(&root).map_or(&[][..], |allocation| &allocation.sites);
-    let (used, allowed, embedded) = (members(&used_sites(table)), members(given), catalog.sites.embedded());
+    let used = members(&used_sites(table));
+    let allowed = members(given);
+    let embedded = catalog.sites.embedded();
     let outgrows_groups = are_groups(catalog, given) && allowed.len() < replicas;
     if (given.is_empty() || outgrows_groups) && used.iter().all(|site| embedded.contains(site)) {
         return None;

@@ -102,7 +102,8 @@ fn derive(
 }
 
 fn type_mismatch(child: &Table, column: ColumnId, parent: &Table) -> Error {
-    let (name, parent) = (child.column_names(&[column]).concat(), &parent.name);
+    let name = child.column_names(&[column]).concat();
+    let parent = &parent.name;
     let message =
         format!("type of column \"{}.{name}\" does not match the referenced column of \"{parent}\"", child.name);
     Error::new(ErrorKind::DatatypeMismatch, message)

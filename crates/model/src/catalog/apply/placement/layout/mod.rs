@@ -34,7 +34,8 @@ pub(crate) fn apply(catalog: &mut Catalog, name: &RelationName, step: &LayoutSte
 
 fn begin(catalog: &mut Catalog, table: &Table, request: &LayoutRequest) -> Result<()> {
     let (layout, targets) = plan(catalog, &mut GroupAllocator::new(catalog), table, request)?;
-    let (mut trial, name) = (catalog.clone(), table.name.clone());
+    let mut trial = catalog.clone();
+    let name = table.name.clone();
     if needs_new_fragments(&catalog.sites, table, &layout, &targets) {
         check_all_serve(table)?;
         begin_repartition(catalog, table, layout, targets, request.spread == Some(SpreadCause::Automatic))?;
@@ -80,7 +81,8 @@ fn begin_repartition(
     targets: Vec<Fragment>,
     by_load: bool,
 ) -> Result<()> {
-    let (mut pending, mut tables) = (vec![(head.clone(), layout, targets)], vec![]);
+    let mut pending = vec![(head.clone(), layout, targets)];
+    let mut tables = vec![];
     while let Some((mut table, layout, mut targets)) = pending.pop() {
         if let Some(index) = table.indexes.iter().find(|index| index.invalid) {
             return Err(prerequisite_error(format!(
@@ -92,7 +94,8 @@ fn begin_repartition(
         for target in &mut targets {
             target.id = FragmentId(catalog.fresh_id()?);
         }
-        let (sources, keeps_bounds) = (table.fragments.iter().map(|source| source.id).collect(), layout.keeps_bounds);
+        let sources = table.fragments.iter().map(|source| source.id).collect();
+        let keeps_bounds = layout.keeps_bounds;
         table.repartitioning.in_progress =
             Some(Repartition { sources, targets: targets.into(), by_load, layout: Some(Box::new(layout)) });
         let parent = table.with_target_layout();

@@ -150,7 +150,8 @@ fn founder_restored_from_single_node_backup_rejoins() -> TestResult {
 
 #[test]
 fn rejects_clone_of_running_node() -> TestResult {
-    let (mut cluster, mut other) = (cluster_with_tables(), Cluster::start_unreplicated(3));
+    let mut cluster = cluster_with_tables();
+    let mut other = Cluster::start_unreplicated(3);
     cluster.stop(3)?;
     let backup = cluster.copy_disk(3)?;
     cluster.restart(3)?;

@@ -20,7 +20,9 @@ fn env_number(name: &str) -> Option<u64> {
 /// Inserts rows through random nodes, and checks each read against the inserts that were acknowledged before it.
 /// Returns the acknowledged keys.
 fn write_and_read(table: &str, nodes: &[SocketAddr], seed: u64, stop: &AtomicBool) -> Result<BTreeSet<u32>, String> {
-    let (mut rng, mut acknowledged, mut id) = (Rng::new(seed), BTreeSet::new(), 0);
+    let mut rng = Rng::new(seed);
+    let mut acknowledged = BTreeSet::new();
+    let mut id = 0;
     while !stop.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(50));
         let node = *rng.pick(nodes);
@@ -83,7 +85,8 @@ fn reads_see_every_acknowledged_row_across_disk_losses() -> TestResult {
     let mut cluster = Cluster::start_unreplicated(3);
     TABLES.iter().for_each(|(table, options)| create_table(&mut connect(&cluster), table, options));
     let nodes: Vec<SocketAddr> = (1..=3).map(|id| cluster.node(id).address()).collect();
-    let (nodes, stop) = (&nodes, &AtomicBool::new(false));
+    let nodes = &nodes;
+    let stop = &AtomicBool::new(false);
     let (rounds_result, client_results) = std::thread::scope(|scope| {
         let clients = TABLES.map(|(table, _)| scope.spawn(move || write_and_read(table, nodes, seed, stop)));
         let rounds_result = run_rounds(&mut cluster, &mut Rng::new(seed));

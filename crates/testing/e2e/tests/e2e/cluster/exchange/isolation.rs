@@ -25,11 +25,15 @@ fn audit_repeatedly(nodes: &DistributingCluster) -> TestResult {
          WHERE balance = {OPENING_BALANCE} + coalesce(credit, 0) - coalesce(debit, 0)"
     );
     let expected = [Some(ACCOUNTS.to_string()), Some(TOTAL_BALANCE.to_string())];
-    let (started, duration) = (Instant::now(), atoll_e2e::budget("ATOLL_EXCHANGE_SECONDS", 0));
-    let (mut states, mut round, mut last_change) = (BTreeSet::new(), 0, started);
+    let started = Instant::now();
+    let duration = atoll_e2e::budget("ATOLL_EXCHANGE_SECONDS", 0);
+    let mut states = BTreeSet::new();
+    let mut round = 0;
+    let mut last_change = started;
     while states.len() < AUDITED_STATES || started.elapsed() < duration {
         round += 1;
-        let (node, mode) = (round % nodes.cluster.size() + 1, MODES[round % MODES.len()]);
+        let node = round % nodes.cluster.size() + 1;
+        let mode = MODES[round % MODES.len()];
         let mut client = nodes.connect_to(node)?;
         client.query(&format!("SET atoll.distribute = '{mode}'"))?;
         let row = client.query(&audit)?.rows.concat();
@@ -54,7 +58,8 @@ fn query_sees_all_of_a_transfer_or_none() -> TestResult {
         let options = if sql.starts_with("CREATE TABLE journal") { "WITH (replicas = 1)" } else { "" };
         run(client, &format!("{sql} {options}"));
     }
-    let (cluster, stop) = (&nodes.cluster, &AtomicBool::new(false));
+    let cluster = &nodes.cluster;
+    let stop = &AtomicBool::new(false);
     std::thread::scope(|scope| -> TestResult {
         let tellers: Vec<_> =
             (0..TELLERS).map(|n| scope.spawn(move || Teller::new(n, 1).run_transfers(cluster, stop))).collect();
@@ -74,7 +79,8 @@ fn query_sees_all_of_a_transfer_or_none() -> TestResult {
 #[test]
 fn reads_are_repeatable_and_prevent_write_skew() -> TestResult {
     let nodes = DistributingCluster::start_spread();
-    let (reader, writer) = (&mut nodes.connect_to(1)?, &mut connect(nodes.cluster.node(2)));
+    let reader = &mut nodes.connect_to(1)?;
+    let writer = &mut connect(nodes.cluster.node(2));
     run(writer, "CREATE TABLE totals (n int) WITH (sites = 'main', fragments = 1)");
     for (table, sites) in [("grouped", ["default_1", "default_2"]), ("single", ["main", "node3"])] {
         run(writer, &format!("CREATE TABLE {table} (part int, k int) PARTITION BY LIST (part)"));

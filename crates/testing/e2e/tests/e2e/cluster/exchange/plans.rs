@@ -106,7 +106,8 @@ fn rows_move_only_where_they_must() -> TestResult {
         client.query("SET atoll.distribute = off")?;
         let undistributed = client.query(sql)?;
         client.query(&format!("SET atoll.distribute = '{mode}'"))?;
-        let (plan, result) = (explain(client, sql)?, client.query(sql));
+        let plan = explain(client, sql)?;
+        let result = client.query(sql);
         let difference = describe_difference(&Ok(undistributed), &result, false);
         if difference.is_some() || exchanges(&plan) != expected {
             failures.push(format!("{sql} [{mode}] should have the exchanges [{expected}]\n{plan}\n{difference:?}"));

@@ -11,8 +11,11 @@ use atoll_e2e::sql_helpers::{connect, rows};
 
 fn run_script(name: &str, nodes: &DistributingCluster, postgres: &PostgreSql) -> TestResult {
     let text = std::fs::read_to_string(atoll_e2e::repository().join("tests/exchange").join(name))?;
-    let (mut atoll, mut reference, mut failures) = (nodes.connect()?, postgres.connect()?, 0);
-    let (mut tasks, mut fallbacks) = (nodes.started_tasks(), nodes.fallbacks());
+    let mut atoll = nodes.connect()?;
+    let mut reference = postgres.connect()?;
+    let mut failures = 0;
+    let mut tasks = nodes.started_tasks();
+    let mut fallbacks = nodes.fallbacks();
     for sql in text.split(";\n").map(str::trim).filter(|sql| !sql.is_empty()) {
         let expected = reference.query(sql).map_err(|error| format!("{sql}: {error}"))?;
         let actual = atoll.query(&sql.replace("/*+", "").replace("*/", ""));
@@ -35,7 +38,8 @@ fn run_script(name: &str, nodes: &DistributingCluster, postgres: &PostgreSql) ->
 
 #[test]
 fn queries_and_own_writes_match_postgres() -> TestResult {
-    let (postgres, mut nodes) = (PostgreSql::start(), DistributingCluster::start_spread());
+    let postgres = PostgreSql::start();
+    let mut nodes = DistributingCluster::start_spread();
     run_script("tables.sql", &nodes, &postgres)?;
     let mut outcomes = vec![run_script("transactions.sql", &nodes, &postgres)];
     for mode in atoll_e2e::share(MODES, 0, 2) {

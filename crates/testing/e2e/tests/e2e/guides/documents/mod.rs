@@ -58,7 +58,8 @@ fn check_document(name: &str, rejected: &[(&str, &str)]) -> usize {
     let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let atoll = Atoll::start();
     let mut client = atoll.connect().expect("should connect");
-    let (mut mismatches, mut rows) = (vec![], vec![]);
+    let mut mismatches = vec![];
+    let mut rows = vec![];
     let parts = parse_parts(&text);
     for (line, part) in &parts {
         match part {

@@ -58,7 +58,8 @@ impl CounterWorkload<'_> {
 
     /// Runs one client, which rotates through the nodes.
     fn run_client(&self, first: usize) {
-        let (mut sessions, mut request) = (NODES.map(|_| None), None);
+        let mut sessions = NODES.map(|_| None);
+        let mut request = None;
         let claim_next = |started_count| (started_count < self.start_limit.load(SeqCst)).then_some(started_count + 1);
         for node_index in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_stopped.load(SeqCst)) {
             request = request.or_else(|| self.started_count.fetch_update(SeqCst, SeqCst, claim_next).ok());
@@ -86,7 +87,8 @@ impl CounterWorkload<'_> {
     }
 
     fn await_completed(&self, count: usize) {
-        let (mut last, mut last_progress_at) = (0, Instant::now());
+        let mut last = 0;
+        let mut last_progress_at = Instant::now();
         while last < count {
             let completed_count = self.completed_count.load(SeqCst);
             if completed_count > last {
@@ -154,10 +156,8 @@ fn counter_is_exact_despite_retries_and_partitions() {
         workload.run_with_fault(total - 4 * increments_per_fault, || ());
     });
 
-    let (dropped, detected_duplicates) = (
-        workload.forwarders.iter().map(Forwarder::dropped_responses).sum::<usize>(),
-        workload.detected_duplicates.load(SeqCst),
-    );
+    let dropped = workload.forwarders.iter().map(Forwarder::dropped_responses).sum::<usize>();
+    let detected_duplicates = workload.detected_duplicates.load(SeqCst);
     println!(
         "{total} increments in {:.1?}: {dropped} responses dropped, {detected_duplicates} duplicates detected",
         start_time.elapsed()

@@ -95,11 +95,13 @@ fn as_workers<T: Worker>(workers: &mut [T]) -> impl Iterator<Item = &mut dyn Wor
 fn no_write_is_silently_lost() {
     let cluster = require!(SharedCluster::start_partitionable(), NAMESPACES);
     let seed = env_value("ATOLL_LEADERLESS_SEED").unwrap_or_else(Rng::fresh_seed);
-    let (count, mut rng) = (env_value("ATOLL_LEADERLESS_ROUNDS").unwrap_or(FAULTS.len()), Rng::new(seed));
+    let count = env_value("ATOLL_LEADERLESS_ROUNDS").unwrap_or(FAULTS.len());
+    let mut rng = Rng::new(seed);
     println!("ATOLL_LEADERLESS_SEED={seed}");
     create_tables(&cluster, &mut rng);
 
-    let (acknowledged_values, ledger) = (Default::default(), Mutex::new(HandoffLedger::default()));
+    let acknowledged_values = Default::default();
+    let ledger = Mutex::new(HandoffLedger::default());
     let mut adders = NODES.map(Incrementer::new);
     let mut overwriters = NODES.map(|_| Overwriter::new(Rng::new(rng.bits())));
     let mut sibling_writers = NODES.map(|_| SiblingWriter::default());

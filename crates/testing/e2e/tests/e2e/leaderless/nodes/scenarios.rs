@@ -27,11 +27,14 @@ impl PhaseSync {
 
 /// Runs the scenarios concurrently. Each action in `phases` runs once all scenarios are waiting for its phase.
 pub fn run_scenarios(cluster: &SharedCluster, scenarios: &[Scenario], phases: &[(&'static str, &dyn Fn())]) {
-    let (name_filter, started) = (env_value::<String>("ATOLL_LEADERLESS").unwrap_or_default(), Instant::now());
+    let name_filter = env_value::<String>("ATOLL_LEADERLESS").unwrap_or_default();
+    let started = Instant::now();
     let failed: Vec<&str> = std::thread::scope(|scope| {
-        let (mut threads, mut channels) = (vec![], vec![]);
+        let mut threads = vec![];
+        let mut channels = vec![];
         for &(name, scenario) in scenarios.iter().filter(|(name, _)| name.contains(&name_filter)) {
-            let ((ready_tx, ready_rx), (phase_tx, phase_rx)) = (channel(), channel());
+            let (ready_tx, ready_rx) = channel();
+            let (phase_tx, phase_rx) = channel();
             let thread = std::thread::Builder::new().name(name.to_owned());
             let thread = thread.spawn_scoped(scope, move || scenario(cluster, &PhaseSync { ready_tx, phase_rx }));
             threads.push((name, thread.expect("thread should start")));

@@ -87,7 +87,8 @@ impl Overwriter {
         let lost =
             query_numbers(cluster, "SELECT lost ->> 'value' FROM atoll.lost_updates WHERE table_name = 'registers'");
         println!("of {} values, {} are listed as lost", replaced.len(), lost.len());
-        let (mut violations, mut accounted_for) = (vec![], BTreeSet::new());
+        let mut violations = vec![];
+        let mut accounted_for = BTreeSet::new();
         for value in visible.iter().chain(&lost) {
             if !replaced.contains_key(value) {
                 violations.push(format!("{value} is visible or listed as lost, but was never committed"));
@@ -113,7 +114,8 @@ impl Overwriter {
 
 impl Worker for Overwriter {
     fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
-        let (id, value) = (self.rng.below(HOT_ROWS), next_unique());
+        let id = self.rng.below(HOT_ROWS);
+        let value = next_unique();
         let update = format!("UPDATE registers SET previous = value, value = {value} WHERE id = {id}");
         let previous = client.query(&format!("BEGIN; {update} RETURNING previous"))?;
         let previous = previous.scalar().and_then(|text| text.parse().ok()).expect("row should exist");

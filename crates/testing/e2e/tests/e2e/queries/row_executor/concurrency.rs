@@ -82,7 +82,8 @@ impl<'a> Deployment<'a> {
 
     /// Runs `query` while another transaction has run `change`. That transaction commits once the query waits for it.
     fn run_blocked(&self, change: &str, query: &str) -> Vec<String> {
-        let (mut waiter, mut observer) = (self.connect(), self.connect());
+        let mut waiter = self.connect();
+        let mut observer = self.connect();
         std::thread::scope(|scope| {
             // A panic closes this connection, which unblocks the query.
             let mut holder = self.connect();
@@ -113,7 +114,8 @@ fn locked_ids(client: &mut Client, table: &str) -> Vec<String> {
 }
 
 fn limit_locks_only_returned_rows(deployment: &Deployment<'_>) {
-    let (mut holder, mut other) = (deployment.create_table("limited", 9), deployment.connect());
+    let mut holder = deployment.create_table("limited", 9);
+    let mut other = deployment.connect();
     for (query, count) in [
         ("SELECT * FROM (SELECT id FROM limited FOR UPDATE SKIP LOCKED) s LIMIT 1", 1),
         ("SELECT * FROM (SELECT id FROM limited ORDER BY id FOR UPDATE SKIP LOCKED) s LIMIT 2", 2),
@@ -145,7 +147,8 @@ fn blocked_update_skips_no_rows_of_a_cursor(deployment: &Deployment<'_>) {
 }
 
 fn cursor_locks_only_fetched_rows(deployment: &Deployment<'_>) {
-    let (mut holder, mut other) = (deployment.create_table("fetched", 9), deployment.connect());
+    let mut holder = deployment.create_table("fetched", 9);
+    let mut other = deployment.connect();
     run(&mut holder, "BEGIN");
     run(&mut holder, "DECLARE c CURSOR FOR SELECT id, n FROM fetched WHERE n < 9 ORDER BY id FOR UPDATE SKIP LOCKED");
     assert!(locked_ids(&mut other, "fetched").is_empty());
@@ -288,7 +291,8 @@ fn concurrency_on_a_mariadb_site() {
 fn union_of_indexes_notices_concurrent_changes() {
     let server = Atoll::start();
     let deployment = Deployment::of_atoll(vec![&server as &dyn Server], "WITH (fragments = 2)");
-    let (mut first, mut second) = (deployment.create_table("t", 3), deployment.connect());
+    let mut first = deployment.create_table("t", 3);
+    let mut second = deployment.connect();
     run(&mut first, "CREATE INDEX ON t (n)");
     // Row 1 still matches by its key, and row 2 no longer matches.
     let query = "UPDATE t SET n = n + 1 WHERE id = 1 OR n = 0 RETURNING id, n";

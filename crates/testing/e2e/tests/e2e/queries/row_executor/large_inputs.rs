@@ -69,7 +69,8 @@ fn set_up(mut client: Client, width: &str) -> Client {
 }
 
 fn assert_same_rows(client: &mut Client, reference: &mut Client, sql: &str) {
-    let (mut actual, mut expected) = (rows(client, sql), rows(reference, sql));
+    let mut actual = rows(client, sql);
+    let mut expected = rows(reference, sql);
     actual.sort();
     expected.sort();
     assert_eq!(actual.len(), expected.len(), "{sql}");
@@ -78,7 +79,8 @@ fn assert_same_rows(client: &mut Client, reference: &mut Client, sql: &str) {
 
 #[test]
 fn blocking_operators_spill_on_both_executors() {
-    let (postgres, mut atoll) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let mut atoll = Atoll::start();
     let reference = &mut set_up(connect(&postgres), "80");
     drop(set_up(connect(&atoll), "80"));
     atoll.restart_with(vec![("ATOLL_LIMITS_MEMORY", "16 MiB".to_owned())]).expect("the server should restart");
@@ -95,8 +97,10 @@ fn blocking_operators_spill_on_both_executors() {
 
 #[test]
 fn repeated_subqueries_and_recursions_are_joined_in_batches() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
-    let (reference, client) = (&mut set_up(connect(&postgres), "1"), &mut set_up(connect(&atoll), "1"));
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
+    let reference = &mut set_up(connect(&postgres), "1");
+    let client = &mut set_up(connect(&atoll), "1");
     run(reference, "CREATE INDEX ON t (k); CREATE INDEX ON t ((k + 1))");
     run(client, "CREATE INDEX ON t (k)");
     run(client, "SET atoll.small_plans = off");
@@ -117,8 +121,10 @@ fn repeated_subqueries_and_recursions_are_joined_in_batches() {
 
 #[test]
 fn correlated_subqueries_reuse_results_only_for_identical_values() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start().with_setting(USE_ROW_EXECUTOR));
-    let (reference, client) = (&mut connect(&postgres), &mut connect(&atoll));
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start().with_setting(USE_ROW_EXECUTOR);
+    let reference = &mut connect(&postgres);
+    let client = &mut connect(&atoll);
     let outer = "(SELECT g, nullif(g % 7, 2) AS k, round(1, g % 3) AS d FROM generate_series(1, 3000) g) o";
     let repeated = format!("SELECT g, (SELECT sum(n) FROM generate_series(1, k) n) FROM {outer}");
     assert_same_rows(client, reference, &repeated);

@@ -105,7 +105,8 @@ fn merge_reads_views_as_their_owner_and_checks_each_execution() {
         run(&mut admin, CREATE_MERGE_TABLES);
         run(&mut admin, "CREATE ROLE ann LOGIN; CREATE ROLE bob LOGIN; GRANT CREATE ON SCHEMA public TO ann");
         run(&mut admin, "GRANT SELECT ON src TO ann; GRANT SELECT, UPDATE ON dst TO bob");
-        let (mut ann, mut bob) = (connect_as(server, "ann"), connect_as(server, "bob"));
+        let mut ann = connect_as(server, "ann");
+        let mut bob = connect_as(server, "bob");
         run(&mut ann, "CREATE VIEW shown AS SELECT id, n FROM src");
         assert_fails(&mut bob, MERGE, "42501");
         run(&mut ann, "GRANT SELECT ON shown TO bob");
@@ -173,7 +174,8 @@ fn parameters_get_their_types_from_operators() {
         }
 
         let mut add = |a: i32, b: i32| {
-            let (a, b) = (a.to_be_bytes(), b.to_be_bytes());
+            let a = a.to_be_bytes();
+            let b = b.to_be_bytes();
             client.execute_typed("SELECT $1 + $2", &[INT4, INT4], true, &[Some(a.as_slice()), Some(b.as_slice())])
         };
         let sum = add(40, 2).expect("addition should succeed");
@@ -210,7 +212,8 @@ fn numeric_parameters_keep_their_scale() {
 #[test]
 fn prepared_statements_follow_schema_changes() {
     on_both_servers(|server| {
-        let (mut client, mut admin) = (connect(server), connect(server));
+        let mut client = connect(server);
+        let mut admin = connect(server);
         run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, unused text, n int)");
         run(
             &mut client,
@@ -286,7 +289,8 @@ impl<'a> FromSql<'a> for Binary {
 
 #[tokio::test]
 async fn binary_results_match_postgresql() -> Result<(), tokio_postgres::Error> {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start();
     let mut clients: Vec<tokio_postgres::Client> = Vec::new();
     for url in [postgres.url(), atoll.url()] {
         let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
@@ -331,7 +335,8 @@ fn long_result_mixes_finite_and_infinite_dates() {
             SELECT CASE WHEN g % 700 = 0 OR g = 1025 THEN date 'infinity' WHEN g > 2400 THEN date '-infinity'
                         WHEN g % 11 > 0 THEN date '2024-01-01' + g END AS d) dates
         ORDER BY g";
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start().with_setting(USE_ROW_EXECUTOR));
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start().with_setting(USE_ROW_EXECUTOR);
     let expected = connect(&postgres).query(SQL).expect(SQL);
     let mut client = connect(&atoll);
     for protocol in [Protocol::Simple, Protocol::Extended] {

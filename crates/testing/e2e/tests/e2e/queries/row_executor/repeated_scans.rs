@@ -88,7 +88,8 @@ fn index_scans(client: &mut Client) -> u64 {
 
 fn check_queries(server: &dyn Server, fragments: u64) {
     let postgres = PostgreSql::start();
-    let (reference, client) = (&mut connect(&postgres), &mut connect(server));
+    let reference = &mut connect(&postgres);
+    let client = &mut connect(server);
     create_items(reference, "");
     create_items(client, &format!("WITH (fragments = {fragments})"));
     run(client, USE_ROW_EXECUTOR);
@@ -119,7 +120,8 @@ fn requests_to_other_nodes_do_not_grow_with_the_outer_rows() {
 
 #[test]
 fn temporary_index_has_the_rows_that_lookups_would_find() {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start().with_setting(USE_ROW_EXECUTOR));
+    let postgres = PostgreSql::start();
+    let atoll = Atoll::start().with_setting(USE_ROW_EXECUTOR);
     let outcomes = [&postgres as &dyn Server, &atoll].map(|server| {
         let client = &mut connect(server);
         create_items(client, "");

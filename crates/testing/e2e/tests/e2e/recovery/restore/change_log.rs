@@ -38,19 +38,22 @@ fn check_prepared_transactions(client: &mut Client, vault: &Vault) {
 
 #[test]
 fn logs_a_prepared_transaction_at_its_commit() {
-    let (vault, atoll) = (Vault::new(), Atoll::start());
+    let vault = Vault::new();
+    let atoll = Atoll::start();
     check_prepared_transactions(&mut connect(&atoll), &vault);
 }
 
 #[test]
 fn logs_a_prepared_transaction_of_several_groups_at_its_commit() {
-    let (vault, cluster) = (Vault::new(), Cluster::start_spread(3));
+    let vault = Vault::new();
+    let cluster = Cluster::start_spread(3);
     check_prepared_transactions(&mut connect(&cluster), &vault);
 }
 
 #[test]
 fn discards_changes_beyond_max_log_and_recovers_with_a_backup() {
-    let (atoll, vault) = (Atoll::start(), Vault::new());
+    let atoll = Atoll::start();
+    let vault = Vault::new();
     let client = &mut connect(&atoll);
     run(client, "CREATE TABLE t (id serial PRIMARY KEY, body text)");
     vault.start_log(client);
@@ -81,7 +84,8 @@ fn discards_changes_beyond_max_log_and_recovers_with_a_backup() {
 
 #[test]
 fn rejects_backups_of_a_directory_that_is_behind_its_log() {
-    let (mut atoll, vault) = (Atoll::start(), Vault::new());
+    let mut atoll = Atoll::start();
+    let vault = Vault::new();
     vault.start_log(&mut connect(&atoll));
     run(&mut connect(&atoll), "BACKUP TO vault");
     atoll.kill();
@@ -104,7 +108,8 @@ fn rejects_backups_of_a_directory_that_is_behind_its_log() {
 
 #[test]
 fn skips_a_dead_node_only_if_other_replicas_have_its_changes() {
-    let (mut cluster, vault) = (Cluster::start_unreplicated(3), Vault::new());
+    let mut cluster = Cluster::start_unreplicated(3);
+    let vault = Vault::new();
     let victim = cluster.coordinator().expect("coordinator");
     let survivor = victim % 3 + 1;
     let client = &mut connect(cluster.node(survivor));
@@ -130,8 +135,11 @@ fn skips_a_dead_node_only_if_other_replicas_have_its_changes() {
 
 #[test]
 fn restored_sequences_are_not_behind_their_rows_after_setval_and_crashes() {
-    let (mut atoll, target, vault) = (Atoll::start(), Atoll::start(), Vault::new());
-    let (client, tables) = (&mut connect(&atoll), ["reset", "restarted", "crashed", "first_lease"]);
+    let mut atoll = Atoll::start();
+    let target = Atoll::start();
+    let vault = Vault::new();
+    let client = &mut connect(&atoll);
+    let tables = ["reset", "restarted", "crashed", "first_lease"];
     vault.start_log(client);
     run(client, "CREATE TABLE reset (id serial PRIMARY KEY, n int); SELECT setval('reset_id_seq', 1000)");
     await_archive(client);

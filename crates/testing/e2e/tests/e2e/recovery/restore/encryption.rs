@@ -15,7 +15,8 @@ const NEW_KEY: &str = "ffeeddccbbaa99887766554433221100ffeeddccbbaa9988776655443
 
 /// Atomically replaces a key file, and returns its path.
 fn write_keys(directory: &Path, name: &str, keys: &[&str]) -> io::Result<String> {
-    let (temporary, path) = (directory.join("temporary"), directory.join(name));
+    let temporary = directory.join("temporary");
+    let path = directory.join(name);
     fs::write(&temporary, keys.join("\n"))?;
     fs::rename(&temporary, &path).map(|()| path.display().to_string())
 }
@@ -48,9 +49,11 @@ fn backup_command(arguments: &[&str], code: i32) -> io::Result<String> {
 
 #[test]
 fn rows_blobs_and_the_log_are_encrypted_and_outlive_their_first_key() -> io::Result<()> {
-    let (keys, vault) = (tempfile::tempdir()?, Vault::new());
+    let keys = tempfile::tempdir()?;
+    let vault = Vault::new();
     let mut original = start_with_keys(&write_keys(keys.path(), "server", &[OLD_KEY])?)?;
-    let (client, url) = (&mut connect(&original), &vault.url);
+    let client = &mut connect(&original);
+    let url = &vault.url;
     run(client, "CREATE TABLE confidential AS SELECT 1 AS id");
     let upload = request(original.http_address(), &["POST /blobs", "Content-Type: image/png"], b"confidential")?;
     let blob = upload.field("id").expect("the response has an ID");
@@ -76,7 +79,8 @@ fn rows_blobs_and_the_log_are_encrypted_and_outlive_their_first_key() -> io::Res
         assert!(!String::from_utf8_lossy(&bytes).contains("confidential"), "{}", file.display());
     }
 
-    let (path, both) = (vault.directory.path().display().to_string(), keys.path().join("server").display().to_string());
+    let path = vault.directory.path().display().to_string();
+    let both = keys.path().join("server").display().to_string();
     let new = write_keys(keys.path(), "new", &[NEW_KEY])?;
     assert!(backup_command(&["list", &path], 1)?.contains("is encrypted"));
     assert!(backup_command(&["list", &path, "--key-file", &both], 0)?.contains("restorable until"));
@@ -113,7 +117,8 @@ fn rows_blobs_and_the_log_are_encrypted_and_outlive_their_first_key() -> io::Res
 
 #[test]
 fn nodes_without_the_key_write_nothing() -> io::Result<()> {
-    let (keys, vault) = (tempfile::tempdir()?, Vault::new());
+    let keys = tempfile::tempdir()?;
+    let vault = Vault::new();
     let files = [write_keys(keys.path(), "right", &[OLD_KEY])?, write_keys(keys.path(), "wrong", &[NEW_KEY])?];
     let cluster = Cluster::start_with(3, &|node| {
         files.get(node.id - 1).map(|file| (VARIABLE, file.clone())).into_iter().collect()

@@ -18,11 +18,15 @@ fn files(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn failed_restore_changes_nothing() {
-    let (original, target, vault) = (Atoll::start(), Atoll::start(), Vault::new());
-    let (source, client) = (&mut create_objects(&original), &mut connect(&target));
+    let original = Atoll::start();
+    let target = Atoll::start();
+    let vault = Vault::new();
+    let source = &mut create_objects(&original);
+    let client = &mut connect(&target);
     run(source, &format!("BACKUP TO {}", vault.url));
     run(client, "CREATE SITE s1 ENGINE embedded; CREATE SITE s2 ENGINE embedded; CREATE SITE s3 ENGINE embedded");
-    let (restore, empty) = (format!("RESTORE FROM {}", vault.url), state(client));
+    let restore = format!("RESTORE FROM {}", vault.url);
+    let empty = state(client);
     assert_eq!(expect_sql_error(source, &restore).0, "55000");
     for (suffix, sqlstate) in [
         ("AS OF 'latest'", "55000"),
@@ -54,14 +58,17 @@ fn failed_restore_changes_nothing() {
 
 #[test]
 fn interrupted_restore_is_invisible_and_can_be_repeated() {
-    let (original, mut target, vault) = (Atoll::start(), Atoll::start(), Vault::new());
+    let original = Atoll::start();
+    let mut target = Atoll::start();
+    let vault = Vault::new();
     let source = &mut connect(&original);
     run(source, "CREATE TABLE t (id int PRIMARY KEY, v text UNIQUE)");
     run(source, "INSERT INTO t SELECT g, md5(g::text) FROM generate_series(1, 100000) g");
     run(source, &format!("BACKUP TO {}", vault.url));
     let restore = format!("RESTORE FROM {}", vault.url);
     for crashes in [false, true] {
-        let (mut restorer, mut observer) = (connect(&target), connect(&target));
+        let mut restorer = connect(&target);
+        let mut observer = connect(&target);
         let cancel = restorer.cancel_handle().expect("the server sends a cancel key");
         std::thread::scope(|scope| {
             let running = scope.spawn(|| restorer.query(&restore));
@@ -84,15 +91,19 @@ fn interrupted_restore_is_invisible_and_can_be_repeated() {
         }
         await_query_result(&mut connect(&target), LEFTOVERS, &["0"]);
     }
-    let (client, summary) = (&mut connect(&target), "SELECT count(*), sum(id), max(v) FROM t");
+    let client = &mut connect(&target);
+    let summary = "SELECT count(*), sum(id), max(v) FROM t";
     run(client, &restore);
     assert_eq!(rows(client, summary), rows(source, summary));
 }
 
 #[test]
 fn verification_rejects_what_a_restore_rejects() -> std::io::Result<()> {
-    let (mut original, target, vault) = (Atoll::start(), Atoll::start(), Vault::new());
-    let (source, client) = (&mut connect(&original), &mut connect(&target));
+    let mut original = Atoll::start();
+    let target = Atoll::start();
+    let vault = Vault::new();
+    let source = &mut connect(&original);
+    let client = &mut connect(&target);
     vault.start_log(source);
     run(source, "BACKUP TO vault");
     assert_eq!(request(original.http_address(), &["POST /blobs", "Content-Type: image/png"], b"content")?.status, 201);

@@ -34,11 +34,13 @@ impl Vault {
 
 #[test]
 fn restored_copy_writes_to_the_repository_only_after_a_takeover() {
-    let (servers, vault) = ([(); 3].map(|()| Atoll::start()), Vault::new());
+    let servers = [(); 3].map(|()| Atoll::start());
+    let vault = Vault::new();
     let [original, copy, reader] = &mut servers.each_ref().map(|server| connect(server));
     run(original, "CREATE TABLE t AS SELECT 1 AS id");
     vault.start_log(original);
-    let (url, cluster) = (&vault.url, rows(original, "SELECT DISTINCT cluster FROM atoll.backups").concat());
+    let url = &vault.url;
+    let cluster = rows(original, "SELECT DISTINCT cluster FROM atoll.backups").concat();
     run(copy, &format!("RESTORE FROM {url}"));
     run(copy, "INSERT INTO t VALUES (99)");
     assert_eq!(expect_sql_error(copy, &format!("BACKUP TO {url}")).0, "55006");
@@ -63,7 +65,8 @@ fn restored_copy_writes_to_the_repository_only_after_a_takeover() {
 
 #[test]
 fn location_without_claims_stays_writable_by_those_who_have_backups_there() -> io::Result<()> {
-    let (servers, vault) = ([(); 3].map(|()| Atoll::start()), Vault::new());
+    let servers = [(); 3].map(|()| Atoll::start());
+    let vault = Vault::new();
     let [first, second, third] = &mut servers.each_ref().map(|server| connect(server));
     let backup = format!("BACKUP TO {}", vault.url);
     run(first, &backup);
@@ -81,7 +84,8 @@ fn location_without_claims_stays_writable_by_those_who_have_backups_there() -> i
 
 #[test]
 fn log_of_three_nodes_waits_for_an_unmounted_repository() -> io::Result<()> {
-    let (mut cluster, vault) = (Cluster::start(3), Vault::mounted()?);
+    let mut cluster = Cluster::start(3);
+    let vault = Vault::mounted()?;
     let coordinator = cluster.coordinator()?;
     let survivor = coordinator % 3 + 1;
     let client = &mut connect(cluster.node(survivor));
@@ -107,7 +111,8 @@ fn log_of_three_nodes_waits_for_an_unmounted_repository() -> io::Result<()> {
 
 #[test]
 fn lost_log_is_a_gap_and_starts_a_backup() -> io::Result<()> {
-    let (mut atoll, vault) = (Atoll::start(), Vault::mounted()?);
+    let mut atoll = Atoll::start();
+    let vault = Vault::mounted()?;
     let client = &mut connect(&atoll);
     vault.start_log(client);
     run(client, "CREATE TABLE t AS SELECT 1 AS id");
@@ -130,7 +135,8 @@ fn lost_log_is_a_gap_and_starts_a_backup() -> io::Result<()> {
 
 #[test]
 fn backup_to_a_path_warns_if_the_earlier_backups_are_missing() -> io::Result<()> {
-    let (atoll, vault) = (Atoll::start(), Vault::mounted()?);
+    let atoll = Atoll::start();
+    let vault = Vault::mounted()?;
     let client = &mut connect(&atoll);
     for (disk, warns) in [("disk", false), ("empty", true), ("disk", false)] {
         vault.mount(disk)?;

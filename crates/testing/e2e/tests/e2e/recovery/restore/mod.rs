@@ -96,7 +96,9 @@ fn use_objects(client: &mut Client) {
 
 #[test]
 fn restores_all_objects_into_a_cluster_and_back_into_one_site() {
-    let (original, first, second) = (Atoll::start(), Vault::new(), Vault::new());
+    let original = Atoll::start();
+    let first = Vault::new();
+    let second = Vault::new();
     let client = &mut create_objects(&original);
     run(client, "CREATE TEMP TABLE scratch (id serial PRIMARY KEY); CREATE TEMP VIEW seen AS TABLE customers");
     run(client, &format!("BACKUP TO {}", first.url));
@@ -122,8 +124,11 @@ fn restores_all_objects_into_a_cluster_and_back_into_one_site() {
 
 #[test]
 fn restores_into_other_engines_with_blobs() {
-    let (original, target, vault) = (Atoll::start(), Atoll::start(), Vault::new());
-    let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("MariaDB should start"));
+    let original = Atoll::start();
+    let target = Atoll::start();
+    let vault = Vault::new();
+    let postgres = PostgreSql::start();
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let client = &mut create_objects(&original);
     let upload = http::request(original.http_address(), &["POST /blobs", "Content-Type: image/png"], b"content");
     let blob = upload.expect("upload").field("id").expect("the response has an ID");
@@ -144,7 +149,8 @@ fn restores_into_other_engines_with_blobs() {
 
 #[test]
 fn restores_the_state_after_each_kind_of_change() {
-    let (original, vault) = (Atoll::start(), Vault::new());
+    let original = Atoll::start();
+    let vault = Vault::new();
     let client = &mut create_objects(&original);
     vault.start_log(client);
     let steps = [
@@ -180,7 +186,8 @@ fn restores_the_state_after_each_kind_of_change() {
 
 #[test]
 fn restored_defaults_use_the_copies_of_owned_sequences() {
-    let (atoll, vault) = (Atoll::start(), Vault::new());
+    let atoll = Atoll::start();
+    let vault = Vault::new();
     let client = &mut connect(&atoll);
     run(client, "CREATE SEQUENCE s; CREATE TABLE t (code text DEFAULT 'x' || nextval('s'))");
     run(client, "ALTER SEQUENCE s OWNED BY t.code; INSERT INTO t DEFAULT VALUES");
@@ -194,8 +201,10 @@ fn restored_defaults_use_the_copies_of_owned_sequences() {
 
 #[test]
 fn restores_one_table_beside_the_original() {
-    let (atoll, vault) = (Atoll::start(), Vault::new());
-    let (client, url) = (&mut create_objects(&atoll), &vault.url);
+    let atoll = Atoll::start();
+    let vault = Vault::new();
+    let client = &mut create_objects(&atoll);
+    let url = &vault.url;
     run(client, &format!("BACKUP TO {url}"));
     let before = state(client);
     for table in ["customers", "shop.orders", "notes", "votes", "likes", "visits", "stored_sales", "clicks"] {
@@ -225,7 +234,8 @@ fn restores_one_table_beside_the_original() {
 
 #[test]
 fn regclass_columns_keep_naming_their_objects() {
-    let (original, vault) = (Atoll::start(), Vault::new());
+    let original = Atoll::start();
+    let vault = Vault::new();
     let client = &mut connect(&original);
     run(
         client,

@@ -90,8 +90,10 @@ struct System {
 
 impl System {
     fn start(seed: u64) -> Self {
-        let (cluster, postgres) = (Cluster::start_unreplicated(3), PostgreSql::start());
-        let (mut mariadb, client) = (MariaDb::start(&[]).expect("MariaDB should start"), &mut connect(&cluster));
+        let cluster = Cluster::start_unreplicated(3);
+        let postgres = PostgreSql::start();
+        let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
+        let client = &mut connect(&cluster);
         let database = mariadb.fresh_database().expect("should create a database");
         let forwarder = Forwarder::to(postgres.address()).expect("should listen");
         let url = postgres.url().replace(&postgres.address().to_string(), &forwarder.address().to_string());
@@ -112,7 +114,8 @@ impl System {
     }
 
     fn move_and_alter(&mut self) {
-        let (table, number) = (*self.rng.pick(&["accounts", "journal"]), self.rng.below(6));
+        let table = *self.rng.pick(&["accounts", "journal"]);
+        let number = self.rng.below(6);
         let from = self.run(&format!("SELECT site FROM atoll.replicas WHERE fragment = '{table}_{number}'"));
         let others: Vec<&str> = ["s1", "s2", "s3"].into_iter().filter(|site| *site != from).collect();
         let to = *self.rng.pick(&others);
@@ -147,7 +150,8 @@ impl System {
 
     /// Takes a backup. Returns the clause that restores it, and the period that contains its moment.
     fn back_up(&mut self, location: &str) -> (String, RangeInclusive<i64>) {
-        let (started, id) = (micros(), self.run(&format!("BACKUP TO {location}")));
+        let started = micros();
+        let id = self.run(&format!("BACKUP TO {location}"));
         (format!("WITH (sites = '* = main', backup = '{id}')"), started..=micros())
     }
 
@@ -162,10 +166,15 @@ impl System {
 #[test]
 fn restored_states_are_consistent_under_faults() {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().expect("a number"));
-    let (rounds, seed) = (setting("ATOLL_RESTORE_ROUNDS", 2), setting("ATOLL_RESTORE_SEED", 1));
-    let (mut system, vault, mut points) = (System::start(seed), Vault::new(), vec![]);
+    let rounds = setting("ATOLL_RESTORE_ROUNDS", 2);
+    let seed = setting("ATOLL_RESTORE_SEED", 1);
+    let mut system = System::start(seed);
+    let vault = Vault::new();
+    let mut points = vec![];
     let addresses = [1, 2, 3].map(|node| system.cluster.node(node).address());
-    let (mut first, mut second, mut counting) = (Teller::new(0, seed), Teller::new(1, seed), Counting::default());
+    let mut first = Teller::new(0, seed);
+    let mut second = Teller::new(1, seed);
+    let mut counting = Counting::default();
     let connect_worker = |index: usize| Client::connect(addresses[index], "atoll", "atoll");
     let errors = Workload::run_during(vec![&mut first, &mut second, &mut counting], &connect_worker, |workload| {
         // A backup finds its moment in another way while the log is off.

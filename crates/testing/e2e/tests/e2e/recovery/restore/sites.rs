@@ -7,8 +7,11 @@ use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 
 /// `before_restore` runs once the original has its tables.
 fn check_copy_is_rejected(engine: &str, url: &str, other_url: &str, before_restore: impl FnOnce()) {
-    let (mut original, copy, vault) = (Atoll::start(), Atoll::start(), Vault::new());
-    let (source, client) = (&mut connect(&original), &mut connect(&copy));
+    let mut original = Atoll::start();
+    let copy = Atoll::start();
+    let vault = Vault::new();
+    let source = &mut connect(&original);
+    let client = &mut connect(&copy);
     let create_site = format!("CREATE SITE s ENGINE {engine} OPTIONS (url '{url}')");
     run(source, &create_site);
     run(source, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE s; INSERT INTO t VALUES (1)");

@@ -234,7 +234,8 @@ impl MockState {
         if request.access_key() == "writer" {
             return error(403, "AccessDenied");
         }
-        let (prefix, continuation_token) = (request.parameter("prefix"), request.parameter("continuation-token"));
+        let prefix = request.parameter("prefix");
+        let continuation_token = request.parameter("continuation-token");
         let next = self.objects.keys().find(|key| key.starts_with(prefix) && key.as_str() > continuation_token);
         let page = next.filter(|_| !self.hides_objects).map(|key| {
             let year = if self.old_keys.contains(key) { 2001 } else { 2099 };
@@ -257,7 +258,8 @@ impl MockState {
             return ok(object.clone());
         }
         let number = |text: &str| text.parse::<usize>().expect("a range has two numbers");
-        let (start, end) = (number(first), object.len().min(number(last) + 1));
+        let start = number(first);
+        let end = object.len().min(number(last) + 1);
         if start >= end {
             return error(416, "InvalidRange");
         }

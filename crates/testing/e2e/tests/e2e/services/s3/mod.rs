@@ -20,7 +20,8 @@ fn create_site(mock: &MockS3, path: &str, options: &str) -> String {
 }
 
 fn start(path: &str, options: &str) -> io::Result<(MockS3, Atoll)> {
-    let (mock, atoll) = (MockS3::start()?, Atoll::start());
+    let mock = MockS3::start()?;
+    let atoll = Atoll::start();
     run(&mut connect(&atoll), &create_site(&mock, path, options));
     Ok((mock, atoll))
 }
@@ -68,8 +69,10 @@ fn uploads_have_equal_parts_and_a_content_length() -> TestResult {
 #[test]
 fn backup_to_bucket_needs_valid_credentials_and_never_shows_them() -> TestResult {
     let (mock, atoll) = start("/films", CREDENTIALS)?;
-    let (mut client, url) = (connect(&atoll), format!("'http://{}/films'", mock.address));
-    let (wrong, right) = ("access_key 'other', secret_key 'hunter2'", "access_key 'key', secret_key 'hunter2'");
+    let mut client = connect(&atoll);
+    let url = format!("'http://{}/films'", mock.address);
+    let wrong = "access_key 'other', secret_key 'hunter2'";
+    let right = "access_key 'key', secret_key 'hunter2'";
     for (sql, expected) in [
         (format!("CREATE REPOSITORY r OPTIONS (url {url}, {wrong})"), "28P01"),
         (format!("BACKUP TO {url} OPTIONS ({wrong})"), "28P01"),
@@ -162,7 +165,8 @@ fn connections_are_reused() -> TestResult {
 
 #[test]
 fn create_site_checks_credentials_and_bucket() -> TestResult {
-    let (mock, atoll) = (MockS3::start()?, Atoll::start());
+    let mock = MockS3::start()?;
+    let atoll = Atoll::start();
     let mut client = connect(&atoll);
     let keys_and_metadata_options = format!("{CREDENTIALS}, metadata_endpoint 'http://{}'", mock.address);
     for (path, options, sqlstate) in [
@@ -212,7 +216,8 @@ fn keys_preserve_unusual_prefixes() -> TestResult {
         let (mock, mut atoll) = start("/films", &format!("{CREDENTIALS}, prefix '{prefix}'"))?;
         round_trip(&atoll, 100)?;
         let name = rows(&mut connect(&atoll), "SELECT object FROM atoll.blobs").remove(0);
-        let (referenced_key, unrelated_key) = (format!("{prefix}/{name}"), format!("{prefix}/!other//program"));
+        let referenced_key = format!("{prefix}/{name}");
+        let unrelated_key = format!("{prefix}/!other//program");
         assert!(mock.state().objects.contains_key(&referenced_key), "{referenced_key}");
 
         // The sweeper, a cleanup job that runs at startup, lists the prefix and deletes only the orphan, which is an

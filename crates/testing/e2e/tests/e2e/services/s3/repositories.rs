@@ -42,7 +42,8 @@ fn spellings_of_a_prefix_name_one_repository() -> TestResult {
 fn minio_accepts_all_spellings_of_a_prefix() -> TestResult {
     let programs = atoll_e2e::require!(atoll_e2e::prerequisite::installed("ATOLL_TEST_MINIO"), "MinIO");
     let bucket = Bucket::start_minio(&programs)?;
-    let (url, credentials) = (bucket.url(), bucket.credentials());
+    let url = bucket.url();
+    let credentials = bucket.credentials();
     check_spellings(&url, &credentials);
     for prefix in ["media/", "/pictures", ""] {
         let atoll = Atoll::start();
@@ -58,7 +59,8 @@ fn minio_accepts_all_spellings_of_a_prefix() -> TestResult {
 
 #[test]
 fn repository_with_literal_keys_keeps_them() -> TestResult {
-    let (mock, atoll) = (MockS3::start()?, Atoll::start());
+    let mock = MockS3::start()?;
+    let atoll = Atoll::start();
     let client = &mut connect(&atoll);
     let location = |prefix: &str| format!("'http://{}/films' OPTIONS ({CREDENTIALS}, prefix '{prefix}')", mock.address);
     run(client, &format!("BACKUP TO {}", location("a")));
@@ -75,7 +77,9 @@ fn repository_with_literal_keys_keeps_them() -> TestResult {
 
 #[test]
 fn encrypted_bucket_is_restored_unless_it_is_damaged() -> TestResult {
-    let (mock, mut atoll, keys) = (MockS3::start()?, Atoll::start(), tempfile::NamedTempFile::new()?);
+    let mock = MockS3::start()?;
+    let mut atoll = Atoll::start();
+    let keys = tempfile::NamedTempFile::new()?;
     std::fs::write(keys.path(), "5a".repeat(32))?;
     atoll.terminate()?;
     atoll.restart_with(vec![("ATOLL_BACKUP_KEY_FILE", keys.path().display().to_string())])?;
@@ -96,7 +100,8 @@ fn encrypted_bucket_is_restored_unless_it_is_damaged() -> TestResult {
 
 #[test]
 fn backup_that_is_not_listed_fails() -> TestResult {
-    let (mock, atoll) = (MockS3::start()?, Atoll::start());
+    let mock = MockS3::start()?;
+    let atoll = Atoll::start();
     mock.state().hides_objects = true;
     let backup = format!("BACKUP TO 'http://{}/films' OPTIONS ({CREDENTIALS})", mock.address);
     assert_eq!(expect_sql_error(&mut connect(&atoll), &backup).0, "58030");
@@ -105,8 +110,11 @@ fn backup_that_is_not_listed_fails() -> TestResult {
 
 #[test]
 fn restore_fetches_log_segments_concurrently() -> TestResult {
-    let (mock, mut original, target) = (MockS3::start()?, Atoll::start(), Atoll::start());
-    let (client, url) = (&mut connect(&original), format!("'http://{}/films'", mock.address));
+    let mock = MockS3::start()?;
+    let mut original = Atoll::start();
+    let target = Atoll::start();
+    let client = &mut connect(&original);
+    let url = format!("'http://{}/films'", mock.address);
     run(client, &format!("CREATE REPOSITORY r OPTIONS (url {url}, {CREDENTIALS}, log 'on')"));
     await_query_result(client, "SELECT last_backup_at IS NOT NULL FROM atoll.repositories", &["t"]);
     run(client, "CREATE TABLE t (n int)");

@@ -62,7 +62,8 @@ pub fn cycles(source: &Path) -> io::Result<BTreeSet<Cycle>> {
 }
 
 fn reachable<'a>(graph: &Graph<'a>, start: &'a str) -> BTreeSet<&'a str> {
-    let (mut visited, mut pending) = (BTreeSet::new(), vec![start]);
+    let mut visited = BTreeSet::new();
+    let mut pending = vec![start];
     while let Some(module) = pending.pop() {
         pending.extend(graph.get(module).into_iter().flatten().copied().filter(|target| visited.insert(*target)));
     }
@@ -77,13 +78,15 @@ impl Crate {
 
     fn parse(&mut self, at: &[String], file: &[String], tokens: &[&str], directory: &Path) -> io::Result<()> {
         let mut module = Module { file: file.to_vec(), ..Module::default() };
-        let (mut position, mut depth) = (0, 0);
+        let mut position = 0;
+        let mut depth = 0;
         while position < tokens.len() {
             let (before, rest) = tokens.split_at(position);
             position += match rest {
                 [attribute, item @ ..] if attribute.starts_with("#[") => 1 + item_length(item),
                 ["mod", name, ";", ..] => {
-                    let (folder, flat) = (directory.join(name), directory.join(format!("{name}.rs")));
+                    let folder = directory.join(name);
+                    let flat = directory.join(format!("{name}.rs"));
                     self.read(&join(at, name), &if flat.exists() { flat } else { folder.join("mod.rs") }, &folder)?;
                     3
                 }
@@ -130,7 +133,8 @@ impl Crate {
     }
 
     fn look_up(&self, at: &[String], name: &str, is_last: bool, active: &[Segments]) -> Option<Target> {
-        let (module, child) = (&self.modules[at], join(at, name));
+        let module = &self.modules[at];
+        let child = join(at, name);
         let is_child = self.modules.contains_key(&child);
         match name {
             "crate" => return Some(Target::Module(vec![])),
@@ -239,7 +243,8 @@ fn join(path: &[String], name: &str) -> Segments {
 
 /// Returns the number of tokens of the item, field or statement with which `tokens` starts.
 fn item_length(tokens: &[&str]) -> usize {
-    let (mut depth, mut may_be_generic) = (0, false);
+    let mut depth = 0;
+    let mut may_be_generic = false;
     for (position, token) in tokens.iter().enumerate() {
         match (*token, depth) {
             ("fn" | "impl" | "struct" | "type", _) => may_be_generic = true,

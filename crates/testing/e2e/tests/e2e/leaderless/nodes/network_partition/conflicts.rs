@@ -116,7 +116,9 @@ pub fn check_policy(cluster: &SharedCluster, phases: &PhaseSync, ConflictPolicy(
     let partition_end = now();
 
     phases.wait_for(HEALED);
-    let (mut visible, mut siblings, mut lost) = (vec![], vec![], vec![]);
+    let mut visible = vec![];
+    let mut siblings = vec![];
+    let mut lost = vec![];
     for (conflict, id, nodes) in conflict_cases() {
         let Outcome(row, sibling, losses) = &outcomes[conflict];
         visible.extend(row.map(|row| format!("{id},{row}")));

@@ -14,7 +14,8 @@ pub fn quorums(cluster: &SharedCluster, phases: &PhaseSync) {
         // Use new sessions, so that a read sees the write only because of the quorums, and not because of session
         // consistency.
         for id in 1..=12 {
-            let (writer, reader) = (NODES[id % 3], NODES[(id + 1 + id / 3 % 2) % 3]);
+            let writer = NODES[id % 3];
+            let reader = NODES[(id + 1 + id / 3 % 2) % 3];
             cluster.run(writer, &format!("INSERT INTO {table} VALUES ({id})"));
             match id % 4 {
                 0 => assert_eq!(cluster.error_sqlstate(reader, &format!("INSERT INTO {table} VALUES ({id})")), "23505"),
@@ -58,8 +59,8 @@ pub fn sessions(cluster: &SharedCluster, phases: &PhaseSync) {
     cluster.run(1, &format!("CREATE TABLE notes (id int PRIMARY KEY) WITH ({THREE_REPLICAS}, topology = 'ring')"));
 
     phases.wait_for(PARTITIONED);
-    let (writer_clock, minority_clock) =
-        (clock_after(1, "INSERT INTO notes VALUES (1)"), clock_after(3, "INSERT INTO notes VALUES (3)"));
+    let writer_clock = clock_after(1, "INSERT INTO notes VALUES (1)");
+    let minority_clock = clock_after(3, "INSERT INTO notes VALUES (3)");
     assert_eq!(cluster.run(2, &with_clock(&writer_clock, READ)), ["1"]);
     // A session clock also makes a write visible on the node that precedes the writer in the ring.
     let second_writer_clock = clock_after(2, "INSERT INTO notes VALUES (2)");
