@@ -2,4 +2,5 @@
 
 mod invariants;
 mod layering;
+mod packed_bindings;
 mod unread_syntax;
