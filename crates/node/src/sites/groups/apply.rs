@@ -11,11 +11,11 @@
 
 use super::driver::{Driver, DriverState};
 use super::entry::{Batch, CommitMarker, Entry, Op};
+use super::log_store::AppliedPosition;
 use super::member::{Member, REQUEST_TIMEOUT};
 use super::node_log::NodeLog;
 use super::probe::no_response_error;
 use super::replay::{MemberReplicas, Replay};
-use super::store::AppliedPosition;
 use atoll_model::memory::is_shortage;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use atoll_ports::group::LogCommand;

@@ -8,6 +8,7 @@
 use super::driver::{Driver, DriverState};
 use super::member::Member;
 use super::member_handle::MemberHandle;
+use super::probe::no_response_error;
 use super::rebuild::open_snapshot;
 use crate::rows::checked_digest;
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
@@ -116,7 +117,7 @@ impl MemberSnapshots {
             wait_for_catch_up(driver, member, last, PAUSED_CATCH_UP_TIMEOUT).await?;
             timeout(PAUSED_CATCH_UP_TIMEOUT, open_snapshot(member))
                 .await
-                .unwrap_or_else(|_| Err(super::probe::no_response_error(PAUSED_CATCH_UP_TIMEOUT)))
+                .unwrap_or_else(|_| Err(no_response_error(PAUSED_CATCH_UP_TIMEOUT)))
         };
         let snapshots = join_all(members.iter().zip(caught_up_result).map(take)).await;
         invariant!(driver.with_state(|state| state.log.last()) == last, "no batch is logged during a pause");

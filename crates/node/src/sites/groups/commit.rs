@@ -20,14 +20,14 @@
 use super::clock::PendingCommit;
 use super::completion::run_to_completion;
 use super::driver::DriverState;
-use super::entry::{Ballot, CommitMarker, Entry, TransactionWork};
-use super::footprint::InFlightGuard;
+use super::entry::{Ballot, CommitMarker, Entry, TransactionWork, parallel_commit};
+use super::footprint::{Footprint, InFlightGuard};
 use super::leader::{Leader, PreparedSlot};
 use super::member_handle::{BranchGuard, MemberHandle};
 use super::record::Record;
 use super::replay::{MemberReplicas, Replay};
 use super::staged::{Origin, StagedCommit};
-use super::votes::{parallel_commit, sole_vote};
+use super::votes::sole_vote;
 use crate::metadata::prepared_registry::{held_branch_of, is_held};
 use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock};
 use atoll_ports::group::{LoggedCommit, Vote};
@@ -253,7 +253,7 @@ impl Leader {
     /// Waits for in-flight commits that conflict with `footprint`, subject to the lock timeout.
     pub(super) async fn wait_for_conflicts(
         &self,
-        footprint: super::footprint::Footprint,
+        footprint: Footprint,
         options: BranchOptions,
     ) -> Result<InFlightGuard> {
         let limit = if options.lock_timeout.is_zero() { Duration::MAX } else { options.lock_timeout };

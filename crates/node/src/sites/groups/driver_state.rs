@@ -11,9 +11,9 @@
 //!   such outcomes. Test: `batches_keep_queue_order_and_wait_for_the_leader`.
 
 use super::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
+use super::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use super::member::Member;
 use super::outcome_log::OutcomeLog;
-use super::store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, Result, SiteId, invariant};
 use atoll_ports::group::LogEntry;

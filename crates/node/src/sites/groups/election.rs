@@ -12,6 +12,7 @@ use super::apply::abort_leftover_prepared;
 use super::driver::{Driver, DriverState, LeaderState, MemberState};
 use super::leader::{Leader, LeaderSlot};
 use super::member_handle::MemberHandle;
+use super::status::describe_missing_quorum;
 use super::supervised::SupervisedGroup;
 use super::{definitions, resolver};
 use crate::metadata::prepared_registry;
@@ -301,9 +302,8 @@ pub(super) fn evaluate(leader: &Leader, policy: Option<&str>) -> Result<(SiteId,
         return Err(cannot_lead(name));
     }
     let has_quorum = driver.with_state(|state| state.log.has_quorum());
-    let nominee = nominee
-        .filter(|_| has_quorum)
-        .ok_or_else(|| driver.unavailable(driver.with_state(super::status::describe_missing_quorum)))?;
+    let nominee =
+        nominee.filter(|_| has_quorum).ok_or_else(|| driver.unavailable(driver.with_state(describe_missing_quorum)))?;
     let leader = driver.with_state(|state| state.members[&nominee].member.name.clone());
     let (policy, candidates) =
         chosen.map_or((policy.to_string(), candidates), |name| (format!("member:{name}"), vec![]));

@@ -13,10 +13,11 @@ pub(super) use atoll_ports::group::CommitMarker;
 use super::clock::Writes;
 use super::footprint::Footprint;
 use atoll_model::{
-    CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value,
+    CommitId, CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value,
 };
 use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 use atoll_ports::site::{LockMode, PreparedName, RowChange};
+use atoll_protocol::Gid;
 use atoll_protocol::group::{Epoch, Index};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -444,6 +445,11 @@ pub(super) fn decode_physical(logged: LogEntry) -> Result<Option<Entry>> {
         at,
         outcome: None,
     }))
+}
+
+/// Returns the commit of a prepared branch, if it is a parallel one.
+pub(super) fn parallel_commit(name: &PreparedName) -> Option<CommitId> {
+    name.as_str().parse::<Gid>().ok().filter(Gid::is_parallel).map(|gid| gid.transaction.commit_id())
 }
 
 #[cfg(test)]

@@ -1,11 +1,45 @@
-//! The interface to a member's log, and its implementation for the [log table](super::store). The other implementation
-//! is the [node log](super::node_log).
+//! The interface to a member's log. The [node log](super::node_log) and the [log table](super::store) implement it.
 
 use super::entry::{Batch, CommitMarker};
-use super::store::{AppliedPosition, Inspection, MemberStore};
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, Result};
+use atoll_ports::group::TRANSFER_BYTES;
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberRole};
+use serde::{Deserialize, Serialize};
+
+/// Number of bytes of batches read or stored at a time, unless a single batch is larger.
+pub(super) const MAX_TRANSFER_BYTES: usize = TRANSFER_BYTES;
+
+/// The log position up to which a member's rows are current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AppliedPosition {
+    /// All batches up to this index are applied, as are later entries whose commit markers exist.
+    pub(super) index: Index,
+    /// The checkpoint in the header of that batch.
+    pub(super) checkpoint: Index,
+}
+
+/// A member's state, read without changing it. The default is that of a member without a log.
+#[derive(Debug, Default)]
+pub(super) struct Inspection {
+    /// The promised epoch.
+    pub(super) epoch: Epoch,
+    pub(super) log: MemberLog,
+    pub(super) applied: AppliedPosition,
+    pub(super) is_marked_stale: bool,
+}
+
+impl Inspection {
+    /// Returns the member's last batch. The rows of a member that was just rebuilt are ahead of its log.
+    pub(super) fn last_index(&self) -> Index {
+        self.log.last.max(self.applied.index)
+    }
+
+    /// Returns a key that is greatest for the member with the newest data.
+    pub(super) fn advancement(&self) -> (bool, Option<Epoch>, Index) {
+        (self.log.role != MemberRole::Blank, self.log.history.epoch_of(self.last_index()), self.last_index())
+    }
+}
 
 /// A member's log. A change fails with `CoordinatorChanged` if the member has promised a later epoch.
 #[dyn_async]
@@ -43,64 +77,4 @@ pub(super) trait LogStore: Send + Sync {
 
     /// Returns the group's fragments on the member with their definitions, except for the table of decisions.
     async fn definitions(&self) -> Result<Vec<(FragmentId, String)>>;
-}
-
-#[dyn_async]
-impl LogStore for MemberStore {
-    async fn exists(&self) -> Result<bool> {
-        MemberStore::exists(self).await
-    }
-
-    async fn inspect(&self) -> Result<Inspection> {
-        MemberStore::inspect(self).await
-    }
-
-    async fn create(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
-        let branch = MemberStore::create(self, epoch, role).await?;
-        branch.commit().await.map(drop)
-    }
-
-    async fn seal(&self, epoch: Epoch) -> Result<(MemberLog, bool)> {
-        let log = MemberStore::seal(self, epoch).await?;
-        let branch = self.begin_read_only().await?;
-        Ok((log, self.is_marked_stale(&*branch).await?))
-    }
-
-    async fn align(&self, epoch: Epoch, keep: Index, history: History) -> Result<AppliedPosition> {
-        MemberStore::align(self, epoch, keep, history).await?;
-        let branch = self.begin_read_only().await?;
-        self.applied(&*branch).await
-    }
-
-    async fn append(&self, epoch: Epoch, batches: &[Batch], _limit: Index) -> Result<Option<AppliedPosition>> {
-        MemberStore::append(self, epoch, batches).await.map(|()| None)
-    }
-
-    async fn trim(&self, epoch: Epoch, through: Index) -> Result<()> {
-        let branch = self.begin().await?;
-        self.update_promise_and_commit(&*branch, epoch, |promise| promise.trimmed = through).await
-    }
-
-    async fn set_role(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
-        let branch = self.begin().await?;
-        self.update_promise_and_commit(&*branch, epoch, |promise| promise.role = role).await
-    }
-
-    async fn promote(&self, epoch: Epoch) -> Result<()> {
-        MemberStore::promote(self, epoch).await
-    }
-
-    async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
-        MemberStore::batches(self, first, last).await
-    }
-
-    async fn markers(&self) -> Result<Vec<CommitMarker>> {
-        let branch = self.begin_read_only().await?;
-        MemberStore::markers(self, &*branch).await
-    }
-
-    async fn definitions(&self) -> Result<Vec<(FragmentId, String)>> {
-        let branch = self.begin_read_only().await?;
-        MemberStore::definitions(self, &*branch).await
-    }
 }

@@ -12,8 +12,8 @@
 
 use super::decisions;
 use super::entry::{self, Batch, CommitMarker, corruption_error};
-use super::log_store::LogStore;
-use super::store::{AppliedPosition, Inspection, MemberStore};
+use super::log_store::{AppliedPosition, Inspection, LogStore};
+use super::store::MemberStore;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, FragmentId, Result};
 use atoll_ports::group::{

@@ -11,10 +11,11 @@
 //!   log index come from a single snapshot. Test: `member_changes_on_postgresql`.
 
 use super::driver::{Driver, DriverState, MemberState};
+use super::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use super::member::Member;
 use super::node_log::NodeLog;
 use super::replay::MemberReplicas;
-use super::store::{AppliedPosition, MAX_TRANSFER_BYTES};
+use super::store::Promise;
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::digest::whole_rows;
@@ -155,7 +156,7 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
     let branch = store.begin().await?;
     store.insert_markers(&*branch, &markers).await?;
     store.advance_applied(&*branch, AppliedPosition::default(), applied).await?;
-    let make_learner = |promise: &mut super::store::Promise| {
+    let make_learner = |promise: &mut Promise| {
         (promise.role, promise.history, promise.trimmed) = (MemberRole::Learner, history.clone(), applied.checkpoint);
     };
     store.update_promise_and_commit(&*branch, epoch, make_learner).await

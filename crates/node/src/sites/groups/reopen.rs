@@ -8,10 +8,10 @@
 
 use super::Roster;
 use super::errors::unavailable;
+use super::log_store::Inspection;
 use super::repair;
 use super::rollback::RollbackDetector;
 use super::site::GroupSite;
-use super::store::Inspection;
 use super::supervised::Resumption;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
 use atoll_protocol::group::{Index, MemberRole};

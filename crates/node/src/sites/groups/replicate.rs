@@ -11,8 +11,8 @@
 
 use super::driver::{Driver, DriverState};
 use super::log_reader::read_batches;
+use super::log_store::AppliedPosition;
 use super::member::{Member, REQUEST_TIMEOUT, RETRY_BACKOFF};
-use super::store::AppliedPosition;
 use super::{apply, probe, rebuild, row_limit, seal};
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
 use atoll_ports::ticks;

@@ -5,11 +5,11 @@
 //! Test: `lost_commit_responses_are_resolved`.
 
 use super::commit::Resolution;
+use super::entry::parallel_commit;
 use super::held;
 use super::inquiry::Inquiry;
 use super::leader::Leader;
 use super::supervised::SupervisedGroup;
-use super::votes::parallel_commit;
 use crate::cluster::term::term_ended;
 use atoll_model::{CommitId, ErrorKind, ParticipantId, Result, VoteStatus};
 use atoll_ports::site::FinishOutcome;

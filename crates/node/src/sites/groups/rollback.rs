@@ -10,8 +10,8 @@
 //! operator accepts the data loss. Test: `restores_on_postgresql`.
 
 use super::Roster;
+use super::log_store::Inspection;
 use super::roster::Watermarks;
-use super::store::Inspection;
 use atoll_model::SiteId;
 use atoll_protocol::election::nomination::Position;
 use atoll_protocol::group::{self, Epoch, Index, MemberLog, MemberRole};

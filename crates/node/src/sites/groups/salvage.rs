@@ -5,13 +5,11 @@
 //!
 //! Invariant: nothing is written to the member. Test: `survivor_on_postgresql`.
 
-use super::entry::{CommitMarker, Entry, Image, Op, corruption_error, decode_context};
-use super::log_store::LogStore as _;
+use super::entry::{CommitMarker, Entry, Image, Op, corruption_error, decode_context, parallel_commit};
+use super::log_store::{Inspection, LogStore as _};
 use super::member::Member;
 use super::node_log::NodeLog;
 use super::replay::{Key, MemberReplicas};
-use super::store::Inspection;
-use super::votes::parallel_commit;
 use crate::rows::{self, Chunks};
 use atoll_model::{
     ClusterId, Column, CommitId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteId, Table, text,

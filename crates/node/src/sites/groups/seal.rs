@@ -4,10 +4,9 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_protocol::group::{History, Index, MemberLog, MemberRole};
 
 use super::driver::Driver;
-use super::entry::{CommitMarker, Entry};
+use super::entry::{CommitMarker, Entry, parallel_commit};
+use super::log_store::Inspection;
 use super::member::Member;
-use super::store::Inspection;
-use super::votes::parallel_commit;
 
 /// Seals a member (makes it promise to reject older epochs) and returns its log. A stale member is reported as blank.
 pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> {

@@ -8,7 +8,7 @@
 use super::branch::GroupBranch;
 use super::clock::{Awaited, Scope, row_hash};
 use super::commit::Resolution;
-use super::driver::DriverState;
+use super::driver::{DriverState, MemberState};
 use super::errors::unavailable;
 use super::handover::Handover;
 use super::leader::{Leader, LeaderSlot};
@@ -247,7 +247,7 @@ impl GroupSite {
     async fn follower(&self, leader: &Leader) -> Option<MemberHandle> {
         let MemberHandle { driver, member, .. } = &leader.handle;
         let choose = |state: &DriverState| {
-            let is_eligible = |member_state: &&super::driver::MemberState| {
+            let is_eligible = |member_state: &&MemberState| {
                 member_state.is_healthy(driver.setup.options.failure_timeout) && state.lag(member_state) == 0
             };
             let followers = state

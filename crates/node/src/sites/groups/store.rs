@@ -10,15 +10,17 @@
 //! Tests: `replaced_driver_is_fenced_on_postgres`, `replaced_driver_is_fenced_on_mariadb`.
 
 use super::entry::{self, Batch, CommitMarker, corruption_error};
+use super::log_store::{AppliedPosition, Inspection, LogStore, MAX_TRANSFER_BYTES};
 use super::log_table::{
     CHUNK_ROWS, RowKind, batches, body, integer_column, key, kind_range, log_table, marker_from_key, row,
     scan_full_rows, scan_keys,
 };
 use crate::rows;
+use atoll_macros::dyn_async;
 use atoll_model::{
     ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Row, SiteEngine, SiteId, SqlType, Value,
 };
-use atoll_ports::group::{RESTORE_COUNT, TRANSFER_BYTES};
+use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::site::{
     Branch, BranchOptions, GuardedInsert, LockMode, LockWait, Replica, RowChange, ScanRequest, Site,
 };
@@ -34,8 +36,6 @@ use std::time::Duration;
 
 /// Maximum number of bytes of a batch per row, well within the servers' packet limits.
 const MAX_PIECE_BYTES: usize = 256 << 10;
-/// Number of bytes of batches read or stored at a time, unless a single batch is larger.
-pub(super) const MAX_TRANSFER_BYTES: usize = TRANSFER_BYTES;
 /// Lock timeout for a member's internal transactions, which are retried.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A sentinel restore count that never occurs in a store. It marks a member whose rollback was detected by a probe.
@@ -66,37 +66,6 @@ impl Promise {
             Ordering::Greater => Err(fenced_error()),
             Ordering::Less => Err(corruption_error("the promised epoch was lost")),
         }
-    }
-}
-
-/// The log position up to which a member's rows are current.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AppliedPosition {
-    /// All batches up to this index are applied, as are later entries whose commit markers exist.
-    pub(super) index: Index,
-    /// The checkpoint in the header of that batch.
-    pub(super) checkpoint: Index,
-}
-
-/// A member's state, read without changing it. The default is that of a member without a log.
-#[derive(Debug, Default)]
-pub(super) struct Inspection {
-    /// The promised epoch.
-    pub(super) epoch: Epoch,
-    pub(super) log: MemberLog,
-    pub(super) applied: AppliedPosition,
-    pub(super) is_marked_stale: bool,
-}
-
-impl Inspection {
-    /// Returns the member's last batch. The rows of a member that was just rebuilt are ahead of its log.
-    pub(super) fn last_index(&self) -> Index {
-        self.log.last.max(self.applied.index)
-    }
-
-    /// Returns a key that is greatest for the member with the newest data.
-    pub(super) fn advancement(&self) -> (bool, Option<Epoch>, Index) {
-        (self.log.role != MemberRole::Blank, self.log.history.epoch_of(self.last_index()), self.last_index())
     }
 }
 
@@ -542,4 +511,64 @@ fn missing_table_error() -> Error {
 pub(super) fn shared_location_error(other_owner: &str) -> Error {
     Error::new(ErrorKind::DuplicateTable, format!("site stores its tables in the same location as {other_owner}"))
         .hint("Each member needs its own server. Atoll clusters that share a server each need their own \"schema\".")
+}
+
+#[dyn_async]
+impl LogStore for MemberStore {
+    async fn exists(&self) -> Result<bool> {
+        MemberStore::exists(self).await
+    }
+
+    async fn inspect(&self) -> Result<Inspection> {
+        MemberStore::inspect(self).await
+    }
+
+    async fn create(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
+        let branch = MemberStore::create(self, epoch, role).await?;
+        branch.commit().await.map(drop)
+    }
+
+    async fn seal(&self, epoch: Epoch) -> Result<(MemberLog, bool)> {
+        let log = MemberStore::seal(self, epoch).await?;
+        let branch = self.begin_read_only().await?;
+        Ok((log, self.is_marked_stale(&*branch).await?))
+    }
+
+    async fn align(&self, epoch: Epoch, keep: Index, history: History) -> Result<AppliedPosition> {
+        MemberStore::align(self, epoch, keep, history).await?;
+        let branch = self.begin_read_only().await?;
+        self.applied(&*branch).await
+    }
+
+    async fn append(&self, epoch: Epoch, batches: &[Batch], _limit: Index) -> Result<Option<AppliedPosition>> {
+        MemberStore::append(self, epoch, batches).await.map(|()| None)
+    }
+
+    async fn trim(&self, epoch: Epoch, through: Index) -> Result<()> {
+        let branch = self.begin().await?;
+        self.update_promise_and_commit(&*branch, epoch, |promise| promise.trimmed = through).await
+    }
+
+    async fn set_role(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
+        let branch = self.begin().await?;
+        self.update_promise_and_commit(&*branch, epoch, |promise| promise.role = role).await
+    }
+
+    async fn promote(&self, epoch: Epoch) -> Result<()> {
+        MemberStore::promote(self, epoch).await
+    }
+
+    async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
+        MemberStore::batches(self, first, last).await
+    }
+
+    async fn markers(&self) -> Result<Vec<CommitMarker>> {
+        let branch = self.begin_read_only().await?;
+        MemberStore::markers(self, &*branch).await
+    }
+
+    async fn definitions(&self) -> Result<Vec<(FragmentId, String)>> {
+        let branch = self.begin_read_only().await?;
+        MemberStore::definitions(self, &*branch).await
+    }
 }

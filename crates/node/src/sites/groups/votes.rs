@@ -6,6 +6,7 @@
 use super::clock::{Awaited, Scope};
 use super::completion::run_to_completion;
 use super::driver::DriverState;
+use super::entry::parallel_commit;
 use super::leader::Leader;
 use super::member_handle::BranchGuard;
 use super::record::Record;
@@ -29,11 +30,6 @@ impl Drop for Voting {
     fn drop(&mut self) {
         self.0.gate.lock().leave(self.1);
     }
-}
-
-/// Returns the commit of a prepared branch, if it is a parallel one.
-pub(super) fn parallel_commit(name: &PreparedName) -> Option<CommitId> {
-    name.as_str().parse::<Gid>().ok().filter(Gid::is_parallel).map(|gid| gid.transaction.commit_id())
 }
 
 /// Returns a vote that takes no part in a parallel commit, before its proposal is known.
