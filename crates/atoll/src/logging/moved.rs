@@ -2,8 +2,13 @@
 //!
 //! Invariant: a directive for a module's current name overrides one for its earlier name.
 
-/// The earlier and the current targets of messages.
-const MOVED: &[(&str, &str)] = &[
+/// The earlier and the later targets of messages.
+type Moves = &'static [(&'static str, &'static str)];
+
+/// The moves of each release, oldest first. A later release may move a target again.
+const MOVED: [Moves; 2] = [MOVED_IN_0_4, MOVED_IN_0_5];
+
+const MOVED_IN_0_4: Moves = &[
     ("atoll_adapters::site::mysql::site", "atoll_adapters::site::mysql::shared"),
     ("atoll_adapters::transport::grpc", "atoll_adapters::transport::tcp"),
     ("atoll_adapters::transport::grpc", "atoll_adapters::transport::tcp::grpc"),
@@ -31,12 +36,33 @@ const MOVED: &[(&str, &str)] = &[
     ("atoll_server::cluster::term", "atoll_server::cluster::participation"),
 ];
 
+const MOVED_IN_0_5: Moves = &[
+    ("atoll_node::sites::groups::apply", "atoll_node::sites::groups::replication::tasks::apply"),
+    ("atoll_node::sites::groups::driver", "atoll_node::sites::groups::replication::driver"),
+    ("atoll_node::sites::groups::election", "atoll_node::sites::groups::host::election"),
+    ("atoll_node::sites::groups::held", "atoll_node::sites::groups::transactions::held"),
+    ("atoll_node::sites::groups::log_reader", "atoll_node::sites::groups::replication::log_reader"),
+    ("atoll_node::sites::groups::member_handle", "atoll_node::sites::groups::replication::member_handle"),
+    ("atoll_node::sites::groups::node_log", "atoll_node::sites::groups::embedded::node_log"),
+    ("atoll_node::sites::groups::rebuild", "atoll_node::sites::groups::replication::tasks::rebuild"),
+    ("atoll_node::sites::groups::reconfigure", "atoll_node::sites::groups::host::reconfigure"),
+    ("atoll_node::sites::groups::replicate", "atoll_node::sites::groups::replication::tasks::replicate"),
+    ("atoll_node::sites::groups::resolver", "atoll_node::sites::groups::host::resolver"),
+    ("atoll_node::sites::groups::seal", "atoll_node::sites::groups::replication::tasks::seal"),
+    ("atoll_node::sites::groups::status", "atoll_node::sites::groups::transactions::status"),
+    ("atoll_node::sites::groups::supervised", "atoll_node::sites::groups::host::supervised"),
+];
+
 /// Adds a directive for the current target of each moved module that `filter` selects.
 pub(super) fn with_current_targets(filter: &str) -> String {
+    MOVED.into_iter().fold(filter.to_owned(), |filter, moves| with_later_targets(&filter, moves))
+}
+
+fn with_later_targets(filter: &str, moves: Moves) -> String {
     let mut added = Vec::new();
     for directive in filter.split(',').map(str::trim) {
         let (target, rest) = directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
-        for &(old, new) in MOVED.iter().filter(|(_, new)| !new.starts_with(target)) {
+        for &(old, new) in moves.iter().filter(|(_, new)| !new.starts_with(target)) {
             if let Some(submodule) = target.strip_prefix(old).or(old.starts_with(target).then_some("")) {
                 added.push((target.len(), format!("{new}{submodule}{rest},")));
             }
@@ -60,8 +86,8 @@ mod tests {
         let filter = directives("warn,atoll_node::groups::roster=off,atoll_node::groups=debug,atoll_node::splits::hot");
         let targets: Targets = filter.parse().expect("the filter is valid");
         for (module, is_enabled) in [
-            ("sites::groups::apply", true),
-            ("sites::groups::reconfigure", false),
+            ("sites::groups::replication::tasks::apply", true),
+            ("sites::groups::host::reconfigure", false),
             ("background::splits::hot", true),
             ("background::splits::backfill", false),
         ] {
@@ -71,7 +97,8 @@ mod tests {
 
     #[test]
     fn current_targets_exist() {
-        for (_, target) in MOVED {
+        let moves = MOVED.concat();
+        for (_, target) in moves.iter().filter(|(_, new)| moves.iter().all(|(old, _)| old != new)) {
             let relative = target.replacen("atoll_", "../", 1).replacen("::", "/src/", 1).replace("::", "/");
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(relative);
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{target}");

@@ -3,8 +3,8 @@
 //! A member counts as complete only while it votes. It stops voting before a rebuild or its removal deletes
 //! a row.
 
-use super::member::Member;
-use super::setup::DriverContext;
+use super::replication::member::Member;
+use super::replication::setup::DriverContext;
 use atoll_model::{Catalog, CommitTime, Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, Replica};
 use atoll_protocol::group::{Index, MemberRole};

@@ -1,45 +1,65 @@
 //! Replica groups. A replica group is a site whose rows are stored on several other sites, its *members*, which stay
-//! consistent through a replicated log.
+//! consistent through a replicated log. A group of n members tolerates t failures. [`atoll_protocol::group`] decides
+//! what is in the log, without I/O. This module performs its requests, and runs transactions on top of the log.
 //!
-//! Transactions run on one member, the *leader*, and only the leader holds locks. A commit has three steps:
+//! # Roles
 //!
-//! 1. Its log entry is written to a quorum of the members.
-//! 2. The transaction's own branch commits on the leader, which applies the entry there.
-//! 3. The other members apply the entry later.
+//! - The *members* store the log and the rows. They never contact each other.
+//! - The *driver* orders the log and sends it to the members ([`replication`]). It runs on one node, the group's
+//!   [`host`], where [`GroupSite`] receives the group's requests.
+//! - The *leader* is the member on which [`transactions`] run. Only the leader holds locks. The other members are
+//!   *followers*.
 //!
-//! The *driver* orders the log and elects the leader. It runs on the group's *host* and outlives any one leader. When a
-//! leader fails but the host does not, the log therefore continues, and the driver still has its contents.
+//! Raft gives the last two roles to one server. Here they are separate, because a member may be a stock database
+//! server that runs no Atoll code. An [`external`] member keeps the [`log`] in a table, and the driver replays row
+//! images on it. An [`embedded`] member keeps it in its node log, and applies encoded keys and values itself.
 //!
-//! The modules are:
+//! # A commit
 //!
-//! - `site`, `branch`: the `Site` and `Branch` implementations for a group.
-//! - `supervise`: starts a driver, and restarts it if the group's definition changes or the driver fails.
-//! - `setup`, `supervised`: what a driver starts with, and the state that outlives it.
-//! - `roster`, `roster_store`, `reconfigure`: the list of members, and changes to it.
-//! - `record`: what a transaction has done, which is logged in parts if it is large.
-//! - `driver`: state shared by the driver's tasks, namely [`atoll_protocol::group`], batches and member status.
-//! - `replicate`, `probe`, `apply`, `rebuild`: per-member tasks for log replication, health checks, applying entries,
-//!   and rebuilding the member.
-//! - `election`, `leader`, `commit`: leader election, the state of the current leader, and commits on the leader.
-//! - `member_handle`, `staged`: the leader's open branches, and the transactions that wait for their commit.
-//! - `clock`, `reads`: commit timestamps, and the reads that wait for commits in progress.
-//! - `votes`, `inquiry`, `resolver`, `outcome_log`: parallel commits and their recovery.
-//! - `completion`: work that outlives its caller.
-//! - `entry`, `replay`, `footprint`: the log entry format, replay of entries as row writes, and conflict detection
-//!   between entries.
-//! - `member`, `log_store`, `log_reader`: a member's connections, the interface to its log, and reads of the log.
-//! - `node_log`, `physical`: the log of embedded members, whose entries are encoded keys and values.
-//! - `serializable`, `write_time`: what commits on the node log need on a remote leader, and if they are large.
-//! - `store`, `log_table`: the log of external databases, which is a table.
-//! - `switch`: moves the embedded groups of earlier releases from the table to the node log.
-//! - `epochs`, `rollback`, `seal`, `definitions`: detect that a member or the catalog was restored from a backup.
-//! - `repair`: accepting data loss, rebuilding a member, and the check before a damaged node discards its members.
-//! - `reopen`, `salvage`: continue from a single member, or read its rows offline, after the quorum was lost.
-//! - `decisions`: the commit decisions of earlier releases, and of dropped groups.
-//! - `drain`, `writer_pause`, `handover`: planned changes of leader or host, which let open transactions finish.
-//! - `follower`: this node's member, for reads that avoid the leader.
-//! - `row_limit`: rejects rows that a member could not store.
-//! - `validate`, `check`, `digests`, `status`: checks on DDL, comparison of members, and data for the system views.
+//! A transaction reads, locks and writes in an ordinary branch on the leader. Its commit has these steps:
+//!
+//! 1. The branch writes a *commit marker*, which identifies the transaction's log entry.
+//! 2. The driver puts the entry in a *batch*, with those of concurrent commits, and sends it to all members. The
+//!    transaction is committed once t + 1 members have stored the batch.
+//! 3. The branch commits on the leader, and the client receives its response.
+//! 4. The followers apply the entry later, in log order.
+//!
+//! An entry is logged before any member applies it, so nothing is ever undone. The leader commits branches in any
+//! order, and its markers tell which entries it has. A transaction that spans groups logs a prepare entry in each,
+//! which is that group's vote ([`atoll_protocol::parallel`]).
+//!
+//! # Epochs and sealing
+//!
+//! Each driver has an *epoch*, which is greater than those of earlier drivers. A new driver first *seals* the members:
+//! each promises to reject older epochs, and reports its log. After n − t seals, the earlier driver cannot reach t + 1
+//! members, and some sealed member has every committed batch. The new driver adopts the latest of the sealed logs, and
+//! aligns the others with it. Its first batch commits the batches that it has adopted.
+//!
+//! The *roster* tells a new driver which members to seal. It is stored outside the group, in the node's metadata. It
+//! also records how far each member has acknowledged the log, which exposes a member that was restored from a backup.
+//!
+//! # Failover
+//!
+//! If the leader fails, its open transactions are rolled back. The driver still knows the log, so no commit is in doubt
+//! and no vote is needed. It chooses another member, which applies its missing entries, recreates the prepared branches
+//! and starts to serve.
+//!
+//! If the host fails, the cluster assigns the group to another node, which starts a driver with a new epoch. A commit
+//! that was in step 2 then has an unknown outcome: it is committed if the adopted log contains it.
+//!
+//! # Rebuilds
+//!
+//! A member that returns receives the batches that it has missed. That is impossible if it is new, has lost data, or
+//! needs batches that were trimmed. The driver then *rebuilds* it from a snapshot of another member, followed by the
+//! log since that snapshot. The member counts toward no quorum until it has caught up. If a quorum is lost for good,
+//! only an operator can continue the group ([`maintenance`]).
+//!
+//! # Reads
+//!
+//! The leader serves reads without asking the other members. That is safe because two hosts never overlap: a host
+//! checks its lease after each read, and a group is reassigned only after a release or the end of that lease. A read at
+//! a timestamp first waits for the commits in progress that its snapshot must contain. A [follower](LocalMember) may
+//! serve such a read once it has applied every commit up to the timestamp.
 //!
 //! Invariants:
 //!
@@ -49,83 +69,38 @@
 //! - If two entries conflict, the transaction of the later entry saw the changes of the earlier one.
 //!   Test: `no_lost_update_when_connection_loses_its_locks`.
 
-mod apply;
-mod branch;
-mod check;
-mod clock;
-mod commit;
 mod completion;
-pub(crate) mod decisions;
-mod definitions;
-mod digests;
-mod drain;
-mod driver;
-mod driver_state;
-mod election;
-mod entry;
-mod epochs;
+mod embedded;
 mod errors;
+mod external;
 mod follower;
-mod footprint;
-mod handover;
-mod held;
-mod inquiry;
-mod leader;
-mod log_reader;
-mod log_store;
-mod log_table;
-mod member;
-mod member_handle;
-mod node_log;
-mod outcome_log;
-mod physical;
-mod probe;
-mod reads;
-mod rebuild;
-mod reconfigure;
-mod record;
-mod reopen;
-mod repair;
-mod replay;
-mod replicate;
-mod resolver;
-mod rollback;
-mod roster;
-mod roster_store;
-mod row_limit;
-mod salvage;
-mod seal;
-mod serializable;
-mod setup;
+mod host;
+mod log;
+mod maintenance;
+mod replication;
 mod site;
-mod staged;
-mod status;
-mod store;
 mod supervise;
-mod supervised;
 mod switch;
-mod validate;
-mod votes;
-mod write_time;
-mod writer_pause;
+mod transactions;
 
-pub(crate) use check::is_uncompared;
 pub(crate) use completion::run_to_completion;
-pub(crate) use digests::member_digests;
-pub(crate) use election::cannot_lead;
+pub(crate) use embedded::decisions;
+pub(crate) use embedded::write_time::WriteTime;
 pub(crate) use errors::{is_group_outage, is_leader_change, unavailable, unknown_outcome};
+pub(crate) use external::store::log_fragment;
 pub(crate) use follower::LocalMember;
-pub(crate) use handover::{Handover, Leadership, Postponed, Urgency};
-pub(crate) use inquiry::{Inquiry, request_status};
-pub(crate) use member::MemberSites;
-pub(crate) use reopen::reopen;
-pub(crate) use repair::{accept_loss, commit_without, rebuild_member};
-pub(crate) use roster::Roster;
-pub(crate) use salvage::{FragmentImage, LoggedVotes, MemberImage};
-pub(crate) use setup::DriverContext;
+pub(crate) use host::election::cannot_lead;
+pub(crate) use host::handover::{Handover, Leadership, Postponed, Urgency};
+pub(crate) use maintenance::digests::member_digests;
+pub(crate) use maintenance::reopen::reopen;
+pub(crate) use maintenance::repair::{accept_loss, commit_without, rebuild_member};
+pub(crate) use maintenance::salvage::{FragmentImage, LoggedVotes, MemberImage};
+pub(crate) use maintenance::validate::GroupDraft;
+pub(crate) use replication::check::is_uncompared;
+pub(crate) use replication::member::MemberSites;
+pub(crate) use replication::roster::Roster;
+pub(crate) use replication::setup::DriverContext;
+pub(crate) use replication::writer_pause::WriterPause;
 pub(crate) use site::{GroupSite, not_hosted};
-pub(crate) use status::unavailable_info as unavailable_group;
-pub(crate) use store::log_fragment;
-pub(crate) use validate::GroupDraft;
-pub(crate) use write_time::WriteTime;
-pub(crate) use writer_pause::WriterPause;
+pub(crate) use transactions::inquiry::{Inquiry, request_status};
+pub(crate) use transactions::status::unavailable_info as unavailable_group;

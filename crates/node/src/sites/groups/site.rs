@@ -5,18 +5,19 @@
 //! of its definition until it is dropped or released, or the node stops.
 //! Tests: `failure_of_a_node_interrupts_only_the_groups_that_it_hosts`, `group_of_nodes_survives_faults`.
 
-use super::branch::GroupBranch;
-use super::clock::{Awaited, Scope, row_hash};
-use super::commit::Resolution;
-use super::driver::{DriverState, MemberState};
 use super::errors::unavailable;
-use super::handover::Handover;
-use super::leader::{Leader, LeaderSlot};
-use super::member_handle::MemberHandle;
-use super::setup::DriverSetup;
-use super::supervised::SupervisedGroup;
-use super::{DriverContext, election, status};
-use super::{roster_store, supervise};
+use super::host::handover::Handover;
+use super::host::supervised::SupervisedGroup;
+use super::host::{election, roster_store};
+use super::log::clock::{Awaited, Scope, row_hash};
+use super::replication::driver::{DriverState, MemberState};
+use super::replication::member_handle::MemberHandle;
+use super::replication::setup::{DriverContext, DriverSetup};
+use super::supervise;
+use super::transactions::branch::GroupBranch;
+use super::transactions::commit::Resolution;
+use super::transactions::leader::{Leader, LeaderSlot};
+use super::transactions::status;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,

@@ -4,16 +4,18 @@
 //! The *roster* is the stored record of the group's members and quorum configuration. A member's *watermark* is the
 //! last committed log position that it acknowledged.
 //!
-//! Invariant: no two drivers have the same epoch ([`super::epochs`]). Checked in `epochs::next`.
+//! Invariant: no two drivers have the same epoch ([`super::replication::epochs`]). Checked in `epochs::next`.
 //! Test: `replaced_driver_is_fenced_on_postgres`.
 
-use super::driver::Driver;
-use super::rollback::RollbackDetector;
-use super::roster::Watermarks;
-use super::setup::DriverSetup;
-use super::supervised::{LossRecovery, Resumption, SupervisedGroup};
-use super::{Roster, election, reconfigure, switch};
-use super::{drain, rebuild, roster_store, seal, status};
+use super::host::supervised::{LossRecovery, Resumption, SupervisedGroup};
+use super::host::{drain, election, reconfigure, roster_store};
+use super::replication::driver::Driver;
+use super::replication::rollback::RollbackDetector;
+use super::replication::roster::{Roster, Watermarks};
+use super::replication::setup::DriverSetup;
+use super::replication::tasks::{rebuild, seal};
+use super::switch;
+use super::transactions::status;
 use crate::cluster::term::Term;
 use atoll_model::{Error, Result, SiteId};
 use atoll_protocol::Backoff;

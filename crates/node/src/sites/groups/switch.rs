@@ -2,17 +2,17 @@
 //! release 0.5.0.
 //!
 //! The switch is one write of the roster. Later drivers convert each member when they seal it
-//! ([`super::node_log`]). The indexes and epochs of the log continue.
+//! ([`super::embedded::node_log`]). The indexes and epochs of the log continue.
 //!
 //! Invariant: when that write begins, no transaction is in doubt, every member has applied the whole log, and the
 //! driver logs nothing more. Checked in `attempt`. Test: `switch_to_the_node_log_survives_crash_at_any_step`.
 
-use super::check::CommitPause;
-use super::driver::{Driver, DriverState};
-use super::handover::Handover;
-use super::member::Member;
-use super::supervised::SupervisedGroup;
-use super::{drain, roster_store};
+use super::host::handover::Handover;
+use super::host::supervised::SupervisedGroup;
+use super::host::{drain, roster_store};
+use super::replication::check::CommitPause;
+use super::replication::driver::{Driver, DriverState};
+use super::replication::member::Member;
 use atoll_model::{SiteId, invariant};
 use atoll_ports::group::LogRequest;
 use atoll_protocol::Backoff;

@@ -2,7 +2,8 @@
 //!
 //! An invariant is a paragraph with "Invariant:", or an item of the list after "Invariants:". It needs one of these:
 //!
-//! - "Checked in `a`, `module::b`.": functions that use `invariant!`, in the same file or in a sibling.
+//! - "Checked in `a`, `module::b`.": functions that use `invariant!`, in the same file or in a module of the
+//!   same crate.
 //! - "Tests: `a`, `module::b`, `c.txt`.": tests anywhere in the workspace, or scripts of the protocols.
 
 use regex::Regex;
@@ -48,11 +49,13 @@ fn test_names(sources: &Sources) -> BTreeSet<String> {
 
 /// Returns true if the function that the header of `path` calls `name` uses `invariant!`.
 fn has_check(sources: &Sources, path: &Path, name: &str) -> bool {
-    let (path, name) = match name.split_once("::") {
-        Some((module, name)) => (path.with_file_name(format!("{module}.rs")), name),
-        None => (path.to_owned(), name),
+    let (module, name) = name.split_once("::").map_or((None, name), |(module, name)| (Some(module), name));
+    let root = path.ancestors().find(|folder| folder.ends_with("src")).unwrap_or(path);
+    let is_named = |file: &Path| match module {
+        Some(module) => file.starts_with(root) && file.ends_with(format!("{module}.rs")),
+        None => file == path,
     };
-    let mut functions = sources.get(&path).into_iter().flat_map(|text| text.split("fn "));
+    let mut functions = sources.iter().filter(|(file, _)| is_named(file)).flat_map(|(_, text)| text.split("fn "));
     functions.any(|function| function.split(['(', '<']).next() == Some(name) && function.contains("invariant!("))
 }
 

@@ -1,0 +1,396 @@
+//! The driver's client for a member that keeps the group's batches in its node log, and applies them itself.
+//!
+//! The log and the rows are in different files, so either can be lost or restored alone.
+//!
+//! Invariants:
+//! - A member whose log does not continue its rows is stale. It is reported with the position of its rows.
+//!   Test: `log_that_does_not_continue_the_rows_is_stale`.
+//! - A voter whose log may have lost its end is reported as unsure until it is made a voter again.
+//!   Test: `voter_with_a_marked_log_is_unsure`.
+//! - A member's log table is dropped only after the node log has taken its place.
+//!   Test: `switch_to_the_node_log_survives_crash_at_any_step`.
+
+use super::decisions;
+use crate::sites::groups::external::store::MemberStore;
+use crate::sites::groups::log::entry::{self, Batch, CommitMarker, corruption_error};
+use crate::sites::groups::log::log_store::{AppliedPosition, Inspection, LogStore};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, FragmentId, Result};
+use atoll_ports::group::{
+    Applied, Blob, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PhysicalRequest, PhysicalResponse,
+    UNSURE_BIT,
+};
+use atoll_ports::site::{Branch, Site};
+use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberRole};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// What the driver stores beside a member's batches.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Metadata {
+    role: MemberRole,
+    history: History,
+    /// The store's restore count when the member was built, or `None` if the member is stale.
+    restore_count: Option<u64>,
+}
+
+/// One member's part of its node log.
+pub(crate) struct NodeLog {
+    site: Arc<dyn Site>,
+    pub(crate) id: MemberId,
+    /// The log that the member has until it is converted. To be removed in release 0.5.0.
+    table: Arc<MemberStore>,
+    /// The session of the last seal.
+    session: AtomicU64,
+    /// The member's metadata in that session.
+    metadata: Mutex<Metadata>,
+    /// True if the member was unsure at the last seal.
+    is_unsure: AtomicBool,
+}
+
+impl NodeLog {
+    pub(crate) fn new(site: Arc<dyn Site>, id: MemberId, table: Arc<MemberStore>) -> NodeLog {
+        NodeLog {
+            site,
+            id,
+            table,
+            session: AtomicU64::new(0),
+            metadata: Mutex::default(),
+            is_unsure: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs a command in the session of the last seal, and returns the member's position.
+    pub(crate) async fn execute(&self, epoch: Epoch, command: LogCommand) -> Result<AppliedPosition> {
+        let fence = Fence { epoch, session: self.session.load(Ordering::Relaxed) };
+        match self.site.member_log(self.id.group, LogRequest::Fenced(fence, command)).await? {
+            LogResponse::Done(Applied { index, checkpoint, .. }) => Ok(AppliedPosition { index, checkpoint }),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Returns a branch's next piece, and true if it is the last.
+    pub(crate) async fn piece(&self, branch: &dyn Branch, request: PhysicalRequest) -> Result<(Blob, bool)> {
+        match branch.physical(self.id, request).await? {
+            PhysicalResponse::Piece { piece, is_last } => Ok((piece, is_last)),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Returns the position of the rows that `branch` sees.
+    pub(crate) async fn applied_in(&self, branch: &dyn Branch) -> Result<Applied> {
+        match branch.physical(self.id, PhysicalRequest::Applied).await? {
+            PhysicalResponse::Applied(applied) => applied.ok_or_else(|| corruption_error("its rows are incomplete")),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Like [`LogStore::definitions`], as `branch` sees them.
+    pub(crate) async fn definitions_in(&self, branch: &dyn Branch) -> Result<Vec<(FragmentId, String)>> {
+        let response = branch.physical(self.id, PhysicalRequest::Definitions).await?;
+        let PhysicalResponse::Definitions(mut definitions) = response else { return Err(unexpected_response()) };
+        let implicit = decisions::replica(self.id.group).fragment;
+        definitions.retain(|(fragment, _)| *fragment != implicit);
+        Ok(definitions)
+    }
+
+    /// Makes a member whose rows were copied a learner.
+    pub(crate) async fn finish_rebuild(&self, epoch: Epoch, applied: Applied, history: History) -> Result<()> {
+        let metadata = Metadata { role: MemberRole::Learner, history, ..self.metadata() };
+        self.restart(epoch, applied, vec![], metadata).await
+    }
+
+    /// Returns true if the member has left the log table, or has never had one.
+    pub(crate) async fn is_in_use(&self) -> Result<bool> {
+        let state = self.state(LogRequest::Inspect).await?;
+        Ok(has_state(&state) && !self.needs_conversion(&state).await?)
+    }
+
+    fn metadata(&self) -> Metadata {
+        self.metadata.lock().clone()
+    }
+
+    async fn state(&self, request: LogRequest) -> Result<LogState> {
+        match self.site.member_log(self.id.group, request).await? {
+            LogResponse::State(state) => Ok(state),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    async fn begin_session(&self, epoch: Epoch) -> Result<LogState> {
+        let session = rand::random::<u64>();
+        self.session.store(session, Ordering::Relaxed);
+        let state = self.state(LogRequest::Seal(Fence { epoch, session })).await?;
+        self.is_unsure.store(is_unsure(&state), Ordering::Relaxed);
+        Ok(state)
+    }
+
+    /// Combines the states of the member's log and store with what it is known to have lost.
+    async fn interpret(&self, state: &LogState) -> Result<Inspection> {
+        if !is_unsure(state) {
+            return interpret(state, 0);
+        }
+        match self.site.member_log(self.id.group, LogRequest::LastLost).await? {
+            LogResponse::LastLost(last_lost) => interpret(state, last_lost),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Clears the mark of a member that was unsure.
+    async fn confirm(&self, epoch: Epoch) -> Result<()> {
+        if self.is_unsure.load(Ordering::Relaxed) {
+            self.execute(epoch, LogCommand::Confirm).await?;
+        }
+        Ok(())
+    }
+
+    async fn update(&self, epoch: Epoch, metadata: Metadata, keep: Option<Index>) -> Result<AppliedPosition> {
+        let command = LogCommand::Update { metadata: entry::encode(&metadata)?.into(), keep };
+        let applied = self.execute(epoch, command).await?;
+        *self.metadata.lock() = metadata;
+        Ok(applied)
+    }
+
+    async fn restart(
+        &self,
+        epoch: Epoch,
+        applied: Applied,
+        mut definitions: Vec<(FragmentId, String)>,
+        metadata: Metadata,
+    ) -> Result<()> {
+        // A rebuild copies only the fragments that have a definition.
+        definitions.push((decisions::replica(self.id.group).fragment, String::new()));
+        let command = LogCommand::Restart { applied, definitions, metadata: entry::encode(&metadata)?.into() };
+        self.execute(epoch, command).await?;
+        *self.metadata.lock() = metadata;
+        Ok(())
+    }
+
+    /// Returns true if the log table still describes the member's rows.
+    async fn needs_conversion(&self, state: &LogState) -> Result<bool> {
+        // An interrupted creation of the group can leave an empty node log beside a table that is then used.
+        let is_unused = state.applied.is_none() || state.metadata.0.is_empty() || state.last == 0;
+        Ok(state.has_table && is_unused && self.table.exists().await?)
+    }
+
+    /// Starts the node log where the rows are. To be removed in release 0.5.0.
+    async fn convert(&self, epoch: Epoch, restore_count: u64) -> Result<()> {
+        self.table.seal(epoch).await?;
+        let found = self.table.inspect().await?;
+        let definitions = LogStore::definitions(&*self.table).await?;
+        // All members had applied their whole logs when the group switched, so any other state is a restored one.
+        let is_current = !found.is_marked_stale && found.applied.index == found.log.last;
+        let applied = without_log(&found);
+        let MemberLog { role, history, .. } = found.log;
+        let metadata = Metadata { role, history, restore_count: is_current.then_some(restore_count) };
+        self.restart(epoch, applied, definitions, metadata).await?;
+        tracing::info!(group = %self.id.group, member = %self.id.site, "moved a member to the node log");
+        Ok(())
+    }
+}
+
+#[dyn_async]
+impl LogStore for NodeLog {
+    async fn exists(&self) -> Result<bool> {
+        let state = self.state(LogRequest::Inspect).await?;
+        Ok(has_state(&state) || self.needs_conversion(&state).await?)
+    }
+
+    async fn inspect(&self) -> Result<Inspection> {
+        let state = self.state(LogRequest::Inspect).await?;
+        if !self.needs_conversion(&state).await? {
+            return self.interpret(&state).await;
+        }
+        let found = self.table.inspect().await?;
+        Ok(Inspection { epoch: found.epoch.max(state.epoch), ..found })
+    }
+
+    async fn create(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
+        let restore_count = Some(restore_count_of(&self.begin_session(epoch).await?));
+        let metadata = Metadata { role, history: History::default(), restore_count };
+        match role {
+            MemberRole::Blank => self.update(epoch, metadata, None).await.map(drop),
+            _ => self.restart(epoch, Applied::default(), vec![], metadata).await,
+        }
+    }
+
+    async fn seal(&self, epoch: Epoch) -> Result<(MemberLog, bool)> {
+        let mut state = self.begin_session(epoch).await?;
+        if self.needs_conversion(&state).await? {
+            self.convert(epoch, restore_count_of(&state)).await?;
+            state = self.begin_session(epoch).await?;
+        }
+        if state.has_table {
+            self.execute(epoch, LogCommand::DropTable).await?;
+        }
+        let Inspection { log, is_marked_stale, .. } = self.interpret(&state).await?;
+        let restore_count = (!is_marked_stale).then_some(restore_count_of(&state));
+        let role = if log.role.is_unsure() { MemberRole::Voter } else { log.role };
+        *self.metadata.lock() = Metadata { role, history: log.history.clone(), restore_count };
+        Ok((log, is_marked_stale))
+    }
+
+    async fn align(&self, epoch: Epoch, keep: Index, history: History) -> Result<AppliedPosition> {
+        self.update(epoch, Metadata { history, ..self.metadata() }, Some(keep)).await
+    }
+
+    async fn append(&self, epoch: Epoch, batches: &[Batch], limit: Index) -> Result<Option<AppliedPosition>> {
+        let Some(first) = batches.first().map(|batch| batch.index) else { return Ok(None) };
+        let batches = batches.iter().map(|batch| Blob(batch.body.clone())).collect();
+        self.execute(epoch, LogCommand::Append { first, batches, committed: limit }).await.map(Some)
+    }
+
+    async fn trim(&self, epoch: Epoch, through: Index) -> Result<()> {
+        self.execute(epoch, LogCommand::Trim(through)).await.map(drop)
+    }
+
+    async fn set_role(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
+        self.update(epoch, Metadata { role, ..self.metadata() }, None).await?;
+        match role {
+            MemberRole::Blank => self.execute(epoch, LogCommand::Invalidate).await.map(drop),
+            MemberRole::Voter => self.confirm(epoch).await,
+            MemberRole::Learner | MemberRole::Unsure { .. } => Ok(()),
+        }
+    }
+
+    async fn promote(&self, epoch: Epoch) -> Result<()> {
+        let state = self.state(LogRequest::Inspect).await?;
+        let found = self.interpret(&state).await?;
+        let restore_count = Some(restore_count_of(&state));
+        let metadata = Metadata { role: MemberRole::Voter, history: found.log.history.clone(), restore_count };
+        if found.log.trimmed == found.log.last || found.applied.index > found.log.last {
+            self.restart(epoch, without_log(&found), vec![], metadata).await?;
+        } else {
+            self.update(epoch, metadata, None).await?;
+        }
+        self.confirm(epoch).await
+    }
+
+    async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
+        match self.site.member_log(self.id.group, LogRequest::Read { first, last }).await? {
+            LogResponse::Batches(bodies) if !bodies.is_empty() => {
+                Ok(bodies.into_iter().zip(first..=last).map(|(Blob(body), index)| Batch { index, body }).collect())
+            }
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    async fn markers(&self) -> Result<Vec<CommitMarker>> {
+        let branch = self.table.begin_read_only().await?;
+        match branch.physical(self.id, PhysicalRequest::Markers).await? {
+            PhysicalResponse::Markers(markers) => Ok(markers),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    async fn definitions(&self) -> Result<Vec<(FragmentId, String)>> {
+        let state = self.state(LogRequest::Inspect).await?;
+        if self.needs_conversion(&state).await? {
+            return LogStore::definitions(&*self.table).await;
+        }
+        let branch = self.table.begin_read_only().await?;
+        self.definitions_in(&*branch).await
+    }
+}
+
+/// An interrupted creation leaves at most an empty position, and can be repeated.
+fn has_state(state: &LogState) -> bool {
+    !state.metadata.0.is_empty() || state.applied.is_some_and(|applied| applied.index > 0)
+}
+
+fn is_unsure(state: &LogState) -> bool {
+    state.restore_count & UNSURE_BIT != 0
+}
+
+fn restore_count_of(state: &LogState) -> u64 {
+    state.restore_count & !UNSURE_BIT
+}
+
+/// Returns the position of a member's rows, for a log that starts after it.
+fn without_log(found: &Inspection) -> Applied {
+    let index = found.applied.index;
+    Applied { index, epoch: found.log.history.epoch_of(index).unwrap_or(0), checkpoint: index }
+}
+
+/// Combines the states of a member's log and store. The rows may include the lost batches up to `last_lost`.
+fn interpret(state: &LogState, last_lost: Index) -> Result<Inspection> {
+    let LogState { epoch, trimmed, last, .. } = *state;
+    let stored = &state.metadata.0;
+    let metadata = (!stored.is_empty()).then(|| entry::decode::<Metadata>(stored)).transpose()?;
+    let is_blank = !has_state(state) || metadata.as_ref().is_some_and(|metadata| metadata.role == MemberRole::Blank);
+    let Some(Applied { index, epoch: applied_epoch, checkpoint }) = state.applied.filter(|_| !is_blank) else {
+        return Ok(Inspection { epoch, ..Inspection::default() });
+    };
+    let continues_rows = |metadata: &Metadata| {
+        trimmed <= checkpoint
+            && (index <= last.max(last_lost) || metadata.role == MemberRole::Learner)
+            && metadata.history.epoch_of(index).is_none_or(|logged| logged == applied_epoch)
+    };
+    if let Some(Metadata { role, history, restore_count }) = metadata.filter(continues_rows) {
+        let role = if role == MemberRole::Voter && is_unsure(state) { MemberRole::Unsure { last_lost } } else { role };
+        return Ok(Inspection {
+            epoch,
+            log: MemberLog { role, history, trimmed, last },
+            applied: AppliedPosition { index, checkpoint },
+            is_marked_stale: restore_count != Some(restore_count_of(state)),
+        });
+    }
+    let history =
+        if applied_epoch == 0 { History::default() } else { History::default().continued(0, 0, applied_epoch) };
+    Ok(Inspection {
+        epoch: epoch.max(applied_epoch),
+        log: MemberLog { role: MemberRole::Learner, history, trimmed: index, last: index },
+        applied: AppliedPosition { index, checkpoint: index },
+        is_marked_stale: true,
+    })
+}
+
+fn unexpected_response() -> Error {
+    Error::internal("a member of a replica group sent an unexpected response")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(role: MemberRole, trimmed: Index, last: Index) -> Result<LogState> {
+        let metadata = Metadata { role, history: History::default().continued(0, 0, 5), restore_count: Some(0) };
+        let metadata = entry::encode(&metadata)?.into();
+        let applied = Applied { index: 20, epoch: 5, checkpoint: 15 };
+        Ok(LogState { epoch: 5, metadata, trimmed, last, applied: Some(applied), ..LogState::default() })
+    }
+
+    #[test]
+    fn log_that_does_not_continue_the_rows_is_stale() -> Result<()> {
+        let intact = state(MemberRole::Voter, 15, 30)?;
+        assert!(!interpret(&intact, 0)?.is_marked_stale);
+        assert!(!interpret(&state(MemberRole::Learner, 15, 15)?, 0)?.is_marked_stale, "the member was just rebuilt");
+        assert!(interpret(&LogState { restore_count: 1, ..intact.clone() }, 0)?.is_marked_stale);
+        assert_eq!(interpret(&LogState { applied: None, ..intact.clone() }, 0)?.log.role, MemberRole::Blank);
+
+        let missing = LogState { applied: intact.applied, ..LogState::default() };
+        let forked = LogState { applied: Some(Applied { index: 20, epoch: 6, checkpoint: 15 }), ..intact };
+        let older = state(MemberRole::Voter, 5, 19)?;
+        let newer = state(MemberRole::Voter, 16, 30)?;
+        for (state, epoch) in [(missing, 5), (forked, 6), (older, 5), (newer, 5)] {
+            let found = interpret(&state, 0)?;
+            assert!(found.is_marked_stale && found.advancement() == (true, Some(epoch), 20), "{state:?}: {found:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn voter_with_a_marked_log_is_unsure() -> Result<()> {
+        let marked = |role, last| Ok::<_, Error>(LogState { restore_count: UNSURE_BIT, ..state(role, 15, last)? });
+        for (last, last_lost) in [(30, 0), (19, 20)] {
+            let found = interpret(&marked(MemberRole::Voter, last)?, last_lost)?;
+            assert_eq!(found.log.role, MemberRole::Unsure { last_lost });
+            assert!(!found.is_marked_stale);
+        }
+        assert!(interpret(&marked(MemberRole::Voter, 18)?, 19)?.is_marked_stale, "the rows are beyond the known loss");
+        assert_eq!(interpret(&marked(MemberRole::Learner, 30)?, 0)?.log.role, MemberRole::Learner);
+        Ok(())
+    }
+}

@@ -1,0 +1,162 @@
+//! Compares the members of a replica group, for `VERIFY`, for the scrub, and before a table that already exists on the
+//! members is adopted.
+//!
+//! Invariants:
+//! - This module commits nothing. Test: `comparison_of_members_commits_nothing`.
+//! - Members are compared at the same log index. Checked in `take`.
+
+use super::driver::{Driver, DriverState};
+use super::member::Member;
+use super::member_handle::MemberHandle;
+use crate::rows::checked_digest;
+use crate::sites::groups::replication::tasks::probe::no_response_error;
+use crate::sites::groups::replication::tasks::rebuild::open_snapshot;
+use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
+use atoll_ports::digest::Digest;
+use atoll_ports::site::{Branch, Drift, KeyRange, Replica};
+use atoll_ports::verify::Finding;
+use atoll_protocol::group::Index;
+use futures::future::{join_all, try_join_all};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Time that a member has to catch up or respond while commits continue.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that a member has to catch up or respond while commits are paused.
+const PAUSED_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Prefix of a `VERIFY` finding's detail when the member could not be read.
+const NOT_COMPARED: &str = "not compared";
+
+/// Returns true if a `VERIFY` finding reports that this member of the group could not be read.
+pub(crate) fn is_uncompared(finding: &Finding, member: &str) -> bool {
+    let subject = finding.object.as_deref().and_then(|object| object.strip_prefix("member "));
+    subject == Some(member) && finding.detail.starts_with(NOT_COMPARED)
+}
+
+/// Checks that a table to be adopted exists on all members with the same rows.
+pub(crate) async fn check_adoption(driver: &Driver, replica: &Replica) -> Result<()> {
+    let members = driver.with_state(|state| {
+        driver.setup.ordered_members(state).iter().map(|member_state| member_state.member.clone()).collect::<Vec<_>>()
+    });
+    let committed = driver.with_state(|state| state.log.committed());
+    let digest = async |member: &Arc<Member>| {
+        let digest = async {
+            // The group may have managed this table until recently, so wait for pending entries.
+            wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT).await?;
+            let member_replica = member.replica(replica);
+            member.check_adopted_table(&member_replica).await?.digest(&member_replica, &KeyRange::ALL).await
+        };
+        digest.await.map_err(|error| member.annotate_error(&error))
+    };
+    let digests = try_join_all(members.iter().map(digest)).await?;
+    let Some(other) = digests.iter().position(|digest| *digest != digests[0]) else { return Ok(()) };
+    let first = &members[0].name;
+    let second = &members[other].name;
+    Err(Error::new(
+        ErrorKind::NotInPrerequisiteState,
+        format!(
+            "the table to be adopted as \"{}\" has different rows on members \"{second}\" and \"{first}\"",
+            replica.table.name
+        ),
+    )
+    .detail(format!(
+        "The two tables have {} and {} rows, and different checksums.",
+        digests[other].rows, digests[0].rows
+    ))
+    .hint("Stop all writes to the table, and copy it from one member to the others."))
+}
+
+async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, limit: Duration) -> Result<()> {
+    let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the member has not caught up with the log"));
+    timeout(limit, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
+}
+
+/// Snapshots of all members at the same log index, with the leader first.
+pub(crate) struct MemberSnapshots(Vec<MemberSnapshot>);
+
+/// A member and its snapshot, or the error that prevented the snapshot.
+type MemberSnapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
+
+/// Pauses the creation of batches until it is dropped.
+pub(crate) struct CommitPause<'a>(&'a Driver);
+
+impl<'a> CommitPause<'a> {
+    /// Returns the index of the last batch, and the pause.
+    pub(crate) fn begin(driver: &'a Driver) -> (Index, Self) {
+        driver.update_state(|state| {
+            state.pause(driver.setup.options.max_log);
+            (state.log.last(), CommitPause(driver))
+        })
+    }
+}
+
+impl Drop for CommitPause<'_> {
+    fn drop(&mut self) {
+        self.0.update_state(|state| state.pauses -= 1);
+    }
+}
+
+impl MemberSnapshots {
+    /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
+    pub(crate) async fn take(handle: &MemberHandle) -> MemberSnapshots {
+        let driver = &*handle.driver;
+        let members_and_commit_index = |state: &DriverState| {
+            (
+                driver.setup.ordered_members(state).iter().map(|member_state| member_state.member.clone()).collect(),
+                state.log.committed(),
+            )
+        };
+        let (mut members, committed): (Vec<Arc<Member>>, _) = driver.with_state(members_and_commit_index);
+        members.sort_by_key(|member| member.id() != handle.member.id());
+        let caught_up_result =
+            join_all(members.iter().map(|member| wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT))).await;
+        let (last, _pause) = CommitPause::begin(driver);
+        let take = async |(member, caught_up_result): (&Arc<Member>, Result<()>)| {
+            caught_up_result?;
+            wait_for_catch_up(driver, member, last, PAUSED_CATCH_UP_TIMEOUT).await?;
+            timeout(PAUSED_CATCH_UP_TIMEOUT, open_snapshot(member))
+                .await
+                .unwrap_or_else(|_| Err(no_response_error(PAUSED_CATCH_UP_TIMEOUT)))
+        };
+        let snapshots = join_all(members.iter().zip(caught_up_result).map(take)).await;
+        invariant!(driver.with_state(|state| state.log.last()) == last, "no batch is logged during a pause");
+        MemberSnapshots(members.into_iter().zip(snapshots).collect())
+    }
+
+    /// Returns the members, in the order of [`MemberSnapshots::digests`].
+    pub(crate) fn members(&self) -> impl Iterator<Item = SiteId> {
+        self.0.iter().map(|(member, _)| member.id())
+    }
+
+    pub(crate) async fn digests(&self, replica: &Replica) -> Vec<Result<Digest>> {
+        let digest = async |(member, snapshot): &MemberSnapshot| {
+            checked_digest(&*snapshot.clone()?, &member.replica(replica)).await
+        };
+        join_all(self.0.iter().map(digest)).await
+    }
+
+    /// Returns a finding for each member whose replica cannot be read or differs from the most common content among the
+    /// members.
+    pub(crate) async fn differences(&self, replica: &Replica) -> Vec<Drift> {
+        let digests = self.digests(replica).await;
+        let readable =
+            || self.0.iter().zip(&digests).filter_map(|((member, _), digest)| Some((member, *digest.as_ref().ok()?)));
+        let count_equal = |digest: Digest| readable().filter(|(_, other)| *other == digest).count();
+        let most_common = readable().min_by_key(|(_, digest)| std::cmp::Reverse(count_equal(*digest)));
+        let difference = |((member, _), digest): (&MemberSnapshot, &Result<Digest>)| {
+            let detail = match (digest, most_common) {
+                (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
+                (Ok(actual), Some((other, expected))) if *actual != expected => {
+                    format!(
+                        "its {} rows differ from the {} rows of member \"{}\"",
+                        actual.rows, expected.rows, other.name
+                    )
+                }
+                (Ok(_), _) => return None,
+            };
+            Some(Drift { object: format!("member {}", member.name), detail, readable: true })
+        };
+        self.0.iter().zip(&digests).filter_map(difference).collect()
+    }
+}

@@ -1,0 +1,19 @@
+//! A group's driver, which orders the log and replicates it to the members for one epoch.
+//!
+//! [`driver::Driver`] holds the protocol's state machine and the batches. [`tasks`] performs the protocol's requests.
+
+pub(super) mod check;
+pub(super) mod driver;
+mod driver_state;
+pub(super) mod epochs;
+pub(super) mod log_reader;
+pub(super) mod member;
+pub(super) mod member_handle;
+mod outcome_log;
+pub(super) mod replay;
+pub(super) mod rollback;
+pub(super) mod roster;
+pub(super) mod row_limit;
+pub(super) mod setup;
+pub(super) mod tasks;
+pub(super) mod writer_pause;

@@ -1,0 +1,7 @@
+//! The tasks that a driver runs for each member. [`replicate`] starts the others.
+
+pub(crate) mod apply;
+pub(crate) mod probe;
+pub(crate) mod rebuild;
+pub(crate) mod replicate;
+pub(crate) mod seal;

@@ -1,0 +1,225 @@
+//! Rebuilds a member of a replica group from a snapshot of another member (the *donor*), and deletes the group's data
+//! from former members.
+//!
+//! Invariants:
+//!
+//! - A member is marked blank (as holding no valid data) from before its first row is deleted until its last row is
+//!   copied. Test: `interrupted_replacement_copies_all_rows_and_spares_other_tables`.
+//! - Only replicas that the member has recorded as belonging to the group are removed.
+//!   Test: `interrupted_replacement_copies_all_rows_and_spares_other_tables`.
+//! - The copied rows, commit markers (rows that record which transactions the donor committed as leader) and applied
+//!   log index come from a single snapshot. Test: `member_changes_on_postgresql`.
+
+use crate::rows;
+use crate::sites::groups::embedded::node_log::NodeLog;
+use crate::sites::groups::external::store::Promise;
+use crate::sites::groups::log::log_store::{AppliedPosition, MAX_TRANSFER_BYTES};
+use crate::sites::groups::replication::driver::{Driver, DriverState, MemberState};
+use crate::sites::groups::replication::member::Member;
+use crate::sites::groups::replication::replay::MemberReplicas;
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_ports::digest::whole_rows;
+use atoll_ports::group::{LogCommand, PhysicalRequest};
+use atoll_ports::pacing::Pacer;
+use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
+use atoll_protocol::group::{History, MemberRole};
+use futures::TryStreamExt as _;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Number of rows per scan batch.
+const SCAN_BATCH_ROWS: usize = 256;
+/// Timeout for deleting the group's data from a former member.
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Rebuilds a member and makes it a learner, which receives the log but does not count toward the quorum yet.
+pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
+    loop {
+        let (donor, session) = driver.wait_until(choose_donor).await?;
+        tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
+        remove_tables(driver, member).await?;
+        member.log().create(driver.epoch, MemberRole::Blank).await?;
+        let donor_lost = || {
+            Err(Error::new(
+                ErrorKind::SiteUnavailable,
+                format!("member \"{}\" became unavailable while it was being copied", donor.name),
+            ))
+        };
+        let copy = copy_from_donor(driver, &donor, member, history);
+        let copied = session.run_until_cancelled(copy).await.unwrap_or_else(donor_lost);
+        if copied.is_ok() || !driver.with_state(|state| state.members[&donor.id()].is_unreadable) {
+            return copied;
+        }
+    }
+}
+
+/// Returns the best donor and its session, or `None` if the caller must wait for one.
+///
+/// # Errors
+/// If no candidate can be read. Waiting for that to change would keep the log from being trimmed.
+fn choose_donor(state: &DriverState) -> Option<Result<(Arc<Member>, CancellationToken)>> {
+    let candidates = state.members_where(|progress| progress.votes() && !progress.diverged);
+    // Prefer a follower if one is about as current as the leader.
+    let rank = |candidate: &&MemberState| {
+        let is_follower = state.leader() != Some(candidate.member.id());
+        (!candidate.is_unreadable, candidate.damage.is_none(), Reverse(state.lag(candidate)), is_follower)
+    };
+    let best = candidates.filter(|candidate| candidate.problem.is_none()).max_by_key(rank)?;
+    Some(match best.damage.as_ref().filter(|_| best.is_unreadable) {
+        Some(damage) => Err(best.member.annotate_error(damage).context("no member can be copied")),
+        None => Ok((best.member.clone(), best.session.clone())),
+    })
+}
+
+/// Returns the result of a read from a donor. Damage counts against the donor, and not against the new member.
+fn check_donor<T>(driver: &Driver, donor: &Member, read: Result<T>) -> Result<T> {
+    read.inspect_err(|error| {
+        if matches!(error.kind(), ErrorKind::StoreDamaged | ErrorKind::DataCorrupted) {
+            driver.record_damage(donor, error);
+            driver.update_state(|state| state.member_mut(donor.id()).is_unreadable = true);
+        }
+    })
+}
+
+/// Removes the group's data from a former member, if it is reachable.
+pub(crate) async fn retire(driver: &Driver, member: &Member) {
+    let cleanup = async {
+        member.log().seal(driver.epoch).await?;
+        remove_tables(driver, member).await
+    };
+    match timeout(RETIRE_TIMEOUT, cleanup)
+        .await
+        .unwrap_or_else(|_| Err(super::probe::no_response_error(RETIRE_TIMEOUT)))
+    {
+        Ok(()) => {
+            tracing::info!(group = driver.name(), member = member.name, "a member has left; its tables were removed")
+        }
+        Err(error) => {
+            tracing::warn!(group = driver.name(), member = member.name, %error, "a member has left, but its tables could not be removed")
+        }
+    }
+}
+
+/// Removes the group's tables from a member. The member must already be sealed, that is, have promised to reject older
+/// epochs.
+pub(crate) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()> {
+    member.log().set_role(driver.epoch, MemberRole::Blank).await?;
+    super::apply::abort_leftover_prepared(driver, member).await?;
+    let definitions = member.log().definitions().await?;
+    let implicit = member.decision_replica().map(|replica| replica.fragment);
+    for fragment in definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect::<Vec<_>>() {
+        // A member's promise to reject older epochs does not apply to purges, so check this node's lease instead.
+        driver.setup.confirm_lease().await?;
+        member.site.purge(fragment).await?;
+    }
+    driver.setup.confirm_lease().await?;
+    // This also removes the member from the node log.
+    member.store.purge().await
+}
+
+async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
+    let snapshot = open_snapshot(donor).await?;
+    if let (Some(from), Some(to)) = (&donor.node_log, &member.node_log) {
+        return copy_keys(driver, donor, (&*snapshot, from), to, history).await;
+    }
+    let applied = check_donor(driver, donor, donor.store.applied(&*snapshot).await)?;
+    let markers = check_donor(driver, donor, donor.store.markers(&*snapshot).await)?;
+    let definitions = check_donor(driver, donor, donor.store.definitions(&*snapshot).await)?;
+    let donor_replicas = MemberReplicas::from_definitions(donor, &definitions)?;
+    let target_replicas = MemberReplicas::from_definitions(member, &definitions)?;
+    let store = &member.store;
+    let epoch = driver.epoch;
+    let mut pacer = Pacer::default();
+    for (fragment, table) in &definitions {
+        let replica = &target_replicas.0[fragment];
+        let branch = store.begin().await?;
+        branch.define(replica, None).await?;
+        if replica.table.fragments.iter().any(|f| f.id == *fragment && f.adopted.contains_key(&member.id())) {
+            member.site.check_member_table(replica).await?;
+            branch.clear(replica).await?;
+        }
+        store.set_definition(&*branch, *fragment, Some(table)).await?;
+        store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
+        copy_rows(driver, donor, (&*snapshot, &donor_replicas.0[fragment]), (member, replica), &mut pacer).await?;
+    }
+    if let Some((from, to)) = donor.decision_replica().zip(member.decision_replica()) {
+        copy_rows(driver, donor, (&*snapshot, &from), (member, &to), &mut pacer).await?;
+    }
+    drop(snapshot);
+    // On an external database, a snapshot does not prevent concurrent DDL.
+    if !donor.is_embedded() && donor.store.definitions(&*donor.store.begin_read_only().await?).await? != definitions {
+        return Err(Error::new(ErrorKind::SerializationFailure, "table definitions changed during the rebuild"));
+    }
+    let branch = store.begin().await?;
+    store.insert_markers(&*branch, &markers).await?;
+    store.advance_applied(&*branch, AppliedPosition::default(), applied).await?;
+    let make_learner = |promise: &mut Promise| {
+        (promise.role, promise.history, promise.trimmed) = (MemberRole::Learner, history.clone(), applied.checkpoint);
+    };
+    store.update_promise_and_commit(&*branch, epoch, make_learner).await
+}
+
+/// Copies the encoded keys and values, which include index entries, definitions and markers.
+async fn copy_keys(
+    driver: &Driver,
+    donor: &Member,
+    (snapshot, from): (&dyn Branch, &NodeLog),
+    to: &NodeLog,
+    history: &History,
+) -> Result<()> {
+    let applied = check_donor(driver, donor, from.applied_in(snapshot).await)?;
+    let mut pacer = Pacer::default();
+    loop {
+        let started_at = Instant::now();
+        let (piece, is_last) = check_donor(driver, donor, from.piece(snapshot, PhysicalRequest::Copy).await)?;
+        to.execute(driver.epoch, LogCommand::Load(piece)).await?;
+        if is_last {
+            // The donor's rows must not include the entries of a later driver.
+            from.execute(driver.epoch, LogCommand::Probe).await?;
+            return to.finish_rebuild(driver.epoch, applied, history.clone()).await;
+        }
+        pacer.pause_after(started_at.elapsed()).await;
+    }
+}
+
+/// Opens a read-only snapshot of a member.
+pub(crate) async fn open_snapshot(member: &Member) -> Result<Arc<dyn Branch>> {
+    let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..BranchOptions::default() };
+    let branch = member.site.begin(options).await?;
+    branch.take_snapshot().await?;
+    Ok(branch)
+}
+
+async fn copy_rows(
+    driver: &Driver,
+    donor: &Member,
+    (snapshot, from): (&dyn Branch, &Replica),
+    (member, to): (&Member, &Replica),
+    pacer: &mut Pacer,
+) -> Result<()> {
+    let types: Vec<&SqlType> = from.table.columns.iter().map(|column| &column.ty).collect();
+    let mut batches =
+        snapshot.scan(from, ScanRequest { batch_size: SCAN_BATCH_ROWS, ..whole_rows(from, &KeyRange::ALL) })?;
+    loop {
+        let started_at = Instant::now();
+        let mut changes = vec![];
+        let mut bytes = 0;
+        while bytes < MAX_TRANSFER_BYTES
+            && let Some(batch) = check_donor(driver, donor, batches.try_next().await)?
+        {
+            let rows = rows::from_batch(&batch, &types)?;
+            bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
+            changes.extend(rows.into_iter().map(RowChange::Insert));
+        }
+        let branch = member.store.begin().await?;
+        branch.apply(to, changes).await?;
+        member.store.update_promise_and_commit(&*branch, driver.epoch, |_| ()).await?;
+        if bytes < MAX_TRANSFER_BYTES {
+            return Ok(());
+        }
+        pacer.pause_after(started_at.elapsed()).await;
+    }
+}

@@ -1,0 +1,13 @@
+//! Transactions on a group's leader, from the first statement of a [`branch`] to its [`commit`].
+
+pub(super) mod branch;
+pub(super) mod commit;
+pub(super) mod held;
+pub(super) mod inquiry;
+pub(super) mod leader;
+pub(super) mod physical;
+mod reads;
+mod record;
+mod staged;
+pub(super) mod status;
+mod votes;

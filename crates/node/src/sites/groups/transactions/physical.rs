@@ -1,0 +1,122 @@
+//! Moves a transaction's encoded keys and values between the leader's branch and the node log.
+//!
+//! A fragment's definition is logged with its first write and with each change of its table. Members do not need it to
+//! apply entries. It shows which fragments belong to the group, and whether the catalog matches them.
+//!
+//! Invariants:
+//! - Every fragment that has rows has a definition.
+//!   Test: `interrupted_replacement_copies_all_rows_and_spares_other_tables`.
+//! - The log is pinned from before a transaction's first part until the transaction has ended.
+//!   Test: `large_transaction_is_atomic_after_crash_at_any_step`.
+
+use super::branch::GROUPS_PER_NODE;
+use super::leader::Leader;
+use crate::sites::groups::completion::run_to_completion;
+use crate::sites::groups::embedded::decisions;
+use crate::sites::groups::embedded::node_log::NodeLog;
+use crate::sites::groups::log::entry::{CommitMarker, Entry, Extent, Op, TransactionWork, pieces};
+use crate::sites::groups::log::footprint::Footprint;
+use crate::sites::groups::replication::log_reader;
+use crate::sites::groups::replication::member::encode_table;
+use crate::sites::groups::replication::member_handle::MemberHandle;
+use atoll_model::memory::BUDGET;
+use atoll_model::{FragmentId, Result};
+use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
+use atoll_ports::site::{Branch, BranchOptions, LockMode};
+use futures::future::try_join;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Leader {
+    /// Validates a branch, writes its marker, and completes `work` with its pieces. All but the last are logged now.
+    pub(crate) async fn export(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &mut TransactionWork,
+        marker: CommitMarker,
+        with_locks: bool,
+    ) -> Result<()> {
+        let handle = &self.handle;
+        let definitions = self.new_definitions(work)?;
+        work.defines = definitions.iter().map(|(fragment, _)| *fragment).collect();
+        let request = PhysicalRequest::Export { marker, definitions, with_locks };
+        let (mut piece, mut is_last) = handle.call(log.piece(branch, request)).await?;
+        let mut logged_bytes = 0;
+        while !is_last {
+            work.pin.get_or_insert_with(|| handle.driver.pin_log());
+            // The logged keys will need as much space again in the store, as will those of the other groups.
+            logged_bytes += piece.0.len() as u64;
+            handle.member.site.check_free_space(GROUPS_PER_NODE * logged_bytes)?;
+            let next = handle.call(log.piece(branch, PhysicalRequest::ExportNext));
+            let (index, next) = Box::pin(try_join(handle.clone().log_part(piece.0.into()), next)).await?;
+            Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
+            BUDGET.record_progress();
+            (piece, is_last) = next;
+        }
+        work.last_piece = piece;
+        Ok(())
+    }
+
+    /// The caller must have registered the footprint, which orders it after any change of these definitions.
+    fn new_definitions(&self, work: &TransactionWork) -> Result<Vec<(FragmentId, String)>> {
+        let implicit = decisions::replica(self.handle.member.group()).fragment;
+        let defined = self.defined.lock();
+        let mut tables = BTreeMap::new();
+        for written in work.written.iter().filter(|written| written.fragment != implicit) {
+            if written.is_redefined || !defined.contains(&written.fragment) {
+                tables.insert(written.fragment, &written.table);
+            }
+        }
+        drop(defined);
+        tables.into_iter().map(|(fragment, table)| Ok((fragment, encode_table(table)?))).collect()
+    }
+
+    /// Repeats the writes and locks of a prepared transaction in a new branch, and writes its marker.
+    pub(crate) async fn import(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &TransactionWork,
+        marker: CommitMarker,
+    ) -> Result<()> {
+        let Pieces { parts, last } = pieces(&work.ops, &work.last_piece);
+        for index in parts {
+            let batches = log_reader::read_batches(&self.handle.driver, index, index).await?;
+            branch.physical(log.id, PhysicalRequest::Import(LogHeader::piece(&batches[0].body)?)).await?;
+        }
+        branch.physical(log.id, PhysicalRequest::Import(last)).await?;
+        branch.physical(log.id, PhysicalRequest::Mark(marker)).await?;
+        branch.protect_commit();
+        Ok(())
+    }
+
+    /// Logs the purge of a fragment that has a definition, and waits until the leader has applied it.
+    pub(crate) async fn log_purge(self: Arc<Self>, fragment: FragmentId) -> Result<()> {
+        let mut footprint = Footprint::default();
+        footprint.add_fragment(fragment, LockMode::Exclusive);
+        let in_flight = self.wait_for_conflicts(footprint, BranchOptions::default()).await?;
+        if !self.defined.lock().contains(&fragment) {
+            return Ok(());
+        }
+        run_to_completion(async move {
+            let MemberHandle { driver, member, .. } = &self.handle;
+            let _in_flight = in_flight;
+            let marker = driver.next_marker();
+            let ops = Arc::new(vec![Op::Purge(fragment)]);
+            let entry = Entry::Commit {
+                marker,
+                origin: member.id(),
+                ops,
+                resolves: None,
+                last_piece: Blob::default(),
+                at: None,
+                outcome: None,
+            };
+            let index = self.handle.log(entry).await?;
+            self.defined.lock().remove(&fragment);
+            self.handle.call(driver.wait_for_apply(member.id(), index)).await
+        })
+        .await
+    }
+}

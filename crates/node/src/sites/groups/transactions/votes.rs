@@ -1,0 +1,161 @@
+//! The leader's side of [`atoll_protocol::parallel`]: votes, and the responses to inquiries.
+//!
+//! Invariant: the leader reports the state of a commit only after a barrier that follows the end of its vote.
+//! Test: `lost_commit_responses_are_resolved`.
+
+use super::leader::Leader;
+use super::record::Record;
+use crate::cluster::term::Term;
+use crate::sites::groups::completion::run_to_completion;
+use crate::sites::groups::log::clock::{Awaited, Scope};
+use crate::sites::groups::log::entry::parallel_commit;
+use crate::sites::groups::replication::driver::DriverState;
+use crate::sites::groups::replication::member_handle::BranchGuard;
+use atoll_model::{CommitId, CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, SiteId, VoteStatus};
+use atoll_ports::group::{ResolveRequest, ResolveResponse, Vote, VoteRequest};
+use atoll_ports::site::{BranchOptions, PreparedName};
+use atoll_protocol::group::Index;
+use atoll_protocol::{Gid, TransactionId};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Time that a request to close a timestamp waits for the commits in progress.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Keeps a vote in progress until it is dropped.
+struct Voting(Arc<Leader>, CommitId);
+
+impl Drop for Voting {
+    fn drop(&mut self) {
+        self.0.gate.lock().leave(self.1);
+    }
+}
+
+/// Returns a vote that takes no part in a parallel commit, before its proposal is known.
+pub(crate) fn sole_vote(floor: CommitTime) -> Vote {
+    Vote { floor, proposal: floor, participants: vec![], finished_through: 0 }
+}
+
+impl Leader {
+    pub(crate) fn term(&self) -> Result<&Arc<Term>> {
+        let term = self.handle.driver.setup.node.term.as_ref();
+        term.ok_or_else(|| Error::unsupported("the replica groups of a standalone server have no commit timestamps"))
+    }
+
+    /// Returns true if the group's commits have timestamps.
+    pub(crate) fn uses_timestamps(&self) -> bool {
+        let driver = &self.handle.driver;
+        driver.uses_node_log && driver.setup.node.term.as_ref().is_some_and(|term| term.uses_timestamps())
+    }
+
+    /// Returns a new value of the timestamp service.
+    pub(crate) async fn now(&self) -> Result<CommitTime> {
+        Box::pin(self.term()?.now()).await
+    }
+
+    pub(crate) fn participant(&self) -> ParticipantId {
+        ParticipantId(self.handle.member.group().0)
+    }
+
+    pub(crate) fn transaction(&self, id: CommitId) -> TransactionId {
+        TransactionId::of(self.handle.driver.setup.node.cluster, id)
+    }
+
+    /// Returns the name of this group's branch of a parallel commit.
+    pub(crate) fn branch_name(&self, id: CommitId) -> Result<PreparedName> {
+        PreparedName::new(self.transaction(id).branch(self.participant(), Gid::PARALLEL).to_string())
+    }
+
+    /// Returns the vote of a prepare that is unresolved in the log.
+    pub(crate) fn logged_vote(state: &DriverState, name: &PreparedName) -> Option<Vote> {
+        Some(state.in_doubt.get(name)?.1.ballot.as_ref()?.vote.clone())
+    }
+
+    /// See [`Branch::vote`](atoll_ports::site::Branch::vote).
+    pub(crate) async fn vote(
+        self: Arc<Self>,
+        request: VoteRequest,
+        branch: BranchGuard,
+        mut record: Record,
+        options: BranchOptions,
+    ) -> Result<CommitTime> {
+        let VoteRequest { id, floor, peers, is_parallel, finished_through, allowance } = request;
+        record.set_allowance(allowance);
+        self.require_node_log()?;
+        if !self.gate.lock().enter(id) {
+            return Err(Error::new(ErrorKind::SerializationFailure, "commit was rejected because it arrived too late"));
+        }
+        let voting = Voting(self.clone(), id);
+        let leader = self.clone();
+        self.handle.driver.with_outcomes(|log| log.kept.release(CommitId { sequence: finished_through, ..id }));
+        let logging = run_to_completion(async move {
+            let _voting = voting;
+            if is_parallel {
+                let participants =
+                    peers.iter().map(|peer| SiteId(peer.0)).chain([leader.handle.member.group()]).collect();
+                let name = leader.branch_name(id)?;
+                let vote = Vote { participants, finished_through, ..sole_vote(floor) };
+                let proposal = leader.prepare(name, branch, record, options, Some(vote)).await?;
+                return Ok(proposal.unwrap_or(floor));
+            }
+            let mut staged =
+                leader.stage(branch, record.finish().await?, options, false, Some(sole_vote(floor))).await?;
+            let at = staged.proposal().unwrap_or(floor);
+            staged.commit(&leader, None, Some(at), Some(CommitOutcome { id, at, peers, is_parallel })).await?;
+            Ok::<_, Error>(at)
+        });
+        let result = self.handle.unless_stalled(true, logging).await;
+        result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
+    }
+
+    /// See [`Site::resolve`](atoll_ports::site::Site::resolve).
+    pub(crate) async fn resolve(self: Arc<Self>, request: ResolveRequest) -> Result<ResolveResponse> {
+        Ok(match request {
+            ResolveRequest::Inquire(id) => ResolveResponse::Status(self.report(id).await?),
+            ResolveRequest::Recover(id) => ResolveResponse::Status(self.recover(id).await?),
+            ResolveRequest::Outcomes => ResolveResponse::Outcomes(self.unsettled_outcomes().await?),
+            ResolveRequest::Close(at) => ResolveResponse::Closed(self.close(at).await?),
+        })
+    }
+
+    /// Rejects a late vote, and returns the state of a commit.
+    pub(crate) async fn report(&self, id: CommitId) -> Result<VoteStatus> {
+        let name = self.branch_name(id)?;
+        let has_ended = self.gate.lock().close(id);
+        if !has_ended {
+            return self.handle.admit().await.map(|()| VoteStatus::Pending);
+        }
+        self.handle.barrier().await?;
+        Ok(self.handle.driver.with_state(|state| match state.outcomes.kept.get(id) {
+            Some(at) => VoteStatus::Committed(at),
+            None => Leader::logged_vote(state, &name)
+                .map_or(VoteStatus::Aborted, |vote| VoteStatus::Prepared(vote.proposal)),
+        }))
+    }
+
+    async fn unsettled_outcomes(&self) -> Result<Vec<CommitOutcome>> {
+        self.handle.barrier().await?;
+        self.handle.driver.with_state(|state| {
+            if state.in_doubt.keys().any(|name| parallel_commit(name).is_some()) {
+                return Err(self.handle.driver.unavailable("it has transactions in doubt"));
+            }
+            Ok(state.outcomes.kept.unsettled().cloned().collect())
+        })
+    }
+
+    async fn close(&self, at: CommitTime) -> Result<Index> {
+        let driver = &self.handle.driver;
+        self.require_node_log()?;
+        let waited = timeout(CLOSE_TIMEOUT, self.clock.wait(Awaited::Through(at), Scope::Group)).await;
+        waited.map_err(|_| driver.unavailable("it has transactions in doubt"))?;
+        self.handle.flush_outcomes().await?;
+        driver.setup.confirm_lease().await?;
+        self.handle.check(Ok(driver.with_state(|state| {
+            let committed = state.log.committed();
+            let lagging = state.members.values().filter(|member_state| member_state.applied < committed);
+            lagging.for_each(|member_state| member_state.member.request_apply());
+            committed
+        })))
+    }
+}
