@@ -36,10 +36,10 @@ pub trait ReplicaView: Send + Sync {
     /// Returns the approximate size of the replica.
     fn statistics(&self) -> FragmentStatistics;
 
-    /// See [`Site::scan_advisor`](crate::site::Site::scan_advisor).
+    /// See [`Estimation::scan_advisor`](crate::site::Estimation::scan_advisor).
     fn scan_advisor(&self) -> Option<Arc<dyn ScanAdvisor>>;
 
-    /// See [`Branch::scan_filtered`](crate::site::Branch::scan_filtered).
+    /// See [`EmbeddedReads::scan_filtered`](crate::site::EmbeddedReads::scan_filtered).
     ///
     /// # Errors
     /// `DatatypeMismatch`, `DataCorrupted` or `Io`.
@@ -58,7 +58,7 @@ pub trait ViewRegistry: Send + Sync {
     fn resolve(&self, token: ViewToken) -> Result<Arc<dyn ReplicaView>>;
 }
 
-/// The result of [`Branch::share_views`](crate::site::Branch::share_views).
+/// The result of [`EmbeddedReads::share_views`](crate::site::EmbeddedReads::share_views).
 pub struct BranchViews {
     /// The participant of the embedded sites that hold the views.
     pub holder: ParticipantId,

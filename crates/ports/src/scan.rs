@@ -5,11 +5,12 @@
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
 use atoll_model::{Domain, Error, IndexId, Result, Value};
+use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +107,25 @@ impl ScanFilter {
             batch = filter_record_batch(&batch, &(condition.test)(arguments.columns())?).map_err(failed)?;
         }
         batch.project(&(0..columns.len()).collect::<Vec<_>>()).map_err(failed)
+    }
+
+    /// Serves a filtered scan with an ordinary one, whose batches it filters.
+    ///
+    /// # Errors
+    /// Those of `scan`.
+    pub fn apply_to_scan(
+        self,
+        mut request: ScanRequest,
+        scan: impl FnOnce(ScanRequest) -> Result<BatchStream>,
+    ) -> Result<BatchStream> {
+        let input = self.input_columns(&request.columns);
+        let columns = std::mem::replace(&mut request.columns, input);
+        let batches = scan(request)?.map(move |batch| {
+            let batch = batch?;
+            self.rows_read.fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
+            self.apply(batch, &columns)
+        });
+        Ok(batches.boxed())
     }
 }
 

@@ -234,28 +234,8 @@ macro_rules! common_branch_methods {
             Box::pin(async move { define::define(&self.0, &*self.0.site.layout(replica)?, before).await })
         }
 
-        fn misplaced<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<PlacementCheck>> {
-            Box::pin(async move { adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await })
-        }
-
-        fn native_digest<'a>(
-            &'a self,
-            replica: &'a Replica,
-            range: &'a KeyRange,
-        ) -> BoxFuture<'a, Result<Option<Digest>>> {
-            Box::pin(async move { digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await })
-        }
-
         fn drift<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<Vec<Drift>>> {
             Box::pin(async move { adopt::drift(&self.0, &*self.0.site.layout(replica)?).await })
-        }
-
-        fn clear<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<()>> {
-            Box::pin(async move { adopt::clear(&self.0, &*self.0.site.layout(replica)?).await })
-        }
-
-        fn meta(&self) -> Option<&dyn Meta> {
-            None
         }
 
         fn blocked_by(&self) -> Vec<u64> {
@@ -281,9 +261,59 @@ macro_rules! common_branch_methods {
         fn rollback(&self) {
             self.0.end();
         }
+
+        fn meta(&self) -> Option<&dyn Meta> {
+            None
+        }
+
+        fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+            None
+        }
+
+        fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+            None
+        }
+
+        fn external_tables(&self) -> Option<&dyn ExternalTables> {
+            Some(self)
+        }
+
+        fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+            Some(self)
+        }
+
+        fn shipping(&self) -> Option<&dyn Shipping> {
+            None
+        }
+
+        fn voting(&self) -> Option<&dyn Voting> {
+            None
+        }
     };
 }
 pub(super) use common_branch_methods;
+
+/// Defines the methods of `ExternalTables`, in the same way.
+macro_rules! external_table_methods {
+    () => {
+        fn misplaced<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<PlacementCheck>> {
+            Box::pin(async move { adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await })
+        }
+
+        fn native_digest<'a>(
+            &'a self,
+            replica: &'a Replica,
+            range: &'a KeyRange,
+        ) -> BoxFuture<'a, Result<Option<Digest>>> {
+            Box::pin(async move { digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await })
+        }
+
+        fn clear<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<()>> {
+            Box::pin(async move { adopt::clear(&self.0, &*self.0.site.layout(replica)?).await })
+        }
+    };
+}
+pub(super) use external_table_methods;
 
 /// Checks that the branch is not read-only.
 pub(super) fn check_writable(options: &BranchOptions, table: &Table) -> Result<()> {

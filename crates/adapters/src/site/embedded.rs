@@ -32,9 +32,11 @@ use atoll_ports::group::{
 use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, CommitTiming, Drift, FinishOutcome, FragmentStatistics, Isolation, LockMode, LockWait,
-    LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, RowChunk, RowStream, ScanAdvisor,
-    ScanFilter, ScanRequest, Site,
+    Branch, BranchOptions, Capacity, CommitTiming, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation,
+    ExternalDatabase, ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection,
+    Isolation, LocalStore, LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Pushdown,
+    QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream, ScanAdvisor, ScanFilter, ScanRequest,
+    Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::site::{CommitWaits, LockTimeout};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -230,17 +232,13 @@ impl Site for EmbeddedSite {
         self.engine.check_online().is_err()
     }
 
+    fn capacity(&self) -> Option<Capacity> {
+        None
+    }
+
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         self.engine.check_online()?;
         Ok(self.engine.begin(options, self.epoch))
-    }
-
-    async fn now(&self) -> Result<CommitTime> {
-        self.engine.storage.store.now().await
-    }
-
-    fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
-        self.engine.storage.store.retain(horizon, disk_limit);
     }
 
     async fn read(&self, replica: &Replica, key: &[Value], _projection: &[usize]) -> Result<Option<Row>> {
@@ -258,55 +256,12 @@ impl Site for EmbeddedSite {
         self.engine.storage.statistics(self.id, fragment)
     }
 
-    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
-        self.engine.check_online()?;
-        ReplicaSegments::new(&self.engine.storage, replica)?.sample(effort).await
-    }
-
-    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
-        ReplicaSegments::new(&self.engine.storage, replica).ok()?.into_advisor()
-    }
-
-    fn note_load(&self, replica: &Replica, rows: usize) {
-        // The write itself reports an error.
-        if let (Ok(space), Ok(codec)) =
-            (self.engine.storage.space(replica.site), self.engine.storage.codec(&replica.table))
-        {
-            let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
-            self.engine.storage.segments.note_load(target, rows);
-        }
-    }
-
-    async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
-        Ok(segments::usage(&self.engine.storage.segments, self.id))
-    }
-
-    fn check_free_space(&self, bytes: u64) -> Result<()> {
-        self.engine.storage.store.check_free_space(bytes)
-    }
-
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         let space = self.engine.storage.space(self.id)?;
         self.engine.storage.store.purge_fragment(&space, fragment.0, self.epoch).await?;
         self.engine.storage.store.reset_size(&space, fragment.0);
         self.engine.storage.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
         self.engine.members.purge_member(self.id, fragment, self.epoch).await
-    }
-
-    async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {
-        let space = self.engine.storage.space(self.id)?;
-        let mut pacer = Pacer::default();
-        let prefix = atoll_storage::rows::key_prefix(fragment.0, index.0);
-        self.engine
-            .storage
-            .store
-            .purge_index(&space, &prefix, self.epoch, move |worked| pacer.record_step(worked))
-            .await
-    }
-
-    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
-        self.engine.check_online()?;
-        self.engine.members.serve_log(MemberId { group, site: self.id }, self.epoch, request).await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -331,6 +286,107 @@ impl Site for EmbeddedSite {
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         let was_prepared = self.engine.storage.store.finish(name.as_str(), commit, self.epoch).await?;
         Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
+    }
+
+    async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
+        Ok(())
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        Some(self)
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        None
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        None
+    }
+
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        None
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        Some(self)
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        Some(self)
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        None
+    }
+}
+
+#[dyn_async]
+impl Estimation for EmbeddedSite {
+    async fn refresh_size(&self, _: FragmentId) -> Result<()> {
+        // The size is not cached.
+        Ok(())
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        self.engine.check_online()?;
+        ReplicaSegments::new(&self.engine.storage, replica)?.sample(effort).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        ReplicaSegments::new(&self.engine.storage, replica).ok()?.into_advisor()
+    }
+}
+
+#[dyn_async]
+impl EmbeddedStore for EmbeddedSite {
+    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
+        self.engine.check_online()?;
+        self.engine.members.serve_log(MemberId { group, site: self.id }, self.epoch, request).await
+    }
+
+    async fn insert_guarded(&self, replica: &Replica, insert: GuardedInsert) -> Result<bool> {
+        insert.execute(self, replica).await
+    }
+
+    async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
+        Ok(segments::usage(&self.engine.storage.segments, self.id))
+    }
+}
+
+#[dyn_async]
+impl LocalStore for EmbeddedSite {
+    async fn now(&self) -> Result<CommitTime> {
+        self.engine.storage.store.now().await
+    }
+
+    fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
+        self.engine.storage.store.retain(horizon, disk_limit);
+    }
+
+    fn note_load(&self, replica: &Replica, rows: usize) {
+        // The write itself reports an error.
+        if let (Ok(space), Ok(codec)) =
+            (self.engine.storage.space(replica.site), self.engine.storage.codec(&replica.table))
+        {
+            let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
+            self.engine.storage.segments.note_load(target, rows);
+        }
+    }
+
+    async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {
+        let space = self.engine.storage.space(self.id)?;
+        let mut pacer = Pacer::default();
+        let prefix = atoll_storage::rows::key_prefix(fragment.0, index.0);
+        self.engine
+            .storage
+            .store
+            .purge_index(&space, &prefix, self.epoch, move |worked| pacer.record_step(worked))
+            .await
+    }
+
+    fn check_free_space(&self, bytes: u64) -> Result<()> {
+        self.engine.storage.store.check_free_space(bytes)
     }
 }
 
@@ -446,10 +502,6 @@ impl Branch for EmbeddedBranch {
         self.txn.begin_statement();
     }
 
-    fn read_at(&self, at: CommitTime) {
-        self.txn.read_at(at);
-    }
-
     async fn take_snapshot(&self) -> Result<()> {
         // The snapshot was taken when the branch or the statement began.
         Ok(())
@@ -471,34 +523,6 @@ impl Branch for EmbeddedBranch {
         let fragment = replica.fragment.0;
         let plan = segments::scan_plan(request);
         self.start_scan(replica, move |codec, view| Ok(stream::iter(codec.scan_view(&view, fragment, &plan)?).boxed()))
-    }
-
-    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        let fragment = replica.fragment.0;
-        let plan = segments::scan_plan(request);
-        self.start_scan(replica, move |codec, view| {
-            let mut scan = codec.scan_rows(&view, fragment, &plan)?;
-            let chunks = std::iter::from_fn(move || {
-                let rows = scan.next()?;
-                Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
-            });
-            Ok(stream::iter(chunks).boxed())
-        })
-    }
-
-    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        let segments = ReplicaSegments::new(&self.engine.storage, replica)?;
-        self.start_scan(replica, move |_, view| segments.scan(view, request, filter))
-    }
-
-    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let mut views = Vec::with_capacity(replicas.len());
-        for replica in replicas {
-            let (space, _) = self.space_and_codec_for_read(replica)?;
-            let view = self.view(&space, replica).await?;
-            views.push(EmbeddedView::new(&self.engine.storage, replica, view)?);
-        }
-        Ok(self.engine.views.register(views, plan_format))
     }
 
     async fn lock(
@@ -546,10 +570,6 @@ impl Branch for EmbeddedBranch {
         self.write(replica, changes, None).await
     }
 
-    async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
-        self.write(replica, changes, Some(request)).await
-    }
-
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         let (space, codec) = self.space_and_codec(replica)?;
         self.record_failure(codec.build_index(self.fragment_context(&space, replica, self.lock_wait()), index.0).await)
@@ -571,15 +591,6 @@ impl Branch for EmbeddedBranch {
         Ok(())
     }
 
-    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        // Read the version after the snapshot was taken. If it is newer than the snapshot, the version that the
-        // snapshot sees is unknown.
-        let space = self.engine.storage.space(replica.site)?;
-        let complete_through = self.view(&space, replica).await?.complete_through();
-        let version = self.engine.storage.store.fragment_version(&space, replica.fragment.0);
-        Ok((version <= complete_through).then_some(version))
-    }
-
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         let mut drift = Vec::from_iter(ReplicaSegments::new(&self.engine.storage, replica)?.verify().await?);
         if replica.table.leaderless().is_none() {
@@ -590,10 +601,6 @@ impl Branch for EmbeddedBranch {
             }
         }
         Ok(drift)
-    }
-
-    fn meta(&self) -> Option<&dyn Meta> {
-        Some(self)
     }
 
     fn lock_owner(&self) -> u64 {
@@ -619,9 +626,7 @@ impl Branch for EmbeddedBranch {
         self.has_failed.store(false, Ordering::Relaxed);
     }
 
-    fn skip_sync(&self) {
-        self.txn.skip_sync();
-    }
+    fn release(&self, _: u64) {}
 
     fn has_writes(&self) -> bool {
         self.txn.has_writes()
@@ -630,21 +635,6 @@ impl Branch for EmbeddedBranch {
     fn has_locks(&self) -> bool {
         // Count only granted locks, not requested ones. A branch that holds nothing cannot be prepared.
         self.txn.has_locks() || self.has_writes()
-    }
-
-    fn protect_commit(&self) {
-        self.txn.protect_commit();
-    }
-
-    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
-        self.serve_physical(member, request).await
-    }
-
-    fn set_commit_timing(&self, timing: CommitTiming) {
-        self.txn.set_timing(match timing {
-            CommitTiming::At(time) => kv::Timing::At(time),
-            CommitTiming::After(floor) => kv::Timing::After(floor),
-        });
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -659,6 +649,108 @@ impl Branch for EmbeddedBranch {
 
     fn rollback(&self) {
         self.txn.rollback();
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        Some(self)
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        Some(self)
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        Some(self)
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        None
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        None
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        None
+    }
+
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        None
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        None
+    }
+}
+
+#[dyn_async]
+impl EmbeddedReads for EmbeddedBranch {
+    fn read_at(&self, at: CommitTime) {
+        self.txn.read_at(at);
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        let fragment = replica.fragment.0;
+        let plan = segments::scan_plan(request);
+        self.start_scan(replica, move |codec, view| {
+            let mut scan = codec.scan_rows(&view, fragment, &plan)?;
+            let chunks = std::iter::from_fn(move || {
+                let rows = scan.next()?;
+                Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
+            });
+            Ok(stream::iter(chunks).boxed())
+        })
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        let segments = ReplicaSegments::new(&self.engine.storage, replica)?;
+        self.start_scan(replica, move |_, view| segments.scan(view, request, filter))
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let mut views = Vec::with_capacity(replicas.len());
+        for replica in replicas {
+            let (space, _) = self.space_and_codec_for_read(replica)?;
+            let view = self.view(&space, replica).await?;
+            views.push(EmbeddedView::new(&self.engine.storage, replica, view)?);
+        }
+        Ok(self.engine.views.register(views, plan_format))
+    }
+
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        // Read the version after the snapshot was taken. If it is newer than the snapshot, the version that the
+        // snapshot sees is unknown.
+        let space = self.engine.storage.space(replica.site)?;
+        let complete_through = self.view(&space, replica).await?.complete_through();
+        let version = self.engine.storage.store.fragment_version(&space, replica.fragment.0);
+        Ok((version <= complete_through).then_some(version))
+    }
+}
+
+#[dyn_async]
+impl EmbeddedWrites for EmbeddedBranch {
+    async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
+        self.write(replica, changes, Some(request)).await
+    }
+
+    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
+        self.serve_physical(member, request).await
+    }
+
+    fn protect_commit(&self) {
+        self.txn.protect_commit();
+    }
+
+    fn skip_sync(&self) {
+        self.txn.skip_sync();
+    }
+
+    fn set_commit_timing(&self, timing: CommitTiming) {
+        self.txn.set_timing(match timing {
+            CommitTiming::At(time) => kv::Timing::At(time),
+            CommitTiming::After(floor) => kv::Timing::After(floor),
+        });
     }
 }
 

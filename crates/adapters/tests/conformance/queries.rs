@@ -163,7 +163,7 @@ pub async fn unsupported_queries(fixture: &Fixture) -> TestResult {
         return Ok(());
     }
     let branch = fixture.begin(Isolation::ReadCommitted).await?;
-    if fixture.first_site().supports_query_pushdown() {
+    if fixture.first_site().pushdown().is_some() {
         // A remote node has no query executor in these tests, so it rejects the query on receipt.
         assert_eq!(error_kind_of(query_rows(&*branch, counted).await), Some(ErrorKind::NotSupported));
         return Ok(());

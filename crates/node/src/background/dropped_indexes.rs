@@ -80,8 +80,10 @@ impl Sweep {
         drop(node);
         while let Some(&(site, fragment, index)) = self.indexes.last() {
             let site: Option<Arc<dyn Site>> = weak.upgrade().and_then(|node| Some(node.sites.get(site).ok()?.site));
-            if let Some(site) = site {
-                site.purge_index(fragment, index).await?;
+            if let Some(site) = &site
+                && let Some(store) = site.local_store()
+            {
+                store.purge_index(fragment, index).await?;
             }
             self.indexes.pop();
         }

@@ -19,12 +19,18 @@
 
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, ClusterId, Error, ErrorKind, Fragment, FragmentId, Result, Site as Definition, SiteEngine, SiteId, Table,
+    Catalog, ClusterId, CommitTime, Error, ErrorKind, Fragment, FragmentId, Result, Row, Site as Definition,
+    SiteEngine, SiteId, Table, Value,
 };
-use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, FragmentStatistics, ParticipantId, PreparedName, Site};
+use atoll_ports::site::{
+    Branch, BranchOptions, Capacity, EmbeddedStore, Estimation, ExternalDatabase, FenceTarget, FinishOutcome,
+    FragmentStatistics, Introspection, LocalStore, ParticipantId, PreparedBranch, PreparedName, Pushdown, Replica,
+    ReplicaGroup, Site,
+};
 use atoll_protocol::Incarnation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Placeholder site for local fragments that must not be served in minority mode.
@@ -172,7 +178,19 @@ impl Site for UnreachableSite {
         true
     }
 
+    fn capacity(&self) -> Option<Capacity> {
+        None
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        None
+    }
+
     async fn begin(&self, _: BranchOptions) -> Result<Arc<dyn Branch>> {
+        Err(self.error())
+    }
+
+    async fn read(&self, _: &Replica, _: &[Value], _: &[usize]) -> Result<Option<Row>> {
         Err(self.error())
     }
 
@@ -188,7 +206,48 @@ impl Site for UnreachableSite {
         Err(self.error())
     }
 
+    async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
+        Err(self.error())
+    }
+
     async fn finish(&self, _: &PreparedName, _: bool) -> Result<FinishOutcome> {
         Err(self.error())
+    }
+
+    async fn finish_at(&self, _: &PreparedName, _: CommitTime) -> Result<FinishOutcome> {
+        Err(self.error())
+    }
+
+    /// Does nothing, because this node never uses the site.
+    async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
+        Ok(())
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        None
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        None
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        None
+    }
+
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        None
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        None
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        None
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        None
     }
 }

@@ -578,7 +578,7 @@ impl SiteInfo for Sites {
     }
 
     fn supports_query_pushdown(&self, site: SiteId) -> bool {
-        self.get(site).is_ok_and(|open| open.site.supports_query_pushdown())
+        self.get(site).is_ok_and(|open| open.site.pushdown().is_some())
     }
 
     fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String> {

@@ -40,8 +40,11 @@ pub(crate) fn check_available(node: &NodeContext) -> Result<()> {
 }
 
 async fn now(node: &NodeContext) -> Result<CommitTime> {
-    match &node.role.term {
-        Some(term) => term.now().await,
-        None => node.home.site.now().await,
+    if let Some(term) = &node.role.term {
+        return term.now().await;
     }
+    let Some(store) = node.home.site.local_store() else {
+        return Err(Error::unsupported("this site has no commit timestamps"));
+    };
+    store.now().await
 }

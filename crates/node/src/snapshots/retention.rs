@@ -57,7 +57,9 @@ pub(super) async fn run(node: Weak<NodeContext>) {
 
 fn retain(node: &NodeContext, horizon: CommitTime) {
     let catalog = node.catalog.latest();
-    if let Some(store) = private_storage::site(node, &catalog).and_then(|id| node.sites.get(id).ok()) {
-        store.site.retain(horizon, Some(catalog.cluster_settings().snapshots.disk_limit));
+    if let Some(open) = private_storage::site(node, &catalog).and_then(|id| node.sites.get(id).ok())
+        && let Some(store) = open.site.local_store()
+    {
+        store.retain(horizon, Some(catalog.cluster_settings().snapshots.disk_limit));
     }
 }

@@ -63,7 +63,11 @@ impl PrivateCommit {
         let ddl = ddl?;
         let catalogs = ddl.has_run_ddl().then(|| (ddl.shared.catalog.clone(), ddl.current.catalog.clone()));
         let position = private_branch(view, branches, ddl);
-        position.into_iter().for_each(|position| branches[position].1.skip_sync());
+        if let Some(position) = position
+            && let Some(writes) = branches[position].1.embedded_writes()
+        {
+            writes.skip_sync();
+        }
         // A serializable branch must validate its reads before the decision.
         let branch = position.filter(|_| isolation != Isolation::Serializable).map(|at| branches.remove(at).1);
         let has_shared_writes = branches.iter().any(|(_, branch)| branch.has_writes());

@@ -314,10 +314,14 @@ fn group_stays_closed_when_all_members_are_marked_stale() -> TestResult {
 #[test]
 fn commit_succeeds_while_transactions_hold_all_connections() -> TestResult {
     let rig = rig_with_member_options(MemberEngine::External(Engine::Postgres), &[("pool_size", "4")])?;
+    let notes = NewTable { sites: vec!["home".into()], ..fixture::table("notes", "id int key") };
+    rig.ddl(CatalogCommand::CreateTable(Box::new(notes)))?;
     rig.incarnation().block_on(async {
         let mut writers = vec![];
         for id in [7, 10, 13, 16] {
             let txn = rig.node().begin(long_lock_timeout());
+            // Admission control reserves the last connection, except from a transaction that already has a branch.
+            fixture::rows(&*txn, "notes").await?;
             fixture::insert(&*txn, "accounts", vec![account(id, 0)]).await?;
             writers.push(txn);
         }

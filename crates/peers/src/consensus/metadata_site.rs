@@ -13,19 +13,22 @@ use super::commit::superseded;
 use super::record::Value;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Error, ErrorKind, FragmentId, IndexId, ParticipantId, Result, Row, SiteEngine, SiteId, Table, Timestamp,
-    Value as Field,
+    CommitTime, Error, ErrorKind, FragmentId, IndexId, ParticipantId, Result, Row, SiteEngine, SiteId, Table,
+    Timestamp, Value as Field,
 };
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, FinishOutcome, FragmentStatistics, LockMode, LockWait, LockedRow, Meta, PreparedName,
-    Replica, RowChange, ScanRequest, Site,
+    Branch, BranchOptions, Capacity, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation, ExternalDatabase,
+    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, Introspection, LocalStore, LockMode, LockWait,
+    LockedRow, Meta, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange,
+    ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 impl Consensus {
     /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
@@ -58,6 +61,18 @@ impl Site for MetadataSite {
         ParticipantId(0)
     }
 
+    fn is_down(&self) -> bool {
+        false
+    }
+
+    fn capacity(&self) -> Option<Capacity> {
+        None
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        None
+    }
+
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         let replica = &self.consensus.peer.replica;
         self.consensus.wait_until(|| replica.read(|state| state.head.epoch() >= self.epoch)).await?;
@@ -74,6 +89,10 @@ impl Site for MetadataSite {
         }))
     }
 
+    async fn read(&self, _: &Replica, _: &[Field], _: &[usize]) -> Result<Option<Row>> {
+        Err(row_operation_error())
+    }
+
     fn statistics(&self, _: FragmentId) -> FragmentStatistics {
         FragmentStatistics::default()
     }
@@ -86,8 +105,49 @@ impl Site for MetadataSite {
         Ok(vec![])
     }
 
+    async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
+        Ok(vec![])
+    }
+
     async fn finish(&self, _: &PreparedName, _: bool) -> Result<FinishOutcome> {
         Ok(FinishOutcome::Missing)
+    }
+
+    async fn finish_at(&self, _: &PreparedName, _: CommitTime) -> Result<FinishOutcome> {
+        Ok(FinishOutcome::Missing)
+    }
+
+    /// Does nothing, because [`Consensus::fence`] fences the metadata.
+    async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
+        Ok(())
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        None
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        None
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        None
+    }
+
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        None
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        None
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        None
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        None
     }
 }
 
@@ -173,8 +233,8 @@ impl Branch for MetadataBranch {
         Err(row_operation_error())
     }
 
-    fn meta(&self) -> Option<&dyn Meta> {
-        Some(self)
+    async fn drift(&self, _: &Replica) -> Result<Vec<Drift>> {
+        Ok(vec![])
     }
 
     fn lock_owner(&self) -> u64 {
@@ -185,6 +245,8 @@ impl Branch for MetadataBranch {
         vec![]
     }
 
+    fn set_lock_timeout(&self, _: Duration) {}
+
     fn savepoint(&self) -> u64 {
         self.state.lock().writes.len() as u64
     }
@@ -193,6 +255,8 @@ impl Branch for MetadataBranch {
         // A valid savepoint always fits in a `usize`.
         self.state.lock().writes.truncate(usize::try_from(savepoint).unwrap_or(usize::MAX));
     }
+
+    fn release(&self, _: u64) {}
 
     fn has_writes(&self) -> bool {
         !self.state.lock().writes.is_empty()
@@ -227,6 +291,38 @@ impl Branch for MetadataBranch {
 
     fn rollback(&self) {
         *self.state.lock() = BranchState { ended: true, ..BranchState::default() };
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        Some(self)
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        None
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        None
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        None
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        None
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        None
+    }
+
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        None
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        None
     }
 }
 

@@ -107,10 +107,10 @@ pub trait SiteInfo: Send + Sync {
     /// Builds the column segments of a committed table, and replaces this node's statistics for it.
     ///
     /// # Errors
-    /// As [`Site::sample`](crate::site::Site::sample).
+    /// As [`Estimation::sample`](crate::site::Estimation::sample).
     async fn analyze(&self, table: &Arc<Table>) -> Result<()>;
 
-    /// See [`Site::scan_advisor`](crate::site::Site::scan_advisor).
+    /// See [`Estimation::scan_advisor`](crate::site::Estimation::scan_advisor).
     fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>>;
 
     /// Lists the replicas on a site that have column segments, or none if the site does not respond.
@@ -120,19 +120,19 @@ pub trait SiteInfo: Send + Sync {
     fn is_down(&self, site: SiteId) -> bool;
 
     /// Returns true if a site supports query pushdown. See
-    /// [`Site::supports_query_pushdown`](crate::site::Site::supports_query_pushdown).
+    /// [`Site::pushdown`](crate::site::Site::pushdown).
     fn supports_query_pushdown(&self, site: SiteId) -> bool;
 
     /// Returns the SQL text that `site` would execute for `query`.
     ///
     /// # Errors
-    /// As [`Site::statement`](crate::site::Site::statement).
+    /// As [`Pushdown::statement`](crate::site::Pushdown::statement).
     fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String>;
 
     /// Lists the tables in a schema of an external database, for adoption.
     ///
     /// # Errors
-    /// As [`Site::tables`](crate::site::Site::tables).
+    /// As [`Introspection::tables`](crate::site::Introspection::tables).
     async fn site_tables(&self, site: SiteId, schema: &str) -> Result<Vec<SiteTable>>;
 }
 

@@ -258,13 +258,13 @@ pub trait Transaction: Send + Sync {
     /// As above.
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)>;
 
-    /// Like [`Transaction::scan`], through [`Branch::scan_rows`](crate::site::Branch::scan_rows).
+    /// Like [`Transaction::scan`], through [`EmbeddedReads::scan_rows`](crate::site::EmbeddedReads::scan_rows).
     ///
     /// # Errors
     /// As above.
     fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream>;
 
-    /// Like [`Transaction::scan`], through [`Branch::scan_filtered`](crate::site::Branch::scan_filtered).
+    /// Like [`Transaction::scan`], through [`EmbeddedReads::scan_filtered`](crate::site::EmbeddedReads::scan_filtered).
     ///
     /// # Errors
     /// As above.
@@ -273,7 +273,7 @@ pub trait Transaction: Send + Sync {
     /// Executes a pushed-down query on a site that stores all of its sources.
     ///
     /// # Errors
-    /// As [`Branch::query`](crate::site::Branch::query).
+    /// As [`QueryPushdown::query`](crate::site::QueryPushdown::query).
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream>;
 
     /// Returns the site that a scan of this fragment would read. The choice is fixed for the rest of the statement.
@@ -284,7 +284,7 @@ pub trait Transaction: Send + Sync {
     fn view_node(&self, fragment: &FragmentRef) -> Option<NodeId>;
 
     /// Opens the statement's snapshots, and shares a view of each fragment with the tasks of a distributed plan. See
-    /// [`Branch::share_views`](crate::site::Branch::share_views).
+    /// [`EmbeddedReads::share_views`](crate::site::EmbeddedReads::share_views).
     ///
     /// # Errors
     /// As a scan of the fragments.

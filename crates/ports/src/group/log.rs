@@ -77,7 +77,7 @@ pub struct LogState {
     pub has_table: bool,
 }
 
-/// A request to a member. See [`Site::member_log`](crate::site::Site::member_log).
+/// A request to a member. See [`EmbeddedStore::member_log`](crate::site::EmbeddedStore::member_log).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LogRequest {
     /// Returns `State`, and writes nothing.
@@ -166,14 +166,14 @@ pub enum LogResponse {
     LastLost(u64),
 }
 
-/// A request to a branch on a member. See [`Branch::physical`](crate::site::Branch::physical).
+/// A request to a branch on a member. See [`EmbeddedWrites::physical`](crate::site::EmbeddedWrites::physical).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PhysicalRequest {
     /// Ends the branch's statements, does what `Mark` does, and returns the first `Piece` of its writes and size
     /// changes. Pieces name no site, and contain neither the marker nor its lock. Fails if the branch has failed.
     ///
-    /// It [protects](crate::site::Branch::protect_commit) the commit and validates a serializable branch, so that no
-    /// conflict can make the commit fail. The branch must not be prepared afterwards.
+    /// It [protects](crate::site::EmbeddedWrites::protect_commit) the commit and validates a serializable branch, so
+    /// that no conflict can make the commit fail. The branch must not be prepared afterwards.
     Export {
         /// The branch's marker.
         marker: CommitMarker,

@@ -6,7 +6,7 @@ use atoll_model::{CommitId, CommitOutcome, CommitTime, ParticipantId, VoteStatus
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Ends a branch. See [`Branch::vote`](crate::site::Branch::vote).
+/// Ends a branch. See [`Voting::vote`](crate::site::Voting::vote).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VoteRequest {
     /// The commit.
@@ -19,11 +19,11 @@ pub struct VoteRequest {
     pub is_parallel: bool,
     /// The sequence number up to which the coordinator no longer inquires about its commits.
     pub finished_through: u64,
-    /// The [further time](crate::site::Branch::commit_allowance) that all votes may need. Reads wait that much longer.
+    /// The [further time](crate::site::Voting::commit_allowance) that all votes may need. Reads wait that much longer.
     pub allowance: Duration,
 }
 
-/// A request to a group's leader. See [`Site::resolve`](crate::site::Site::resolve).
+/// A request to a group's leader. See [`ReplicaGroup::resolve`](crate::site::ReplicaGroup::resolve).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum ResolveRequest {
     /// Rejects a late vote, and returns the `Status` of the commit.

@@ -22,7 +22,7 @@ pub enum RowChunk {
     Batch(RecordBatch),
 }
 
-/// The result of [`Branch::scan_rows`](super::Branch::scan_rows).
+/// The result of [`EmbeddedReads::scan_rows`](super::EmbeddedReads::scan_rows).
 pub type RowStream = BoxStream<'static, Result<RowChunk>>;
 
 /// Serves a request for rows with a scan of batches, which reads each column only once.

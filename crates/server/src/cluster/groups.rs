@@ -92,7 +92,8 @@ impl SiteHost for GroupHost {
         let epoch = self.term.read().0;
         // Let an external leader run the query if it can, so that its rows need not be transferred to this node.
         let group = query.sources.first().and_then(|source| self.site(source.replica.site, epoch).ok());
-        if group.as_ref().is_some_and(|group| group.supports_query_pushdown() && group.statement(&query).is_ok()) {
+        let pushdown = group.as_ref().and_then(|group| group.pushdown());
+        if pushdown.is_some_and(|pushdown| pushdown.statement(&query).is_ok()) {
             return branch.query(query);
         }
         self.workspace.execute_site_query(branch, &query, group.as_deref()).await

@@ -1,4 +1,5 @@
-//! Chooses the view in which a branch reads a replica: its snapshot, or the state at its [time](super::Branch::read_at).
+//! Chooses the view in which a branch reads a replica: its snapshot, or the state at its
+//! [time](super::EmbeddedReads::read_at).
 //!
 //! Invariant: a scan has the time and the branch's own writes of its call, however long it waits before its first row.
 

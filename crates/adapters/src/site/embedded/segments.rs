@@ -170,7 +170,7 @@ mod tests {
         }
         // A build that was requested before its commit would start within this time.
         tokio::time::sleep(Duration::from_millis(2100)).await;
-        site.note_load(&leader, 10);
+        site.local_store().ok_or("the site has no local store")?.note_load(&leader, 10);
         let built = async {
             while site.scan_advisor(&leader).is_none() {
                 tokio::time::sleep(Duration::from_millis(10)).await;

@@ -8,8 +8,9 @@ use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
-    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
+    LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
+    ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use super::read_set::ReadSet;
 use super::shared::SharedSite;
 use super::site_connection::TransactionKind;
 use super::{adopt, define, digest, lock, results, scan, write};
-use crate::site::branch::{State, commit_outcome_unknown, common_branch_methods};
+use crate::site::branch::{State, commit_outcome_unknown, common_branch_methods, external_table_methods};
 use crate::site::locks::ValueLocks;
 
 /// The owning handle of a branch. Dropping it rolls the transaction back.
@@ -70,11 +71,6 @@ impl Branch for MysqlBranch {
         let inner = self.0.clone();
         // Run to completion even if the caller drops the future, which it may do if it no longer needs to read.
         scan::run_to_completion(async move { inner.take_snapshot().await }).await
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
-        Ok(results::stream_query(self.0.clone(), statement))
     }
 
     fn lock_owner(&self) -> u64 {
@@ -147,5 +143,20 @@ impl Branch for MysqlBranch {
         conn.mark_prepared();
         inner.site.hold_prepared(name.clone(), conn, xid, std::mem::take(&mut *inner.pending_index_drops.lock()));
         Ok(())
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        None
+    }
+}
+
+impl ExternalTables for MysqlBranch {
+    external_table_methods!();
+}
+
+impl QueryPushdown for MysqlBranch {
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
+        Ok(results::stream_query(self.0.clone(), statement))
     }
 }

@@ -17,7 +17,7 @@ use super::system::SystemTables;
 use super::values::{Params, column_u64};
 use super::{adopt, introspect, member, ownership_markers};
 use crate::site::clock::Clock;
-use crate::site::external::common_site_methods;
+use crate::site::external::{common_database_methods, common_site_methods, estimation_methods};
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::PendingRollbacks;
@@ -25,11 +25,14 @@ use crate::site::sampling;
 use crate::site::schema_claim;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
-use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_model::{
+    ClusterId, CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
+};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
-    PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
+    Branch, BranchOptions, Capacity, EmbeddedStore, Estimation, ExternalDatabase, FenceTarget, FinishOutcome,
+    FragmentStatistics, Introspection, LocalStore, ParticipantId, PreparedBranch, PreparedName, Pushdown, Replica,
+    ReplicaGroup, ScanAdvisor, Site, SiteTable, StoredOwnershipMarker,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use futures::future::BoxFuture;
@@ -113,13 +116,9 @@ impl Site for MysqlSite {
         Ok(Arc::new(MysqlBranch::new(self.shared.clone(), options)))
     }
 
-    fn statement(&self, query: &SiteQuery) -> Result<String> {
-        let statement = Statement::new(query, |replica| self.shared.layout(replica))?;
-        if statement.is_scan() {
-            // The server has no cursors. A scan is read in pages, but a query would be one large result.
-            return Err(Error::unsupported("a full scan as a single query is not supported at a MySQL site"));
-        }
-        statement.sql(false, "")
+    async fn read(&self, replica: &Replica, key: &[Value], _: &[usize]) -> Result<Option<Row>> {
+        let options = BranchOptions { read_only: true, ..BranchOptions::default() };
+        self.begin(options).await?.get(replica, key).await
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
@@ -146,48 +145,8 @@ impl Site for MysqlSite {
         Ok(())
     }
 
-    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
-        let system = ["information_schema", "mysql", "performance_schema", "sys"];
-        if system.iter().any(|name| name.eq_ignore_ascii_case(schema)) {
-            return Err(Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" is a system database")));
-        }
-        let conn = self.shared.control("").await?;
-        let missing = || {
-            let site = &self.shared.name.0;
-            Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" does not exist at site \"{site}\""))
-        };
-        let tables = introspect::tables(&conn, schema, &self.shared.options.schema).await?.ok_or_else(missing)?;
-        let is_user_table =
-            |table: &SiteTable| schema != self.shared.options.schema || !adopt::is_reserved_name(&table.name);
-        Ok(tables.into_iter().filter(is_user_table).collect())
-    }
-
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
         self.shared.control.with_control_timeout(self.shared.list_prepared_branches()).await
-    }
-
-    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        let conn = self.shared.control("").await?;
-        let (waits, waiting, blocking) = match conn.flavor {
-            Flavor::MariaDb => ("information_schema.innodb_lock_waits", "requesting_trx_id", "blocking_trx_id"),
-            Flavor::MySql => (
-                "performance_schema.data_lock_waits",
-                "requesting_engine_transaction_id",
-                "blocking_engine_transaction_id",
-            ),
-        };
-        let sql = format!(
-            "SELECT DISTINCT r.trx_mysql_thread_id, b.trx_mysql_thread_id FROM {waits} w \
-             JOIN information_schema.innodb_trx r ON r.trx_id = w.{waiting} \
-             JOIN information_schema.innodb_trx b ON b.trx_id = w.{blocking}"
-        );
-        let rows = conn.query_text(&sql).await?;
-        // Skip blockers without a connection. They are prepared transactions, which never wait.
-        Ok(rows
-            .iter()
-            .map(|row| (column_u64(row, 0), column_u64(row, 1)))
-            .filter(|(_, blocker)| *blocker != 0)
-            .collect())
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
@@ -215,10 +174,6 @@ impl Site for MysqlSite {
         }
     }
 
-    async fn statement_limit(&self) -> Result<Option<usize>> {
-        self.shared.control.with_control_timeout(member::packet_limit(&self.shared)).await
-    }
-
     async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
         let Some(owner) = &self.shared.owner else { return Ok(()) };
         let conn = self.shared.control("").await?;
@@ -240,6 +195,77 @@ impl Site for MysqlSite {
             }
         };
         self.shared.control.with_control_timeout(kill_all).await
+    }
+}
+
+impl Estimation for MysqlSite {
+    estimation_methods!();
+}
+
+impl Pushdown for MysqlSite {
+    fn statement(&self, query: &SiteQuery) -> Result<String> {
+        let statement = Statement::new(query, |replica| self.shared.layout(replica))?;
+        if statement.is_scan() {
+            // The server has no cursors. A scan is read in pages, but a query would be one large result.
+            return Err(Error::unsupported("a full scan as a single query is not supported at a MySQL site"));
+        }
+        statement.sql(false, "")
+    }
+
+    fn supports_update_row(&self) -> bool {
+        false
+    }
+}
+
+#[dyn_async]
+impl Introspection for MysqlSite {
+    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
+        let system = ["information_schema", "mysql", "performance_schema", "sys"];
+        if system.iter().any(|name| name.eq_ignore_ascii_case(schema)) {
+            return Err(Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" is a system database")));
+        }
+        let conn = self.shared.control("").await?;
+        let missing = || {
+            let site = &self.shared.name.0;
+            Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" does not exist at site \"{site}\""))
+        };
+        let tables = introspect::tables(&conn, schema, &self.shared.options.schema).await?.ok_or_else(missing)?;
+        let is_user_table =
+            |table: &SiteTable| schema != self.shared.options.schema || !adopt::is_reserved_name(&table.name);
+        Ok(tables.into_iter().filter(is_user_table).collect())
+    }
+
+    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
+        let conn = self.shared.control("").await?;
+        let (waits, waiting, blocking) = match conn.flavor {
+            Flavor::MariaDb => ("information_schema.innodb_lock_waits", "requesting_trx_id", "blocking_trx_id"),
+            Flavor::MySql => (
+                "performance_schema.data_lock_waits",
+                "requesting_engine_transaction_id",
+                "blocking_engine_transaction_id",
+            ),
+        };
+        let sql = format!(
+            "SELECT DISTINCT r.trx_mysql_thread_id, b.trx_mysql_thread_id FROM {waits} w \
+             JOIN information_schema.innodb_trx r ON r.trx_id = w.{waiting} \
+             JOIN information_schema.innodb_trx b ON b.trx_id = w.{blocking}"
+        );
+        let rows = conn.query_text(&sql).await?;
+        // Skip blockers without a connection. They are prepared transactions, which never wait.
+        Ok(rows
+            .iter()
+            .map(|row| (column_u64(row, 0), column_u64(row, 1)))
+            .filter(|(_, blocker)| *blocker != 0)
+            .collect())
+    }
+}
+
+#[dyn_async]
+impl ExternalDatabase for MysqlSite {
+    common_database_methods!();
+
+    async fn statement_limit(&self) -> Result<Option<usize>> {
+        self.shared.control.with_control_timeout(member::packet_limit(&self.shared)).await
     }
 }
 

@@ -9,8 +9,9 @@ use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
-    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
+    LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
+    ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -20,7 +21,9 @@ use super::last_write::LastWriteCache;
 use super::query::Statement;
 use super::shared::SharedSite;
 use super::{adopt, define, digest, lock, scan, write};
-use crate::site::branch::{Phase, SavepointRollback, State, commit_outcome_unknown, common_branch_methods};
+use crate::site::branch::{
+    Phase, SavepointRollback, State, commit_outcome_unknown, common_branch_methods, external_table_methods,
+};
 use crate::site::locks::ValueLocks;
 
 /// The owning handle of a branch. Dropping it rolls the transaction back.
@@ -71,24 +74,6 @@ impl Branch for PostgresBranch {
             inner.options.isolation == Isolation::ReadCommitted && inner.state.lock().phase == Phase::Writing;
         // The server takes the snapshot at the first statement of any kind.
         if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&conn).await } else { Ok(()) }
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
-        Ok(scan::query(self.0.clone(), &query, statement))
-    }
-
-    async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        write::update_returning(&self.0, &*self.0.site.layout(replica)?, key, set).await
-    }
-
-    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        write::update_row(&self.0, &*self.0.site.layout(replica)?, key, set).await
     }
 
     fn lock_owner(&self) -> u64 {
@@ -149,5 +134,36 @@ or write to only this site in a transaction.",
                     ))
             }
         }
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        Some(self)
+    }
+}
+
+impl ExternalTables for PostgresBranch {
+    external_table_methods!();
+}
+
+impl QueryPushdown for PostgresBranch {
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
+        Ok(scan::query(self.0.clone(), &query, statement))
+    }
+}
+
+#[dyn_async]
+impl UpdatePushdown for PostgresBranch {
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+        write::update_row(&self.0, &*self.0.site.layout(replica)?, key, set).await
+    }
+
+    async fn update_returning(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        write::update_returning(&self.0, &*self.0.site.layout(replica)?, key, set).await
     }
 }

@@ -11,7 +11,7 @@ use super::requests::PostgresBranch;
 use super::shared::SharedSite;
 use super::{introspect, member, ownership_markers, reads};
 use crate::site::clock::Clock;
-use crate::site::external::common_site_methods;
+use crate::site::external::{common_database_methods, common_site_methods, estimation_methods};
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::PendingRollbacks;
@@ -20,12 +20,13 @@ use crate::site::schema_claim;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    ClusterId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
+    ClusterId, CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
 };
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
-    PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
+    Branch, BranchOptions, Capacity, EmbeddedStore, Estimation, ExternalDatabase, FenceTarget, FinishOutcome,
+    FragmentStatistics, Introspection, LocalStore, ParticipantId, PreparedBranch, PreparedName, Pushdown, Replica,
+    ReplicaGroup, ScanAdvisor, Site, SiteTable, StoredOwnershipMarker,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use futures::future::BoxFuture;
@@ -109,14 +110,6 @@ impl Site for PostgresSite {
         reads::read(&self.shared, &*self.shared.layout(replica)?, key, requested_columns).await
     }
 
-    fn supports_update_row(&self) -> bool {
-        true
-    }
-
-    fn statement(&self, query: &SiteQuery) -> Result<String> {
-        Ok(Statement::new(query, |replica| self.shared.layout(replica))?.sql)
-    }
-
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         if schema_claim::is_foreign(&*self.shared).await? {
             return Ok(());
@@ -130,29 +123,6 @@ impl Site for PostgresSite {
         self.shared.layouts.write().remove(&fragment);
         self.shared.statistics.remove(fragment);
         Ok(())
-    }
-
-    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
-        let site = &self.shared.name.0;
-        if schema == self.shared.options.schema {
-            return Err(Error::new(
-                ErrorKind::InvalidSchema,
-                format!("schema \"{schema}\" of site \"{site}\" is reserved for the tables that Atoll creates"),
-            ));
-        }
-        let begin = format!(
-            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL lock_timeout = {INTROSPECT_LOCK_TIMEOUT_MS}"
-        );
-        let conn = self.shared.control(&begin).await?;
-        let schema_exists_sql = "SELECT to_regnamespace($1) IS NOT NULL";
-        let rows = conn.query(schema_exists_sql, &[(&quote(schema), Type::TEXT)]).await?;
-        if !rows.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
-            return Err(Error::new(
-                ErrorKind::InvalidSchema,
-                format!("schema \"{schema}\" does not exist at site \"{site}\""),
-            ));
-        }
-        introspect::tables(&conn, &quote(schema)).await
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
@@ -177,19 +147,6 @@ impl Site for PostgresSite {
             Some(PreparedBranch { name, prepared_at: row.try_get(1).ok() })
         };
         Ok(rows.iter().filter_map(parse_branch).collect())
-    }
-
-    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        let sql = "SELECT DISTINCT l.pid::bigint, b.pid::bigint FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) b(pid) \
-                   WHERE NOT l.granted";
-        let conn = SiteConnection::autocommit(&self.shared.control).await?;
-        let rows = self.shared.control.with_control_timeout(conn.query(sql, &[])).await?;
-        // Skip blockers without a process. They are prepared transactions, which never wait.
-        let backend_pid = |row: &tokio_postgres::Row, column| u64::try_from(row.try_get::<_, i64>(column).ok()?).ok();
-        Ok(rows
-            .iter()
-            .filter_map(|row| Some((backend_pid(row, 0)?, backend_pid(row, 1).filter(|pid| *pid > 0)?)))
-            .collect())
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
@@ -226,5 +183,67 @@ impl Site for PostgresSite {
             }
         };
         self.shared.control.with_control_timeout(terminate_all).await
+    }
+}
+
+impl Estimation for PostgresSite {
+    estimation_methods!();
+}
+
+impl Pushdown for PostgresSite {
+    fn statement(&self, query: &SiteQuery) -> Result<String> {
+        Ok(Statement::new(query, |replica| self.shared.layout(replica))?.sql)
+    }
+
+    fn supports_update_row(&self) -> bool {
+        true
+    }
+}
+
+#[dyn_async]
+impl Introspection for PostgresSite {
+    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
+        let site = &self.shared.name.0;
+        if schema == self.shared.options.schema {
+            return Err(Error::new(
+                ErrorKind::InvalidSchema,
+                format!("schema \"{schema}\" of site \"{site}\" is reserved for the tables that Atoll creates"),
+            ));
+        }
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL lock_timeout = {INTROSPECT_LOCK_TIMEOUT_MS}"
+        );
+        let conn = self.shared.control(&begin).await?;
+        let schema_exists_sql = "SELECT to_regnamespace($1) IS NOT NULL";
+        let rows = conn.query(schema_exists_sql, &[(&quote(schema), Type::TEXT)]).await?;
+        if !rows.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
+            return Err(Error::new(
+                ErrorKind::InvalidSchema,
+                format!("schema \"{schema}\" does not exist at site \"{site}\""),
+            ));
+        }
+        introspect::tables(&conn, &quote(schema)).await
+    }
+
+    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
+        let sql = "SELECT DISTINCT l.pid::bigint, b.pid::bigint FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) b(pid) \
+                   WHERE NOT l.granted";
+        let conn = SiteConnection::autocommit(&self.shared.control).await?;
+        let rows = self.shared.control.with_control_timeout(conn.query(sql, &[])).await?;
+        // Skip blockers without a process. They are prepared transactions, which never wait.
+        let backend_pid = |row: &tokio_postgres::Row, column| u64::try_from(row.try_get::<_, i64>(column).ok()?).ok();
+        Ok(rows
+            .iter()
+            .filter_map(|row| Some((backend_pid(row, 0)?, backend_pid(row, 1).filter(|pid| *pid > 0)?)))
+            .collect())
+    }
+}
+
+#[dyn_async]
+impl ExternalDatabase for PostgresSite {
+    common_database_methods!();
+
+    async fn statement_limit(&self) -> Result<Option<usize>> {
+        Ok(None)
     }
 }

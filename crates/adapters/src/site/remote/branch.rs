@@ -22,14 +22,16 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, CommitTiming, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
-    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanRequest, scan_rows_in_batches,
+    Branch, BranchOptions, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
+    LockMode, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
+    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting, scan_rows_in_batches,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The lock owner id before the node's first response, when the branch holds no locks.
 const NO_LOCK_OWNER: u64 = u64::MAX;
@@ -231,14 +233,6 @@ impl Branch for RemoteBranch {
         }
     }
 
-    fn read_at(&self, at: CommitTime) {
-        // A cluster uses timestamps only once all nodes support this command.
-        let mut state = self.state.lock();
-        if state.read_time.replace(at) != Some(at) {
-            self.stream.send_command(&Command::ReadAt(at));
-        }
-    }
-
     async fn take_snapshot(&self) -> Result<()> {
         self.call(Request::TakeSnapshot).await
     }
@@ -252,62 +246,6 @@ impl Branch for RemoteBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         self.start_scan(replica, request, Request::Scan).map(Scan::batches)
-    }
-
-    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        if self.node.peer.protocol_version() < ROW_SCAN_VERSION {
-            return scan_rows_in_batches(request, |request| self.scan(replica, request));
-        }
-        self.start_scan(replica, request, Request::ScanRows).map(Scan::chunks)
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let mut tables = vec![];
-        let query = query.map_replicas(|replica| {
-            let table = self.numbered_definition(&replica);
-            let replica_ref = table.replica_ref(&replica, &self.node.peer);
-            tables.push(table);
-            Ok::<_, Error>(replica_ref)
-        })?;
-        let number = self.stream.enqueue_request(Request::Query(Box::new(query)))?;
-        Ok(Scan::new(self.stream.clone(), number, tables, None).batches())
-    }
-
-    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        super::views::share(&self.node, &self.stream, replicas, plan_format).await
-    }
-
-    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
-        if self.node.peer.protocol_version() < SHIPPING_VERSION {
-            return Ok(ShippedResult::default());
-        }
-        self.node.peer.rollbacks.wait_before_locking(query.lock_wait.unwrap_or(LockWait::Wait)).await;
-        let generation = self.state.lock().locked_rows.generation();
-        let (result, numbers): (ShippedResult, _) =
-            self.call_for_replicas(tables, |tables| Request::Shipped(tables, Cow::Borrowed(query))).await?;
-        let mut state = self.state.lock();
-        if query.lock_wait.is_some() {
-            state.pinned.extend(numbers);
-        }
-        for lock in &result.locks {
-            let Some(table) = tables.get(lock.table) else { continue };
-            let replica = Replica { fragment: lock.fragment, ..table.clone() };
-            state.locked_rows.insert(generation, &replica, lock.mode, &lock.row);
-        }
-        Ok(result)
-    }
-
-    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
-        if self.node.peer.protocol_version() < SHIPPING_VERSION {
-            return Ok(CallOutcome::default());
-        }
-        // A routine may use NOWAIT.
-        self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
-        self.call(Request::Call(Box::new(Cow::Borrowed(call)))).await
-    }
-
-    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
-        self.state.lock().locked_rows.locked(replica, key, LockMode::NoKeyExclusive).is_some()
     }
 
     async fn lock(
@@ -349,73 +287,6 @@ impl Branch for RemoteBranch {
         self.call_for_replica(replica, |replica| Request::Apply(replica, Cow::Borrowed(&changes))).await
     }
 
-    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        let mut changes = changes;
-        if self.try_buffer(replica, &mut changes) { Ok(()) } else { self.apply(replica, changes).await }
-    }
-
-    async fn apply_and_lock_parents(
-        &self,
-        replica: &Replica,
-        changes: &[RowChange],
-        parents: &[ParentLookup],
-    ) -> Result<usize> {
-        if self.node.peer.protocol_version() < SHIPPING_VERSION {
-            return self.apply(replica, changes.to_vec()).await.map(|()| 0);
-        }
-        let replicas: Vec<Replica> = parents.iter().map(|parent| &parent.replica).chain([replica]).cloned().collect();
-        let request = |mut references: Vec<ReplicaRef>| {
-            let written = references.swap_remove(parents.len());
-            let lookups = references.into_iter().zip(parents).map(|(replica, parent)| ParentLookup {
-                replica,
-                index: parent.index,
-                values: parent.values.clone(),
-            });
-            Request::ApplyAndLockParents(written, Cow::Borrowed(changes), lookups.collect())
-        };
-        self.call_for_replicas(&replicas, request).await.map(|(found, _)| found)
-    }
-
-    async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
-        // Every node that has a replica of a leaderless table supports this request.
-        self.call_for_replica(replica, |replica| {
-            Request::ApplyOnce(replica, Cow::Borrowed(&changes), Cow::Borrowed(request))
-        })
-        .await
-    }
-
-    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        // Every engine stores the result of integer arithmetic as it is.
-        let is_exact = set.iter().all(|(position, expr)| match (expr, replica.table.columns.get(*position)) {
-            (SiteExpr::Arithmetic(.., ty), Some(column)) => *ty == column.ty,
-            _ => false,
-        });
-        if !is_exact || self.node.peer.protocol_version() < SHIPPING_VERSION {
-            let request = |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set));
-            return self.call_for_replica(replica, request).await;
-        }
-        // The request itself clears the cache twice. Any further change may have outdated its row.
-        let generation = self.state.lock().locked_rows.generation() + 2;
-        let request = |replica| Request::UpdateAndRead(replica, Cow::Borrowed(key), Cow::Borrowed(set));
-        let updated: Option<Option<Row>> = self.call_for_replica(replica, request).await?;
-        let exists = updated.is_some();
-        if let Some(row) = updated.flatten() {
-            self.state.lock().locked_rows.insert_written(generation, replica, row);
-        }
-        Ok(exists)
-    }
-
-    async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        // Only the change log needs this request, and every node that can read its catalog supports it.
-        let request = |replica| Request::UpdateReturning(replica, Cow::Borrowed(key), Cow::Borrowed(set));
-        self.call_for_replica(replica, request).await
-    }
-
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         self.call_for_replica(replica, |replica| Request::BuildIndex(replica, index)).await
     }
@@ -426,29 +297,8 @@ impl Branch for RemoteBranch {
         self.call_for_replica(replica, |replica| Request::Define(replica, before.clone())).await
     }
 
-    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        self.call_for_replica(replica, Request::Misplaced).await
-    }
-
-    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.call_for_replica(replica, |replica| Request::Digest(replica, Cow::Borrowed(range))).await.map(Some)
-    }
-
-    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        self.call_for_replica(replica, Request::Version).await
-    }
-
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         self.call_for_replica(replica, Request::Drift).await
-    }
-
-    async fn clear(&self, replica: &Replica) -> Result<()> {
-        self.call_for_replica(replica, Request::Clear).await
-    }
-
-    /// Returns `None`, because node metadata is stored on the coordinator.
-    fn meta(&self) -> Option<&dyn Meta> {
-        None
     }
 
     fn lock_owner(&self) -> u64 {
@@ -460,7 +310,7 @@ impl Branch for RemoteBranch {
         self.stream.blockers()
     }
 
-    fn set_lock_timeout(&self, timeout: std::time::Duration) {
+    fn set_lock_timeout(&self, timeout: Duration) {
         if self.node.peer.protocol_version() >= super::wire::LOCK_TIMEOUT_VERSION {
             self.stream.send_command(&Command::SetLockTimeout(timeout));
         }
@@ -489,21 +339,14 @@ impl Branch for RemoteBranch {
         self.stream.flush();
     }
 
+    fn release(&self, _: u64) {}
+
     fn has_writes(&self) -> bool {
         self.state.lock().status.writes
     }
 
     fn has_locks(&self) -> bool {
         self.state.lock().status.locks
-    }
-
-    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
-        // A group uses the node log only once all nodes support this request.
-        self.call(Request::Physical(member, request)).await
-    }
-
-    fn set_commit_timing(&self, timing: CommitTiming) {
-        self.stream.send_command(&Command::SetCommitTiming(timing));
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -542,14 +385,237 @@ impl Branch for RemoteBranch {
         })
     }
 
+    fn rollback(&self) {
+        if self.has_locks() { self.stream.close_with_locks(ended()) } else { self.stream.close(ended()) }
+    }
+
+    /// Returns `None`, because node metadata is stored on the coordinator.
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        Some(self)
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        Some(self)
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        Some(self)
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        Some(self)
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        Some(self)
+    }
+
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        Some(self)
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        Some(self)
+    }
+}
+
+#[dyn_async]
+impl EmbeddedReads for RemoteBranch {
+    fn read_at(&self, at: CommitTime) {
+        // A cluster uses timestamps only once all nodes support this command.
+        let mut state = self.state.lock();
+        if state.read_time.replace(at) != Some(at) {
+            self.stream.send_command(&Command::ReadAt(at));
+        }
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        if self.node.peer.protocol_version() < ROW_SCAN_VERSION {
+            return scan_rows_in_batches(request, |request| self.scan(replica, request));
+        }
+        self.start_scan(replica, request, Request::ScanRows).map(Scan::chunks)
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        // A filter cannot be sent to the node.
+        filter.apply_to_scan(request, |request| self.scan(replica, request))
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        super::views::share(&self.node, &self.stream, replicas, plan_format).await
+    }
+
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        self.call_for_replica(replica, Request::Version).await
+    }
+}
+
+#[dyn_async]
+impl EmbeddedWrites for RemoteBranch {
+    async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
+        // Every node that has a replica of a leaderless table supports this request.
+        self.call_for_replica(replica, |replica| {
+            Request::ApplyOnce(replica, Cow::Borrowed(&changes), Cow::Borrowed(request))
+        })
+        .await
+    }
+
+    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
+        // A group uses the node log only once all nodes support this request.
+        self.call(Request::Physical(member, request)).await
+    }
+
+    fn protect_commit(&self) {}
+
+    fn skip_sync(&self) {}
+
+    fn set_commit_timing(&self, timing: CommitTiming) {
+        self.stream.send_command(&Command::SetCommitTiming(timing));
+    }
+}
+
+#[dyn_async]
+impl ExternalTables for RemoteBranch {
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.call_for_replica(replica, Request::Misplaced).await
+    }
+
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.call_for_replica(replica, |replica| Request::Digest(replica, Cow::Borrowed(range))).await.map(Some)
+    }
+
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.call_for_replica(replica, Request::Clear).await
+    }
+}
+
+impl QueryPushdown for RemoteBranch {
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        let mut tables = vec![];
+        let query = query.map_replicas(|replica| {
+            let table = self.numbered_definition(&replica);
+            let replica_ref = table.replica_ref(&replica, &self.node.peer);
+            tables.push(table);
+            Ok::<_, Error>(replica_ref)
+        })?;
+        let number = self.stream.enqueue_request(Request::Query(Box::new(query)))?;
+        Ok(Scan::new(self.stream.clone(), number, tables, None).batches())
+    }
+}
+
+#[dyn_async]
+impl UpdatePushdown for RemoteBranch {
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+        // Every engine stores the result of integer arithmetic as it is.
+        let is_exact = set.iter().all(|(position, expr)| match (expr, replica.table.columns.get(*position)) {
+            (SiteExpr::Arithmetic(.., ty), Some(column)) => *ty == column.ty,
+            _ => false,
+        });
+        if !is_exact || self.node.peer.protocol_version() < SHIPPING_VERSION {
+            let request = |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set));
+            return self.call_for_replica(replica, request).await;
+        }
+        // The request itself clears the cache twice. Any further change may have outdated its row.
+        let generation = self.state.lock().locked_rows.generation() + 2;
+        let request = |replica| Request::UpdateAndRead(replica, Cow::Borrowed(key), Cow::Borrowed(set));
+        let updated: Option<Option<Row>> = self.call_for_replica(replica, request).await?;
+        let exists = updated.is_some();
+        if let Some(row) = updated.flatten() {
+            self.state.lock().locked_rows.insert_written(generation, replica, row);
+        }
+        Ok(exists)
+    }
+
+    async fn update_returning(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        // Only the change log needs this request, and every node that can read its catalog supports it.
+        let request = |replica| Request::UpdateReturning(replica, Cow::Borrowed(key), Cow::Borrowed(set));
+        self.call_for_replica(replica, request).await
+    }
+}
+
+#[dyn_async]
+impl Shipping for RemoteBranch {
+    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
+        if self.node.peer.protocol_version() < SHIPPING_VERSION {
+            return Ok(ShippedResult::default());
+        }
+        self.node.peer.rollbacks.wait_before_locking(query.lock_wait.unwrap_or(LockWait::Wait)).await;
+        let generation = self.state.lock().locked_rows.generation();
+        let (result, numbers): (ShippedResult, _) =
+            self.call_for_replicas(tables, |tables| Request::Shipped(tables, Cow::Borrowed(query))).await?;
+        let mut state = self.state.lock();
+        if query.lock_wait.is_some() {
+            state.pinned.extend(numbers);
+        }
+        for lock in &result.locks {
+            let Some(table) = tables.get(lock.table) else { continue };
+            let replica = Replica { fragment: lock.fragment, ..table.clone() };
+            state.locked_rows.insert(generation, &replica, lock.mode, &lock.row);
+        }
+        Ok(result)
+    }
+
+    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
+        if self.node.peer.protocol_version() < SHIPPING_VERSION {
+            return Ok(CallOutcome::default());
+        }
+        // A routine may use NOWAIT.
+        self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
+        self.call(Request::Call(Box::new(Cow::Borrowed(call)))).await
+    }
+
+    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
+        self.state.lock().locked_rows.locked(replica, key, LockMode::NoKeyExclusive).is_some()
+    }
+
+    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        let mut changes = changes;
+        if self.try_buffer(replica, &mut changes) { Ok(()) } else { self.apply(replica, changes).await }
+    }
+
+    async fn apply_and_lock_parents(
+        &self,
+        replica: &Replica,
+        changes: &[RowChange],
+        parents: &[ParentLookup],
+    ) -> Result<usize> {
+        if self.node.peer.protocol_version() < SHIPPING_VERSION {
+            return self.apply(replica, changes.to_vec()).await.map(|()| 0);
+        }
+        let replicas: Vec<Replica> = parents.iter().map(|parent| &parent.replica).chain([replica]).cloned().collect();
+        let request = |mut references: Vec<ReplicaRef>| {
+            let written = references.swap_remove(parents.len());
+            let lookups = references.into_iter().zip(parents).map(|(replica, parent)| ParentLookup {
+                replica,
+                index: parent.index,
+                values: parent.values.clone(),
+            });
+            Request::ApplyAndLockParents(written, Cow::Borrowed(changes), lookups.collect())
+        };
+        self.call_for_replicas(&replicas, request).await.map(|(found, _)| found)
+    }
+}
+
+#[dyn_async]
+impl Voting for RemoteBranch {
+    fn commit_allowance(&self) -> Duration {
+        // The branch that routes to a group's host times the writes.
+        Duration::ZERO
+    }
+
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
         if let Some(error) = self.stream.close_reason() {
             return Err(error);
         }
         self.end(Request::Vote(request)).await.map_err(Error::indeterminate)?
-    }
-
-    fn rollback(&self) {
-        if self.has_locks() { self.stream.close_with_locks(ended()) } else { self.stream.close(ended()) }
     }
 }

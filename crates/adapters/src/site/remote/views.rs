@@ -14,7 +14,7 @@ use futures::FutureExt as _;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Implements [`Branch::share_views`](atoll_ports::site::Branch::share_views) on a branch's stream.
+/// Implements [`EmbeddedReads::share_views`](atoll_ports::site::EmbeddedReads::share_views) on a branch's stream.
 pub(super) async fn share(
     node: &RemoteNode,
     stream: &Arc<BranchStream>,

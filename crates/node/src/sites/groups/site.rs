@@ -26,8 +26,9 @@ use atoll_model::{
 use atoll_ports::group::{GroupElection, GroupInfo, ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId, PreparedName,
-    ReadConsistency, Replica, ScanAdvisor, Site, SiteTable,
+    Branch, BranchOptions, Capacity, EmbeddedStore, Estimation, ExternalDatabase, FenceTarget, FinishOutcome,
+    FragmentStatistics, Introspection, Isolation, LocalStore, ParticipantId, PreparedBranch, PreparedName, Pushdown,
+    ReadConsistency, Replica, ReplicaGroup, ScanAdvisor, Site, SiteTable,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use atoll_protocol::group::Progress;
@@ -367,21 +368,6 @@ impl Site for GroupSite {
         FragmentStatistics { change_version: clock::now().cast_unsigned(), ..leader_statistics.unwrap_or_default() }
     }
 
-    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
-        let member = self.leader().await?.handle.member.clone();
-        member.site.refresh_size(fragment).await
-    }
-
-    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
-        let member = self.leader().await?.handle.member.clone();
-        member.site.sample(&member.replica(replica), effort).await
-    }
-
-    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
-        let leader = self.last_leader()?;
-        leader.handle.member.site.scan_advisor(&leader.handle.member.replica(replica))
-    }
-
     /// Waits until all members have purged the fragment, because a late purge could delete a new replica on that site.
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         if self.is_dropped.load(Ordering::Relaxed) {
@@ -405,28 +391,6 @@ impl Site for GroupSite {
         applied.ok().and_then(Result::ok).map(drop).ok_or_else(|| unavailable(&self.name, "a member is lagging"))
     }
 
-    fn supports_query_pushdown(&self) -> bool {
-        // Pushdown to an embedded member gains nothing here, because other nodes already send their queries to the
-        // driver's node.
-        self.last_leader().is_some_and(|leader| leader.handle.member.site.engine() != SiteEngine::Embedded)
-    }
-
-    fn statement(&self, query: &SiteQuery) -> Result<String> {
-        let leader =
-            self.last_leader().ok_or_else(|| Error::unsupported("cannot query a replica group that has no leader"))?;
-        let member = &leader.handle.member;
-        member.site.statement(&query.clone().map_replicas(|replica| Ok::<_, Error>(member.replica(&replica)))?)
-    }
-
-    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
-        self.leader().await?.handle.member.site.tables(schema).await
-    }
-
-    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        let Some(leader) = self.supervised.leader_slot.status().serving().cloned() else { return Ok(vec![]) };
-        leader.handle.member.site.waits().await
-    }
-
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
         while !self.is_dropped.load(Ordering::Relaxed) {
             let leader = self.leader().await?;
@@ -442,12 +406,105 @@ impl Site for GroupSite {
         Ok(vec![])
     }
 
+    async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
+        Ok(self.in_doubt().await?.into_iter().map(PreparedBranch::from).collect())
+    }
+
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         self.finish_prepared(name, if commit { Resolution::Commit(None) } else { Resolution::Abort }).await
     }
 
     async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
         self.finish_prepared(name, Resolution::Commit(Some(at))).await
+    }
+
+    /// Does nothing, because each member is fenced as a site of its own.
+    async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
+        Ok(())
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        Some(self)
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        // Pushdown to an embedded member gains nothing here, because other nodes already send their queries to the
+        // driver's node.
+        let is_external = self.last_leader()?.handle.member.site.engine() != SiteEngine::Embedded;
+        if is_external { Some(self) } else { None }
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        Some(self)
+    }
+
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        None
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        None
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        None
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        Some(self)
+    }
+}
+
+#[dyn_async]
+impl Estimation for GroupSite {
+    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
+        let member = self.leader().await?.handle.member.clone();
+        member.site.refresh_size(fragment).await
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        let member = self.leader().await?.handle.member.clone();
+        member.site.sample(&member.replica(replica), effort).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        let leader = self.last_leader()?;
+        leader.handle.member.site.scan_advisor(&leader.handle.member.replica(replica))
+    }
+}
+
+impl Pushdown for GroupSite {
+    fn statement(&self, query: &SiteQuery) -> Result<String> {
+        let leader =
+            self.last_leader().ok_or_else(|| Error::unsupported("cannot query a replica group that has no leader"))?;
+        let member = &leader.handle.member;
+        member.site.statement(&query.clone().map_replicas(|replica| Ok::<_, Error>(member.replica(&replica)))?)
+    }
+
+    fn supports_update_row(&self) -> bool {
+        // A branch records its changes, so it must know the rows.
+        false
+    }
+}
+
+#[dyn_async]
+impl Introspection for GroupSite {
+    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
+        self.leader().await?.handle.member.site.tables(schema).await
+    }
+
+    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
+        let Some(leader) = self.supervised.leader_slot.status().serving().cloned() else { return Ok(vec![]) };
+        leader.handle.member.site.waits().await
+    }
+}
+
+#[dyn_async]
+impl ReplicaGroup for GroupSite {
+    async fn begin_at(&self, options: BranchOptions, at: CommitTime) -> Result<Arc<dyn Branch>> {
+        let branch = self.begin(options).await?;
+        branch.read_at(at);
+        Ok(branch)
     }
 
     async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse> {

@@ -19,8 +19,9 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta, ParentLookup,
-    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
+    LockTimeout, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, Replica,
+    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -189,7 +190,8 @@ impl Shared {
 type Batches<T> = BoxStream<'static, Result<T>>;
 type StartScan<T> = Box<dyn Fn(&Attempt) -> Result<Batches<T>> + Send + Sync>;
 
-/// A branch at whichever node hosts the group.
+/// A branch at whichever node hosts the group. It offers the capabilities of every host, because it may move. Each call
+/// falls back if the current host lacks the capability.
 pub(super) struct RoutedBranch(Arc<Shared>);
 
 impl RoutedBranch {
@@ -251,16 +253,6 @@ impl Branch for RoutedBranch {
         state.attempt.branch.begin_statement();
     }
 
-    fn read_at(&self, at: CommitTime) {
-        let mut state = self.0.state.lock();
-        state.attempt.branch.read_at(at);
-        if state.reads_at != Some(at) {
-            state.changes += 1;
-        }
-        state.reads_at = Some(at);
-        state.is_pinned = state.is_pinned && !state.is_replaceable();
-    }
-
     async fn take_snapshot(&self) -> Result<()> {
         self.0.call(|at| async move { at.branch.take_snapshot().await }).await
     }
@@ -272,51 +264,6 @@ impl Branch for RoutedBranch {
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         let replica = replica.clone();
         self.0.stream(Box::new(move |at: &Attempt| at.branch.scan(&replica, request.clone())))
-    }
-
-    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        if let Some(at) = self.0.pinned_local_attempt() {
-            return at.branch.scan_rows(replica, request);
-        }
-        let replica = replica.clone();
-        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_rows(&replica, request.clone())))
-    }
-
-    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        let replica = replica.clone();
-        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_filtered(&replica, request.clone(), filter.clone())))
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let router = self.0.router.clone();
-        self.0.stream(Box::new(move |at: &Attempt| match at.branch.query(query.clone()) {
-            // The query was planned while another node hosted the group.
-            Err(error) if error.kind() == ErrorKind::NotSupported && at.host.is_local() => {
-                router.sites()?.execute_query(at.branch.clone(), query.clone())
-            }
-            batches => batches,
-        }))
-    }
-
-    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let views = self.0.call(|at| async move { at.branch.share_views(replicas, plan_format).await }).await?;
-        let Some(BranchViews { holder, tokens, guard }) = views else { return Ok(None) };
-        let shared = self.0.clone();
-        let guard = guard.map(move |error| shared.translate(&shared.attempt().host, error)).boxed();
-        Ok(Some(BranchViews { holder, tokens, guard }))
-    }
-
-    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
-        self.0.call(|at| async move { at.branch.run_shipped(tables, query).await }).await
-    }
-
-    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
-        let _timer = self.0.write_time.start();
-        self.changing().call(|at| async move { at.branch.run_call(call).await }).await
-    }
-
-    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
-        self.0.attempt().branch.has_cached_lock(replica, key)
     }
 
     async fn lock(
@@ -351,43 +298,6 @@ impl Branch for RoutedBranch {
         self.changing().call(apply).await
     }
 
-    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        // Buffered changes could not follow the branch to another host.
-        let is_pinned = self.0.state.lock().is_pinned;
-        if !is_pinned {
-            return self.apply(replica, changes).await;
-        }
-        let Attempt { host, branch } = &*self.changing().attempt();
-        let _timer = self.0.write_time.start();
-        host.call(branch.apply_buffered(replica, changes))
-            .await
-            .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
-    }
-
-    async fn apply_and_lock_parents(
-        &self,
-        replica: &Replica,
-        changes: &[RowChange],
-        parents: &[ParentLookup],
-    ) -> Result<usize> {
-        self.changing()
-            .call(|at| async move { at.branch.apply_and_lock_parents(replica, changes, parents).await })
-            .await
-    }
-
-    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        self.changing().call(|at| async move { at.branch.update_row(replica, key, set).await }).await
-    }
-
-    async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        self.changing().call(|at| async move { at.branch.update_returning(replica, key, set).await }).await
-    }
-
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         let _timer = self.0.write_time.start();
         self.changing().call(|at| async move { at.branch.build_index(replica, index).await }).await
@@ -397,28 +307,8 @@ impl Branch for RoutedBranch {
         self.changing().call(|at| async move { at.branch.define(replica, before).await }).await
     }
 
-    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        self.0.call(|at| async move { at.branch.misplaced(replica).await }).await
-    }
-
-    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.0.call(|at| async move { at.branch.native_digest(replica, range).await }).await
-    }
-
-    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        self.0.call(|at| async move { at.branch.version(replica).await }).await
-    }
-
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         self.0.call(|at| async move { at.branch.drift(replica).await }).await
-    }
-
-    async fn clear(&self, replica: &Replica) -> Result<()> {
-        self.changing().call(|at| async move { at.branch.clear(replica).await }).await
-    }
-
-    fn meta(&self) -> Option<&dyn Meta> {
-        None
     }
 
     fn lock_owner(&self) -> u64 {
@@ -464,10 +354,6 @@ impl Branch for RoutedBranch {
         self.0.attempt().branch.has_locks()
     }
 
-    fn commit_allowance(&self) -> Duration {
-        self.0.write_time.commit_allowance()
-    }
-
     async fn commit(&self) -> Result<Timestamp> {
         let Attempt { host, branch } = &*self.ending();
         let has_only_read = !branch.has_locks() && !branch.has_writes();
@@ -480,11 +366,6 @@ impl Branch for RoutedBranch {
         self.0.decide(host, branch.commit()).await
     }
 
-    async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
-        let Attempt { host, branch } = &*self.ending();
-        self.0.decide(host, branch.vote(request)).await
-    }
-
     /// A failed host is reported as `SiteUnavailable`, because the branch may be prepared.
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let Attempt { host, branch } = &*self.ending();
@@ -493,5 +374,171 @@ impl Branch for RoutedBranch {
 
     fn rollback(&self) {
         self.ending().branch.rollback();
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        Some(self)
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        None
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        Some(self)
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        Some(self)
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        Some(self)
+    }
+
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        Some(self)
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        Some(self)
+    }
+}
+
+#[dyn_async]
+impl EmbeddedReads for RoutedBranch {
+    fn read_at(&self, at: CommitTime) {
+        let mut state = self.0.state.lock();
+        state.attempt.branch.read_at(at);
+        if state.reads_at != Some(at) {
+            state.changes += 1;
+        }
+        state.reads_at = Some(at);
+        state.is_pinned = state.is_pinned && !state.is_replaceable();
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        if let Some(at) = self.0.pinned_local_attempt() {
+            return at.branch.scan_rows(replica, request);
+        }
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_rows(&replica, request.clone())))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_filtered(&replica, request.clone(), filter.clone())))
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let views = self.0.call(|at| async move { at.branch.share_views(replicas, plan_format).await }).await?;
+        let Some(BranchViews { holder, tokens, guard }) = views else { return Ok(None) };
+        let shared = self.0.clone();
+        let guard = guard.map(move |error| shared.translate(&shared.attempt().host, error)).boxed();
+        Ok(Some(BranchViews { holder, tokens, guard }))
+    }
+
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        self.0.call(|at| async move { at.branch.version(replica).await }).await
+    }
+}
+
+#[dyn_async]
+impl ExternalTables for RoutedBranch {
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.0.call(|at| async move { at.branch.misplaced(replica).await }).await
+    }
+
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.0.call(|at| async move { at.branch.native_digest(replica, range).await }).await
+    }
+
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.changing().call(|at| async move { at.branch.clear(replica).await }).await
+    }
+}
+
+impl QueryPushdown for RoutedBranch {
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        let router = self.0.router.clone();
+        self.0.stream(Box::new(move |at: &Attempt| match at.branch.query(query.clone()) {
+            // The query was planned while another node hosted the group.
+            Err(error) if error.kind() == ErrorKind::NotSupported && at.host.is_local() => {
+                router.sites()?.execute_query(at.branch.clone(), query.clone())
+            }
+            batches => batches,
+        }))
+    }
+}
+
+#[dyn_async]
+impl UpdatePushdown for RoutedBranch {
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+        self.changing().call(|at| async move { at.branch.update_row(replica, key, set).await }).await
+    }
+
+    async fn update_returning(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        self.changing().call(|at| async move { at.branch.update_returning(replica, key, set).await }).await
+    }
+}
+
+#[dyn_async]
+impl Shipping for RoutedBranch {
+    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
+        self.0.call(|at| async move { at.branch.run_shipped(tables, query).await }).await
+    }
+
+    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
+        let _timer = self.0.write_time.start();
+        self.changing().call(|at| async move { at.branch.run_call(call).await }).await
+    }
+
+    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
+        self.0.attempt().branch.has_cached_lock(replica, key)
+    }
+
+    async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        // Buffered changes could not follow the branch to another host.
+        let is_pinned = self.0.state.lock().is_pinned;
+        if !is_pinned {
+            return self.apply(replica, changes).await;
+        }
+        let Attempt { host, branch } = &*self.changing().attempt();
+        let _timer = self.0.write_time.start();
+        host.call(branch.apply_buffered(replica, changes))
+            .await
+            .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
+    }
+
+    async fn apply_and_lock_parents(
+        &self,
+        replica: &Replica,
+        changes: &[RowChange],
+        parents: &[ParentLookup],
+    ) -> Result<usize> {
+        self.changing()
+            .call(|at| async move { at.branch.apply_and_lock_parents(replica, changes, parents).await })
+            .await
+    }
+}
+
+#[dyn_async]
+impl Voting for RoutedBranch {
+    fn commit_allowance(&self) -> Duration {
+        self.0.write_time.commit_allowance()
+    }
+
+    async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
+        let Attempt { host, branch } = &*self.ending();
+        self.0.decide(host, branch.vote(request)).await
     }
 }

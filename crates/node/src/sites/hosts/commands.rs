@@ -12,7 +12,7 @@ use crate::cluster::term::{NodeRequest, term_ended, wire};
 use crate::sites::groups::{self, Urgency, cannot_lead, not_hosted};
 use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::group::{GroupElection, GroupInfo};
-use atoll_ports::site::Site as _;
+use atoll_ports::site::{Introspection as _, Site as _};
 use atoll_protocol::hosts::{GroupCommand, HostRequest};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};

@@ -18,8 +18,9 @@ use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Isolation, LockMode, LockWait, LockedRow, Meta, PreparedName, ReadConsistency, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, LockMode, LockWait,
+    LockedRow, Meta, PreparedName, QueryPushdown, ReadConsistency, Replica, RowChange, RowStream, ScanFilter,
+    ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -153,11 +154,6 @@ impl Branch for FollowerBranch {
         self.0.leader.begin_statement();
     }
 
-    fn read_at(&self, at: CommitTime) {
-        self.0.is_at_timestamp.store(at == self.0.at, Ordering::Relaxed);
-        self.0.leader.read_at(at);
-    }
-
     async fn take_snapshot(&self) -> Result<()> {
         if self.0.is_at_timestamp.load(Ordering::Relaxed) { Ok(()) } else { self.0.leader.take_snapshot().await }
     }
@@ -173,33 +169,6 @@ impl Branch for FollowerBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         Ok(self.stream(replica, move |branch, replica| branch.scan(replica, request.clone())))
-    }
-
-    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        Ok(self.stream(replica, move |branch, replica| branch.scan_rows(replica, request.clone())))
-    }
-
-    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        Ok(self.stream(replica, move |branch, replica| branch.scan_filtered(replica, request.clone(), filter.clone())))
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        self.0.router.sites()?.execute_query(Arc::new(FollowerBranch(self.0.clone())), query)
-    }
-
-    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let own: Vec<Replica> = replicas.iter().map(|replica| self.0.closed.member.replica(replica)).collect();
-        let local = self.0.try_local(self.0.local.share_views(&own, plan_format)).await;
-        match local {
-            Some(views) => {
-                Ok(views.map(|views| BranchViews { guard: views.guard.map(retry_after_damage).boxed(), ..views }))
-            }
-            None => self.0.leader.share_views(replicas, plan_format).await,
-        }
-    }
-
-    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        self.0.leader.version(replica).await
     }
 
     async fn lock(
@@ -234,8 +203,8 @@ impl Branch for FollowerBranch {
         Err(read_only_error())
     }
 
-    fn meta(&self) -> Option<&dyn Meta> {
-        None
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        self.0.leader.drift(replica).await
     }
 
     fn lock_owner(&self) -> u64 {
@@ -246,12 +215,20 @@ impl Branch for FollowerBranch {
         self.0.leader.blocked_by()
     }
 
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.0.leader.set_lock_timeout(timeout);
+    }
+
     fn savepoint(&self) -> u64 {
         self.0.leader.savepoint()
     }
 
     fn rollback_to(&self, savepoint: u64) {
         self.0.leader.rollback_to(savepoint);
+    }
+
+    fn release(&self, savepoint: u64) {
+        self.0.leader.release(savepoint);
     }
 
     fn has_writes(&self) -> bool {
@@ -275,6 +252,76 @@ impl Branch for FollowerBranch {
     fn rollback(&self) {
         self.0.local.rollback();
         self.0.leader.rollback();
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        Some(self)
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        None
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        None
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        Some(self)
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        None
+    }
+
+    /// Nothing is shipped, because the rows are on this node.
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        None
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        None
+    }
+}
+
+#[dyn_async]
+impl EmbeddedReads for FollowerBranch {
+    fn read_at(&self, at: CommitTime) {
+        self.0.is_at_timestamp.store(at == self.0.at, Ordering::Relaxed);
+        self.0.leader.read_at(at);
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        Ok(self.stream(replica, move |branch, replica| branch.scan_rows(replica, request.clone())))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        Ok(self.stream(replica, move |branch, replica| branch.scan_filtered(replica, request.clone(), filter.clone())))
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let own: Vec<Replica> = replicas.iter().map(|replica| self.0.closed.member.replica(replica)).collect();
+        let local = self.0.try_local(self.0.local.share_views(&own, plan_format)).await;
+        match local {
+            Some(views) => {
+                Ok(views.map(|views| BranchViews { guard: views.guard.map(retry_after_damage).boxed(), ..views }))
+            }
+            None => self.0.leader.share_views(replicas, plan_format).await,
+        }
+    }
+
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        self.0.leader.version(replica).await
+    }
+}
+
+impl QueryPushdown for FollowerBranch {
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        self.0.router.sites()?.execute_query(Arc::new(FollowerBranch(self.0.clone())), query)
     }
 }
 

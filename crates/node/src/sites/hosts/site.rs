@@ -12,8 +12,9 @@ use atoll_model::{CommitTime, Error, FragmentId, Result, Row, Site as Definition
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, FinishOutcome, FragmentStatistics, ParticipantId, PreparedName, Replica,
-    ScanAdvisor, Site, SiteTable,
+    Branch, BranchOptions, Capacity, EmbeddedStore, Estimation, ExternalDatabase, FenceTarget, FinishOutcome,
+    FragmentStatistics, Introspection, LocalStore, ParticipantId, PreparedBranch, PreparedName, Pushdown, Replica,
+    ReplicaGroup, ScanAdvisor, Site, SiteTable,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use atoll_protocol::hosts::GroupCommand;
@@ -89,10 +90,6 @@ impl Site for RoutedSite {
         RoutedBranch::begin(self.router.clone(), options).await
     }
 
-    async fn begin_at(&self, options: BranchOptions, at: CommitTime) -> Result<Arc<dyn Branch>> {
-        super::follower::begin_at(&self.router, options, at).await
-    }
-
     async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
         self.router.call(|host| async move { host.site.read(replica, key, columns).await }).await
     }
@@ -103,6 +100,63 @@ impl Site for RoutedSite {
         FragmentStatistics { change_version: clock::now().cast_unsigned(), ..statistics.unwrap_or_default() }
     }
 
+    async fn purge(&self, fragment: FragmentId) -> Result<()> {
+        self.unless_dropped(self.router.call(|host| async move { host.site.purge(fragment).await }).await, ())
+    }
+
+    async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
+        self.unless_dropped(self.router.call(|host| async move { host.site.in_doubt().await }).await, vec![])
+    }
+
+    async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
+        Ok(self.in_doubt().await?.into_iter().map(PreparedBranch::from).collect())
+    }
+
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
+        self.finish_with(|host| async move { host.site.finish(name, commit).await }).await
+    }
+
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        self.finish_with(|host| async move { host.site.finish_at(name, at).await }).await
+    }
+
+    /// Does nothing, because each member is fenced as a site of its own.
+    async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
+        Ok(())
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        Some(self)
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        self.router.current()?.site.pushdown()?;
+        Some(self)
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        Some(self)
+    }
+
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        None
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        None
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        None
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        Some(self)
+    }
+}
+
+#[dyn_async]
+impl Estimation for RoutedSite {
     async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
         self.router.call(|host| async move { host.site.refresh_size(fragment).await }).await
     }
@@ -114,15 +168,9 @@ impl Site for RoutedSite {
     fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
         self.router.current()?.site.scan_advisor(replica)
     }
+}
 
-    async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        self.unless_dropped(self.router.call(|host| async move { host.site.purge(fragment).await }).await, ())
-    }
-
-    fn supports_query_pushdown(&self) -> bool {
-        self.router.current().is_some_and(|host| host.site.supports_query_pushdown())
-    }
-
+impl Pushdown for RoutedSite {
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         let no_host = || Error::unsupported("cannot query a replica group that has no host");
         self.router.current().ok_or_else(no_host)?.site.statement(query)
@@ -131,7 +179,10 @@ impl Site for RoutedSite {
     fn supports_update_row(&self) -> bool {
         self.router.current().is_some_and(|host| host.site.supports_update_row())
     }
+}
 
+#[dyn_async]
+impl Introspection for RoutedSite {
     /// Asks any member, because a table can be adopted only if it is the same on all.
     async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
         let member = self.router.external_members().into_iter().min_by_key(|member| member.is_down());
@@ -148,17 +199,12 @@ impl Site for RoutedSite {
         }
         commands::run(&self.hosts.upgrade().ok_or_else(term_ended)?, self.router.id, GroupCommand::Waits).await
     }
+}
 
-    async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
-        self.unless_dropped(self.router.call(|host| async move { host.site.in_doubt().await }).await, vec![])
-    }
-
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        self.finish_with(|host| async move { host.site.finish(name, commit).await }).await
-    }
-
-    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
-        self.finish_with(|host| async move { host.site.finish_at(name, at).await }).await
+#[dyn_async]
+impl ReplicaGroup for RoutedSite {
+    async fn begin_at(&self, options: BranchOptions, at: CommitTime) -> Result<Arc<dyn Branch>> {
+        super::follower::begin_at(&self.router, options, at).await
     }
 
     async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse> {

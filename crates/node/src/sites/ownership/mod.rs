@@ -102,7 +102,9 @@ impl Ownership {
         let is_database = matches!(definition.engine, SiteEngine::Postgres | SiteEngine::Mysql);
         let Some(context) = self.context.get().filter(|_| is_database) else { return Ok(()) };
         let guard = Arc::new(OwnershipGuard::new(context.clone(), definition.clone(), open()?));
-        guard.probe.set_cluster(context.cluster);
+        if let Some(database) = guard.probe.external_database() {
+            database.set_cluster(context.cluster);
+        }
         let mut guards = self.guards.write();
         // Two tasks can open the same site at once.
         let is_registered =
@@ -123,8 +125,10 @@ impl Ownership {
     /// Wraps a site with its guard. A site opened with options from an uncommitted catalog change has no guard, and is
     /// returned as is.
     pub(crate) fn guarded(&self, definition: &Definition, site: Arc<dyn Site>) -> Arc<dyn Site> {
-        if let Some(context) = self.context.get() {
-            site.set_cluster(context.cluster);
+        if let Some(context) = self.context.get()
+            && let Some(database) = site.external_database()
+        {
+            database.set_cluster(context.cluster);
         }
         match self.guard(definition.id).filter(|guard| guard.definition.options == definition.options) {
             Some(guard) => Arc::new(GuardedSite { site, guard }),

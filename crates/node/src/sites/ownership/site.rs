@@ -6,11 +6,11 @@
 
 use super::guard::{CheckPurpose, GuardStatus, OwnershipGuard};
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Value};
-use atoll_ports::query::SiteQuery;
+use atoll_model::{CommitTime, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
-    PreparedName, Replica, Site, SiteTable,
+    Branch, BranchOptions, Capacity, EmbeddedStore, Estimation, ExternalDatabase, FenceTarget, FinishOutcome,
+    FragmentStatistics, Introspection, LocalStore, ParticipantId, PreparedBranch, PreparedName, Pushdown, Replica,
+    ReplicaGroup, ScanAdvisor, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use std::fmt;
@@ -72,38 +72,9 @@ impl Site for GuardedSite {
         self.site.statistics(fragment)
     }
 
-    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
-        self.site.refresh_size(fragment).await
-    }
-
-    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
-        self.guard.admit(&*self.site).await?;
-        self.site.sample(replica, effort).await
-    }
-
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         self.guard.verify(&*self.site, CheckPurpose::Confirm).await?;
         self.site.purge(fragment).await
-    }
-
-    fn supports_query_pushdown(&self) -> bool {
-        self.site.supports_query_pushdown()
-    }
-
-    fn statement(&self, query: &SiteQuery) -> Result<String> {
-        self.site.statement(query)
-    }
-
-    fn supports_update_row(&self) -> bool {
-        self.site.supports_update_row()
-    }
-
-    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
-        self.site.tables(schema).await
-    }
-
-    async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        self.site.waits().await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -129,20 +100,9 @@ impl Site for GuardedSite {
         self.site.finish(name, commit).await
     }
 
-    async fn check_member(&self) -> Result<()> {
-        self.site.check_member().await
-    }
-
-    async fn claim_schema(&self) -> Result<()> {
-        self.site.claim_schema().await
-    }
-
-    async fn statement_limit(&self) -> Result<Option<usize>> {
-        self.site.statement_limit().await
-    }
-
-    async fn check_member_table(&self, replica: &Replica) -> Result<()> {
-        self.site.check_member_table(replica).await
+    /// Needs no ownership check either.
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        self.site.finish_at(name, at).await
     }
 
     async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
@@ -151,5 +111,49 @@ impl Site for GuardedSite {
             self.guard.verify(&*self.site, CheckPurpose::Inspect).await?;
         }
         self.site.fence_incarnations(target).await
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        Some(self)
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        self.site.pushdown()
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        self.site.introspection()
+    }
+
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        self.site.external_database()
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        None
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        None
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        None
+    }
+}
+
+#[dyn_async]
+impl Estimation for GuardedSite {
+    async fn refresh_size(&self, fragment: FragmentId) -> Result<()> {
+        self.site.refresh_size(fragment).await
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        self.guard.admit(&*self.site).await?;
+        self.site.sample(replica, effort).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        self.site.scan_advisor(replica)
     }
 }

@@ -23,7 +23,7 @@ impl Writer<'_> {
         let keys = checks.immediate_parents(MAX_CONCURRENT_LOOKUPS)?;
         let site = only_site(table)?;
         let is_remote = self.catalog.definitions().sites().is_stored_embedded(site)
-            && self.node.sites.get(site).ok()?.site.supports_query_pushdown();
+            && self.node.sites.get(site).ok()?.site.pushdown().is_some();
         if !is_remote || self.skips_foreign_keys(table, table) || placed.iter().any(|own| own.from.is_some()) {
             return None;
         }

@@ -2,17 +2,19 @@
 //! pauses there while the test crashes something else.
 
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
-use atoll_ports::digest::Digest;
-use atoll_ports::group::{LogRequest, LogResponse, MemberId, PhysicalRequest, PhysicalResponse};
-use atoll_ports::query::SiteQuery;
+use atoll_model::{CommitTime, FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
+use atoll_ports::group::{LogRequest, LogResponse};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, KeyRange, LockMode, LockWait, LockedRow, Meta,
-    ParticipantId, PlacementCheck, PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site, SiteTable,
+    Branch, BranchOptions, Capacity, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation, ExternalDatabase,
+    ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection, LocalStore, LockMode,
+    LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica,
+    ReplicaGroup, RowChange, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
+use atoll_ports::statistics::SegmentUsage;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// A fault injector that stops the node at a chosen step of the commit protocol. A step is the point before or after a
@@ -105,6 +107,16 @@ impl std::fmt::Debug for FaultInjector {
     }
 }
 
+impl FaultySite {
+    async fn finish_with_steps<T>(&self, commit: bool, finish: impl Future<Output = T>) -> T {
+        let participant = self.participant();
+        self.faults.step(format!("before finish {participant} {commit}")).await;
+        let finished = finish.await;
+        self.faults.step(format!("after finish {participant} {commit}")).await;
+        finished
+    }
+}
+
 #[dyn_async]
 impl Site for FaultySite {
     fn id(&self) -> SiteId {
@@ -119,39 +131,33 @@ impl Site for FaultySite {
         self.site.participant()
     }
 
+    fn is_down(&self) -> bool {
+        self.site.is_down()
+    }
+
+    fn capacity(&self) -> Option<Capacity> {
+        self.site.capacity()
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        self.site.round_trip()
+    }
+
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         let branch = self.site.begin(options).await?;
         Ok(Arc::new(FaultyBranch { branch, faults: self.faults.clone(), participant: self.participant() }))
     }
 
-    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
-        if matches!(request, LogRequest::Inspect | LogRequest::Read { .. } | LogRequest::LastLost) {
-            return self.site.member_log(group, request).await;
-        }
-        self.faults.step(format!("before log {}", self.id())).await;
-        let response = self.site.member_log(group, request).await;
-        self.faults.step(format!("after log {}", self.id())).await;
-        response
+    async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
+        self.site.read(replica, key, columns).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         self.site.statistics(fragment)
     }
 
-    fn supports_query_pushdown(&self) -> bool {
-        self.site.supports_query_pushdown()
-    }
-
-    fn statement(&self, query: &SiteQuery) -> Result<String> {
-        self.site.statement(query)
-    }
-
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         self.site.purge(fragment).await
-    }
-
-    async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
-        self.site.tables(schema).await
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
@@ -163,11 +169,67 @@ impl Site for FaultySite {
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        let participant = self.participant();
-        self.faults.step(format!("before finish {participant} {commit}")).await;
-        let finished = self.site.finish(name, commit).await;
-        self.faults.step(format!("after finish {participant} {commit}")).await;
-        finished
+        self.finish_with_steps(commit, self.site.finish(name, commit)).await
+    }
+
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        self.finish_with_steps(true, self.site.finish_at(name, at)).await
+    }
+
+    async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
+        self.site.fence_incarnations(target).await
+    }
+
+    fn estimation(&self) -> Option<&dyn Estimation> {
+        self.site.estimation()
+    }
+
+    fn pushdown(&self) -> Option<&dyn Pushdown> {
+        self.site.pushdown()
+    }
+
+    fn introspection(&self) -> Option<&dyn Introspection> {
+        self.site.introspection()
+    }
+
+    /// Skips the checks of a group's members, which would reject the test servers because they do not flush.
+    fn external_database(&self) -> Option<&dyn ExternalDatabase> {
+        None
+    }
+
+    fn embedded_store(&self) -> Option<&dyn EmbeddedStore> {
+        self.site.embedded_store()?;
+        Some(self)
+    }
+
+    fn local_store(&self) -> Option<&dyn LocalStore> {
+        self.site.local_store()
+    }
+
+    fn replica_group(&self) -> Option<&dyn ReplicaGroup> {
+        self.site.replica_group()
+    }
+}
+
+#[dyn_async]
+impl EmbeddedStore for FaultySite {
+    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
+        if matches!(request, LogRequest::Inspect | LogRequest::Read { .. } | LogRequest::LastLost) {
+            return self.site.member_log(group, request).await;
+        }
+        self.faults.step(format!("before log {}", self.id())).await;
+        let response = self.site.member_log(group, request).await;
+        self.faults.step(format!("after log {}", self.id())).await;
+        response
+    }
+
+    /// Uses a branch of this site, so that the commit has its steps.
+    async fn insert_guarded(&self, replica: &Replica, insert: GuardedInsert) -> Result<bool> {
+        insert.execute(self, replica).await
+    }
+
+    async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
+        self.site.segment_usage().await
     }
 }
 
@@ -197,10 +259,6 @@ impl Branch for FaultyBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         self.branch.scan(replica, request)
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        self.branch.query(query)
     }
 
     async fn lock(
@@ -235,24 +293,8 @@ impl Branch for FaultyBranch {
         self.branch.define(replica, before).await
     }
 
-    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        self.branch.misplaced(replica).await
-    }
-
-    async fn digest(&self, replica: &Replica, range: &KeyRange) -> Result<Digest> {
-        self.branch.digest(replica, range).await
-    }
-
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         self.branch.drift(replica).await
-    }
-
-    async fn clear(&self, replica: &Replica) -> Result<()> {
-        self.branch.clear(replica).await
-    }
-
-    fn meta(&self) -> Option<&dyn Meta> {
-        self.branch.meta()
     }
 
     fn lock_owner(&self) -> u64 {
@@ -263,6 +305,10 @@ impl Branch for FaultyBranch {
         self.branch.blocked_by()
     }
 
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.branch.set_lock_timeout(timeout);
+    }
+
     fn savepoint(&self) -> u64 {
         self.branch.savepoint()
     }
@@ -271,20 +317,16 @@ impl Branch for FaultyBranch {
         self.branch.rollback_to(savepoint);
     }
 
+    fn release(&self, savepoint: u64) {
+        self.branch.release(savepoint);
+    }
+
     fn has_writes(&self) -> bool {
         self.branch.has_writes()
     }
 
     fn has_locks(&self) -> bool {
         self.branch.has_locks()
-    }
-
-    fn protect_commit(&self) {
-        self.branch.protect_commit();
-    }
-
-    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
-        self.branch.physical(member, request).await
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -303,5 +345,37 @@ impl Branch for FaultyBranch {
 
     fn rollback(&self) {
         self.branch.rollback();
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        self.branch.meta()
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        self.branch.embedded_reads()
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        self.branch.embedded_writes()
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        self.branch.external_tables()
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        self.branch.query_pushdown()
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        self.branch.update_pushdown()
+    }
+
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        self.branch.shipping()
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        self.branch.voting()
     }
 }

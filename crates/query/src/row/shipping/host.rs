@@ -52,7 +52,7 @@ impl ShippedPlans {
             && self.0.read().plans.get(&query.plan_id).is_some_and(|plan| plan.history.is_likely_short())
     }
 
-    /// Runs a query in a branch at `group`. See [`Branch::run_shipped`].
+    /// Runs a query in a branch at `group`. See [`Shipping::run_shipped`](atoll_ports::site::Shipping::run_shipped).
     ///
     /// # Errors
     /// Those of the query's locks, and the loss of the group's leader.

@@ -31,7 +31,8 @@ impl Members {
         Members { storage, open: Mutex::default(), workers: Handle::try_current().ok() }
     }
 
-    /// See [`Site::member_log`](atoll_ports::site::Site::member_log). `epoch` is that of the cluster's coordinator.
+    /// See [`EmbeddedStore::member_log`](atoll_ports::site::EmbeddedStore::member_log). `epoch` is that of the
+    /// cluster's coordinator.
     pub(in crate::site::embedded) async fn serve_log(
         &self,
         id: MemberId,

@@ -25,13 +25,13 @@ pub trait SiteHost: Send + Sync {
     /// Starts a query over replicas in this branch. The query sees the branch's state at the time this method returns.
     ///
     /// # Errors
-    /// The errors of [`Branch::query`].
+    /// The errors of [`QueryPushdown::query`](atoll_ports::site::QueryPushdown::query).
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream>;
 
     /// Runs a shipped query in this branch, or declines it. Dropping the future cancels the query.
     ///
     /// # Errors
-    /// The errors of [`Branch::run_shipped`].
+    /// The errors of [`Shipping::run_shipped`](atoll_ports::site::Shipping::run_shipped).
     async fn run_shipped(
         &self,
         _branch: &Arc<dyn Branch>,

@@ -21,7 +21,7 @@ impl WriteTime {
         WriteTimer(self, Instant::now())
     }
 
-    /// See [`Branch::commit_allowance`](atoll_ports::site::Branch::commit_allowance). It is zero for small branches.
+    /// See [`Voting::commit_allowance`](atoll_ports::site::Voting::commit_allowance). It is zero for small branches.
     pub(crate) fn commit_allowance(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed) / 1_000_000) * REPLICATION_FACTOR
     }

@@ -32,8 +32,9 @@ use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, ReadConsistency, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
+    Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
+    LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, ReadConsistency, Replica, RowChange,
+    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -276,12 +277,6 @@ impl Branch for GroupBranch {
         }
     }
 
-    fn read_at(&self, at: CommitTime) {
-        if let Some(reads) = &self.reads {
-            reads.change_snapshot(Some(at));
-        }
-    }
-
     async fn take_snapshot(&self) -> Result<()> {
         // A serializable branch on another node makes this request before it sends its timestamp.
         if let Some(reads) = self.reads.as_ref().filter(|_| self.options.isolation != Isolation::Serializable) {
@@ -303,37 +298,6 @@ impl Branch for GroupBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         self.start_scan(replica, move |branch, replica| branch.scan(replica, request))
-    }
-
-    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        self.start_scan(replica, move |branch, replica| branch.scan_rows(replica, request))
-    }
-
-    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        self.start_scan(replica, move |branch, replica| branch.scan_filtered(replica, request, filter))
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        // The caller then runs the query over this branch's scans, which wait for commits in progress.
-        if self.reads.is_some() {
-            return Err(Error::unsupported("query pushdown is not supported by this site"));
-        }
-        self.handle.guard_stream(
-            self.branch.query(query.map_replicas(|replica| Ok::<_, Error>(self.member_replica(&replica)))?),
-        )
-    }
-
-    /// The member's role is checked once the views are frozen. They remain valid as of their snapshot.
-    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let mut member_replicas = Vec::with_capacity(replicas.len());
-        for replica in replicas {
-            member_replicas.push(self.readable(replica).await?);
-        }
-        let views = self.handle.call(self.branch.share_views(&member_replicas, plan_format)).await?;
-        let handle = self.handle.clone();
-        let translate =
-            move |error: Error| if error.kind() == ErrorKind::StoreDamaged { handle.give_way(error) } else { error };
-        Ok(views.map(|views| BranchViews { guard: views.guard.map(translate).boxed(), ..views }))
     }
 
     async fn lock(
@@ -423,8 +387,10 @@ impl Branch for GroupBranch {
         };
         let member_replica = self.member_replica(replica);
         let inserts = changes.iter().filter(|change| matches!(change, RowChange::Insert(_))).count();
-        if inserts > 1 {
-            self.handle.member.site.note_load(&member_replica, inserts);
+        if inserts > 1
+            && let Some(store) = self.handle.member.site.local_store()
+        {
+            store.note_load(&member_replica, inserts);
         }
         self.write(add, self.branch.apply(&member_replica, changes)).await
     }
@@ -460,26 +426,6 @@ impl Branch for GroupBranch {
         self.write_whole_fragment(fragment, |work| self.add_ddl(work, replica, op), define_on_member).await
     }
 
-    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        self.handle.call(self.branch.misplaced(&self.readable(replica).await?)).await
-    }
-
-    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.handle.call(self.branch.native_digest(&self.readable(replica).await?, range)).await
-    }
-
-    /// Combines the member's version with its ID, because each member counts versions separately.
-    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        // A prepared transaction may have committed a newer state.
-        let fragment = Scope::Fragment(replica.fragment);
-        if self.leader.as_ref().is_some_and(|leader| leader.clock.prepared_in(fragment).is_some()) {
-            return Ok(None);
-        }
-        let version = self.handle.call(self.branch.version(&self.readable(replica).await?)).await?;
-        let member = hash_values(&[&Value::Int8(self.handle.member.id().0.into())]);
-        Ok(version.map(|version| version ^ member))
-    }
-
     /// Returns the leader's schema drift (the differences between its table and the catalog's definition), plus that of
     /// the other members and any differences between the members' rows.
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
@@ -489,19 +435,6 @@ impl Branch for GroupBranch {
             drift.extend(snapshots.differences(replica).await);
         }
         Ok(drift)
-    }
-
-    async fn clear(&self, replica: &Replica) -> Result<()> {
-        self.write_whole_fragment(
-            replica.fragment,
-            |work| self.add_ddl(work, replica, Op::Clear(replica.fragment)),
-            self.branch.clear(&self.member_replica(replica)),
-        )
-        .await
-    }
-
-    fn meta(&self) -> Option<&dyn Meta> {
-        None
     }
 
     fn lock_owner(&self) -> u64 {
@@ -550,10 +483,6 @@ impl Branch for GroupBranch {
         protects_reads || !self.record.lock().work.is_empty()
     }
 
-    fn commit_allowance(&self) -> Duration {
-        self.write_time.commit_allowance()
-    }
-
     async fn commit(&self) -> Result<Timestamp> {
         if !self.has_locks() && self.options.isolation != Isolation::Serializable && self.handle.ended.is_cancelled() {
             // The reads remain valid as of their snapshot, even though the leader has changed.
@@ -575,12 +504,122 @@ impl Branch for GroupBranch {
         leader.prepare(name.clone(), guard, work, self.options, vote).await.map(drop)
     }
 
+    fn rollback(&self) {
+        drop(std::mem::take(&mut *self.record.lock()));
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        None
+    }
+
+    fn embedded_reads(&self) -> Option<&dyn EmbeddedReads> {
+        Some(self)
+    }
+
+    fn embedded_writes(&self) -> Option<&dyn EmbeddedWrites> {
+        None
+    }
+
+    fn external_tables(&self) -> Option<&dyn ExternalTables> {
+        Some(self)
+    }
+
+    fn query_pushdown(&self) -> Option<&dyn QueryPushdown> {
+        // With `reads`, the caller runs the query over this branch's scans, which wait for commits in progress.
+        if self.reads.is_some() { None } else { Some(self) }
+    }
+
+    fn update_pushdown(&self) -> Option<&dyn UpdatePushdown> {
+        None
+    }
+
+    fn shipping(&self) -> Option<&dyn Shipping> {
+        None
+    }
+
+    fn voting(&self) -> Option<&dyn Voting> {
+        Some(self)
+    }
+}
+
+#[dyn_async]
+impl EmbeddedReads for GroupBranch {
+    fn read_at(&self, at: CommitTime) {
+        if let Some(reads) = &self.reads {
+            reads.change_snapshot(Some(at));
+        }
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        self.start_scan(replica, move |branch, replica| branch.scan_rows(replica, request))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        self.start_scan(replica, move |branch, replica| branch.scan_filtered(replica, request, filter))
+    }
+
+    /// The member's role is checked once the views are frozen. They remain valid as of their snapshot.
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let mut member_replicas = Vec::with_capacity(replicas.len());
+        for replica in replicas {
+            member_replicas.push(self.readable(replica).await?);
+        }
+        let views = self.handle.call(self.branch.share_views(&member_replicas, plan_format)).await?;
+        let handle = self.handle.clone();
+        let translate =
+            move |error: Error| if error.kind() == ErrorKind::StoreDamaged { handle.give_way(error) } else { error };
+        Ok(views.map(|views| BranchViews { guard: views.guard.map(translate).boxed(), ..views }))
+    }
+
+    /// Combines the member's version with its ID, because each member counts versions separately.
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        // A prepared transaction may have committed a newer state.
+        let fragment = Scope::Fragment(replica.fragment);
+        if self.leader.as_ref().is_some_and(|leader| leader.clock.prepared_in(fragment).is_some()) {
+            return Ok(None);
+        }
+        let version = self.handle.call(self.branch.version(&self.readable(replica).await?)).await?;
+        let member = hash_values(&[&Value::Int8(self.handle.member.id().0.into())]);
+        Ok(version.map(|version| version ^ member))
+    }
+}
+
+#[dyn_async]
+impl ExternalTables for GroupBranch {
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.handle.call(self.branch.misplaced(&self.readable(replica).await?)).await
+    }
+
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.handle.call(self.branch.native_digest(&self.readable(replica).await?, range)).await
+    }
+
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.write_whole_fragment(
+            replica.fragment,
+            |work| self.add_ddl(work, replica, Op::Clear(replica.fragment)),
+            self.branch.clear(&self.member_replica(replica)),
+        )
+        .await
+    }
+}
+
+impl QueryPushdown for GroupBranch {
+    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
+        self.handle.guard_stream(
+            self.branch.query(query.map_replicas(|replica| Ok::<_, Error>(self.member_replica(&replica)))?),
+        )
+    }
+}
+
+#[dyn_async]
+impl Voting for GroupBranch {
+    fn commit_allowance(&self) -> Duration {
+        self.write_time.commit_allowance()
+    }
+
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
         let (guard, work) = self.end()?;
         self.leader()?.clone().vote(request, guard, work, self.options).await
-    }
-
-    fn rollback(&self) {
-        drop(std::mem::take(&mut *self.record.lock()));
     }
 }

@@ -72,7 +72,7 @@ impl Leader {
         Some(state.in_doubt.get(name)?.1.ballot.as_ref()?.vote.clone())
     }
 
-    /// See [`Branch::vote`](atoll_ports::site::Branch::vote).
+    /// See [`Voting::vote`](atoll_ports::site::Voting::vote).
     pub(crate) async fn vote(
         self: Arc<Self>,
         request: VoteRequest,
@@ -109,7 +109,7 @@ impl Leader {
         result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
     }
 
-    /// See [`Site::resolve`](atoll_ports::site::Site::resolve).
+    /// See [`ReplicaGroup::resolve`](atoll_ports::site::ReplicaGroup::resolve).
     pub(crate) async fn resolve(self: Arc<Self>, request: ResolveRequest) -> Result<ResolveResponse> {
         Ok(match request {
             ResolveRequest::Inquire(id) => ResolveResponse::Status(self.report(id).await?),

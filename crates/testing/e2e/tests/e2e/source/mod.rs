@@ -1,5 +1,6 @@
 //! Checks of the source code. They start no server.
 
+mod default_methods;
 mod invariants;
 mod layering;
 mod packed_bindings;
