@@ -108,7 +108,7 @@ impl Version {
 
     /// Returns each site's latest share in each counter. A share is the total that one site has contributed to the
     /// counter.
-    pub(super) fn shares(&self, select: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
+    pub(super) fn shares(&self, select: fn(&Write) -> &Vec<Share>) -> Vec<Share> {
         let mut shares: Vec<Share> = self.0.iter().flat_map(select).copied().collect();
         // A site has one ordinary share per counter. It also has a separate record for each undo of an increment that
         // was executed twice.
