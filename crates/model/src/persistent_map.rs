@@ -13,9 +13,10 @@ pub(crate) mod tests;
 pub use changes::{Change, Revision};
 pub use iter::{Iter, Keys, Values};
 
+use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::BTreeMap;
 use std::fmt;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 /// Maximum number of entries or children in a node.
@@ -284,6 +285,24 @@ impl<K: Serialize, V: Serialize> Serialize for PersistentMap<K, V> {
 
 impl<'de, K: Deserialize<'de> + Ord + Clone, V: Deserialize<'de> + Clone> Deserialize<'de> for PersistentMap<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(BTreeMap::<K, V>::deserialize(deserializer)?.into_iter().collect())
+        deserializer.deserialize_map(MapVisitor(PhantomData))
+    }
+}
+
+struct MapVisitor<K, V>(PhantomData<(K, V)>);
+
+impl<'de, K: Deserialize<'de> + Ord + Clone, V: Deserialize<'de> + Clone> Visitor<'de> for MapVisitor<K, V> {
+    type Value = PersistentMap<K, V>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
+        let mut map = PersistentMap::new();
+        while let Some((key, value)) = entries.next_entry::<K, V>()? {
+            map.insert(key, value);
+        }
+        Ok(map)
     }
 }

@@ -1,4 +1,5 @@
-//! The catalog. Each module uses only those before it: `objects`, `state`, `queries`, `changes`, `command`, `apply`.
+//! The catalog. Each module uses only those before it: `objects`, `state`, `json`, `queries`, `changes`,
+//! `command`, `apply`.
 //!
 //! Invariants:
 //! - A catalog is immutable. [`Catalog::apply`] takes a [`CatalogCommand`] and returns either a new catalog with the
@@ -9,6 +10,7 @@
 mod apply;
 mod changes;
 mod command;
+mod json;
 mod objects;
 mod queries;
 mod state;

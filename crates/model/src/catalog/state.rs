@@ -46,6 +46,8 @@ macro_rules! catalog {
     ($(#[doc = $doc:literal] $(#[serde $options:tt])? $part:ident: $ty:ty,)*) => {
         /// An immutable snapshot of the catalog.
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+        // `json.rs` implements the two traits with the derived code.
+        #[serde(remote = "Self")]
         pub struct Catalog {
             pub(super) format: u32,
             pub(super) version: CatalogVersion,

@@ -45,6 +45,7 @@ pub(super) enum Cause {
 
 #[derive(Serialize, Deserialize)]
 struct Layout {
+    #[serde(serialize_with = "Table::serialize_field", deserialize_with = "Table::deserialize_field")]
     table: Table,
     /// The last catalog that has it.
     version: CatalogVersion,

@@ -39,7 +39,7 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
         *site = source.catalog.sites().preferred_site(*site);
     }
     let map = with_base_types(&stripped).unwrap_or(stripped);
-    Some(vec![t(source.catalog.display_name(&table.name)), t(serde_json::to_string(&map).ok()?)])
+    Some(vec![t(source.catalog.display_name(&table.name)), t(map.to_json().ok()?)])
 }
 
 /// Replaces exact types by their base types, because older drivers cannot read a map that has them. Returns `None` if

@@ -23,7 +23,7 @@ impl NumberedDefinition {
             return Some(self.reference(replica, Definition::None));
         }
         let json = self.json.get_or_init(|| {
-            serde_json::to_string(&self.definition(node).table()?).ok().filter(|json| json.len() <= MAX_ATTACHED_BYTES)
+            self.definition(node).table()?.to_json().ok().filter(|json| json.len() <= MAX_ATTACHED_BYTES)
         });
         Some(self.reference(replica, Definition::Unparsed(json.clone()?)))
     }

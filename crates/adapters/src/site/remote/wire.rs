@@ -284,7 +284,7 @@ impl Definition {
         match self {
             Definition::None => None,
             Definition::V2(table) | Definition::Json(table) => Some(table),
-            Definition::Unparsed(json) => serde_json::from_str(&json).ok(),
+            Definition::Unparsed(json) => Table::from_json(&json).ok().map(Box::new),
         }
     }
 }
@@ -297,11 +297,11 @@ mod stored {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     pub(super) fn serialize<S: Serializer>(table: &Table, serializer: S) -> Result<S::Ok, S::Error> {
-        serde_json::to_string(table).map_err(S::Error::custom)?.serialize(serializer)
+        table.to_json().map_err(S::Error::custom)?.serialize(serializer)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Table>, D::Error> {
-        serde_json::from_str(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+        Table::from_json(&String::deserialize(deserializer)?).map(Box::new).map_err(D::Error::custom)
     }
 }
 

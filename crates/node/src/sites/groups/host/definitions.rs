@@ -143,7 +143,7 @@ async fn read_definitions(handle: &MemberHandle) -> Result<BTreeMap<FragmentId, 
 }
 
 fn parse_table(table: &str) -> Result<Table> {
-    serde_json::from_str(table).map_err(corruption_error)
+    Table::from_json(table).map_err(corruption_error)
 }
 
 /// Returns the replicas that the catalog allocates to a group.

@@ -142,7 +142,7 @@ impl Member {
 
     /// Returns the member's replica of a fragment, given a table definition encoded by [`encode_table`].
     pub(crate) fn replica_from_log(&self, fragment: FragmentId, table: &str) -> Result<Replica> {
-        let table: Table = serde_json::from_str(table).map_err(corruption_error)?;
+        let table = Table::from_json(table).map_err(corruption_error)?;
         Ok(Replica { site: self.id(), fragment, table: Arc::new(self.translate(&table)) })
     }
 
@@ -181,7 +181,8 @@ pub(crate) fn encode_table(table: &Table) -> Result<String> {
     let needs_fragments =
         table.fragments.len() == 1 || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty());
     let fragments = if needs_fragments { table.fragments.clone() } else { Default::default() };
-    serde_json::to_string(&Table { fragments, repartitioning: Default::default(), ..table.clone() })
+    Table { fragments, repartitioning: Default::default(), ..table.clone() }
+        .to_json()
         .map_err(|error| Error::internal(format!("could not encode table \"{}\" for the log: {error}", table.name)))
 }
 
