@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod broker;
+pub mod cache;
 pub mod catalogs;
 pub mod collations;
 pub mod datums;

@@ -13,6 +13,7 @@ use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
 use atoll_ports::session::{ConsumerMetrics, Credentials, Database, Notice, ObjectStoreRef, Session, Startup};
+use atoll_query::cache::Cache;
 use atoll_query::read::Workspace;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub struct SqlEngine {
     shared: Arc<EngineShared>,
     calls: CallHost,
     /// Cached initial settings for sessions, because every HTTP request opens one.
-    initial_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
+    initial_settings: Cache<StartupKey, Settings>,
 }
 
 impl SqlEngine {
@@ -47,7 +48,7 @@ impl SqlEngine {
     ) -> Self {
         let shared = Arc::new(EngineShared::new(cluster, workspace, options, services));
         shared.cluster.monitor().attach(Arc::<EngineShared>::downgrade(&shared));
-        SqlEngine { shared, calls: CallHost::default(), initial_settings: moka::sync::Cache::new(MAX_INITIAL_SETTINGS) }
+        SqlEngine { shared, calls: CallHost::default(), initial_settings: Cache::new(MAX_INITIAL_SETTINGS) }
     }
 
     /// Starts the engine's background jobs, which stop when it is dropped. Requires a tokio runtime.

@@ -6,6 +6,7 @@
 use super::per_fragment_aggregate::PerFragmentAggregate;
 use super::{Engine, Interrupt, map_error};
 use crate::access::Identity;
+use crate::cache::Cache;
 use atoll_model::{Result, SiteId, Table};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
 use atoll_ports::site::Isolation;
@@ -39,15 +40,15 @@ pub(crate) struct Refresh<'a> {
 
 /// A size-bounded cache of partial aggregates.
 pub struct PartialAggregateCache {
-    entries: moka::sync::Cache<Key, Arc<CachedPartial>>,
+    entries: Cache<Key, CachedPartial>,
     capacity: usize,
 }
 
 impl PartialAggregateCache {
     /// Creates a cache that holds at most `capacity` bytes.
     pub fn new(capacity: u64) -> Self {
-        let weigh = |_: &Key, partial: &Arc<CachedPartial>| u32::try_from(partial.bytes).unwrap_or(u32::MAX);
-        let entries = moka::sync::Cache::builder().max_capacity(capacity).weigher(weigh).build();
+        let weigh = |_: &Key, partial: &CachedPartial| u32::try_from(partial.bytes).unwrap_or(u32::MAX);
+        let entries = Cache::weighted(capacity, weigh);
         PartialAggregateCache { entries, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
     }
 

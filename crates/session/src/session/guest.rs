@@ -15,11 +15,11 @@ use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::pacing;
 use atoll_ports::session::{Execution, Notice};
 use atoll_query::access::Identity;
+use atoll_query::cache::Cache;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::bind::procedural;
 use atoll_sql::syntax::{self, tree::Statement};
 use atoll_sql::types::result_text;
-use moka::sync::Cache;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -40,9 +40,9 @@ enum Runnable {
 
 /// What a session would keep between its statements.
 pub(crate) struct CallHost {
-    settings: Cache<CallSettings, Arc<Settings>>,
-    routines: Cache<Identity, Arc<Mutex<RoutineCache>>>,
-    plans: Cache<PlanKey, Arc<RowPlan>>,
+    settings: Cache<CallSettings, Settings>,
+    routines: Cache<Identity, Mutex<RoutineCache>>,
+    plans: Cache<PlanKey, RowPlan>,
 }
 
 impl Default for CallHost {
@@ -88,9 +88,12 @@ impl CallHost {
         txn: Arc<dyn Transaction>,
         call: &CallStatement,
     ) -> Option<StatementContext> {
-        let restore = || Settings::of_call(&call.settings).ok().map(Arc::new);
-        let settings = self.settings.optionally_get_with_by_ref(&call.settings, restore)?;
-        state.routine_cache = self.routines.get_with_by_ref(settings.identity(), Arc::default);
+        let settings = self.settings.get(&call.settings).or_else(|| {
+            let restored = Arc::new(Settings::of_call(&call.settings).ok()?);
+            self.settings.insert(call.settings.clone(), restored.clone());
+            Some(restored)
+        })?;
+        state.routine_cache = self.routines.get_or_insert_with(settings.identity(), Mutex::default);
         state.roles.record(txn.catalog().roles(), settings.role_names());
         state.addresses = Mutex::new(call.addresses);
         state.sequences = Mutex::new(call.sequences.clone());

@@ -9,9 +9,9 @@ use atoll_backup::blobs::checked;
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Error, ErrorKind, Result};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
+use atoll_query::cache::Cache;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use moka::sync::Cache;
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
@@ -23,9 +23,9 @@ const CACHE_BYTES: u64 = 8 << 20;
 const ENTRY_BYTES: u32 = 256;
 
 /// The checksums of each blob's chunks, by its ID.
-static CHECKSUMS: LazyLock<Cache<String, Arc<[u32]>>> = LazyLock::new(|| {
-    let weigh = |_: &String, checksums: &Arc<[u32]>| ENTRY_BYTES + size_of_val(&**checksums) as u32;
-    Cache::builder().max_capacity(CACHE_BYTES).weigher(weigh).build()
+static CHECKSUMS: LazyLock<Cache<String, Vec<u32>>> = LazyLock::new(|| {
+    let weigh = |_: &String, checksums: &Vec<u32>| ENTRY_BYTES + size_of_val(checksums.as_slice()) as u32;
+    Cache::weighted(CACHE_BYTES, weigh)
 });
 
 /// The local file store, for access to one blob.
@@ -39,14 +39,16 @@ impl BlobFile {
         BlobFile { files, blob }
     }
 
-    async fn checksums(&self) -> Result<Arc<[u32]>> {
+    async fn checksums(&self) -> Result<Arc<Vec<u32>>> {
         let BlobFile { files, blob } = self;
         if let Some(checksums) = CHECKSUMS.get(&blob.id) {
             return Ok(checksums);
         }
         let content = checked(files.read(&blob.object, 0..blob.bytes).await?, blob, damage_error(blob));
-        let checksums: Vec<u32> = into_chunks(content).map_ok(|chunk| crc32fast::hash(&chunk)).try_collect().await?;
-        let checksums = Arc::<[u32]>::from(checksums);
+        let mut checksums: Vec<u32> =
+            into_chunks(content).map_ok(|chunk| crc32fast::hash(&chunk)).try_collect().await?;
+        checksums.shrink_to_fit();
+        let checksums = Arc::new(checksums);
         CHECKSUMS.insert(blob.id.clone(), checksums.clone());
         Ok(checksums)
     }
@@ -68,7 +70,7 @@ impl ObjectStore for BlobFile {
             let mut chunk = chunk?;
             if checksums.get((offset / CHUNK_BYTES) as usize) != Some(&crc32fast::hash(&chunk)) {
                 // The next read then fails before it returns anything.
-                CHECKSUMS.invalidate(&blob.id);
+                CHECKSUMS.remove(blob.id.clone());
                 return Err(damage_error(&blob));
             }
             chunk.truncate((range.end - offset) as usize);

@@ -8,6 +8,7 @@ use atoll_model::{
     SchemaId, Securable, SiteId, Table, TriggerFunction,
 };
 use atoll_query::access::Identity;
+use atoll_query::cache::Cache;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -63,11 +64,11 @@ impl Forecast {
 type ForecastKey = (CatalogVersion, Identity, BTreeSet<RelationId>, bool);
 
 /// The forecasts for recent statements. Those that differ only in their constants share one.
-pub(crate) struct Forecasts(moka::sync::Cache<ForecastKey, Option<Arc<Forecast>>>);
+pub(crate) struct Forecasts(Cache<ForecastKey, Option<Arc<Forecast>>>);
 
 impl Default for Forecasts {
     fn default() -> Self {
-        Forecasts(moka::sync::Cache::new(MAX_FORECASTS))
+        Forecasts(Cache::new(MAX_FORECASTS))
     }
 }
 
@@ -81,11 +82,12 @@ impl Forecasts {
         may_write: bool,
     ) -> Option<Arc<Forecast>> {
         let key: ForecastKey = (catalog.version(), identity.clone(), objects, may_write);
-        self.0.get_with_by_ref(&key, || {
+        let forecast = self.0.get_or_insert_with(&key, || {
             let mut search = Search::new(catalog, identity, may_write);
             search.pending.extend(key.2.iter().map(|id| (*id, &*identity.current_user)));
             search.run()
-        })
+        });
+        Option::clone(&forecast)
     }
 }
 

@@ -26,6 +26,7 @@ use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
 use atoll_ports::session::ObjectStoreRef;
 use atoll_query::broker::ExternalServices;
+use atoll_query::cache::Cache;
 use atoll_query::read::{Engine, PartialAggregateCache, Workspace};
 use atoll_query::schema::Definitions;
 use results::ResultCache;
@@ -75,7 +76,7 @@ pub(crate) struct EngineShared {
     pub(crate) statement_stats: Arc<StatementStats>,
     options: EngineOptions,
     /// The binder's view of each catalog, by the catalog's address.
-    definitions: moka::sync::Cache<usize, Arc<Definitions>>,
+    definitions: Cache<usize, Definitions>,
 }
 
 impl EngineShared {
@@ -97,7 +98,7 @@ impl EngineShared {
             forecasts: forecast::Forecasts::default(),
             temporary_schemas: Arc::default(),
             statement_stats: StatementStats::new(options.statistics),
-            definitions: moka::sync::Cache::new(MAX_CATALOGS),
+            definitions: Cache::new(MAX_CATALOGS),
             cluster,
             options,
         }
@@ -158,7 +159,7 @@ secret_key '...').",
 
     /// Returns the binder's view of a catalog.
     pub(crate) fn definitions(&self, catalog: &Arc<Catalog>) -> Arc<Definitions> {
-        self.definitions.get_with(Arc::as_ptr(catalog).addr(), || Arc::new(Definitions::new(catalog.clone())))
+        self.definitions.get_or_insert_with(&Arc::as_ptr(catalog).addr(), || Definitions::new(catalog.clone()))
     }
 
     /// Returns the settings of a new session, before those that the client requests.

@@ -6,6 +6,7 @@
 use atoll_model::Catalog;
 use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_query::access::Identity;
+use atoll_query::cache::Cache;
 use atoll_query::row::LiteralSettings;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,9 +35,9 @@ impl PlanKey {
 /// The cache of bound statements.
 pub(crate) struct PlanCache {
     /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
-    entries: moka::sync::Cache<PlanKey, (Arc<Catalog>, Arc<Prepared>)>,
+    entries: Cache<PlanKey, (Arc<Catalog>, Arc<Prepared>)>,
     /// Syntax trees of single parameterized statements, which are likely to recur.
-    syntax_trees: moka::sync::Cache<String, Parsed>,
+    syntax_trees: Cache<String, Parsed>,
     /// The address of the catalog that the entries belong to.
     catalog: AtomicUsize,
 }
@@ -49,21 +50,21 @@ impl PlanCache {
     /// Creates a cache that holds at most `capacity` statements.
     pub(crate) fn new(capacity: usize) -> Self {
         PlanCache {
-            syntax_trees: moka::sync::Cache::new(capacity as u64),
-            entries: moka::sync::Cache::new(capacity as u64),
+            syntax_trees: Cache::new(capacity as u64),
+            entries: Cache::new(capacity as u64),
             catalog: AtomicUsize::new(0),
         }
     }
 
     /// Returns the cached syntax tree for a statement text.
     pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
-        is_likely_to_recur(sql).then(|| self.syntax_trees.get(sql))?
+        is_likely_to_recur(sql).then(|| self.syntax_trees.get(sql))?.as_deref().cloned()
     }
 
     /// Caches the syntax tree of a single statement if it is likely to recur.
     pub(crate) fn insert_parsed(&self, sql: &str, statement: &Parsed) {
         if is_likely_to_recur(sql) {
-            self.syntax_trees.insert(sql.to_owned(), statement.clone());
+            self.syntax_trees.insert(sql.to_owned(), Arc::new(statement.clone()));
         }
     }
 
@@ -83,7 +84,7 @@ impl PlanCache {
         let address = Arc::as_ptr(published) as usize;
         if self.catalog.load(Ordering::Relaxed) != address {
             self.catalog.store(address, Ordering::Relaxed);
-            self.entries.invalidate_all();
+            self.entries.clear();
         }
         Some(PlanKey {
             catalog: Arc::as_ptr(catalog) as usize,
@@ -96,11 +97,11 @@ impl PlanCache {
 
     /// Returns the cached bound statement.
     pub(crate) fn get(&self, key: &PlanKey) -> Option<Arc<Prepared>> {
-        self.entries.get(key).map(|(_, prepared)| prepared)
+        self.entries.get(key).map(|entry| entry.1.clone())
     }
 
     /// Caches a bound statement.
     pub(crate) fn insert(&self, key: PlanKey, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
-        self.entries.insert(key, (catalog.clone(), prepared.clone()));
+        self.entries.insert(key, Arc::new((catalog.clone(), prepared.clone())));
     }
 }

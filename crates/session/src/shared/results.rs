@@ -11,6 +11,7 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::access::Identity;
+use atoll_query::cache::Cache;
 use atoll_query::rows::number;
 use atoll_sql::syntax::redact;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -48,7 +49,7 @@ pub(crate) struct ResultKey {
 
 /// The result cache, with least-recently-used eviction.
 pub(crate) struct ResultCache {
-    entries: moka::sync::Cache<ResultKey, Arc<CachedResult>>,
+    entries: Cache<ResultKey, CachedResult>,
     max_entry_bytes: u64,
     /// The time of the last clear. Older results are ignored.
     cleared_at: AtomicI64,
@@ -61,14 +62,10 @@ pub(crate) struct ResultCache {
 impl ResultCache {
     /// Creates a cache that holds at most `capacity` bytes.
     pub(crate) fn new(capacity: u64) -> Self {
-        let entries = moka::sync::Cache::builder()
-            .max_capacity(capacity)
-            .weigher(|key: &ResultKey, result: &Arc<CachedResult>| {
-                let variable_bytes =
-                    key.sql.len() + key.params.len() + result.fragments.len() * FRAGMENT_OVERHEAD_BYTES;
-                u32::try_from(result.bytes + (variable_bytes + ENTRY_OVERHEAD_BYTES) as u64).unwrap_or(u32::MAX)
-            })
-            .build();
+        let entries = Cache::weighted(capacity, |key: &ResultKey, result: &CachedResult| {
+            let variable_bytes = key.sql.len() + key.params.len() + result.fragments.len() * FRAGMENT_OVERHEAD_BYTES;
+            u32::try_from(result.bytes + (variable_bytes + ENTRY_OVERHEAD_BYTES) as u64).unwrap_or(u32::MAX)
+        });
         ResultCache {
             entries,
             max_entry_bytes: capacity / MAX_ENTRY_FRACTION,
@@ -81,18 +78,13 @@ impl ResultCache {
 
     pub(crate) fn clear(&self) {
         self.cleared_at.store(clock::now(), Ordering::Relaxed);
-        self.entries.invalidate_all();
+        self.entries.clear();
     }
 
     /// Returns the cache statistics: entries, bytes, hits and misses.
     pub(crate) fn stats_row(&self) -> Row {
-        self.entries.run_pending_tasks();
-        let numbers = [
-            self.entries.entry_count(),
-            self.entries.weighted_size(),
-            self.hits.load(Ordering::Relaxed),
-            self.misses.load(Ordering::Relaxed),
-        ];
+        let (entries, bytes) = self.entries.size();
+        let numbers = [entries, bytes, self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed)];
         numbers.map(number).into()
     }
 
@@ -104,7 +96,7 @@ impl ResultCache {
             let sql = Value::Text(redact(&key.sql).into_owned());
             vec![user, sql, number(result.bytes), Value::TimestampTz(result.created_at)]
         };
-        self.entries.iter().filter(|(key, _)| is_visible(roles.name_of(&key.role))).map(row).collect()
+        self.entries.entries().filter(|(key, _)| is_visible(roles.name_of(&key.role))).map(row).collect()
     }
 
     /// Returns the cached result for a lookup, unless it has expired or a fragment that it read has changed.
