@@ -7,6 +7,7 @@
 //! opaque function. This rewrite runs after localization (the step that replaces tables with their fragments), so it
 //! does not change what is pushed down to sites.
 
+use super::rewriting;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -36,13 +37,13 @@ pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<Logical
     if !has_connective {
         return Ok(None);
     }
-    let hidden = plan.clone().transform_up_with_subqueries(|node| {
+    let hidden = rewriting::plan_up_with_subqueries(plan.clone(), &mut |node| {
         if !uses_order(&node) {
             return Ok(Transformed::no(node));
         }
         // The nodes above refer to each result by its name.
         let names = NamePreserver::new(&node);
-        node.map_expressions(|expr| {
+        rewriting::expressions(node, &mut |expr| {
             let name = names.save(&expr);
             Ok(wrap_connectives(expr)?.update_data(|expr| name.restore(expr)))
         })
@@ -51,7 +52,7 @@ pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<Logical
 }
 
 fn wrap_connectives(expr: Expr) -> Result<Transformed<Expr>> {
-    let hidden = expr.transform_down(|expr| {
+    let hidden = rewriting::expr_down(expr, &mut |expr| {
         Ok(match expr {
             expr if is_connective(&expr) => Transformed::new(OPAQUE.call(vec![expr]), true, TreeNodeRecursion::Jump),
             expr if is_opaque(&expr) => Transformed::new(expr, false, TreeNodeRecursion::Jump),

@@ -5,6 +5,7 @@
 //!
 //! Invariant: no rule of the optimizer sees a dependency. Tables therefore declare no keys.
 
+use super::rewriting;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{FunctionalDependencies, Result};
 use datafusion::logical_expr::LogicalPlan;
@@ -35,7 +36,7 @@ impl OptimizerRule for Forget {
         if !known {
             return Ok(Transformed::no(plan));
         }
-        plan.transform_up_with_subqueries(|node| {
+        rewriting::plan_up_with_subqueries(plan, &mut |node| {
             if node.schema().functional_dependencies().is_empty() {
                 return Ok(Transformed::no(node));
             }

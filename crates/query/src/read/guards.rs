@@ -6,7 +6,7 @@
 //! Invariant: in an optimized filter or join, the conditions that may fail come last, in their written order. The
 //! [kernels](super::kernels) evaluate each of them only for the rows that the earlier conditions have kept.
 
-use super::numeric;
+use super::{numeric, rewriting};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
@@ -91,14 +91,15 @@ pub(super) fn pass_fence(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> 
 
 /// Removes this module's functions from a plan whose conditions no longer move. Other nodes do not know them.
 pub(super) fn remove_markers(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let unmarked = |expr: Expr| {
+    let mut unmarked = |expr: Expr| {
         Ok(match expr {
             Expr::ScalarFunction(mut call) if *call.func == *IN_ORDER => Transformed::yes(call.args.remove(0)),
             other => Transformed::no(other),
         })
     };
-    plan.transform_up(|node| {
-        node.map_expressions(|expr| expr.transform_up(unmarked))?.transform_data(|node| match node {
+    rewriting::plan_up(plan, &mut |node| {
+        let without_calls = rewriting::expressions(node, &mut |expr| rewriting::expr_up(expr, &mut unmarked))?;
+        without_calls.transform_data(|node| match node {
             LogicalPlan::Filter(filter) if contains(&filter.predicate, is_fence) => {
                 let conditions = split_conjunction_owned(filter.predicate).into_iter().filter(|own| !is_fence(own));
                 filtered(Arc::unwrap_or_clone(filter.input), conditions).map(Transformed::yes)

@@ -6,7 +6,7 @@
 //! predicates (see [`super::predicate`]). Those predicates are evaluated again above the scan.
 
 use super::table::{Binding, table_of};
-use super::{join, partition_wise, sites};
+use super::{join, partition_wise, rewriting, sites};
 use crate::explain::TableFragments;
 use atoll_model::Table;
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
@@ -79,7 +79,7 @@ pub(crate) fn localize(
     let mut reductions = vec![];
     // `scan_contexts` and the traversal below visit the scans in the same order: a node's subqueries, then its inputs.
     let mut contexts = join::scan_contexts(&plan).into_iter();
-    let plan = plan.transform_up_with_subqueries(|node| {
+    let plan = rewriting::plan_up_with_subqueries(plan, &mut |node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let Some(table) = table_of(&scan) else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
         let context = contexts.next().filter(|context| context.table == scan.table_name);

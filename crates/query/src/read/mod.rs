@@ -36,6 +36,7 @@ mod profile;
 mod properties;
 mod pushdown;
 mod resident_memory;
+mod rewriting;
 mod row_spill;
 mod rules;
 mod scan;

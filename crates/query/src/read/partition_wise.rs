@@ -8,8 +8,9 @@
 //! unmatched twice. This also holds for outer and semi joins.
 
 use super::join::{key_column, matching_fragment_pairs, origin};
+use super::rewriting;
 use super::table::{AtollTable, table_of};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{NullEquality, Result};
 use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Union};
@@ -23,7 +24,7 @@ const MAX_PAIRS: usize = 32;
 /// # Errors
 /// Fails only if the plan cannot be rebuilt.
 pub(crate) fn split_joins(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    plan.transform_up(|node| match node {
+    rewriting::plan_up(plan, &mut |node| match node {
         LogicalPlan::Join(join) => match fragment_pairs(&join) {
             Some(pairs) => union_of_pairwise_joins(&join, &pairs).map(Transformed::yes),
             None => Ok(Transformed::no(LogicalPlan::Join(join))),
@@ -82,7 +83,7 @@ fn union_of_pairwise_joins(join: &Join, pairs: &[(usize, usize)]) -> Result<Logi
 
 /// Restricts one side of the join to a single fragment.
 fn restrict_to_fragment(plan: LogicalPlan, fragment_index: usize) -> Result<LogicalPlan> {
-    let plan = plan.transform_up(|node| {
+    let plan = rewriting::plan_up(plan, &mut |node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let table = table_of(&scan).and_then(|table| Some((table, table.bound.clone()?)));
         let Some((table, mut binding)) = table else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };

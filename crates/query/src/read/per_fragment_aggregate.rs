@@ -5,6 +5,7 @@
 //! on its fragment.
 
 use super::AtollTable;
+use super::rewriting;
 use super::sites::{final_phase, has_volatile_call, partial_phase};
 use super::table::table_of;
 use datafusion::arrow::array::RecordBatch;
@@ -60,7 +61,7 @@ impl PerFragmentAggregate {
         let mut table = self.table.clone();
         table.fragments = Some(vec![fragment_index]);
         let source = provider_as_source(Arc::new(table));
-        let narrowed = self.partial.clone().transform_up(|mut node| {
+        let narrowed = rewriting::plan_up(self.partial.clone(), &mut |mut node| {
             if let LogicalPlan::TableScan(scan) = &mut node {
                 scan.source = source.clone();
             }
@@ -74,7 +75,7 @@ impl PerFragmentAggregate {
         let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
         let rows = provider_as_source(Arc::new(MemTable::try_new(schema, vec![partials])?));
         let final_aggregate = final_phase(&self.aggregate, LogicalPlanBuilder::scan("partials", rows, None)?.build()?)?;
-        plan.transform_down(|node| match (&node, &final_aggregate) {
+        rewriting::plan_down(plan, &mut |node| match (&node, &final_aggregate) {
             (LogicalPlan::Aggregate(aggregate), Some(final_aggregate)) if *aggregate == self.aggregate => {
                 Ok(Transformed::new(final_aggregate.clone(), true, TreeNodeRecursion::Jump))
             }

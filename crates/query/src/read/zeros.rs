@@ -2,14 +2,15 @@
 //!
 //! Invariant: this rewrite runs after localization, so sites are still asked to sort by plain columns.
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use super::rewriting;
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, SortExpr, lit};
 
 /// Returns the plan with 0 added to its floating-point sort keys, which turns -0 into 0.
 pub(super) fn normalize_sort_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
-    plan.transform_up(|mut node| match &mut node {
+    rewriting::plan_up(plan, &mut |mut node| match &mut node {
         LogicalPlan::Sort(sort) => {
             // Peers in the last key may have any order.
             let leading = sort.expr.len().saturating_sub(1);
@@ -19,9 +20,10 @@ pub(super) fn normalize_sort_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Window(window) => {
             let schema = window.input.schema().clone();
             let names = NamePreserver::new(&node);
-            node.map_expressions(|call| {
+            rewriting::expressions(node, &mut |call| {
                 let name = names.save(&call);
-                Ok(call.transform_up(|expr| normalize_call(expr, &schema))?.update_data(|call| name.restore(call)))
+                let normalized = rewriting::expr_up(call, &mut |expr| normalize_call(expr, &schema))?;
+                Ok(normalized.update_data(|call| name.restore(call)))
             })
         }
         _ => Ok(Transformed::no(node)),

@@ -9,13 +9,14 @@ use super::runtime::{StageSpec, TaskPlan, TaskSpec};
 use crate::read::FunctionCodec;
 use crate::read::error::map_error;
 use crate::read::localize;
+use crate::read::rewriting;
 use crate::read::sites::scan_of_fragments;
 use crate::read::table::table_of;
 use crate::read::transport::input::StageInput;
 use atoll_model::{NodeId, RelationId, Result, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::exchange::ViewLocation;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::logical_expr::{EmptyRelation, LogicalPlan};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +100,7 @@ impl StageBuilder<'_> {
         }
         let plan = LogicalPlan::clone(&placed.plan);
         let mut inputs = inputs.into_iter();
-        plan.map_children(|old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data().map_err(map_error)
+        rewriting::inputs(plan, &mut |old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data().map_err(map_error)
     }
 
     fn tasks(&mut self, placed: &Placed) -> Result<Vec<TaskSpec>> {

@@ -6,7 +6,8 @@ use super::estimator::Estimator;
 use super::graph::JoinGraph;
 use super::search::{self, Tree};
 use super::tables::Tables;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use crate::read::rewriting;
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality, Result, internal_datafusion_err};
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, Projection};
@@ -33,7 +34,7 @@ fn rewrite<'p>(estimator: &mut Estimator<'p>, plan: &'p LogicalPlan) -> Result<L
     let Some(graph) = JoinGraph::of(joins) else {
         let inputs = plan.inputs().into_iter().map(|input| rewrite(estimator, input));
         let mut inputs = inputs.collect::<Result<Vec<_>>>()?.into_iter();
-        return plan.clone().map_children(|old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data();
+        return rewriting::inputs(plan.clone(), &mut |old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data();
     };
     let tree = search::cheapest_tree(&graph, &estimator.cardinalities(&graph), estimator.tables)
         .ok_or_else(|| internal_datafusion_err!("no join order satisfies the outer joins"))?;

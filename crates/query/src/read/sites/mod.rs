@@ -24,12 +24,13 @@ pub(super) use union_pushdown::{combine_partials, final_phase, has_volatile_call
 
 use super::access::AccessPath;
 use super::predicate;
+use super::rewriting;
 use super::table::{AtollTable, table_of};
 use atoll_model::{Site, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use block::QueryBlock;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::{DefaultTableSource, provider_as_source};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, Union};
@@ -88,7 +89,7 @@ pub(crate) fn push_down_to_sites(
         return Ok(None);
     }
     let pushdown = SitePushdown { cluster, txn, pushdown_sites, scan_count: Cell::new(0) };
-    let split = plan.clone().transform_up_with_subqueries(|node| pushdown.split_scan(node))?;
+    let split = rewriting::plan_up_with_subqueries(plan.clone(), &mut |node| pushdown.split_scan(node))?;
     if !split.transformed {
         return Ok(None);
     }
@@ -197,8 +198,9 @@ impl SitePushdown<'_> {
             }
         }
         let blocker = Some(blocker).filter(|blocker| !blocker.is_empty());
-        let node = node.map_subqueries(|subquery| self.convert(subquery, None).map(Transformed::yes))?.data;
-        node.map_children(|child| self.convert(child, blocker.clone()).map(Transformed::yes)).map(|t| t.data)
+        let node =
+            rewriting::subqueries(node, &mut |subquery| self.convert(subquery, None).map(Transformed::yes))?.data;
+        rewriting::inputs(node, &mut |child| self.convert(child, blocker.clone()).map(Transformed::yes)).map(|t| t.data)
     }
 
     /// Adds to a block the filter conditions that the site can evaluate. The filter node stays above the site query and
@@ -272,7 +274,7 @@ fn reason_above_union(node: &LogicalPlan) -> Option<Reason> {
 
 fn with_input(node: LogicalPlan, input: LogicalPlan) -> Result<LogicalPlan> {
     let mut input = Some(input);
-    node.map_children(|child| {
+    rewriting::inputs(node, &mut |child| {
         Ok(match input.take() {
             Some(input) => Transformed::yes(input),
             None => Transformed::no(child),

@@ -1,0 +1,54 @@
+//! Rewrites of logical plans and their expressions.
+//!
+//! DataFusion's `transform` and `map` methods are generic over the closure, and each use compiles up to a quarter of a
+//! megabyte. These functions take trait objects, so that it is compiled once.
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+
+/// The rewrite of one node.
+type Rewrite<'a, T> = &'a mut dyn FnMut(T) -> Result<Transformed<T>>;
+
+/// Rewrites each node of a plan after its inputs.
+pub(super) fn plan_up(plan: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
+    plan.transform_up(rewrite)
+}
+
+/// Rewrites each node of a plan after its subqueries and its inputs.
+pub(super) fn plan_up_with_subqueries(
+    plan: LogicalPlan,
+    rewrite: Rewrite<'_, LogicalPlan>,
+) -> Result<Transformed<LogicalPlan>> {
+    plan.transform_up_with_subqueries(rewrite)
+}
+
+/// Rewrites each node of a plan before its inputs.
+pub(super) fn plan_down(plan: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
+    plan.transform_down(rewrite)
+}
+
+/// Rewrites the direct inputs of a node.
+pub(super) fn inputs(node: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
+    node.map_children(rewrite)
+}
+
+/// Rewrites the subqueries in the expressions of a node.
+pub(super) fn subqueries(node: LogicalPlan, rewrite: Rewrite<'_, LogicalPlan>) -> Result<Transformed<LogicalPlan>> {
+    node.map_subqueries(rewrite)
+}
+
+/// Rewrites the outermost expressions of a node.
+pub(super) fn expressions(node: LogicalPlan, rewrite: Rewrite<'_, Expr>) -> Result<Transformed<LogicalPlan>> {
+    node.map_expressions(rewrite)
+}
+
+/// Rewrites each part of an expression after its operands.
+pub(super) fn expr_up(expr: Expr, rewrite: Rewrite<'_, Expr>) -> Result<Transformed<Expr>> {
+    expr.transform_up(rewrite)
+}
+
+/// Rewrites each part of an expression before its operands.
+pub(super) fn expr_down(expr: Expr, rewrite: Rewrite<'_, Expr>) -> Result<Transformed<Expr>> {
+    expr.transform_down(rewrite)
+}
