@@ -132,6 +132,9 @@ pub enum RpcError {
     /// The host refused the connection, so the request had no effect and the process is not running.
     #[error("{0}")]
     ConnectionRefused(Error),
+    /// The node runs release 0.3.0 or earlier, and does not speak this protocol. The request had no effect.
+    #[error("{0}")]
+    Outdated(Error),
     /// The request was sent but no response arrived. It may have been executed.
     #[error("{0}")]
     NoResponse(Error),
@@ -146,6 +149,14 @@ impl RpcError {
         RpcError::Unreachable(unavailable(format!("node at {address} cannot be reached: {reason}")))
     }
 
+    /// Creates the error for a node that does not speak this protocol yet.
+    pub fn outdated(address: &str) -> RpcError {
+        let error = unavailable(format!("the node at {address} still runs release 0.3.0 or earlier"))
+            .detail("A rolling upgrade goes from one release to the next.")
+            .hint("Stop all nodes and then start them on this release, or upgrade all nodes to 0.4.0 first.");
+        RpcError::Outdated(error)
+    }
+
     /// Creates the error for a request that got no response.
     pub fn no_response(address: &str, reason: impl fmt::Display) -> RpcError {
         RpcError::NoResponse(unavailable(format!("node at {address} did not respond: {reason}")))
@@ -157,6 +168,7 @@ impl RpcError {
         match self {
             RpcError::Unreachable(error)
             | RpcError::ConnectionRefused(error)
+            | RpcError::Outdated(error)
             | RpcError::NoResponse(error)
             | RpcError::Remote(error) => error,
         }
@@ -187,7 +199,8 @@ pub trait Transport: Send + Sync + fmt::Debug {
     /// that the peer has accepted the stream.
     ///
     /// # Errors
-    /// [`RpcError::Unreachable`] or [`RpcError::ConnectionRefused`]. Other errors are delivered on the stream.
+    /// [`RpcError::Unreachable`], [`RpcError::ConnectionRefused`] or [`RpcError::Outdated`]. Other errors are delivered
+    /// on the stream.
     async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError>;
 
     /// Immediately fails all pending calls and streams to `address` with [`RpcError::NoResponse`]. Used when the node

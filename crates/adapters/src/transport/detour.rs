@@ -85,7 +85,7 @@ enum RelayOutcome {
 impl RelayOutcome {
     fn from_error(failure: RpcError) -> RelayOutcome {
         match failure {
-            RpcError::Unreachable(error) => RelayOutcome::Unreachable(error),
+            RpcError::Unreachable(error) | RpcError::Outdated(error) => RelayOutcome::Unreachable(error),
             RpcError::ConnectionRefused(error) => RelayOutcome::ConnectionRefused(error),
             RpcError::NoResponse(error) => RelayOutcome::NoResponse(error),
             RpcError::Remote(error) => RelayOutcome::Remote(error),
@@ -262,7 +262,7 @@ impl Router {
     /// Converts a failure to reach the relay to a failure for the destination.
     fn relay_failure(&self, address: &str, relay: &str, failure: RpcError) -> RpcError {
         match failure {
-            RpcError::ConnectionRefused(error) | RpcError::Unreachable(error) => {
+            RpcError::ConnectionRefused(error) | RpcError::Unreachable(error) | RpcError::Outdated(error) => {
                 self.remove_detour(address, relay);
                 RpcError::Unreachable(error)
             }

@@ -1,7 +1,7 @@
 //! Tests of faults on a real network: incompatible nodes, corruption, hangs, and restarts.
 
 use crate::fixture::{
-    CLIENT, CLUSTER, Releases, SERVER, TEST_TIMEOUT, TestResult, echo, options, sites, start_server, stream_handler,
+    CLIENT, CLUSTER, SERVER, TEST_TIMEOUT, TestResult, echo, options, sites, start_server, stream_handler,
     unary_handler, within_timeout,
 };
 use crate::proxy::{CORRUPTION_TRIGGER, Proxy};
@@ -43,9 +43,10 @@ fn expect_remote_error(outcome: Result<Bytes, RpcError>) -> TestResult<Error> {
     }
 }
 
-pub async fn rejects_node_of_another_cluster(releases: Releases) -> TestResult {
-    let node = echo_server(releases.options(SERVER)).await?;
-    let transport = TcpTransport::new(releases.options(CLIENT));
+#[tokio::test]
+async fn rejects_node_of_another_cluster() -> TestResult {
+    let node = echo_server(options(SERVER)).await?;
+    let transport = TcpTransport::new(options(CLIENT));
     transport.set_cluster(ClusterId(1234));
     let error = expect_remote_error(call_sites(&transport, node.addr(), "?").await)?;
     assert_eq!(error.kind(), ErrorKind::InvalidAuthorization);
@@ -58,10 +59,11 @@ pub async fn rejects_node_of_another_cluster(releases: Releases) -> TestResult {
     Ok(())
 }
 
-pub async fn node_without_cluster_may_only_use_consensus(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn node_without_cluster_may_only_use_consensus() -> TestResult {
     let handlers = sites(echo()).with(Service::Consensus, Arc::new(echo()));
-    let node = listen("127.0.0.1:0".parse()?, handlers, releases.options(SERVER)).await?;
-    let transport = TcpTransport::new(releases.options(CLIENT));
+    let node = listen("127.0.0.1:0".parse()?, handlers, options(SERVER)).await?;
+    let transport = TcpTransport::new(options(CLIENT));
     let address = node.addr().to_string();
     let check_only_consensus_is_served = async || -> TestResult {
         assert_eq!(transport.call(&address, Service::Consensus, "join".into(), TEST_TIMEOUT).await?, "join");
@@ -77,9 +79,9 @@ pub async fn node_without_cluster_may_only_use_consensus(releases: Releases) -> 
     Ok(())
 }
 
-pub async fn rejects_incompatible_protocol_versions(releases: Releases) -> TestResult {
-    let with_versions =
-        |node, oldest, newest| Options { versions: Versions { oldest, newest }, ..releases.options(node) };
+#[tokio::test]
+async fn rejects_incompatible_protocol_versions() -> TestResult {
+    let with_versions = |node, oldest, newest| Options { versions: Versions { oldest, newest }, ..options(node) };
     let node = echo_server(with_versions(SERVER, 3, 5)).await?;
     assert_eq!(call_sites(&client(with_versions(CLIENT, 5, 9)), node.addr(), "!").await?, "!");
     for (oldest, newest) in [(1, 2), (6, 9)] {
@@ -92,14 +94,15 @@ pub async fn rejects_incompatible_protocol_versions(releases: Releases) -> TestR
     Ok(())
 }
 
-pub async fn detects_corrupted_request_and_response(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn detects_corrupted_request_and_response() -> TestResult {
     let node = unary_handler(|_, request| async move {
         assert_eq!(request, "whole", "a corrupted request reached the handler");
         Ok(CORRUPTIBLE_MESSAGE)
     });
-    let node = start_server(node, releases.options(SERVER)).await?;
+    let node = start_server(node, options(SERVER)).await?;
     let proxy = Proxy::to(node.addr()).await?;
-    let transport = client(releases.options(CLIENT));
+    let transport = client(options(CLIENT));
     let error =
         expect_remote_error(transport.call(&proxy.address, Service::Sites, CORRUPTIBLE_MESSAGE, TEST_TIMEOUT).await)?;
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
@@ -108,7 +111,8 @@ pub async fn detects_corrupted_request_and_response(releases: Releases) -> TestR
     Ok(())
 }
 
-pub async fn detects_corrupted_stream_message(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn detects_corrupted_stream_message() -> TestResult {
     let node = stream_handler(|opening, mut stream| async move {
         stream.outgoing.send(opening).await?;
         while let Some(message) = stream.incoming.next().await {
@@ -117,9 +121,9 @@ pub async fn detects_corrupted_stream_message(releases: Releases) -> TestResult 
         }
         Err(Error::internal("the stream ended without an error"))
     });
-    let node = start_server(node, releases.options(SERVER)).await?;
+    let node = start_server(node, options(SERVER)).await?;
     let proxy = Proxy::to(node.addr()).await?;
-    let transport = client(releases.options(CLIENT));
+    let transport = client(options(CLIENT));
     // Corrupt a message from the client, and then one from the server.
     for message in [CORRUPTIBLE_MESSAGE, Bytes::from_static(b"whole")] {
         let mut stream = transport.open_stream(&proxy.address, Service::Sites, "opening".into()).await?;
@@ -133,7 +137,8 @@ pub async fn detects_corrupted_stream_message(releases: Releases) -> TestResult 
     Ok(())
 }
 
-pub async fn detects_hung_peer(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn detects_hung_peer() -> TestResult {
     let (report, mut reports) = mpsc::unbounded_channel();
     let node = stream_handler(move |opening, mut stream: RpcStream| {
         let report = report.clone();
@@ -146,7 +151,7 @@ pub async fn detects_hung_peer(releases: Releases) -> TestResult {
     let short_timeouts = |node| Options {
         keepalive_timeout: Duration::from_secs(4),
         connect_timeout: Duration::from_secs(2),
-        ..releases.options(node)
+        ..options(node)
     };
     let node = start_server(node, short_timeouts(SERVER)).await?;
     let proxy = Proxy::to(node.addr()).await?;
@@ -169,7 +174,8 @@ pub async fn detects_hung_peer(releases: Releases) -> TestResult {
     Ok(())
 }
 
-pub async fn disconnect_signal_closes_connections_of_one_node(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn disconnect_signal_closes_connections_of_one_node() -> TestResult {
     let (end_sender, mut end_receiver) = mpsc::channel(1);
     let node = stream_handler(move |opening, mut stream: RpcStream| {
         let end_sender = end_sender.clone();
@@ -179,10 +185,10 @@ pub async fn disconnect_signal_closes_connections_of_one_node(releases: Releases
             end_sender.send(last).await.map_err(|_| Error::internal("the test has ended"))
         }
     });
-    let options = releases.options(SERVER);
-    let disconnect_signal = options.disconnect_signal.clone();
-    let node = start_server(node, options).await?;
-    let transport = client(releases.options(CLIENT));
+    let server_options = options(SERVER);
+    let disconnect_signal = server_options.disconnect_signal.clone();
+    let node = start_server(node, server_options).await?;
+    let transport = client(options(CLIENT));
     let address = node.addr().to_string();
     for _ in 0..2 {
         let mut stream = transport.open_stream(&address, Service::Sites, "there".into()).await?;
@@ -198,16 +204,17 @@ pub async fn disconnect_signal_closes_connections_of_one_node(releases: Releases
     Ok(())
 }
 
-pub async fn closing_connections_fails_pending_requests(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn closing_connections_fails_pending_requests() -> TestResult {
     let started = Arc::new(Notify::new());
     let handler_started = started.clone();
     let node = unary_handler(move |_, _| {
         handler_started.notify_one();
         pending()
     });
-    let node = start_server(node, releases.options(SERVER)).await?;
+    let node = start_server(node, options(SERVER)).await?;
     let address = node.addr().to_string();
-    let transport = client(releases.options(CLIENT));
+    let transport = client(options(CLIENT));
     let fail_requests = async {
         started.notified().await;
         transport.fail_pending(&address);
@@ -221,21 +228,23 @@ pub async fn closing_connections_fails_pending_requests(releases: Releases) -> T
     Ok(())
 }
 
-pub async fn reconnects_to_restarted_peer(releases: Releases) -> TestResult {
-    let node = echo_server(releases.options(SERVER)).await?;
+#[tokio::test]
+async fn reconnects_to_restarted_peer() -> TestResult {
+    let node = echo_server(options(SERVER)).await?;
     let address = node.addr();
-    let transport = client(releases.options(CLIENT));
+    let transport = client(options(CLIENT));
     assert_eq!(call_sites(&transport, address, "1").await?, "1");
     drop(node);
     let outcome = call_sites(&transport, address, "?").await;
     assert!(!matches!(outcome, Ok(_) | Err(RpcError::Remote(_))), "{outcome:?}");
-    let restarted = listen(address, sites(echo()), releases.options(SERVER)).await?;
+    let restarted = listen(address, sites(echo()), options(SERVER)).await?;
     restarted.set_cluster(CLUSTER);
     assert_eq!(call_sites(&transport, address, "2").await?, "2");
     Ok(())
 }
 
-pub async fn shutdown_completes_pending_requests(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn shutdown_completes_pending_requests() -> TestResult {
     let started = Arc::new(Notify::new());
     let resume = Arc::new(Notify::new());
     let steps = (started.clone(), resume.clone());
@@ -247,17 +256,14 @@ pub async fn shutdown_completes_pending_requests(releases: Releases) -> TestResu
             Ok(request)
         }
     });
-    let node = start_server(node, releases.options(SERVER)).await?;
+    let node = start_server(node, options(SERVER)).await?;
     let address = node.addr();
-    let transport = client(releases.options(CLIENT));
+    let transport = client(options(CLIENT));
     let shutting_down = async {
         started.notified().await;
         let shutdown_result = tokio::spawn(node.shutdown());
         // Wait until new connections are refused, while the pending request is still running.
-        while !matches!(
-            call_sites(&client(releases.options(CLIENT)), address, "?").await,
-            Err(RpcError::ConnectionRefused(_))
-        ) {
+        while !matches!(call_sites(&client(options(CLIENT)), address, "?").await, Err(RpcError::ConnectionRefused(_))) {
             tokio::task::yield_now().await;
         }
         resume.notify_one();
@@ -268,14 +274,14 @@ pub async fn shutdown_completes_pending_requests(releases: Releases) -> TestResu
     Ok(shutdown_result?)
 }
 
-pub async fn shutdown_aborts_streams_after_timeout(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn shutdown_aborts_streams_after_timeout() -> TestResult {
     let node = stream_handler(|opening, stream| async move {
         stream.outgoing.send(opening).await?;
         pending().await
     });
-    let node =
-        start_server(node, Options { shutdown_timeout: Duration::from_millis(50), ..releases.options(SERVER) }).await?;
-    let transport = client(releases.options(CLIENT));
+    let node = start_server(node, Options { shutdown_timeout: Duration::from_millis(50), ..options(SERVER) }).await?;
+    let transport = client(options(CLIENT));
     let mut stream = transport.open_stream(&node.addr().to_string(), Service::Sites, Bytes::new()).await?;
     assert!(matches!(within_timeout("opening message", stream.incoming.next()).await?, Some(Ok(_))));
     within_timeout("shutdown timeout", node.shutdown()).await?;

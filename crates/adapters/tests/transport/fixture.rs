@@ -65,14 +65,13 @@ impl Fixture {
         Ok(Fixture { transport: Arc::new(detours.clone()), kind: NetworkKind::Detour(network, detours) })
     }
 
-    pub fn tcp(releases: Releases) -> Fixture {
-        Self::with_options(releases.options(CLIENT), releases.options(SERVER))
+    pub fn tcp() -> Fixture {
+        Self::with_options(options(CLIENT), options(SERVER))
     }
 
-    pub fn tls(releases: Releases) -> TestResult<Fixture> {
+    pub fn tls() -> TestResult<Fixture> {
         let authority = Authority::new(HOUR)?;
-        let tls_options =
-            |node| Ok::<_, Error>(Options { tls: Some(tls(&authority, node)?), ..releases.options(node) });
+        let tls_options = |node| Ok::<_, Error>(Options { tls: Some(tls(&authority, node)?), ..options(node) });
         Ok(Self::with_options(tls_options(CLIENT)?, tls_options(SERVER)?))
     }
 
@@ -140,25 +139,6 @@ impl Fixture {
 /// Returns the options of a local test node.
 pub fn options(node: NodeId) -> Options {
     Options::new(node, format!("node-{node}.example:1"))
-}
-
-/// Which node, if any, speaks only gRPC. The other one must fall back to it.
-#[derive(Clone, Copy)]
-pub enum Releases {
-    Current,
-    OldClient,
-    OldServer,
-}
-
-impl Releases {
-    pub fn options(self, node: NodeId) -> Options {
-        let grpc_only = match self {
-            Releases::Current => false,
-            Releases::OldClient => node == CLIENT,
-            Releases::OldServer => node == SERVER,
-        };
-        Options { grpc_only, ..options(node) }
-    }
 }
 
 /// Issues a certificate for a local test node.

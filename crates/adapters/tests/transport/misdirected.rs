@@ -2,18 +2,19 @@
 //!
 //! Invariant under test: a request that is meant for one member never reaches the handlers of another.
 
-use crate::fixture::{CLIENT, Releases, SERVER, TestResult};
+use crate::fixture::{CLIENT, SERVER, TestResult, options};
 use atoll_adapters::transport::tcp::{TcpTransport, listen};
 use atoll_ports::transport::{RpcError, RpcHandlers, Service, Transport};
 use bytes::Bytes;
 use std::time::Duration;
 
-pub async fn rejects_request_addressed_to_another_member(releases: Releases) -> TestResult {
-    let server = listen("127.0.0.1:0".parse()?, RpcHandlers::default(), releases.options(SERVER)).await?;
+#[tokio::test]
+async fn rejects_request_addressed_to_another_member() -> TestResult {
+    let server = listen("127.0.0.1:0".parse()?, RpcHandlers::default(), options(SERVER)).await?;
     let alias = server.addr().to_string();
     let other_member = format!("localhost:{}", server.addr().port());
     server.reject_requests_for(|address| address.starts_with("localhost:"));
-    let transport = TcpTransport::new(releases.options(CLIENT));
+    let transport = TcpTransport::new(options(CLIENT));
     let timeout = Duration::from_secs(20);
 
     let rejected = transport.call(&other_member, Service::Consensus, Bytes::from_static(b"?"), timeout).await;

@@ -1,8 +1,8 @@
 //! Tests that heartbeats do not depend on the threads that read the store or run statements.
 
 use crate::fixture::{
-    CLIENT, CLUSTER, HOUR, Releases, SERVER, TEST_TIMEOUT, TestResult, echo, heartbeats, options, start_server,
-    stream_handler, tls, within_timeout,
+    CLIENT, CLUSTER, HOUR, SERVER, TEST_TIMEOUT, TestResult, echo, heartbeats, options, start_server, stream_handler,
+    tls, within_timeout,
 };
 use atoll_adapters::transport::EventLoop;
 use atoll_adapters::transport::certificates::Authority;
@@ -49,13 +49,13 @@ async fn serving_thread(stream: &mut RpcStream) -> TestResult<Bytes> {
     Ok(within_timeout("response", stream.incoming.next()).await?.ok_or("the stream ended")??)
 }
 
-pub async fn heartbeats_are_served_while_the_event_loop_is_blocked(releases: Releases) -> TestResult {
+#[tokio::test]
+async fn heartbeats_are_served_while_the_event_loop_is_blocked() -> TestResult {
     let authority = Authority::new(HOUR)?;
     for (server_tls, client_tls) in [(None, None), (Some(tls(&authority, SERVER)?), Some(tls(&authority, CLIENT)?))] {
         let event_loop = EventLoop::start("sites")?;
-        let server =
-            Options { event_loop: Some(event_loop.handle().clone()), tls: server_tls, ..releases.options(SERVER) };
-        let (node, transport) = start(server, Options { tls: client_tls, ..releases.options(CLIENT) }).await?;
+        let server = Options { event_loop: Some(event_loop.handle().clone()), tls: server_tls, ..options(SERVER) };
+        let (node, transport) = start(server, Options { tls: client_tls, ..options(CLIENT) }).await?;
         let address = node.addr().to_string();
         let mut stream = transport.open_stream(&address, Service::Sites, Bytes::new()).await?;
         assert_eq!(serving_thread(&mut stream).await?, "sites");

@@ -11,8 +11,8 @@ const MOVED: [Moves; 2] = [MOVED_IN_0_4, MOVED_IN_0_5];
 const MOVED_IN_0_4: Moves = &[
     ("atoll_adapters::site::mysql::site", "atoll_adapters::site::mysql::shared"),
     ("atoll_adapters::transport::grpc", "atoll_adapters::transport::tcp"),
-    ("atoll_adapters::transport::grpc", "atoll_adapters::transport::tcp::grpc"),
     ("atoll_adapters::transport::grpc::streaming", "atoll_adapters::transport::tcp::envelope"),
+    ("atoll_adapters::transport::tcp::grpc", "atoll_adapters::transport::tcp::framed"),
     ("atoll_node::allocator", "atoll_node::background::allocator"),
     ("atoll_node::catalog", "atoll_node::shared::catalog"),
     ("atoll_node::change_log", "atoll_node::shared::change_log"),

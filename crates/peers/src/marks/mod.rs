@@ -18,7 +18,7 @@ use crate::membership::IncarnationRecord;
 use crate::records::Records;
 use crate::{timestamps, wire};
 use atoll_macros::dyn_async;
-use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
+use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
@@ -392,7 +392,7 @@ impl HighWaterMarks {
         };
         match exchange.await {
             Ok(report) => self.with_state(|state| state.receive(report)),
-            Err(RpcError::Remote(error)) if error.kind() == ErrorKind::NotSupported => {
+            Err(RpcError::Outdated(_)) => {
                 self.with_state(|state| state.receive_unsupported(peer, address));
             }
             // The peer is called again in the next round.

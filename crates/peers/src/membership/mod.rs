@@ -278,7 +278,7 @@ impl Members {
                 self.step(Input::RoundTrip(node, elapsed));
             }
             Err(RpcError::ConnectionRefused(_)) => self.step(Input::ConnectionRefused(node)),
-            Err(RpcError::Unreachable(_) | RpcError::NoResponse(_) | RpcError::Remote(_)) => {}
+            Err(_) => {}
         }
     }
 }

@@ -1,12 +1,12 @@
 //! The client side. Each event loop has one connection to each address for each traffic class, opened on first use and
 //! reopened if it is lost.
 
-use super::connection::{Connection, connect};
-use super::envelope::Codec;
+use super::Options;
+use super::connection::connect;
+use super::framed::Connection;
 use super::identity::LocalIdentity;
 use super::timeout::{before, elapse};
 use super::traffic::{CallKind, MAX_ATTEMPTS, TrafficClass, keeps_closing, request_counter};
-use super::{Options, grpc};
 use crate::per_event_loop::{PerEventLoop, current_event_loop};
 use atoll_macros::dyn_async;
 use atoll_model::ClusterId;
@@ -50,8 +50,8 @@ type ConnectionTable = Mutex<HashMap<String, ConnectionSlot>>;
 
 /// The state of a connection. A failed connection attempt is removed from the table.
 enum ConnectionSlot {
-    Open(Connection),
-    Connecting(Shared<BoxFuture<'static, Result<Connection, RpcError>>>),
+    Open(Arc<Connection>),
+    Connecting(Shared<BoxFuture<'static, Result<Arc<Connection>, RpcError>>>),
 }
 
 impl TcpTransport {
@@ -97,20 +97,9 @@ impl Transport for TcpTransport {
             let connection = before(deadline.as_mut(), self.0.connection(address, class));
             let connection = connection.await.ok_or_else(|| RpcError::unreachable(address, timeout_message()))??;
             request_counter(service).increment(1);
-            let response = async {
-                match &connection {
-                    Connection::Framed(framed) => {
-                        framed.call(&self.0.identity, address, service, payload.clone()).await
-                    }
-                    Connection::Grpc(grpc) => {
-                        Some(Box::pin(grpc.clone().call(&self.0, address, service, payload.clone())).await)
-                    }
-                }
-            };
+            let response = connection.call(&self.0.identity, address, service, payload.clone());
             let Some(response) = before(deadline.as_mut(), response).await else {
-                let is_alive =
-                    matches!(&connection, Connection::Framed(framed) if framed.silence() < MIN_SUSPECT_SILENCE);
-                if timeout >= MIN_SUSPECT_TIMEOUT && !is_alive {
+                if timeout >= MIN_SUSPECT_TIMEOUT && connection.silence() >= MIN_SUSPECT_SILENCE {
                     self.0.evict_connections(address);
                 }
                 return Err(RpcError::no_response(address, timeout_message()));
@@ -127,12 +116,7 @@ impl Transport for TcpTransport {
         let class = TrafficClass::of(service, CallKind::Streaming);
         for _ in 0..MAX_ATTEMPTS {
             let connection = self.0.connection(address, class).await?;
-            let opening = first_message.clone();
-            let stream = match connection {
-                Connection::Framed(framed) => framed.open_stream(&self.0.identity, service, opening).await,
-                Connection::Grpc(grpc) => Some(grpc.open_stream(&self.0, address, service, opening)),
-            };
-            if let Some(stream) = stream {
+            if let Some(stream) = connection.open_stream(&self.0.identity, service, first_message.clone()).await {
                 return Ok(stream);
             }
         }
@@ -150,7 +134,7 @@ impl Transport for TcpTransport {
 
 impl ConnectionCache {
     /// Returns the connection to an address, opening it if necessary. Concurrent callers share one attempt.
-    async fn connection(self: &Arc<Self>, address: &str, class: TrafficClass) -> Result<Connection, RpcError> {
+    async fn connection(self: &Arc<Self>, address: &str, class: TrafficClass) -> Result<Arc<Connection>, RpcError> {
         let connecting = {
             let table = self.table(class);
             let mut connections = table.lock();
@@ -196,7 +180,7 @@ impl ConnectionCache {
     }
 
     /// Connects in a separate task, so that the attempt can complete even if every caller times out first.
-    async fn spawn_connect(self: Arc<Self>, address: String, class: TrafficClass) -> Result<Connection, RpcError> {
+    async fn spawn_connect(self: Arc<Self>, address: String, class: TrafficClass) -> Result<Arc<Connection>, RpcError> {
         let to = address.clone();
         let table = self.table(class);
         let runtime = self.runtime.clone().filter(|_| current_event_loop().is_none()).unwrap_or_else(Handle::current);
@@ -212,7 +196,7 @@ impl ConnectionCache {
         let connecting = runtime.spawn(async move {
             let outcome = connect(&address, class, &cache.options, on_misdirected).await;
             if let Ok(connection) = &outcome {
-                cache.register_task(&address, connection.task());
+                cache.register_task(&address, connection.task.clone());
             }
             let mut connections = table.lock();
             match &outcome {
@@ -232,32 +216,5 @@ impl ConnectionCache {
             !tasks.is_empty()
         });
         tasks.entry(address.to_owned()).or_default().push(task);
-    }
-}
-
-impl grpc::ConnectionSource for ConnectionCache {
-    fn codec(&self) -> Codec {
-        self.options.codec()
-    }
-
-    fn identity(&self) -> &LocalIdentity {
-        &self.identity
-    }
-
-    fn evict(&self, address: &str) {
-        self.evict_connections(address);
-    }
-
-    fn reconnect<'a>(
-        self: &'a Arc<Self>,
-        address: &'a str,
-        class: TrafficClass,
-    ) -> BoxFuture<'a, Result<grpc::Connection, RpcError>> {
-        Box::pin(async move {
-            match self.connection(address, class).await? {
-                Connection::Grpc(connection) => Ok(connection),
-                Connection::Framed(_) => Err(RpcError::unreachable(address, "the node has restarted")),
-            }
-        })
     }
 }

@@ -4,58 +4,38 @@
 //! has accepted this node. The kernel accepts connections even for a hung process, and with TLS 1.3 a client receives
 //! the rejection of its certificate only after the handshake.
 
-use super::negotiation::{self, Negotiated};
+use super::Options;
+use super::framed::Connection;
+use super::greeting::{self, HandshakeError};
 use super::timeout::{before, elapse};
 use super::tls::explain_tls_error;
 use super::traffic::TrafficClass;
-use super::{Options, framed, grpc};
 use crate::transport::sockets::{self, Sockets};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::transport::RpcError;
 use std::io::{self, ErrorKind as Io};
 use std::pin::pin;
 use std::sync::Arc;
-use tokio::task::AbortHandle;
-
-/// A connection to a node. Clones share it, and it closes after the last clone and the last stream.
-#[derive(Clone)]
-pub(super) enum Connection {
-    Framed(Arc<framed::Connection>),
-    Grpc(grpc::Connection),
-}
-
-impl Connection {
-    /// Returns true if the connection accepts no more calls.
-    pub fn is_closed(&self) -> bool {
-        match self {
-            Connection::Framed(connection) => connection.is_closed(),
-            Connection::Grpc(connection) => connection.is_closed(),
-        }
-    }
-
-    /// Returns the task that owns the socket. Aborting it ends all calls.
-    pub fn task(&self) -> AbortHandle {
-        match self {
-            Connection::Framed(connection) => connection.task.clone(),
-            Connection::Grpc(connection) => connection.task.clone(),
-        }
-    }
-}
 
 /// Connects to the node at an address. `on_misdirected` is called if the address turns out to lead to another node.
 ///
 /// # Errors
-/// `ConnectionRefused` if the connection is refused, and `Unreachable` otherwise.
+/// `ConnectionRefused` if the connection is refused, `Outdated` for a node of too old a release, and `Unreachable`
+/// otherwise.
 pub(super) async fn connect(
     address: &str,
     class: TrafficClass,
     options: &Options,
     on_misdirected: impl Fn() + Send + 'static,
-) -> Result<Connection, RpcError> {
+) -> Result<Arc<Connection>, RpcError> {
     let connecting = async {
         let socket = dial(address, &*options.sockets).await?;
-        let connection = handshake(socket, address, class, options, on_misdirected).await;
-        connection.map_err(|error| handshake_failure(address, &error))
+        match handshake(socket, address, class, options).await {
+            Ok(socket) => Ok(Arc::new(Connection::start(socket, address, options, on_misdirected))),
+            Err(HandshakeError::Outdated) => Err(RpcError::outdated(address)),
+            Err(HandshakeError::Foreign) => Err(RpcError::unreachable(address, "the peer is not a node of Atoll")),
+            Err(HandshakeError::Io(error)) => Err(handshake_failure(address, &error)),
+        }
     };
     let timed_out = || {
         // A TLS listener sends nothing until the client starts the handshake.
@@ -65,26 +45,20 @@ pub(super) async fn connect(
     before(pin!(elapse(options.connect_timeout)), connecting).await.unwrap_or_else(|| Err(timed_out()))
 }
 
-/// Performs the TLS handshake, and starts the protocol that the node supports.
+/// Performs the TLS handshake, and exchanges the greeting.
 async fn handshake(
-    socket: impl sockets::Connection + 'static,
+    socket: Box<dyn sockets::Connection>,
     address: &str,
     class: TrafficClass,
     options: &Options,
-    on_misdirected: impl Fn() + Send + 'static,
-) -> io::Result<Connection> {
+) -> Result<Box<dyn sockets::Connection>, HandshakeError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    let socket: Box<dyn sockets::Connection> = match &options.tls {
+    let mut socket: Box<dyn sockets::Connection> = match &options.tls {
         Some(tls) => Box::new(tls.connect(host, socket).await?),
-        None => Box::new(socket),
+        None => socket,
     };
-    let negotiated = negotiation::as_client(socket, class, options).await?;
-    Ok(match negotiated {
-        Negotiated::Framed { socket, .. } => {
-            Connection::Framed(Arc::new(framed::Connection::start(socket, address, options, on_misdirected)))
-        }
-        Negotiated::Grpc(socket) => Connection::Grpc(grpc::Connection::start(socket, address, options).await?),
-    })
+    greeting::as_client(&mut socket, class).await?;
+    Ok(socket)
 }
 
 /// Converts a handshake error. Certificate problems are also logged, because they persist until an operator fixes them.

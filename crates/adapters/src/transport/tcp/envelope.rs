@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::fmt;
 
 /// The only format so far. A node that supports a later format must use this one with nodes that do not.
-pub(super) const FORMAT: u8 = 1;
+const FORMAT: u8 = 1;
 
 const MESSAGE: u8 = 0;
 const ERROR: u8 = 1;

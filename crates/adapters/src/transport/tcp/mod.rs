@@ -1,7 +1,7 @@
 //! The transport between nodes over TCP. Each event loop of a node has one connection to each other node for each class
 //! of `traffic`, with mutual TLS between hosts.
 //!
-//! Connections use the `framed` protocol, or `grpc` if the `negotiation` finds an older node. Both share `envelope` for
+//! A connection begins with a `greeting`, and then carries the `framed` protocol. Its messages use `envelope` for
 //! checksums and errors, `identity` for authorization, and `tls` for authentication.
 //!
 //! Invariant: only a request that was certainly not sent fails with `RpcError::Unreachable` or is retried
@@ -13,9 +13,8 @@ mod disconnect;
 mod dispatch;
 mod envelope;
 mod framed;
-mod grpc;
+mod greeting;
 mod identity;
-mod negotiation;
 mod server;
 mod timeout;
 mod tls;
@@ -55,8 +54,6 @@ pub struct Options {
     pub event_loop: Option<Handle>,
     /// Whether to compress outgoing messages. All nodes with protocol version 2 or later can decompress them.
     pub compress: bool,
-    /// Whether to use only gRPC, as older nodes do. Tests set this, and it is removed with gRPC in release 0.5.0.
-    pub grpc_only: bool,
     /// The node's certificate. Without one, the node can listen only on a loopback address and does not authenticate
     /// its peers.
     pub tls: Option<PeerTls>,
@@ -80,7 +77,6 @@ impl Options {
             sockets: Arc::new(Tcp),
             event_loop: None,
             compress: false,
-            grpc_only: false,
             tls: None,
             disconnect_signal: DisconnectSignal::default(),
             connect_timeout: Duration::from_secs(3),

@@ -1,15 +1,15 @@
 //! Accepts connections from other nodes.
 
 use super::dispatch::{Dispatcher, LocalNode};
-use super::negotiation::{self, Negotiated};
+use super::greeting::{self, HandshakeError};
 use super::tls::{Peer, explain_tls_error};
 use super::traffic::StallDetector;
-use super::{Options, framed, grpc};
+use super::{Options, framed};
 use crate::transport::sockets::{Connection, Listener};
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
 use atoll_ports::supervisor::spawn_essential;
-use atoll_ports::transport::RpcHandlers;
-use futures::FutureExt;
+use atoll_ports::transport::{RpcError, RpcHandlers};
+use parking_lot::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -17,9 +17,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::Instant;
 
 /// The maximum number of concurrent connections. Each peer has up to three per event loop, and their replacements.
 const MAX_CONNECTIONS: usize = 1 << 14;
+
+/// The minimum interval between warnings about outdated nodes, which reconnect many times a second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A running server for other nodes. Dropping it aborts all calls immediately; see [`RpcServer::shutdown`].
 pub struct RpcServer {
@@ -59,7 +63,7 @@ pub async fn listen(address: SocketAddr, handlers: RpcHandlers, options: Options
     });
     let (stop, stopping) = watch::channel(false);
     let shutdown_timeout = options.shutdown_timeout;
-    let server = Server { node: node.clone(), options, stopping };
+    let server = Server { node: node.clone(), options, stopping, warned_at: Arc::default() };
     let task = server.spawn(listener);
     Ok(RpcServer { address, node, stop, shutdown_timeout, task })
 }
@@ -114,6 +118,8 @@ struct Server {
     node: Arc<LocalNode>,
     options: Options,
     stopping: watch::Receiver<bool>,
+    /// The time of the last warning about an outdated node.
+    warned_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Server {
@@ -162,27 +168,39 @@ impl Server {
     }
 
     /// Serves the requests on one connection.
-    async fn serve_requests(self, socket: Box<dyn Connection>, client: Peer, peer: SocketAddr) {
-        let Server { node, options, stopping } = self;
-        let mut disconnect = options.disconnect_signal.subscribe();
-        let dispatcher = Dispatcher { node, client, client_address: peer, client_node: disconnect.peer() };
-        let negotiated =
-            tokio::time::timeout(options.keepalive_timeout, negotiation::as_server(socket, &options)).await;
-        let serving = match negotiated.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(Negotiated::Framed { socket, carries_data }) => {
-                framed::serve(socket, carries_data, dispatcher, &options, stopping).boxed()
+    async fn serve_requests(self, mut socket: Box<dyn Connection>, client: Peer, peer: SocketAddr) {
+        let mut disconnect = self.options.disconnect_signal.subscribe();
+        let greeted = tokio::time::timeout(self.options.keepalive_timeout, greeting::as_server(&mut socket)).await;
+        let carries_data = match greeted.unwrap_or_else(|elapsed| Err(HandshakeError::Io(elapsed.into()))) {
+            Ok(carries_data) => carries_data,
+            Err(HandshakeError::Outdated) => return self.warn_of_outdated_node(peer),
+            Err(HandshakeError::Foreign) => {
+                let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
+                tracing::warn!(hint, "closed connection from {peer}: the peer is not a node of Atoll");
+                return;
             }
-            Ok(Negotiated::Grpc(socket)) => grpc::serve(socket, dispatcher, &options, stopping).boxed(),
-            Err(error) => {
+            Err(HandshakeError::Io(error)) => {
                 tracing::debug!("connection from {peer}: {error}");
                 return;
             }
         };
+        let Server { node, options, stopping, .. } = self;
+        let dispatcher = Dispatcher { node, client, client_address: peer, client_node: disconnect.peer() };
         tokio::select! {
-            () = serving => {}
+            () = framed::serve(socket, carries_data, dispatcher, &options, stopping) => {}
             () = disconnect.wait() => {
                 tracing::debug!("connection from {peer}: closed because the node reported it as lost");
             }
         }
+    }
+
+    fn warn_of_outdated_node(&self, peer: SocketAddr) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_some_and(|time| time.elapsed() < WARNING_INTERVAL) {
+            return;
+        }
+        *warned_at = Some(Instant::now());
+        let error = RpcError::outdated(&peer.ip().to_string()).error();
+        tracing::warn!(hint = error.hint_text(), "closed connection from {peer}: {}", error.message());
     }
 }

@@ -67,7 +67,7 @@ impl PeerTls {
             .with_root_certificates(roots)
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(mismatch)?;
-        // Older nodes require this name. The protocol is negotiated after the handshake.
+        // Releases up to 0.4.0 accept no other name, although the connection does not carry HTTP/2.
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = Resumption::disabled();
         let mut server = ServerConfig::builder_with_provider(provider)

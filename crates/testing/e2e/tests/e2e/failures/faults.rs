@@ -247,7 +247,10 @@ fn tolerates_garbage_on_peer_port() -> TestResult {
     let mut rng = Rng::new(19);
     let noise: Vec<u8> = (0..1 << 16).map(|_| rng.below(256) as u8).collect();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-    let garbage = [b"GET / HTTP/1.1\r\nHost: atoll\r\n\r\n".to_vec(), noise.clone(), [&preface[..], &noise].concat()];
+    let http_request = b"GET / HTTP/1.1\r\nHost: atoll\r\n\r\n";
+    // An SQL client waits for a response after these few bytes.
+    let ssl_request = b"\x00\x00\x00\x08\x04\xD2\x16\x2F";
+    let garbage = [http_request.to_vec(), ssl_request.to_vec(), noise.clone(), [&preface[..], &noise].concat()];
     let address = cluster.node(2).peers_address();
     with_concurrent_writes(&mut cluster, &[1, 2, 3], |cluster| {
         for garbage in &garbage {

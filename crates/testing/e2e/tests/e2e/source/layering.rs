@@ -81,7 +81,6 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("fjall", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
     ("fs4", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
     ("openraft", &["atoll-peers"]),
-    ("tonic", &["atoll-adapters"]),
     ("axum", &["atoll-front", "atoll-bench"]),
     // DataFusion depends on object_store, whose S3 client brings hyper, rustls and reqwest into `atoll-query`.
     (
