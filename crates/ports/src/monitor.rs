@@ -170,7 +170,7 @@ impl SessionInfo {
     }
 }
 
-/// The state of a session that release 0.3 does not report.
+/// The state of a session that its [`SessionInfo`] lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SessionDetails {
     /// The process ID.

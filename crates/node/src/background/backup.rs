@@ -98,10 +98,6 @@ impl BackupSource for BackupService {
 
     async fn lock(&self) -> Result<Box<dyn Send + Sync>> {
         self.node.role.check_majority()?;
-        if !self.node.role.is_coordinator() {
-            // This rejects an older coordinator, which could not decode the request for the lock.
-            await_writers(&self.node).await?;
-        }
         let local_guard = self.local_lock.clone().lock_owned().await;
         let cluster_guard = match &self.node.role.term {
             Some(term) => Some(term.lock(Resource::Backup, Mode::Exclusive, Duration::ZERO).await?),

@@ -10,7 +10,7 @@ use crate::shared::publish;
 use crate::sites::hosts;
 use crate::snapshots;
 use atoll_macros::dyn_async;
-use atoll_model::{CATALOG_FORMAT, Error, NodeId, Result};
+use atoll_model::{Error, NodeId, Result};
 use atoll_ports::cluster::{Maintenance as _, RebalanceRequest};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
@@ -60,7 +60,6 @@ impl RpcHandler for Node {
                 self.splits.interrupt(change);
                 wire::encode(epoch, &())
             }
-            NodeRequest::CatalogFormat => wire::encode(epoch, &CATALOG_FORMAT),
             NodeRequest::Notify(sender, number, notifications) => {
                 node.notifications.receive(sender, number, &notifications);
                 wire::encode(epoch, &())
@@ -118,7 +117,10 @@ impl RpcHandler for Node {
                 node.meters.reset();
                 wire::encode(epoch, &())
             }
-            NodeRequest::RetiredCatalog | NodeRequest::RetiredGroups | NodeRequest::RetiredElect => {
+            NodeRequest::RetiredCatalog
+            | NodeRequest::RetiredCatalogFormat
+            | NodeRequest::RetiredGroups
+            | NodeRequest::RetiredElect => {
                 Err(Error::unsupported("message from a node of an earlier release is not supported"))
             }
             NodeRequest::SequencePosition(sequence) => {

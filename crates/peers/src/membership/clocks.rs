@@ -82,7 +82,6 @@ impl ClockMonitor {
 
     /// Records the time in a peer's response. The last argument is the round-trip time of the request.
     pub(super) fn record_response(&self, node: NodeId, response: &[u8], round_trip: Duration) {
-        // Older versions do not send their time.
         let Ok(remote_time) = wire::decode::<i64>(response) else { return };
         let one_way_delay = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
         let mut offsets = self.offsets.lock();

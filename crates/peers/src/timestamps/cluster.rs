@@ -319,7 +319,9 @@ impl RpcHandler for ClusterTimestamps {
                 _ => Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers have changed")
                     .hint("Try again when this node has caught up with the cluster.")),
             },
-            TimestampRequest::SupportsGenerations => wire::encode(&()),
+            TimestampRequest::RetiredSupportsGenerations => {
+                Err(Error::unsupported("message from a node of an earlier release is not supported"))
+            }
             TimestampRequest::Seal { generation } => {
                 wire::encode(&self.generation_at_least(generation).await?.server_of(generation)?.seal().await?)
             }

@@ -24,8 +24,8 @@ pub(super) enum TimestampRequest {
     Servers,
     /// A request to a server of a later generation. The response is a [`Reply`].
     TickIn { generation: u64, server_list: ServerList, request: Request },
-    /// Has no effect. Release 0.3.0 sends it before it begins a generation.
-    SupportsGenerations,
+    /// Never sent.
+    RetiredSupportsGenerations,
     /// Stops a server permanently. The response is an upper bound on the timestamps that it issued.
     Seal { generation: u64 },
     /// Asks the coordinator to replace this generation, if it is still the current one.

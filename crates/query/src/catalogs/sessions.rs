@@ -7,7 +7,7 @@ use crate::access::{HIDDEN_TEXT, toggle_database};
 use crate::rows::number;
 use atoll_model::{DROPPED_ROLE, Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
-use atoll_ports::monitor::{LockInfo, LockTarget, NoReport, SessionInfo};
+use atoll_ports::monitor::{LockInfo, LockTarget, SessionInfo};
 use atoll_sql::syntax::{may_contain_password, redact};
 use futures::FutureExt as _;
 use std::collections::HashMap;
@@ -55,8 +55,7 @@ pub(super) fn ssl() -> Declaration {
 }
 
 async fn ssl_rows(cx: Context<'_>) -> Vec<Row> {
-    let monitor = cx.cluster.monitor();
-    let reports = monitor.session_details().await;
+    let reports = cx.cluster.monitor().session_details().await;
     let mut rows: Vec<Row> = vec![];
     for session in reports.values().flatten().flatten().filter(|session| cx.session.sees_activity_of(&session.user)) {
         let Some(client) = &session.client else { continue };
@@ -65,14 +64,6 @@ async fn ssl_rows(cx: Context<'_>) -> Vec<Row> {
             row.extend([t(&tls.version), t(&tls.cipher), Value::Int4(tls.bits)]);
         }
         rows.push(row);
-    }
-    if reports.values().any(|report| matches!(report, Err(NoReport::NotUpgraded))) {
-        for session in monitor.sessions().await {
-            let is_unknown = matches!(reports.get(&session.node), Some(Err(NoReport::NotUpgraded)));
-            if is_unknown && session.client.is_some() && cx.session.sees_activity_of(&session.user) {
-                rows.push(vec![Value::Int4(session.process_id)]);
-            }
-        }
     }
     let width = SSL.split_whitespace().count();
     rows.iter_mut().for_each(|row| row.resize(width, Value::Null));

@@ -8,10 +8,7 @@ use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
-use super::wire::{
-    BUFFERED_WRITES_VERSION, BranchStatus, Command, Definition, Outcome, ROW_SCAN_VERSION, ReplicaRef, Request,
-    SHIPPING_VERSION,
-};
+use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
@@ -24,7 +21,7 @@ use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
     LockMode, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
-    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting, scan_rows_in_batches,
+    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -172,7 +169,6 @@ impl RemoteBranch {
         let can_buffer = state.status.locks
             && state.savepoints.is_empty()
             && state.written_bytes <= buffering::MAX_BRANCH_BYTES
-            && peer.protocol_version() >= BUFFERED_WRITES_VERSION
             && self.stream.close_reason().is_none()
             && changes.iter().all(|change| buffering::cannot_fail(replica, change, &state.locked_rows));
         if can_buffer && let Some(reference) = table.reliable_ref(replica, peer, state.pinned.contains(&table.number)) {
@@ -292,8 +288,7 @@ impl Branch for RemoteBranch {
     }
 
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
-        let version = self.node.peer.protocol_version();
-        let before = before.map_or(Definition::None, |table| Definition::new(table, version));
+        let before = before.map_or(Definition::None, Definition::new);
         self.call_for_replica(replica, |replica| Request::Define(replica, before.clone())).await
     }
 
@@ -311,9 +306,7 @@ impl Branch for RemoteBranch {
     }
 
     fn set_lock_timeout(&self, timeout: Duration) {
-        if self.node.peer.protocol_version() >= super::wire::LOCK_TIMEOUT_VERSION {
-            self.stream.send_command(&Command::SetLockTimeout(timeout));
-        }
+        self.stream.send_command(&Command::SetLockTimeout(timeout));
     }
 
     fn savepoint(&self) -> u64 {
@@ -426,7 +419,6 @@ impl Branch for RemoteBranch {
 #[dyn_async]
 impl EmbeddedReads for RemoteBranch {
     fn read_at(&self, at: CommitTime) {
-        // A cluster uses timestamps only once all nodes support this command.
         let mut state = self.state.lock();
         if state.read_time.replace(at) != Some(at) {
             self.stream.send_command(&Command::ReadAt(at));
@@ -434,9 +426,6 @@ impl EmbeddedReads for RemoteBranch {
     }
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        if self.node.peer.protocol_version() < ROW_SCAN_VERSION {
-            return scan_rows_in_batches(request, |request| self.scan(replica, request));
-        }
         self.start_scan(replica, request, Request::ScanRows).map(Scan::chunks)
     }
 
@@ -457,7 +446,6 @@ impl EmbeddedReads for RemoteBranch {
 #[dyn_async]
 impl EmbeddedWrites for RemoteBranch {
     async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
-        // Every node that has a replica of a leaderless table supports this request.
         self.call_for_replica(replica, |replica| {
             Request::ApplyOnce(replica, Cow::Borrowed(&changes), Cow::Borrowed(request))
         })
@@ -465,7 +453,6 @@ impl EmbeddedWrites for RemoteBranch {
     }
 
     async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
-        // A group uses the node log only once all nodes support this request.
         self.call(Request::Physical(member, request)).await
     }
 
@@ -515,7 +502,7 @@ impl UpdatePushdown for RemoteBranch {
             (SiteExpr::Arithmetic(.., ty), Some(column)) => *ty == column.ty,
             _ => false,
         });
-        if !is_exact || self.node.peer.protocol_version() < SHIPPING_VERSION {
+        if !is_exact {
             let request = |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set));
             return self.call_for_replica(replica, request).await;
         }
@@ -536,7 +523,6 @@ impl UpdatePushdown for RemoteBranch {
         key: &[Value],
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<RowChange>> {
-        // Only the change log needs this request, and every node that can read its catalog supports it.
         let request = |replica| Request::UpdateReturning(replica, Cow::Borrowed(key), Cow::Borrowed(set));
         self.call_for_replica(replica, request).await
     }
@@ -545,9 +531,6 @@ impl UpdatePushdown for RemoteBranch {
 #[dyn_async]
 impl Shipping for RemoteBranch {
     async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
-        if self.node.peer.protocol_version() < SHIPPING_VERSION {
-            return Ok(ShippedResult::default());
-        }
         self.node.peer.rollbacks.wait_before_locking(query.lock_wait.unwrap_or(LockWait::Wait)).await;
         let generation = self.state.lock().locked_rows.generation();
         let (result, numbers): (ShippedResult, _) =
@@ -565,9 +548,6 @@ impl Shipping for RemoteBranch {
     }
 
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
-        if self.node.peer.protocol_version() < SHIPPING_VERSION {
-            return Ok(CallOutcome::default());
-        }
         // A routine may use NOWAIT.
         self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
         self.call(Request::Call(Box::new(Cow::Borrowed(call)))).await
@@ -588,9 +568,6 @@ impl Shipping for RemoteBranch {
         changes: &[RowChange],
         parents: &[ParentLookup],
     ) -> Result<usize> {
-        if self.node.peer.protocol_version() < SHIPPING_VERSION {
-            return self.apply(replica, changes.to_vec()).await.map(|()| 0);
-        }
         let replicas: Vec<Replica> = parents.iter().map(|parent| &parent.replica).chain([replica]).cloned().collect();
         let request = |mut references: Vec<ReplicaRef>| {
             let written = references.swap_remove(parents.len());

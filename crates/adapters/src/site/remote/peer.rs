@@ -258,8 +258,7 @@ impl Peer {
         self.round_trip.store(micros.max(1), Ordering::Relaxed);
         let mut response = &response[..];
         let process_id = wire::read(&mut response)?;
-        // Nodes with the oldest supported protocol version do not send a version.
-        self.set_protocol_version(if response.is_empty() { wire::MIN_VERSION } else { wire::read(&mut response)? });
+        self.set_protocol_version(wire::read(&mut response)?);
         self.record_process_id(process_id);
         Ok(())
     }

@@ -37,7 +37,7 @@ impl NumberedDefinition {
         if node.is_for_groups() {
             Definition::Json(Box::new((*self.table).clone()))
         } else {
-            Definition::new(&self.table, node.protocol_version())
+            Definition::new(&self.table)
         }
     }
 }

@@ -188,10 +188,6 @@ impl EmbeddedStore for RemoteSite {
     async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
         let peer = &self.node.peer;
         peer.check_ready().await?;
-        if peer.protocol_version() < wire::NODE_LOG_VERSION {
-            peer.request_probe();
-            return Err(peer.unavailable("its version of Atoll has no node log"));
-        }
         let is_large = match &request {
             LogRequest::Fenced(_, LogCommand::Append { batches, .. }) => {
                 batches.iter().map(|batch| batch.0.len()).sum::<usize>() > MAX_SHARED_INSERT_BYTES

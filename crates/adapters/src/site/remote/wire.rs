@@ -13,8 +13,6 @@
 //!
 //! Invariant: a table definition is sent to a node once and is referred to by its number afterwards.
 
-mod early;
-
 use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
 use atoll_ports::calls::ShippedCall;
 use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
@@ -29,20 +27,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
+/// The current protocol version, which is also that of release 0.4.0.
 pub(super) const VERSION: u16 = 11;
-pub(super) const MIN_VERSION: u16 = 2;
-/// The first version with [`SiteRequest::MemberLog`].
-pub(super) const NODE_LOG_VERSION: u16 = 11;
-/// The first version with [`Command::SetLockTimeout`].
-pub(super) const LOCK_TIMEOUT_VERSION: u16 = 11;
 
-/// The first version in which a [`Command::Write`] cannot fail for lack of a table definition.
-pub(super) const BUFFERED_WRITES_VERSION: u16 = 11;
-/// The first version with [`Request::Shipped`], [`Request::Call`] and [`Request::ApplyAndLockParents`].
-pub(super) const SHIPPING_VERSION: u16 = 11;
-/// The first version with [`Request::ScanRows`].
-pub(super) const ROW_SCAN_VERSION: u16 = 11;
+/// The version in every [`SenderHeader`], including those of release 0.4.0.
+pub(super) const MIN_VERSION: u16 = 2;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const SCAN_WINDOW: u32 = 4;
@@ -106,13 +95,13 @@ pub(super) enum Command<'a> {
     /// A request and its number.
     Request(u64, Request<'a>),
     /// Applies changes before any later command starts. If that fails, the branch is rolled back, and the error is the
-    /// response to every later request. Since version 10.
+    /// response to every later request.
     Write(ReplicaRef, Cow<'a, [RowChange]>),
-    /// Sets the timestamp of later reads. Since version 11.
+    /// Sets the timestamp of later reads.
     ReadAt(CommitTime),
-    /// Decides the timestamp of the commit. Since version 11.
+    /// Decides the timestamp of the commit.
     SetCommitTiming(CommitTiming),
-    /// Changes the timeout of later lock waits. Since version 11.
+    /// Changes the timeout of later lock waits.
     SetLockTimeout(std::time::Duration),
 }
 
@@ -153,29 +142,28 @@ pub(super) enum Request<'a> {
     Site(SiteRequest<'a>),
     /// The same response as for [`Request::Scan`], but with batches of any size.
     Query(Box<SiteQuery<ReplicaRef>>),
-    /// `Option<u64>`. Since version 4.
+    /// `Option<u64>`.
     Version(ReplicaRef),
-    /// `()`. Since version 5.
+    /// `()`.
     ApplyOnce(ReplicaRef, Cow<'a, [RowChange]>, Cow<'a, str>),
-    /// `Option<RowChange>`. Since version 7.
+    /// `Option<RowChange>`.
     UpdateReturning(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// `Option<(ParticipantId, Vec<ViewToken>)>`, for the given plan format. The tokens are valid until the request is
-    /// cancelled, or until an error follows as a second response. Since version 9.
+    /// cancelled, or until an error follows as a second response.
     ShareViews(Vec<ReplicaRef>, Cow<'a, str>),
-    /// `PhysicalResponse`. Since version 11.
+    /// `PhysicalResponse`.
     Physical(MemberId, PhysicalRequest),
-    /// `ShippedResult`. Since version 11.
+    /// `ShippedResult`.
     Shipped(Vec<ReplicaRef>, Cow<'a, ShippedQuery>),
-    /// `usize`. Since version 11.
+    /// `usize`.
     ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup<ReplicaRef>>),
-    /// `CommitTime`. Since version 11.
+    /// `CommitTime`.
     Vote(VoteRequest),
-    /// `CallOutcome`. Since version 11.
+    /// `CallOutcome`.
     Call(Box<Cow<'a, ShippedCall>>),
-    /// `Option<Option<Row>>`: `None` if the row does not exist, and otherwise its new version if that is small. Since
-    /// version 11.
+    /// `Option<Option<Row>>`: `None` if the row does not exist, and otherwise its new version if that is small.
     UpdateAndRead(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
-    /// Like [`Request::Scan`], but the response may also have [`ScanFrameKind::Rows`]. Since version 11.
+    /// Like [`Request::Scan`], but the response may also have [`ScanFrameKind::Rows`].
     ScanRows(ReplicaRef, ScanRequest),
 }
 
@@ -208,20 +196,19 @@ pub(super) enum SiteRequest<'a> {
     Finish(SiteId, Cow<'a, PreparedName>, bool),
     /// The [`Outcome`] of a commit that was sent to the given server process.
     Outcome { server_process_id: u64, commit: u64 },
-    /// An error, after which the sender consults all nodes. Only versions 8 to 10 send it, so it is only needed until
-    /// release 0.5.0. A placeholder must then keep the numbers of the later variants.
-    CommitActivity(SiteId, std::time::Duration),
-    /// `bool`. Since version 8.
+    /// Never sent.
+    RetiredCommitActivity(Retired),
+    /// `bool`.
     InsertGuarded(ReplicaRef, Cow<'a, GuardedInsert>),
-    /// `ReplicaSample`. Since version 9.
+    /// `ReplicaSample`.
     Sample(ReplicaRef, SampleEffort),
-    /// `Vec<SegmentUsage>`. Since version 9.
+    /// `Vec<SegmentUsage>`.
     SegmentUsage(SiteId),
-    /// `LogResponse`. Since version 11.
+    /// `LogResponse`.
     MemberLog(MemberId, LogRequest),
-    /// `FinishOutcome`. Since version 11.
+    /// `FinishOutcome`.
     FinishAt(SiteId, Cow<'a, PreparedName>, CommitTime),
-    /// `ResolveResponse`. Since version 11.
+    /// `ResolveResponse`.
     Resolve(SiteId, ResolveRequest),
 }
 
@@ -263,31 +250,33 @@ pub(super) struct ReplicaRef {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Definition {
     None,
-    /// The positional encoding for nodes of protocol version 2, which can read only the fields that [`Table`] had in
-    /// that version.
-    V2(#[serde(with = "early")] Box<Table>),
+    /// Never sent.
+    RetiredPositional(Retired),
     /// The catalog's JSON storage format, which tolerates added and missing fields.
     Json(#[serde(with = "stored")] Box<Table>),
-    /// The same JSON, which the node parses only if it lacks the definition. Since version 11.
+    /// The same JSON, which the node parses only if it lacks the definition.
     Unparsed(String),
 }
 
 impl Definition {
-    /// Creates the definition for a node with the given protocol version.
-    pub(super) fn new(table: &Table, version: u16) -> Definition {
-        let table =
-            Box::new(Table { fragments: Default::default(), repartitioning: Default::default(), ..table.clone() });
-        if version < 3 { Definition::V2(table) } else { Definition::Json(table) }
+    pub(super) fn new(table: &Table) -> Definition {
+        let table = Table { fragments: Default::default(), repartitioning: Default::default(), ..table.clone() };
+        Definition::Json(Box::new(table))
     }
 
     pub(super) fn table(self) -> Option<Box<Table>> {
         match self {
             Definition::None => None,
-            Definition::V2(table) | Definition::Json(table) => Some(table),
+            Definition::RetiredPositional(retired) => match retired {},
+            Definition::Json(table) => Some(table),
             Definition::Unparsed(json) => Table::from_json(&json).ok().map(Box::new),
         }
     }
 }
+
+/// The content of a variant that only keeps the positions of the later ones. A message with it fails to decode.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Retired {}
 
 /// Serializes a table as a JSON string inside a message.
 mod stored {

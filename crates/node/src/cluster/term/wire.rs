@@ -176,8 +176,8 @@ pub(crate) enum NodeRequest {
     ResetLoads,
     /// Runs a repair. Response: `Vec<String>`, which describes the results.
     Repair(Repair),
-    /// Requests the newest catalog format that the node can read. Only release 0.3.0 sends it. Response: `u32`.
-    CatalogFormat,
+    /// Never sent.
+    RetiredCatalogFormat,
     /// Delivers a numbered batch of notifications from this incarnation. Response: `()`.
     Notify(Incarnation, u64, Vec<Arc<Notification>>),
     /// Makes a layout change release its table locks. Response: `()`.
@@ -295,7 +295,6 @@ impl NodeRequest {
             NodeRequest::AcquireAdvisory(..) | NodeRequest::ReleaseAdvisory(..) => 4,
             NodeRequest::Loads(_) | NodeRequest::ResetLoads => 6,
             NodeRequest::Repair(_) => 7,
-            NodeRequest::CatalogFormat => 8,
             NodeRequest::Notify(..) => 9,
             NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,
             NodeRequest::Monitor(

@@ -162,8 +162,6 @@ fn operation(expr: &Expr) -> Option<Operation> {
 
 fn call(call: &FunctionCall) -> Option<WireCall> {
     let FunctionCall { function, code, arguments, argument_types, variadic, routine, is_implicit: _ } = call;
-    // During a rolling upgrade, a node of the previous release could not decode these.
-    (!matches!(function.implementation, "array_sort" | "array_reverse")).then_some(())?;
     let is_built_in = routine.is_none() && std::ptr::eq(catalog::function(function.oid)?, *function);
     // The evaluator itself implements window functions.
     let lacks_code = code.is_none() && function.kind == FunctionKind::Plain;

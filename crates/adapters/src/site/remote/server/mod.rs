@@ -121,10 +121,7 @@ impl RpcHandler for SiteServer {
         sender.check()?;
         self.0.check_open()?;
         self.0.admit(sender.epoch).await?;
-        // Nodes with an earlier protocol version do not send incarnations.
-        if !request.is_empty() {
-            self.0.fence_incarnations(&wire::read(&mut request)?, sender.epoch).await?;
-        }
+        self.0.fence_incarnations(&wire::read(&mut request)?, sender.epoch).await?;
         let mut response = vec![];
         wire::write(&self.0.process_id, &mut response)?;
         wire::write(&wire::VERSION, &mut response)?;

@@ -164,7 +164,7 @@ pub(super) async fn handle_site_request(
             ResponseBody::Done(purging.await.unwrap_or_else(|panic| Err(task_error(&panic)))?)
         }
         SiteRequest::Prepared(id) => ResponseBody::Prepared(site(id)?.prepared().await?),
-        SiteRequest::CommitActivity(..) => return Err(Error::unsupported("this node does not track commit activity")),
+        SiteRequest::RetiredCommitActivity(retired) => match retired {},
         SiteRequest::Resolve(id, request) => {
             let site = site(id)?;
             ResponseBody::Resolved(run_to_completion(async move { site.resolve(request).await }).await?)

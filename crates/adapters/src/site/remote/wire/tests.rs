@@ -191,7 +191,6 @@ fn message_encodings_are_stable() -> Result<()> {
     }
     encoded.extend(responses()?);
     encoded.push(encode(&Incarnations::new(4, [1, 3]))?);
-    encoded.push(encode(&Definition::new(&table(), 2))?);
     let hex = |message: Vec<u8>| message.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let encoded: Vec<String> = encoded.into_iter().map(hex).collect();
     assert_eq!(encoded.join("\n"), include_str!("samples.hex").trim_end());
@@ -216,10 +215,7 @@ fn table() -> Table {
 #[test]
 fn definitions_are_compatible_across_versions() -> Result<()> {
     let table = table();
-    // The encoding must match that of `Option<Table>`, which version 2 used.
-    assert_eq!(encode(&Definition::None)?, encode(&None::<Table>)?);
-    assert_eq!(encode(&Definition::new(&table, 2))?, encode(&Some(&table))?);
-    let encoded = encode(&Definition::new(&table, 3))?;
+    let encoded = encode(&Definition::new(&table))?;
     let decoded: Definition = read(&mut &encoded[..])?;
     assert_eq!(decoded.table().as_deref(), Some(&table));
     // A field from a later version is ignored, and a field that an earlier version lacks gets its default.
@@ -229,6 +225,15 @@ fn definitions_are_compatible_across_versions() -> Result<()> {
     assert!(removed.is_some());
     let decoded: Definition = read(&mut &encode(&(2_u8, json.to_string()))?[..])?;
     assert_eq!(decoded.table().as_deref(), Some(&table));
+    Ok(())
+}
+
+#[test]
+fn retired_variants_keep_their_positions() -> Result<()> {
+    assert!(read::<Definition>(&mut &[1_u8, 0, 0][..]).is_err());
+    assert_eq!(encode(&Definition::Unparsed(String::new()))?, [3, 0]);
+    assert!(read::<SiteRequest<'_>>(&mut &[6_u8, 3, 0, 0][..]).is_err());
+    assert_eq!(encode(&SiteRequest::SegmentUsage(SiteId(3)))?, [9, 3]);
     Ok(())
 }
 
