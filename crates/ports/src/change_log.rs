@@ -215,8 +215,6 @@ pub trait ChangeCapture: Send + Sync {
     /// Returns one of the [catalogs of a segment](CapturedSegment::catalogs), without secrets.
     async fn catalog(&self, status: &LogStatus, stamp: Stamp) -> Result<Catalog>;
 
-    /// Returns true if all nodes can read an archive whose catalogs are stored as deltas.
-    fn allows_catalog_deltas(&self) -> bool;
     /// Returns the stamp up to which changes must be discarded, if a site holds more than `limit` bytes of them.
     async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>>;
 

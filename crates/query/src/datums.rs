@@ -5,7 +5,7 @@
 
 mod printed;
 
-pub(crate) use printed::{check_binary_format, from_stored_as};
+pub(crate) use printed::from_stored_as;
 pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable, result_column};
 
 use atoll_model::datetime::XmlInput;

@@ -98,10 +98,9 @@ impl Archiver {
                 let catalog = capture.catalog(status, stamp).await?;
                 let blobs = blob_table(&catalog);
                 let exists = archive.find(&archive.catalog_name(stamp)).await?.is_some();
-                if exists || !capture.allows_catalog_deltas() {
+                if exists {
                     self.catalogs = CatalogWriter::default();
-                }
-                if !exists {
+                } else {
                     Box::pin(self.catalogs.write(archive, stamp, catalog)).await?;
                 }
                 self.catalog = Some((stamp, blobs));

@@ -74,10 +74,6 @@ impl ChangeCapture for Database {
         Ok(Catalog::initial())
     }
 
-    fn allows_catalog_deltas(&self) -> bool {
-        true
-    }
-
     async fn overflow(&self, _status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
         Ok((limit == 0).then(|| stamp(self.0.lock().now)))
     }

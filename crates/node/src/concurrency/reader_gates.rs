@@ -11,7 +11,6 @@
 
 use crate::cluster::term::wire::{Access, Gate};
 use crate::cluster::term::{NodeRequest, Term};
-use atoll_ports::cluster::Release;
 use atoll_protocol::Incarnation;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -67,10 +66,8 @@ impl ReaderGates {
 
     /// Starts to close the gates of the locks that were taken before this node joined the term.
     pub(crate) fn follow_all(self: &Arc<Self>, term: &Arc<Term>) {
-        if term.all_nodes_run(Release::V0_4) {
-            self.is_joining.store(true, Ordering::SeqCst);
-            tokio::spawn(self.clone().fetch_all(term.clone()));
-        }
+        self.is_joining.store(true, Ordering::SeqCst);
+        tokio::spawn(self.clone().fetch_all(term.clone()));
     }
 
     /// Asks the other members until one has sent a complete list, or each has sent its own gates or left.

@@ -8,7 +8,6 @@ use crate::cluster::term::Term;
 use crate::metadata::persist;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use std::sync::Arc;
 
@@ -39,10 +38,6 @@ impl Home {
 impl SequenceStore for Home {
     fn epoch(&self) -> Result<u64> {
         self.term.as_ref().map_or(Some(0), |term| term.role.epoch()).ok_or_else(term::term_ended)
-    }
-
-    fn stores_peaks(&self) -> bool {
-        self.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_4))
     }
 
     async fn open(&self, epoch: u64) -> Result<Arc<dyn Branch>> {

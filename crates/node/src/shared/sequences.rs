@@ -39,11 +39,6 @@ impl Position {
         Position { next: Some(sequence.start), last: None, peak: None }
     }
 
-    /// Returns the position as it is written to `store`.
-    fn stored_form(self, store: &dyn SequenceStore) -> Position {
-        Position { peak: self.peak.filter(|_| store.stores_peaks()), ..self }
-    }
-
     /// Returns the value that precedes `next`. Unlike `last`, it covers the lease that is stored with a CREATE.
     fn reached(self, sequence: &Sequence) -> Option<i64> {
         match self.next {
@@ -104,9 +99,6 @@ pub(crate) struct Sequences {
 pub(crate) trait SequenceStore: Send + Sync {
     /// Returns the epoch in which this node is the coordinator, or fails with `CoordinatorChanged`.
     fn epoch(&self) -> Result<u64>;
-
-    /// Returns false while a later coordinator may run release 0.3.0, which would discard a stored [`Peak`].
-    fn stores_peaks(&self) -> bool;
 
     /// Begins a branch that fails once `epoch` has ended.
     async fn open(&self, epoch: u64) -> Result<Arc<dyn Branch>>;
@@ -312,12 +304,7 @@ impl Sequences {
         for (sequence, counter) in counters {
             let mut counter = counter.lock().await;
             if counter.epoch == Some(epoch) && counter.leased > 0 {
-                persist::write(
-                    &*branch,
-                    &persist::sequence_key(sequence.id),
-                    FORMAT,
-                    &counter.position.stored_form(store),
-                )?;
+                persist::write(&*branch, &persist::sequence_key(sequence.id), FORMAT, &counter.position)?;
                 counter.leased = 0;
             }
         }
@@ -350,7 +337,7 @@ fn read(home: &dyn Branch, id: RelationId) -> Result<Option<Position>> {
 
 async fn write(id: RelationId, position: &Position, store: &dyn SequenceStore, epoch: u64) -> Result<()> {
     let branch = store.open(epoch).await?;
-    persist::write(&*branch, &persist::sequence_key(id), FORMAT, &position.stored_form(store))?;
+    persist::write(&*branch, &persist::sequence_key(id), FORMAT, position)?;
     branch.commit().await.map(|_| ())
 }
 

@@ -10,7 +10,7 @@ use super::guest::Guest;
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
-use atoll_ports::cluster::{Release, TableLock, Transaction};
+use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, ParticipantId, ReadConsistency};
 use parking_lot::Mutex;
@@ -61,7 +61,6 @@ fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
         && !has_modes
         && txn.snapshot_state.current().is_none_or(|snapshot| !snapshot.is_adopted())
         && txn.options.read_consistency == ReadConsistency::Cluster
-        && txn.node.role.all_nodes_run(Release::V0_4)
         && txn.branch_set.all().iter().all(|(own, _)| *own == participant)
 }
 

@@ -3,10 +3,7 @@
 //! Most DDL locks its [`Footprint`] and shares the *DDL lock*. It takes the catalog lock only to allocate IDs and to
 //! commit. Other DDL holds both the DDL lock and the catalog lock exclusively until it ends.
 //!
-//! Invariants:
-//!
-//! - A catalog is published before its transaction's locks are released, so the next holder sees it.
-//! - Until all nodes run release 0.4.0, all shared changes hold the catalog lock, the only one that 0.3.0 takes.
+//! Invariant: a catalog is published before its transaction's locks are released, so the next holder sees it.
 
 use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
@@ -16,7 +13,7 @@ use crate::concurrency::admission::BYPASS_TIMEOUT;
 use crate::concurrency::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id, log_switch_lock_id};
 use crate::shared::catalog::CatalogLockGuard;
 use atoll_model::{Catalog, DdlScope, Footprint, Result, SiteId};
-use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
 use atoll_protocol::locks::Mode;
 use std::sync::atomic::Ordering;
@@ -52,7 +49,7 @@ impl Locker<'_> {
             return Ok(false);
         }
         let version = view.definitions().version();
-        if footprint.scope != DdlScope::Objects || !self.node.role.all_nodes_run(Release::V0_4) {
+        if footprint.scope != DdlScope::Objects {
             self.lock_catalog().await?;
         } else if !view.holds_catalog_lock() {
             let had_ddl_lock = self.shares_ddl_lock();

@@ -9,7 +9,7 @@ use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use crate::shared::transaction_status::{FIRST_ID, Status, write_marker};
 use atoll_model::{Error, Outcome, Result};
-use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks::{self, TICK};
@@ -20,7 +20,7 @@ pub(super) async fn assign(txn: &Txn) -> Result<u64> {
     let node = &txn.node;
     // A full disk would reject the block or the marker. The check has a margin, so it fails before commits do.
     let lacks_space = node.home.term.is_none() && node.home.site.check_free_space(0).is_err();
-    if lacks_space || node.role.minority.is_some() || !node.role.all_nodes_run(Release::V0_4) {
+    if lacks_space || node.role.minority.is_some() {
         return Ok(txn.id % FIRST_ID);
     }
     node.statuses.job.call_once(|| {

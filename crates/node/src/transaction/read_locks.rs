@@ -11,7 +11,7 @@ use crate::concurrency::reader_gates::Ticket;
 use crate::concurrency::table_locks::{TableLockRequest, access_lock_id, ddl_lock_id, share_update_lock_id};
 use crate::shared::context::NodeContext;
 use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result};
-use atoll_ports::cluster::{Release, SharedLock, TableLock};
+use atoll_ports::cluster::{SharedLock, TableLock};
 use atoll_protocol::locks::Mode;
 use futures::future::{BoxFuture, join_all};
 
@@ -102,9 +102,7 @@ impl Locker<'_> {
 
     /// Acquires a lock that shares the table lock.
     pub(super) async fn lock_shared(&self, table: RelationId, lock: SharedLock, no_wait: bool) -> Result<()> {
-        let role = &self.node.role;
-        let uses_gates = role.all_nodes_run(Release::V0_4)
-            && role.minority.is_none()
+        let uses_gates = self.node.role.minority.is_none()
             && !self.branches.catalog.is_private(table)
             && self.lock_set.mode(table) != Some(TableLock::Exclusive);
         match lock {
@@ -123,9 +121,6 @@ impl Locker<'_> {
 
     /// Stops the new readers of a relation on all nodes, and waits for the others.
     pub(super) async fn exclude_readers(&self, relation: RelationId, no_wait: bool) -> Result<()> {
-        if !self.node.role.all_nodes_run(Release::V0_4) {
-            return Ok(());
-        }
         let _attempt = AttemptGuard(self.lock_set, relation);
         self.acquire(access_lock_id(relation), TableLock::Exclusive).await?;
         self.exclude(Access::Read(relation), no_wait).await?;

@@ -4,7 +4,6 @@ use super::Consensus;
 use super::entry::Command;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
-use atoll_ports::cluster::Release;
 use atoll_protocol::election::holder::{Proposal, Register};
 use atoll_protocol::election::nomination::Position;
 use std::time::Duration;
@@ -42,10 +41,8 @@ pub trait Registry: Send + Sync {
     fn voters(&self) -> Vec<NodeId>;
 
     /// Returns true if safety does not depend on the register's lease, because the voters grant the nodes' leases.
+    /// The register's leases may then overlap, and confirmations may replace their renewals.
     fn allows_early_takeover(&self) -> bool;
-
-    /// Returns true if leases may overlap, and all nodes accept confirmations in place of renewals.
-    fn allows_confirmations(&self) -> bool;
 
     /// Returns the voters and the learners.
     fn member_ids(&self) -> Vec<NodeId>;
@@ -90,10 +87,6 @@ impl Registry for Consensus {
 
     fn allows_early_takeover(&self) -> bool {
         self.term().is_converted
-    }
-
-    fn allows_confirmations(&self) -> bool {
-        self.allows_early_takeover() && self.all_nodes_run(Release::V0_4)
     }
 
     fn member_ids(&self) -> Vec<NodeId> {

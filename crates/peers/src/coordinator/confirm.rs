@@ -83,7 +83,7 @@ pub(super) async fn run(coordination: Weak<Coordination>, electorate: Arc<Electo
     while coordination.strong_count() > 0 {
         ticks::pause(std::mem::replace(&mut pause, interval)).await;
         let register = *electorate.registry.register().borrow();
-        let Some(register) = register.filter(|_| electorate.registry.allows_confirmations()) else { continue };
+        let Some(register) = register.filter(|_| electorate.registry.allows_early_takeover()) else { continue };
         let response = ask(&coordination, &electorate, register).await;
         let Some(this) = coordination.upgrade() else { return };
         if matches!(response, Ok(true)) {

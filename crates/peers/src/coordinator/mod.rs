@@ -245,7 +245,7 @@ async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, request
         // The silence may have been this node's own stall, or one of the whole machine.
         let register = *electorate.registry.register().borrow();
         if let Some(register) = register.filter(|register| result.is_working(register.holder))
-            && electorate.registry.allows_confirmations()
+            && electorate.registry.allows_early_takeover()
             && Coordination::ask_again(&this, &electorate, register).await
         {
             return;

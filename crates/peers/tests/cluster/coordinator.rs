@@ -187,7 +187,7 @@ fn partitioned_coordinator_steps_down() -> TestResult {
 #[test]
 fn coordinator_needs_no_log_entries_while_it_reaches_a_majority() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
-    cluster.nodes.values().for_each(|node| node.replica.allows_confirmations.store(true, Ordering::Relaxed));
+    cluster.nodes.values().for_each(|node| node.replica.allows_early_takeover.store(true, Ordering::Relaxed));
     eventually("a lease outlasts its last renewal", || {
         let before = cluster.nodes[&1].replica.position();
         std::thread::sleep(cluster.options.lease);

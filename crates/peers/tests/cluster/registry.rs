@@ -24,7 +24,7 @@ pub struct Replica {
     applied: AtomicUsize,
     /// True if the node is partitioned from all others.
     pub is_partitioned: AtomicBool,
-    pub allows_confirmations: AtomicBool,
+    pub allows_early_takeover: AtomicBool,
 }
 
 impl Replica {
@@ -36,7 +36,7 @@ impl Replica {
             register: watch::Sender::new(None),
             applied: AtomicUsize::new(0),
             is_partitioned: AtomicBool::new(false),
-            allows_confirmations: AtomicBool::new(false),
+            allows_early_takeover: AtomicBool::new(false),
         });
         // Restore the state that the node had when it stopped.
         while replica.apply_next() {}
@@ -95,11 +95,7 @@ impl Registry for Replica {
     }
 
     fn allows_early_takeover(&self) -> bool {
-        false
-    }
-
-    fn allows_confirmations(&self) -> bool {
-        self.allows_confirmations.load(Ordering::Relaxed)
+        self.allows_early_takeover.load(Ordering::Relaxed)
     }
 
     fn member_ids(&self) -> Vec<NodeId> {

@@ -14,15 +14,15 @@ async fn upgrade_waits_for_a_stopped_member_and_then_lasts() -> TestResult {
     cluster.node(1).convert().await;
     (1..=2).for_each(|node| complete_upgrade(cluster.node(node)));
     tokio::time::sleep(Duration::from_millis(600)).await;
-    assert!(!cluster.node(1).all_nodes_run(Release::V0_4));
+    assert!(!cluster.node(1).all_nodes_run(Release::V0_5));
 
     complete_upgrade(&cluster.start(3).await?);
-    eventually("the upgrade is recorded", || (1..=3).all(|node| cluster.node(node).all_nodes_run(Release::V0_4)))
+    eventually("the upgrade is recorded", || (1..=3).all(|node| cluster.node(node).all_nodes_run(Release::V0_5)))
         .await?;
     cluster.kill(2).await?;
     cluster.kill(3).await?;
     let restarted = cluster.start(2).await?;
-    Ok(eventually("the restarted node has the record", || restarted.all_nodes_run(Release::V0_4)).await?)
+    Ok(eventually("the restarted node has the record", || restarted.all_nodes_run(Release::V0_5)).await?)
 }
 
 /// Like release 0.2.0, the nodes of the test cluster have no service for high-water marks.

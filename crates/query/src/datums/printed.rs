@@ -59,7 +59,7 @@ pub fn column_codec(ty: &Type) -> Arc<dyn TypeCodec> {
 }
 
 /// Rejects a `tid` that a client would truncate, and thus mistake for that of another row.
-pub(crate) fn check_binary_format(value: &Datum) -> Result<()> {
+fn check_binary_format(value: &Datum) -> Result<()> {
     match value {
         Datum::Array(array) => array.elements().iter().try_for_each(check_binary_format),
         Datum::Record(record) => record.values().iter().try_for_each(check_binary_format),

@@ -18,9 +18,6 @@ use atoll_sql::types::Datum;
 
 /// Binds the creation of the current database's missing tables.
 pub(super) fn bind_tables(binder: &ddl::Binder<'_>) -> Result<BoundDdl> {
-    if binder.has_older_nodes {
-        return Err(Error::unsupported("large objects are not supported until all nodes have been upgraded"));
-    }
     let tables = large_object_tables(binder.identity.database).into_iter();
     let missing = tables.filter(|table| binder.catalog.table(&table.name).is_none());
     let steps = missing.map(|table| DdlStep::Apply(CatalogCommand::CreateTable(Box::new(table)))).collect();

@@ -10,7 +10,6 @@ use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, Result};
-use atoll_ports::cluster::Release;
 use atoll_ports::session::Notice;
 
 /// Binds a statement and locks its footprint. Binds it again if other DDL has committed in the meantime.
@@ -48,13 +47,7 @@ pub(super) fn bind_once(
     bind: &dyn Fn(&Binder<'_>) -> Result<BoundDdl>,
 ) -> Result<BoundDdl> {
     let definitions = cx.definitions();
-    let has_older_nodes = !cx.view.session.shared.cluster.maintenance().all_nodes_run(Release::V0_4);
-    bind(&Binder {
-        session: Some(&*cx.view),
-        exact_types: true,
-        has_older_nodes,
-        ..Binder::new(&definitions, cx.identity(), text)
-    })
+    bind(&Binder { session: Some(&*cx.view), exact_types: true, ..Binder::new(&definitions, cx.identity(), text) })
 }
 
 /// Authorizes and executes the steps of a statement. Each step sees the catalog that the previous ones produced.

@@ -117,9 +117,6 @@ async fn create(
 }
 
 fn check_can_create(cx: &StatementContext, name: &str) -> Result<()> {
-    if !cx.shared.cluster.maintenance().all_nodes_run(Release::V0_4) {
-        return Err(Error::unsupported("subscriptions are not supported until all nodes have been upgraded"));
-    }
     let message = if name.len() > MAX_NAME_BYTES {
         format!("subscription name cannot be longer than {MAX_NAME_BYTES} bytes")
     } else if subscriptions::list(&cx.catalog()).len() >= MAX_SUBSCRIPTIONS {

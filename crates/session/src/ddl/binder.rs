@@ -27,22 +27,12 @@ pub(crate) struct Binder<'a> {
     pub(crate) session: Option<&'a dyn SessionAccess>,
     /// True if new columns get exact types, which a table adopted from MySQL cannot have.
     pub(crate) exact_types: bool,
-    /// True while a node may run release 0.3.0, which must be able to read every stored definition.
-    pub(crate) has_older_nodes: bool,
 }
 
 impl<'a> Binder<'a> {
     /// Creates a binder without a session.
     pub(crate) fn new(definitions: &'a Arc<Definitions>, identity: &'a Identity, text: &'a str) -> Self {
-        Binder {
-            catalog: definitions.catalog(),
-            definitions,
-            identity,
-            text,
-            session: None,
-            exact_types: false,
-            has_older_nodes: false,
-        }
+        Binder { catalog: definitions.catalog(), definitions, identity, text, session: None, exact_types: false }
     }
 
     /// Binds a query or a change with the session's settings.

@@ -349,28 +349,3 @@ fn imports_foreign_schema() {
     assert!(a.columns[1].default.is_some() && a.indexes[0].unique);
     assert_eq!((b.key.len(), b.columns[0].id == b.key[0], b.indexes.len()), (1, true, 1));
 }
-
-#[test]
-fn definitions_with_newer_sql_wait_for_the_upgrade() -> Result<()> {
-    for sql in [
-        "CREATE VIEW v AS SELECT JSON_ARRAY(1)",
-        "CREATE TABLE t (a text CHECK (a IS JSON))",
-        "CREATE TABLE t (a uuid DEFAULT uuidv4())",
-        "CREATE TABLE t (a text CHECK (to_ascii(a, 8) = a))",
-        "CREATE VIEW v AS SELECT point(1, 2) * point(3, 4)",
-        "CREATE VIEW v AS SELECT '0/1'::pg_lsn::text",
-    ] {
-        let statement = parse(sql)?.remove(0).statement;
-        for has_older_nodes in [false, true] {
-            let bound = with_binder(&Catalog::initial(), sql, |binder| {
-                bind(&statement, &Binder { has_older_nodes, ..*binder })
-            });
-            assert_eq!(
-                bound.err().map(|error| error.kind()),
-                has_older_nodes.then_some(ErrorKind::NotSupported),
-                "{sql}"
-            );
-        }
-    }
-    Ok(())
-}

@@ -19,9 +19,6 @@ use atoll_model::Result;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The types that release 0.3.0 declares, but rejects.
-const NEWER_TYPES: [&str; 7] = ["box", "circle", "line", "lseg", "path", "pg_lsn", "polygon"];
-
 /// The smallest position that identifies a node.
 pub(crate) const FIRST_LABEL: u32 = 1 << 31;
 
@@ -49,8 +46,6 @@ pub(crate) struct Annotations {
     pub joins: HashMap<usize, Vec<Name>>,
     /// The alias that names an item of functions in FROM and all its columns, by the label of its first call.
     pub function_aliases: HashMap<u32, tree::Alias>,
-    /// True if the tree has syntax, types or functions that release 0.3.0 lacks.
-    pub has_newer_sql: bool,
     /// The composite type and the field behind each column of a function in FROM.
     fields: HashMap<ColumnId, (Type, usize)>,
 }
@@ -127,9 +122,7 @@ pub(super) fn value(b: &mut Binder<'_>, syntax: &tree::Expr, mut bound: Expr) ->
     let name = (position.0 >= FIRST_LABEL).then(|| column_name::of(b, syntax, &bound));
     if let (Some(name), Some(annotations)) = (name, at(b, position)) {
         annotations.values.insert(position.0, Value { ty: bound.ty.clone(), converted: None, name });
-        annotations.has_newer_sql |= NEWER_TYPES.contains(&bound.ty.id.info().name.trim_start_matches('_'));
         if let ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) = &bound.kind {
-            annotations.has_newer_sql |= call.function.needs_upgrade();
             annotations.functions.insert(position.0, function_oid(call));
         }
         bound.position = position;
@@ -160,15 +153,7 @@ pub(super) fn literal(b: &mut Binder<'_>, position: Position, ty: &Type) {
 /// Records the function that the name at `position` refers to.
 pub(super) fn function(b: &mut Binder<'_>, position: Position, call: &FunctionCall) {
     if let Some(annotations) = at(b, position) {
-        annotations.has_newer_sql |= call.function.needs_upgrade();
         annotations.functions.insert(position.0, function_oid(call));
-    }
-}
-
-/// Records syntax that release 0.3.0 lacks.
-pub(super) fn newer_sql(b: &mut Binder<'_>) {
-    if let Some(annotations) = &mut b.annotations {
-        annotations.has_newer_sql = true;
     }
 }
 

@@ -1,9 +1,7 @@
 //! The signatures and properties of functions and operators.
 
 use super::TypeId;
-use super::tsv::{number, rows};
 use std::fmt;
-use std::sync::LazyLock;
 
 /// An entry of `pg_proc`.
 pub struct Function {
@@ -41,14 +39,6 @@ impl Function {
     /// Returns true for a function that release 0.3.0 does not declare, such as those of PostgreSQL 16 to 18.
     pub fn is_newer(&self) -> bool {
         (13_800..14_000).contains(&self.oid)
-    }
-
-    /// Returns true for a function that release 0.3.0 does not declare or does not implement.
-    pub(crate) fn needs_upgrade(&self) -> bool {
-        static REJECTED: LazyLock<Vec<[u32; 2]>> = LazyLock::new(|| {
-            rows::<2>(include_str!("../../data/rejected_by_0_3.tsv")).map(|range| range.map(number::<u32>)).collect()
-        });
-        self.is_newer() || REJECTED.iter().any(|&[first, last]| (first..=last).contains(&self.oid))
     }
 
     /// Returns true if the result can depend on `default_text_search_config` or on a parameter of an extension.

@@ -92,11 +92,6 @@ impl Resolved {
         Ok(Resolved { tree, annotations, labels, rows: rows.len() })
     }
 
-    /// Returns true if the definition has syntax or functions that release 0.3.0 lacks.
-    pub fn has_newer_sql(&self) -> bool {
-        self.annotations.has_newer_sql
-    }
-
     /// Returns the type of an expression.
     pub fn ty(&self) -> Option<&Type> {
         let Tree::Expression(expr) = &self.tree else { return None };

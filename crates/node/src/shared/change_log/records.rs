@@ -11,7 +11,6 @@ use crate::shared::context::NodeContext;
 use crate::shared::sequences::Peak;
 use atoll_model::{Catalog, RelationId, Result, Sequence, SiteId};
 use atoll_ports::change_log::{LogPosition, LogStatus, LoggedAction, LoggedChange, SequencePositions, Stamp};
-use atoll_ports::cluster::Release;
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -152,7 +151,7 @@ pub(crate) async fn write_change(
         sequences.insert(*id, sequence_position(node, sequence).await?);
     }
     let head = catalogs::head(&*node.home.branch().await?, log, &previous)?;
-    let head = head.filter(|_| !is_switch && node.role.all_nodes_run(Release::V0_4));
+    let head = head.filter(|_| !is_switch);
     let (position, bytes) = catalogs::write(branch, log, stamp, head.map(|head| (head, &*previous)), next)?;
     let record =
         CatalogRecord { stamp, effects, placements: placements(next), sequences, bytes, position: Some(position) };

@@ -287,10 +287,6 @@ impl ChangeCapture for CaptureService {
         records::catalog(&*home, status.id, stamp, &mut self.last_catalog.lock())
     }
 
-    fn allows_catalog_deltas(&self) -> bool {
-        self.node.role.all_nodes_run(atoll_ports::cluster::Release::V0_4)
-    }
-
     async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
         let records = records::list(&*self.node.home.branch().await?, status.id)?;
         let catalog_bytes: u64 = records.iter().skip(1).map(|record| record.bytes).sum();

@@ -15,7 +15,6 @@ use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
-use super::formats;
 use super::leaderless::{LeaderlessAccess, check_keys_unchanged};
 use super::locks::Locker;
 use super::placement::{LockedParents, PlacedChange, Placement};
@@ -116,7 +115,6 @@ impl<'w> Writer<'w> {
         }
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table)?;
-        self.check_formats(table, &changes)?;
         if self.catalog.definitions().topics().broker_topic(table.id).is_some() {
             return self.outgoing.lock().add(table, changes);
         }
@@ -154,7 +152,6 @@ impl<'w> Writer<'w> {
         if table.repartition_of(*position).is_some() || self.capture.covers(table) {
             return Box::pin(self.write_images(table, changes)).await;
         }
-        self.check_formats(table, &changes)?;
         self.apply_to_fragment(table, *position, changes).await
     }
 
@@ -183,7 +180,6 @@ impl<'w> Writer<'w> {
             || table.leaderless().is_some()
             || table.row_version_position().is_some()
             || !self.node.sites.get(replica.site)?.site.supports_update_row()
-            || formats::restricts_rows(&self.node.role, table)
             || set.iter().any(|(position, _)| needs_constraint_checks(table, *position))
         {
             return Ok(None);
@@ -236,18 +232,6 @@ impl<'w> Writer<'w> {
             ErrorKind::ReadOnlyTransaction,
             format!("cannot write to \"{}\" in a read-only transaction", table.name),
         ))
-    }
-
-    /// Checks that all nodes can read the new rows.
-    fn check_formats(&self, table: &Table, changes: &[RowChange]) -> Result<()> {
-        if !formats::restricts_rows(&self.node.role, table) {
-            return Ok(());
-        }
-        let definitions = self.catalog.definitions();
-        changes.iter().try_for_each(|change| match change {
-            RowChange::Insert(new) | RowChange::Update { new, .. } => formats::check_row(&definitions, table, new),
-            RowChange::Delete(_) => Ok(()),
-        })
     }
 
     /// Rejects updates of a topic's events, which consumers may already have processed.

@@ -126,8 +126,6 @@ fn operation(expr: &Expr) -> Option<Operation> {
         ExprKind::Constant(Datum::Null) => Operation::Null,
         ExprKind::Constant(Datum::NamedOid(oid, name)) => Operation::NamedOid(*oid, name.to_string()),
         ExprKind::Constant(value) => {
-            // During a rolling upgrade, a node of the previous release would misread the fraction of a `tid`.
-            crate::datums::check_binary_format(value).ok()?;
             let mut bytes = Vec::new();
             value.encode_as(&expr.ty, &mut bytes);
             Operation::Constant(bytes)

@@ -3,7 +3,6 @@
 //! Invariant: only a name that was written is recorded, and any other constraint with that name hides it. Migrations
 //! for PostgreSQL 15 drop CHECK constraints that have the names that PostgreSQL 18 would generate.
 
-use crate::ddl::Binder;
 use crate::ddl::names::undefined_column;
 use atoll_model::{NewTable, Result, Table, TableChange};
 use atoll_sql::syntax::tree::{Constraint, ConstraintKind};
@@ -14,9 +13,9 @@ pub(crate) fn column_of<'t>(table: &'t Table, name: &str) -> Option<&'t str> {
     (!table.has_constraint(name)).then_some(column.name.as_str())
 }
 
-/// Returns the change that records the name of a NOT NULL constraint. Release 0.3.0 ignores such names.
-pub(crate) fn naming(binder: &Binder<'_>, syntax: &Constraint, column: Option<&str>) -> Option<TableChange> {
-    let name = syntax.name.as_ref().filter(|_| !binder.has_older_nodes)?;
+/// Returns the change that records the name of a NOT NULL constraint.
+pub(crate) fn naming(syntax: &Constraint, column: Option<&str>) -> Option<TableChange> {
+    let name = syntax.name.as_ref()?;
     let column = match &syntax.kind {
         ConstraintKind::NotNull => column?,
         ConstraintKind::NotNullColumn(column) => column.as_str(),

@@ -4,7 +4,7 @@
 //! Its literals have the same values in every session.
 
 use crate::ddl::Binder;
-use atoll_model::{Error, Result};
+use atoll_model::Result;
 use atoll_query::references;
 use atoll_query::schema::CatalogSchema;
 use atoll_sql::algebra::Table;
@@ -36,12 +36,5 @@ pub(crate) fn qualify(
 ) -> Result<Tree> {
     let settings = &binder.settings()?;
     let resolved = Resolved::new(Context { schema, settings, text: binder.text }, tree, rows, ty)?;
-    if binder.has_older_nodes && resolved.has_newer_sql() {
-        return Err(Error::unsupported(
-            "this definition is not supported until the upgrade of the cluster is complete",
-        )
-        .detail("It uses SQL that release 0.3.0 cannot read.")
-        .hint("Upgrade and start all nodes first."));
-    }
     Ok(references::qualify(binder.definitions, schema.path().clone(), resolved.with_fixed_literals(settings)?))
 }

@@ -91,7 +91,7 @@ pub(crate) fn column_type(binder: &Binder<'_>, name: &TypeName) -> Result<Column
 pub(crate) fn declared_type(binder: &Binder<'_>, ty: &Type) -> Result<ColumnType> {
     user_types::resolve(binder.catalog, ty.reference())?;
     let keeps_type = datums::is_readable(ty) && !matches!(ty.id.element(), Some(TypeId::OID | TypeId::NAME));
-    let column = object_ids(binder, ty).or_else(|| substitute(ty).filter(|_| !keeps_type)).or_else(|| storage(ty));
+    let column = object_ids(ty).or_else(|| substitute(ty).filter(|_| !keeps_type)).or_else(|| storage(ty));
     let column = column.ok_or_else(|| Error::unsupported(format!("type {ty} is not supported for columns")))?;
     Ok(ColumnType { stored: for_new_column(&column.stored, binder.exact_types)?, ..column })
 }
@@ -129,16 +129,15 @@ fn array_of(element: &SqlType) -> SqlType {
 
 /// Returns the type of a new column that holds a query's values of type `ty`.
 pub(crate) fn result_type(binder: &Binder<'_>, ty: &Type) -> Option<ColumnType> {
-    let column = object_ids(binder, ty).or_else(|| substitute(ty)).or_else(|| storage(ty))?;
+    let column = object_ids(ty).or_else(|| substitute(ty)).or_else(|| storage(ty))?;
     Some(ColumnType { stored: if binder.exact_types { column.stored.exact() } else { column.stored.base() }, ..column })
 }
 
 /// Returns the type of a column that stores `regclass` or a similar type as object IDs.
-fn object_ids(binder: &Binder<'_>, ty: &Type) -> Option<ColumnType> {
+fn object_ids(ty: &Type) -> Option<ColumnType> {
     let declared = DeclaredType { ty: ty.reference(), comparison: StoredComparison::Order, revision: 0 };
     let stored = if declared.ty.array { array_of(&SqlType::Int8) } else { SqlType::Int8 };
-    let is_supported = declared.ty.holds_object_ids() && !binder.has_older_nodes;
-    is_supported.then(|| ColumnType { ty: ty.clone(), stored, declared: Some(declared) })
+    declared.ty.holds_object_ids().then(|| ColumnType { ty: ty.clone(), stored, declared: Some(declared) })
 }
 
 /// Makes a column of object IDs store the names of the objects instead. Returns a warning if it has changed the column.

@@ -41,7 +41,7 @@ pub(super) fn add(
     if let ConstraintKind::NotNullColumn(name) = &syntax.kind {
         return add_not_null(binder, table, fragment, syntax, name, bound);
     }
-    if let Some(change) = not_null::naming(binder, syntax, column) {
+    if let Some(change) = not_null::naming(syntax, column) {
         bound.alter(table, change);
     }
     index_constraint::warn_of_immediate_primary_key(syntax, bound);
@@ -203,7 +203,7 @@ pub(super) fn add_not_null(
         return add_resolved(binder, table, fragment, check, validator, bound);
     }
     alter_column::alter_column(binder, table, name, &ColumnAction::SetNotNull, bound)?;
-    if let Some(change) = not_null::naming(binder, syntax, None) {
+    if let Some(change) = not_null::naming(syntax, None) {
         bound.alter(table, change);
     }
     Ok(())

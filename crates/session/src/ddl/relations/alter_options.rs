@@ -45,7 +45,7 @@ pub(super) fn record(
     bound: &mut BoundDdl,
     change: impl FnOnce(&mut TableProperties),
 ) {
-    if !binder.has_older_nodes && !has_declared_fragments(binder.catalog, table) {
+    if !has_declared_fragments(binder.catalog, table) {
         let mut properties = binder.catalog.annotations().properties_of(table.id);
         change(&mut properties);
         bound.alter(table, TableChange::SetProperties(properties));

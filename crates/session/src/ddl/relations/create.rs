@@ -95,7 +95,7 @@ fn define(
         only::reject_no_inherit(constraints(&create.elements).map(|(constraint, _)| constraint), name.as_str())?;
     }
     let no_inherit = add_constraints(binder, &mut table, &create.elements)?;
-    if create.partition_by.is_none() && !binder.has_older_nodes {
+    if create.partition_by.is_none() {
         properties.no_inherit = no_inherit;
     }
     types::narrow_key(binder.catalog, &mut table);
@@ -183,8 +183,7 @@ fn annotate(
             change: TableChange::SetProperties(properties),
         });
     }
-    for change in constraints(&create.elements).filter_map(|(syntax, column)| not_null::naming(binder, syntax, column))
-    {
+    for change in constraints(&create.elements).filter_map(|(syntax, column)| not_null::naming(syntax, column)) {
         bound.cascade(CatalogCommand::AlterTable { table: name.clone(), change });
     }
     let mut parameters = options::pairs(&create.options);

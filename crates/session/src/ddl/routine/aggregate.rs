@@ -69,7 +69,7 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Ro
     };
     let (mut definition, result) = define_mode(binder, create, &parameters, "")?;
     // Moving aggregation is only faster, so an aggregate can do without it.
-    if get(create, "mstype").is_some() && !binder.has_older_nodes {
+    if get(create, "mstype").is_some() {
         match define_mode(binder, create, &parameters, "m") {
             Ok((moving, own)) if own == result => definition.moving = Some(Box::new(moving)),
             Ok(_) => return Err(invalid("moving-aggregate implementation must return the type of the plain one")),

@@ -4,7 +4,6 @@
 
 use super::{call, overload, set_calls};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Relation, Test};
-use crate::bind::annotations;
 use crate::bind::binder::Binder;
 use crate::bind::expressions::{constructor, reference};
 use crate::bind::typing::{coerce, domain, type_name};
@@ -59,7 +58,6 @@ pub(super) fn input_is_valid(b: &mut Binder<'_>, mut arguments: Vec<Expr>, posit
     if ty.has_constraints() || (ty.user.is_some() && b.annotations.is_some()) {
         return Err(Error::unsupported(format!("pg_input_is_valid is not supported for type {} here", ty.name())));
     }
-    annotations::newer_sql(b);
     let text = coerce::implicitly(b, arguments.remove(0), TypeId::TEXT, "call")?;
     let operand = Expr::new(ExprKind::Operand, TypeId::TEXT, position);
     let value = coerce::wrap(Conversion::NullOnError, coerce::via_text(b, operand.clone(), &ty)?, ty);
@@ -74,7 +72,6 @@ pub(super) fn input(
     mut arguments: Vec<Expr>,
     position: tree::Position,
 ) -> Result<Expr> {
-    annotations::newer_sql(b);
     overload::convert_arguments(b, &mut arguments, &function.arguments, TypeId::TEXT, position)?;
     let name = function.name;
     let text = arguments.remove(0);

@@ -4,7 +4,6 @@ use super::assign;
 use super::insert::{self, ColumnList};
 use super::target_table::TargetTable;
 use crate::algebra::{Action, ExistingRow, Expr, JoinKind, Modify, Relation, Test};
-use crate::bind::annotations;
 use crate::bind::binder::Binder;
 use crate::bind::clause::{self, Clause};
 use crate::bind::expressions::row_address;
@@ -90,9 +89,6 @@ fn delete(b: &mut Binder<'_>, delete: &tree::Delete) -> Result<Output> {
 fn merge(b: &mut Binder<'_>, merge: &tree::Merge) -> Result<Output> {
     check_merge(merge)?;
     let has = |when: MergeMatch| merge.clauses.iter().any(|clause| clause.when == when);
-    if has(MergeMatch::OnlyTarget) || !merge.returning.is_empty() || b.scopes.level() > 1 {
-        annotations::newer_sql(b);
-    }
     let mut table = TargetTable::open(b, &merge.target, None)?;
     let (source, _) = from::list(b, None, std::slice::from_ref(&merge.source))?;
     // This column is NULL for a target row without a match.

@@ -4,7 +4,6 @@
 
 use super::target_table::{Computed, TargetTable};
 use crate::algebra::{Action, ColumnId, Expr, ExprKind, FunctionCall, Modify};
-use crate::bind::annotations;
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::calls::call;
 use crate::bind::expressions::{reference, variables};
@@ -58,7 +57,6 @@ pub(super) fn declare_versions(
         if alias.is_none() && (mentions.0.iter().all(|name| name != default) || is_taken(b, default)) {
             continue;
         }
-        annotations::newer_sql(b);
         let presence = b.new_column(TypeId::TEXT);
         let operands = vec![applied_action(b, modify), Expr::constant(absent_after, TypeId::TEXT)];
         let equality = FunctionCall::new(call::built_in("texteq", &[TypeId::TEXT, TypeId::TEXT])?, operands);

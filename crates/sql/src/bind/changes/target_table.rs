@@ -13,9 +13,9 @@ use crate::bind::expressions::constructor;
 use crate::bind::policies::Policies;
 use crate::bind::queries::from;
 use crate::bind::queries::query::Output;
+use crate::bind::rules;
 use crate::bind::scope::Item;
 use crate::bind::typing::{domain, type_name};
-use crate::bind::{annotations, rules};
 use crate::catalog::TypeId;
 use crate::syntax::parse_expression;
 use crate::syntax::tree::{self, Alias, Identifier, Position};
@@ -272,8 +272,7 @@ impl TargetTable {
 }
 
 /// Returns the event for which MERGE opens a view.
-fn merge_event(b: &mut Binder<'_>, view: &Table) -> Result<TriggerEvent> {
-    annotations::newer_sql(b);
+fn merge_event(b: &Binder<'_>, view: &Table) -> Result<TriggerEvent> {
     let has_trigger = |event| b.schema.rules().is_some_and(|rules| rules.has_instead_trigger(view, event));
     if [TriggerEvent::Insert, TriggerEvent::Update, TriggerEvent::Delete].into_iter().any(has_trigger) {
         return Err(Error::unsupported(format!("cannot execute MERGE on relation \"{}\"", view.name))

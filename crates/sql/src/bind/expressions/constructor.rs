@@ -4,9 +4,9 @@ use super::{column_name, expr, indirection, reference};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::calls::call;
+use crate::bind::lenient;
 use crate::bind::queries::query::Target;
 use crate::bind::typing::coerce;
-use crate::bind::{annotations, lenient};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, PathStep, Position};
 use crate::types::{Array, Field, RowType, Type};
@@ -63,7 +63,6 @@ pub(super) fn vector(b: &mut Binder<'_>, elements: &[tree::Expr], target: TypeId
         let value = expr::bind(b, element)?;
         values.push(coerce::explicitly(b, value, &element_type, position)?);
     }
-    annotations::newer_sql(b);
     let mut arguments = vec![array_of(values, coerce::array_type(&element_type, position)?)];
     arguments.extend([" ", "NULL"].map(|text| Expr::constant(text, TypeId::TEXT)));
     let join = call::built_in("array_to_string", &[TypeId::ANYARRAY, TypeId::TEXT, TypeId::TEXT])?;

@@ -1,7 +1,6 @@
 //! Builds the calls and the arguments to which SQL/JSON expressions are bound.
 
 use crate::algebra::{Expr, ExprKind, FunctionCall};
-use crate::bind::annotations;
 use crate::bind::binder::Binder;
 use crate::bind::typing::coerce;
 use crate::catalog::{self, TypeId};
@@ -14,17 +13,17 @@ pub(super) fn is_json(ty: &Type) -> bool {
 }
 
 /// Converts `bytea` to text, and keeps any other value.
-pub(super) fn decoded(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
+pub(super) fn decoded(value: Expr) -> Result<Expr> {
     if value.ty.id != TypeId::BYTEA {
         return Ok(value);
     }
-    invoke(b, "convert_from", vec![value, Expr::constant("UTF8", TypeId::NAME)], TypeId::TEXT)
+    invoke("convert_from", vec![value, Expr::constant("UTF8", TypeId::NAME)], TypeId::TEXT)
 }
 
 /// Applies FORMAT JSON, which reads a string as a document.
 pub(super) fn formatted(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
     let position = value.position;
-    let value = decoded(b, value)?;
+    let value = decoded(value)?;
     if is_json(&value.ty) { Ok(value) } else { coerce::explicitly(b, value, &TypeId::JSON.into(), position) }
 }
 
@@ -33,8 +32,7 @@ pub(super) fn flag(value: bool) -> Expr {
 }
 
 /// Calls a function that has no overloads, with arguments that have its types.
-pub(super) fn invoke(b: &mut Binder<'_>, name: &str, arguments: Vec<Expr>, ty: impl Into<Type>) -> Result<Expr> {
-    annotations::newer_sql(b);
+pub(super) fn invoke(name: &str, arguments: Vec<Expr>, ty: impl Into<Type>) -> Result<Expr> {
     let function = catalog::functions_named(name).first().copied();
     let function = function.ok_or_else(|| Error::internal(format!("the catalog has no function {name}")))?;
     Ok(Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), ty, Position::default()))

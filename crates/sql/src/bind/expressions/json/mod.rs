@@ -8,7 +8,6 @@ pub(crate) mod table;
 
 use super::expr;
 use crate::algebra::{Expr, ExprKind, FunctionCall};
-use crate::bind::annotations;
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::calls::call;
 use crate::bind::typing::{coerce, type_name};
@@ -69,7 +68,6 @@ pub(crate) fn bind(
         _ if arguments.iter().any(is_jsonb) => TypeId::JSONB,
         _ => TypeId::JSON,
     };
-    annotations::newer_sql(b);
     let ty = returning.unwrap_or_else(|| default.into());
     if ty.id == TypeId::JSONB && clauses.has_pairs && clauses.absent_on_null == Some(true) {
         for value in arguments.iter_mut().skip(1).step_by(2).filter(|value| is_json(&value.ty)) {
@@ -126,14 +124,14 @@ fn construct(
         _ => ("to_json", vec![]),
     };
     arguments.splice(..0, flags.into_iter().map(flag));
-    invoke(b, name, arguments, TypeId::JSON)
+    invoke(name, arguments, TypeId::JSON)
 }
 
 /// Converts a `json` value to the type after RETURNING.
 fn output(b: &mut Binder<'_>, mut value: Expr, ty: &Type, position: Position) -> Result<Expr> {
     if ty.id == TypeId::BYTEA {
         let text = coerce::via_text(b, value, &TypeId::TEXT.into())?;
-        value = invoke(b, "convert_to", vec![text, Expr::constant("UTF8", TypeId::NAME)], TypeId::BYTEA)?;
+        value = invoke("convert_to", vec![text, Expr::constant("UTF8", TypeId::NAME)], TypeId::BYTEA)?;
     }
     coerce::convert(b, value, ty, CastContext::Assignment)?
         .ok_or_else(|| error_at(position, ErrorKind::CannotCoerce, format!("cannot cast type json to {}", ty.name())))
@@ -143,15 +141,10 @@ fn output(b: &mut Binder<'_>, mut value: Expr, ty: &Type, position: Position) ->
 pub(super) fn test(b: &mut Binder<'_>, operand: &tree::Expr, shape: JsonShape, unique_keys: bool) -> Result<Expr> {
     let mut value = expr::bind(b, operand)?;
     coerce::resolve_unknown(b, &mut value)?;
-    let value = decoded(b, value)?;
+    let value = decoded(value)?;
     if !is_json(&value.ty) && value.ty.id.info().category != Category::STRING {
         let message = format!("cannot use type {} in IS JSON predicate", value.ty.name());
         return Err(error_at(operand.position, ErrorKind::DatatypeMismatch, message));
     }
-    invoke(
-        b,
-        "sql_json_test",
-        vec![value, Expr::constant(shape.keyword(), TypeId::TEXT), flag(unique_keys)],
-        TypeId::BOOL,
-    )
+    invoke("sql_json_test", vec![value, Expr::constant(shape.keyword(), TypeId::TEXT), flag(unique_keys)], TypeId::BOOL)
 }

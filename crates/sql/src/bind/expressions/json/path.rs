@@ -21,7 +21,7 @@ pub(super) struct Search {
 
 impl Search {
     pub fn new(b: &mut Binder<'_>, document: Expr, path: Expr, passing: &[JsonVariable]) -> Result<Search> {
-        let document = decoded(b, document)?;
+        let document = decoded(document)?;
         Ok(Search {
             document: cast(b, document, &TypeId::JSONB.into())?,
             path: cast(b, path, &TypeId::JSONPATH.into())?,
@@ -65,7 +65,7 @@ impl Search {
             arguments.push(flag(*behavior == Some(B::Error)));
             arguments.push(fallback(b, function, behavior.as_ref(), clause, ty.base())?);
         }
-        let value = invoke(b, if is_immutable { "sql_json_find" } else { "sql_json_find_tz" }, arguments, ty)?;
+        let value = invoke(if is_immutable { "sql_json_find" } else { "sql_json_find_tz" }, arguments, ty)?;
         domain::validate(b, value)
     }
 }
@@ -97,7 +97,7 @@ fn variables(b: &mut Binder<'_>, passing: &[JsonVariable]) -> Result<Expr> {
         }
         arguments.extend([Expr::constant(variable.name.clone(), TypeId::TEXT), value]);
     }
-    let object = invoke(b, "sql_json_object", arguments, TypeId::JSON)?;
+    let object = invoke("sql_json_object", arguments, TypeId::JSON)?;
     cast(b, object, &TypeId::JSONB.into())
 }
 

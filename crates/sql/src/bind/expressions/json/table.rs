@@ -79,7 +79,7 @@ impl JsonTable {
         let item = b.new_column(TypeId::JSONB);
         let number = b.new_column(TypeId::INT8);
         let arguments = vec![search.document, search.path, search.variables, flag(self.raises)];
-        let expr = invoke(b, "sql_json_rows", arguments, TypeId::JSONB)?;
+        let expr = invoke("sql_json_rows", arguments, TypeId::JSONB)?;
         let calls = vec![TableFunction { expr, columns: vec![item], expand: false }];
         let mut computed = Vec::new();
         for column in columns {
