@@ -22,6 +22,9 @@ pub(crate) const MEMBER: &[u8] = b"member";
 /// Key prefix of commit decisions.
 pub(crate) const DECISIONS: &[u8] = b"decision/";
 
+/// Key of the time from which a cluster's commits have timestamps.
+pub(crate) const TIMESTAMPS_SINCE: &[u8] = b"snapshots/since";
+
 /// Key prefix of backfill checkpoints.
 pub(crate) const CHECKPOINTS: &[u8] = b"copy/";
 

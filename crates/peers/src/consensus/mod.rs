@@ -67,7 +67,7 @@ pub use resets::LedgerChange;
 pub use stored::{NewestValues, StoredState};
 pub use terms::TermState;
 pub use topology::{maintain_voters, record_zone};
-pub use upgrade::complete_upgrade;
+pub use upgrade::{UpgradeStage, complete_upgrade};
 
 use crate::wire;
 use atoll_macros::dyn_async;

@@ -7,6 +7,7 @@ use super::entry::Batch;
 use super::log::{self, Log};
 use super::members::{Member, roles};
 use super::replica::{self, Replica};
+use super::upgrade::UpgradeStage;
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
 use atoll_storage::{Store, TxnOptions};
 use openraft::{EntryPayload, StorageHelper, StoredMembership};
@@ -79,9 +80,12 @@ impl StoredState {
         self.replica.read(|state| state.head.cluster)
     }
 
-    /// Returns false for an empty state, and for that of release 0.2.0.
-    pub(crate) fn is_converted(&self) -> bool {
-        self.replica.read(super::state::State::is_converted)
+    /// See [`Consensus::upgrade_stage`](super::Consensus::upgrade_stage).
+    ///
+    /// # Errors
+    /// That of `has_switched`.
+    pub fn upgrade_stage(&self, has_switched: impl FnOnce() -> Result<bool>) -> Result<UpgradeStage> {
+        UpgradeStage::of(&self.replica, has_switched)
     }
 
     /// Returns the members of the cluster.

@@ -1,13 +1,16 @@
 //! The version gate, which records that all members run this release, and the conversion of the state of release 0.2.0.
 //!
-//! Invariant: the required version rises only after every member has shown that it supports the new one. A release
-//! without that version can then neither open the state nor join the cluster.
+//! A rolling upgrade raises the required version once every member has shown that it supports the new one. An
+//! [offline](UpgradeStage::Offline) upgrade raises it as soon as a majority runs, before any node serves.
+//!
+//! Invariant: a release without the required version can neither open the state nor join the cluster.
 
 use super::Consensus;
 use super::entry::Command;
 use super::members::LIVENESS_TIMEOUT;
 use super::message::ConsensusRequest;
 use super::peer::Peer;
+use super::replica::Replica;
 use super::state::{CONVERSION_KEY, State, VERSION_KEY};
 use crate::wire;
 use atoll_model::{ErrorKind, Result};
@@ -19,6 +22,36 @@ use tokio::time::sleep;
 
 /// Interval between attempts to record an upgrade.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The version of release 0.4.0.
+const PREVIOUS_VERSION: u8 = 4;
+
+/// Decides whether a node may run beside nodes of the previous release.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UpgradeStage {
+    /// The node has no state of a cluster yet.
+    Unknown,
+    /// The cluster has not completed an upgrade to the previous release. Its data must be converted, so no node may run
+    /// an earlier release than this one.
+    Offline,
+    /// The members may run this release or the previous one.
+    Rolling,
+    /// The cluster requires this release.
+    Complete,
+}
+
+impl UpgradeStage {
+    /// `has_switched` returns true if the cluster's data has the formats of the previous release.
+    pub(super) fn of(replica: &Replica, has_switched: impl FnOnce() -> Result<bool>) -> Result<UpgradeStage> {
+        let required_version = replica.read(|state| state.head.cluster.map(|_| state.required_version()));
+        Ok(match required_version {
+            None => UpgradeStage::Unknown,
+            Some(wire::VERSION..) => UpgradeStage::Complete,
+            Some(PREVIOUS_VERSION) if has_switched()? => UpgradeStage::Rolling,
+            Some(_) => UpgradeStage::Offline,
+        })
+    }
+}
 
 impl Consensus {
     /// Returns the keys and values with which a new cluster requires this release.
@@ -35,9 +68,37 @@ impl Consensus {
         self.peer.replica.read(State::required_version) >= version
     }
 
-    /// Converts the state if it is that of release 0.2.0, and waits for a majority to do so. Call it before this node
-    /// takes part in elections, because no term can begin in an epoch from before the conversion.
-    pub async fn convert(&self) {
+    /// Returns the stage according to the applied state. `has_switched` returns true if the cluster's data has the
+    /// formats of the previous release.
+    ///
+    /// # Errors
+    /// That of `has_switched`.
+    pub fn upgrade_stage(&self, has_switched: impl FnOnce() -> Result<bool>) -> Result<UpgradeStage> {
+        UpgradeStage::of(&self.peer.replica, has_switched)
+    }
+
+    /// Makes the cluster require this release without waiting for all members, and waits for a majority to record that.
+    /// Call it before this node takes part in elections, because no term can begin in an epoch of release 0.2.0.
+    pub async fn upgrade_offline(&self) {
+        self.convert().await;
+        while !is_complete(&self.peer) {
+            // Earlier releases cannot decode this command, unlike `RequireVersion`. It therefore commits only if a
+            // majority runs this release, and no other node gets past it in the log.
+            let command = Command::Replace {
+                key: VERSION_KEY.to_vec(),
+                expected: self.value(VERSION_KEY).map(Into::into),
+                value: vec![wire::VERSION].into(),
+            };
+            if let Err(error) = self.writes.write(command).await {
+                tracing::debug!(%error, "could not record the upgrade of the cluster yet");
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        tracing::info!("the cluster is upgraded; older releases can no longer be used in this cluster");
+    }
+
+    /// Converts the state if it is that of release 0.2.0, and waits for a majority to do so.
+    async fn convert(&self) {
         while !self.peer.replica.read(State::is_converted) {
             if let Err(error) = self.writes.write(Command::Convert).await {
                 tracing::debug!(%error, "could not convert the state of the cluster yet");
@@ -47,9 +108,12 @@ impl Consensus {
     }
 }
 
+fn is_complete(peer: &Peer) -> bool {
+    peer.replica.read(State::required_version) >= wire::VERSION
+}
+
 /// Starts a task that records the upgrade once all members run this release.
 pub fn complete_upgrade(consensus: &Arc<Consensus>) {
-    let is_complete = |peer: &Peer| peer.replica.read(State::required_version) >= wire::VERSION;
     if is_complete(&consensus.peer) {
         return;
     }

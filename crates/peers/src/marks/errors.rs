@@ -41,15 +41,19 @@ pub(super) fn second_cluster(
         ))
 }
 
-pub(super) fn outdated_cluster(address: &str) -> Error {
-    let message = format!("the node at {address} still runs release 0.2.0 or earlier");
+pub(super) fn incomplete_upgrade(peer: NodeId) -> Error {
+    let message =
+        format!("node {peer} runs release 0.4.0, but the cluster has not completed its upgrade to that release");
     Error::new(ErrorKind::CannotConnectNow, message)
-        .detail("A rolling upgrade goes from one release to the next.")
-        .hint("Stop all nodes and then start them on this release, or upgrade all nodes to 0.3.0 first.")
+        .detail("A rolling upgrade needs a cluster that has switched to the node log and to commit timestamps.")
+        .hint(
+            "Run all members on 0.4.0 until pg_export_snapshot() succeeds on this node. Or stop all nodes and then \
+             start them on this release.",
+        )
 }
 
 pub(super) fn outdated_peer(peer: NodeId) -> Error {
-    let message = format!("node {peer} runs release 0.2.0 or earlier, and must be upgraded to rejoin the cluster");
+    let message = format!("node {peer} runs an earlier release, and must be upgraded to rejoin the cluster");
     Error::new(ErrorKind::SiteUnavailable, message)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A high-water mark records how far a node's store has advanced. A store that is behind the mark that its peers have
 //! recorded was erased or restored from a backup. Marks are exchanged outside Raft, because a node must verify that its
-//! store is current before it votes.
+//! store is current before it votes. For the same reason, this exchange finds the peers that run too old a release.
 //!
 //! Invariant: this node's mark is durable before it is sent to any peer.
 
@@ -13,10 +13,10 @@ pub use atoll_protocol::marks::{Phase, StoreStatus};
 pub use state::{FormerCluster, Roster};
 
 use crate::activity::WriteActivity;
-use crate::consensus::{Consensus, Member, StoredState};
+use crate::consensus::{Consensus, Member, StoredState, UpgradeStage};
 use crate::membership::IncarnationRecord;
 use crate::records::Records;
-use crate::{timestamps, wire};
+use crate::timestamps;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_ports::supervisor::spawn_essential;
@@ -26,7 +26,7 @@ use atoll_storage::Store;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use state::{COMPARISON_TTL, Record, State};
+use state::{COMPARISON_TTL, Record, Report, State};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -88,11 +88,12 @@ impl HighWaterMarks {
         me: NodeId,
         store: &Arc<Store>,
         stored: &StoredState,
+        stage: UpgradeStage,
         transport: Arc<dyn Transport>,
         seeds: Vec<String>,
     ) -> Result<Arc<HighWaterMarks>> {
         let records = Records::open(store)?.periodic();
-        let state = Mutex::new(State::new(me, records.read(RECORD)?, stored)?);
+        let state = Mutex::new(State::new(me, records.read(RECORD)?, stored, stage)?);
         Ok(Arc::new(HighWaterMarks {
             store: store.clone(),
             records,
@@ -120,6 +121,24 @@ impl HighWaterMarks {
         self.compare_all(false, RPC_TIMEOUT).await;
         self.with_state(|state| state.record.table.abandon_join_if_superseded(generation));
         spawn_essential(run(Arc::downgrade(self)));
+        self.check_refusal()
+    }
+
+    /// Replaces the stage that the store had when it was opened.
+    pub fn set_upgrade_stage(&self, stage: UpgradeStage) {
+        self.state.lock().stage = stage;
+    }
+
+    /// Calls all peers, to check that this node may run beside those that respond.
+    ///
+    /// # Errors
+    /// See [`HighWaterMarks::wait_for_refusal`].
+    pub async fn check_releases(&self) -> Result<()> {
+        self.compare_all(false, RPC_TIMEOUT).await;
+        self.check_refusal()
+    }
+
+    fn check_refusal(&self) -> Result<()> {
         self.state.lock().refusal.clone().map_or(Ok(()), Err)
     }
 
@@ -385,16 +404,14 @@ impl HighWaterMarks {
 
     async fn compare(&self, peer: Option<NodeId>, address: &str, flush: bool, time_limit: Duration) {
         let exchange = async {
-            let request = wire::encode(&self.with_state(|state| state.report(peer, flush)));
+            let request = self.with_state(|state| state.report(peer, flush)).encode();
             let request = request.map_err(RpcError::Unreachable)?;
             let response = self.transport.call(address, Service::HighWaterMarks, request, time_limit).await?;
-            wire::decode(&response).map_err(RpcError::NoResponse)
+            Report::decode(&response).map_err(RpcError::NoResponse)
         };
         match exchange.await {
             Ok(report) => self.with_state(|state| state.receive(report)),
-            Err(RpcError::Outdated(_)) => {
-                self.with_state(|state| state.receive_unsupported(peer, address));
-            }
+            Err(RpcError::Outdated(error)) => self.with_state(|state| state.reject_outdated(peer, error)),
             // The peer is called again in the next round.
             Err(_) => {}
         }
@@ -432,12 +449,12 @@ async fn run(marks: Weak<HighWaterMarks>) {
 #[dyn_async]
 impl RpcHandler for HighWaterMarks {
     async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
-        let report: state::Report = wire::decode(&request)?;
+        let report = Report::decode(&request)?;
         let flush = report.flush;
         self.with_state(|state| state.receive(report));
         if flush {
             self.update(|_| {}).await?;
         }
-        wire::encode(&self.with_state(|state| state.report(None, false)))
+        self.with_state(|state| state.report(None, false)).encode()
     }
 }

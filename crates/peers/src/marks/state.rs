@@ -6,9 +6,11 @@
 //! Invariant: reports from other clusters never change the mark table.
 
 use super::errors;
-use crate::consensus::{Member, StoredState};
+use crate::consensus::{Member, StoredState, UpgradeStage};
+use crate::wire;
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, StoreStatus};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,6 +70,22 @@ pub(super) struct Report {
     is_witness: bool,
     /// True if the receiver must store the histories before it responds.
     pub(super) flush: bool,
+    /// The sender's [`wire::VERSION`]. It follows the other fields, where release 0.4.0 ignores it and sends none.
+    #[serde(skip)]
+    version: Option<u8>,
+}
+
+impl Report {
+    pub(super) fn encode(&self) -> Result<Bytes> {
+        wire::encode(&(self, self.version))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Report> {
+        match wire::decode::<(Report, Option<u8>)>(bytes) {
+            Ok((report, version)) => Ok(Report { version, ..report }),
+            Err(_) => wire::decode(bytes),
+        }
+    }
 }
 
 pub(super) struct State {
@@ -91,16 +109,15 @@ pub(super) struct State {
     pub(super) contacting_cluster: Option<FormerCluster>,
     /// The reason why this node must stop serving.
     pub(super) conflict: Option<Error>,
-    /// The members that run a release without high-water marks. Their requests are rejected.
+    /// The members that run a release beside which this node cannot run. Their requests are rejected.
     pub(super) outdated: BTreeSet<NodeId>,
-    /// True if the store shows that the cluster has left such releases behind.
-    is_converted: bool,
+    pub(super) stage: UpgradeStage,
     /// The reason why this node must not start.
     pub(super) refusal: Option<Error>,
 }
 
 impl State {
-    pub(super) fn new(me: NodeId, record: Option<Record>, stored: &StoredState) -> Result<State> {
+    pub(super) fn new(me: NodeId, record: Option<Record>, stored: &StoredState, stage: UpgradeStage) -> Result<State> {
         // The marks from a failed attempt to join do not apply to the next cluster.
         let record = record.filter(|record| stored.cluster().is_some() || record.rejoining.is_some());
         let mut record =
@@ -128,7 +145,7 @@ impl State {
             is_running: false,
             conflict: None,
             outdated: BTreeSet::new(),
-            is_converted: stored.is_converted(),
+            stage,
             refusal: None,
         })
     }
@@ -165,11 +182,16 @@ impl State {
             histories: table.histories().clone(),
             is_witness: !self.roster.addresses.is_empty() && !table.is_stale(),
             flush,
+            version: Some(wire::VERSION),
         }
     }
 
     /// Processes a peer's report.
     pub(super) fn receive(&mut self, report: Report) {
+        let excludes_previous_release = matches!(self.stage, UpgradeStage::Offline | UpgradeStage::Complete);
+        if report.version.is_none() && excludes_previous_release && report.cluster == self.cluster {
+            return self.reject_outdated(Some(report.from), errors::incomplete_upgrade(report.from));
+        }
         self.outdated.remove(&report.from);
         let Some(remote_cluster) = report.cluster else {
             // An empty store has no history that could conflict, and its node must be able to join.
@@ -216,11 +238,11 @@ impl State {
         }
     }
 
-    /// Records that a node runs a release without high-water marks, beside which this one cannot run. This node gives
-    /// way unless the cluster has been converted.
-    pub(super) fn receive_unsupported(&mut self, peer: Option<NodeId>, address: &str) {
-        if !self.is_converted && !self.is_running {
-            self.refusal.get_or_insert_with(|| errors::outdated_cluster(address));
+    /// Records that a node runs a release beside which this one cannot run. If the cluster may still depend on that
+    /// release, this node gives way with `refusal`.
+    pub(super) fn reject_outdated(&mut self, peer: Option<NodeId>, refusal: Error) {
+        if matches!(self.stage, UpgradeStage::Unknown | UpgradeStage::Offline) {
+            self.refusal.get_or_insert(refusal);
         } else if let Some(peer) = peer.filter(|peer| !self.outdated.contains(peer)) {
             tracing::warn!("{}", errors::outdated_peer(peer).message());
         }

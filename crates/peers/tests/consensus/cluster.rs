@@ -92,6 +92,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Opens the store of a stopped node.
+    pub async fn open_store(&self, node: u16) -> Result<Arc<Store>> {
+        open(self.dirs[&node].path().to_owned()).await
+    }
+
     /// Deletes the disk of a stopped node.
     pub fn wipe(&mut self, node: u16) {
         self.dirs.remove(&node);

@@ -19,6 +19,7 @@ mod minority;
 mod participation;
 mod process;
 mod recovery;
+mod releases;
 mod services;
 #[cfg(test)]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -179,7 +180,8 @@ async fn start_without_listeners(
     let detours = Detours::new(direct.clone());
     let transport: Arc<dyn Transport> = Arc::new(detours.clone());
     let stored = StoredState::read(&store).await?;
-    let marks = HighWaterMarks::open(me, &store, &stored, transport.clone(), config.join.clone())?;
+    let stage = releases::stored_stage(&stored)?;
+    let marks = HighWaterMarks::open(me, &store, &stored, stage, transport.clone(), config.join.clone())?;
     let services = Services::new();
     let disk = Arc::new(DiskMonitor::default());
     // A node without threads of its own is simulated, and must not depend on real time.

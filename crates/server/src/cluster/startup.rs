@@ -35,7 +35,7 @@ use super::services::Services;
 use super::site_host::EmbeddedSiteHost;
 use super::statement_runtime::create_on;
 use super::term::TermManager;
-use super::{groups, majority_errors, recovery, waiting};
+use super::{groups, majority_errors, recovery, releases, waiting};
 use crate::components;
 use crate::config::ServeConfig;
 
@@ -137,7 +137,7 @@ impl Startup {
         self.services.consensus.set(consensus.clone());
         let cluster = joiner.become_member(&consensus).await?;
         (self.set_cluster)(cluster);
-        joiner.with_wait_reason(waiting::for_conversion, consensus.convert()).await;
+        joiner.with_wait_reason(waiting::for_conversion, releases::prepare_cluster(&consensus, &self.marks)).await?;
         consensus::complete_upgrade(&consensus);
 
         let identity_updates = if self.heals_itself {

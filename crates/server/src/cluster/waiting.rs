@@ -83,7 +83,7 @@ pub(super) fn for_new_address() -> Error {
         )
 }
 
-/// Returns the reason for a member whose cluster last ran release 0.2.0.
+/// Returns the reason for a member whose cluster must be upgraded offline.
 pub(super) fn for_conversion() -> Error {
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a majority of its cluster to run this release")
         .hint("Start the other nodes on this release.")

@@ -292,12 +292,21 @@ impl Cluster {
     /// # Errors
     /// Any operating system error.
     pub fn launch_archived(directory: &std::path::Path) -> io::Result<Self> {
+        let mut cluster = Self::archived(directory)?;
+        (1..=3).try_for_each(|id| cluster.launch(id))?;
+        Ok(cluster)
+    }
+
+    /// Like [`Cluster::start_archived`], without starting any node.
+    ///
+    /// # Errors
+    /// Any operating system error.
+    pub fn archived(directory: &std::path::Path) -> io::Result<Self> {
         let mut cluster = Self::unstarted(3)?;
         for (node, port) in cluster.nodes.iter_mut().zip(crate::ports::archived_ports()?) {
             node.peers.set_port(port);
             copy_directory(&directory.join(format!("n{}", node.id)), &node.data())?;
         }
-        (1..=3).try_for_each(|id| cluster.launch(id))?;
         Ok(cluster)
     }
 

@@ -1,9 +1,11 @@
-//! Tests that a cluster writes the formats of this release only once all its nodes run it.
+//! Tests that a cluster writes the formats of this release only once all its nodes run it, and that a rolling
+//! upgrade begins only after the previous one is complete.
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server;
 use atoll_e2e::sql_helpers::{expect_sql_error, rows};
+use std::process::Command;
 
 /// The last release would take the hash for the password.
 const STORE_MD5_HASH: &str = "CREATE ROLE hashed LOGIN PASSWORD 'md50123456789abcdef0123456789abcdef'";
@@ -39,5 +41,52 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     client.query(STORE_MD5_HASH)?;
     assert_eq!(rows(client, "SELECT id FROM t ORDER BY id"), ["1", "2"]);
     assert_eq!(rows(client, "SELECT detail FROM atoll.damage"), [""; 0]);
+    Ok(())
+}
+
+/// Starts some nodes, and waits until all of them serve.
+fn start_nodes(cluster: &mut Cluster, ids: &[usize], is_earlier: bool) -> TestResult {
+    for id in ids {
+        cluster.set_earlier_version(*id, is_earlier);
+        cluster.launch(*id)?;
+    }
+    for node in ids.iter().map(|id| cluster.node(*id)) {
+        cluster.eventually("the node serves", |_| node.connect()?.query("TABLE accounts").map(|_| true))?;
+    }
+    Ok(())
+}
+
+/// The cluster is that of release 0.3.0. Its upgrade to 0.4.0 cannot complete, because node 3 is down.
+#[test]
+#[ignore = "needs the last release: scripts/test --upgrade"]
+fn rolling_upgrade_is_refused_until_the_previous_one_is_complete() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let archive = atoll_e2e::repository().join("tests/releases/e23eae3/nodes.tgz");
+    assert!(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(directory.path()).status()?.success());
+    let mut cluster = Cluster::archived(directory.path())?;
+    start_nodes(&mut cluster, &[1, 2], true)?;
+    assert_eq!(expect_sql_error(&mut cluster.node(1).connect()?, "SELECT pg_export_snapshot()").0, "0A000");
+
+    cluster.stop(1)?;
+    cluster.set_earlier_version(1, false);
+    cluster.launch(1)?;
+    assert!(!cluster.wait_for_exit(1)?);
+    cluster.wait_for_log_line(1, &["node 2 runs release 0.4.0, but the cluster has not completed its upgrade"])?;
+    cluster.wait_for_log_line(1, &["stop all nodes and then start them on this release"])?;
+
+    // The last release can still open the directory.
+    start_nodes(&mut cluster, &[1], true)?;
+    cluster.node(1).connect()?.query("UPDATE accounts SET balance = 7 WHERE id = 1")?;
+
+    // Once all nodes are stopped, a majority suffices. The last member must then be upgraded too.
+    (1..=2).try_for_each(|id| cluster.stop(id))?;
+    start_nodes(&mut cluster, &[1, 2], false)?;
+    cluster.node(1).connect()?.query(STORE_MD5_HASH)?;
+    cluster.set_earlier_version(3, true);
+    cluster.launch(3)?;
+    cluster.wait_for_log_line(1, &["node 3 runs an earlier release, and must be upgraded"])?;
+    cluster.kill(3);
+    start_nodes(&mut cluster, &[3], false)?;
+    assert_eq!(rows(&mut cluster.node(3).connect()?, "SELECT balance FROM accounts WHERE id = 1"), ["7.00"]);
     Ok(())
 }

@@ -119,7 +119,7 @@ fn opens_cluster_of_three_nodes_of_every_release() -> std::io::Result<()> {
         let mut cluster = Cluster::start_archived(directory.path())?;
         wait_until_whole(&cluster)?;
         // This value needs the formats of the current release.
-        let probe = "BEGIN; CREATE TABLE probe (address tid); INSERT INTO probe VALUES ('(0,1.5)'); ROLLBACK";
+        let probe = "BEGIN; CREATE ROLE probe PASSWORD 'md50123456789abcdef0123456789abcdef'; ROLLBACK";
         cluster.eventually("the upgrade is complete", |client| client.query(probe).map(|_| true))?;
         check_answers(&cluster, &archive.with_extension("sql"), &archive.with_extension("txt"));
         let script = archive.with_file_name("restarted.sql");
