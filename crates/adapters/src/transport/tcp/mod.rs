@@ -52,7 +52,7 @@ pub struct Options {
     /// The runtime that serves the streams of sites and queries, or `None` for the one that calls [`listen`]. A
     /// dedicated event loop saves most requests a handoff between threads.
     pub event_loop: Option<Handle>,
-    /// Whether to compress outgoing messages. All nodes with protocol version 2 or later can decompress them.
+    /// Whether to compress outgoing messages.
     pub compress: bool,
     /// The node's certificate. Without one, the node can listen only on a loopback address and does not authenticate
     /// its peers.
