@@ -10,6 +10,7 @@ mod commit_time;
 mod compare;
 mod convert;
 pub mod datetime;
+pub mod effort;
 mod error;
 mod exact;
 mod fragmentation;

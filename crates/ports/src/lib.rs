@@ -54,3 +54,4 @@ pub mod supervisor;
 pub mod ticks;
 pub mod transport;
 pub mod verify;
+pub mod work;

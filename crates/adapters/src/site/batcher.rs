@@ -18,6 +18,7 @@
 //! their requests. The queue is bounded by the number of callers.
 
 use crate::per_event_loop::current_event_loop;
+use atoll_ports::work;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -185,6 +186,12 @@ impl<Q, A> Batcher<Q, A> {
 impl<Q: Clone, A> Batcher<Q, A> {
     /// Submits a request and returns its response. `run` executes a batch and returns the responses in request order.
     pub(super) async fn submit<F: Future<Output = Vec<A>>>(&self, request: Q, run: impl Fn(Vec<Q>) -> F) -> A {
+        // The work of a shared batch would count for the caller that happens to run it.
+        if work::is_counted()
+            && let Some(response) = run(vec![request.clone()]).await.pop()
+        {
+            return response;
+        }
         self.expected_callers.record_arrival();
         loop {
             let lane = match self.acquire_or_enqueue(&request) {

@@ -12,7 +12,7 @@ use arrow_array::types::{
 use arrow_array::{ArrayRef, ArrowPrimitiveType, ListArray, RecordBatch, RecordBatchOptions};
 use arrow_buffer::{NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
-use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value};
+use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, effort};
 use std::sync::Arc;
 
 /// A builder for one record batch.
@@ -216,4 +216,9 @@ impl ColumnBuilder {
             )),
         }
     }
+}
+
+/// Counts the rows of a batch from an external database as read.
+pub(super) fn count_rows(batch: &RecordBatch) {
+    effort::add_rows_read(batch.num_rows() as u64);
 }

@@ -25,6 +25,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::transport::{RpcError, RpcHandler, RpcHandlers, RpcStream, Service, Transport, check_message_size};
+use atoll_ports::work;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::{Either, select};
@@ -185,11 +186,15 @@ impl Transport for Detours {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RpcError> {
+        let answered = work::send_request();
         if let Some(relay) = self.0.detour(address) {
             check_message_size(service, &request).map_err(RpcError::Unreachable)?;
-            return self.0.call_via(&relay, address, service, &request, timeout).await;
+            let response = self.0.call_via(&relay, address, service, &request, timeout).await;
+            answered.reach();
+            return response;
         }
         let response = self.0.direct.call(address, service, request, timeout).await;
+        answered.reach();
         match &response {
             // Requests for these two services are sent to every node regularly, so their responses are enough to track
             // reachability.

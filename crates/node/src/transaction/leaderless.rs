@@ -14,7 +14,7 @@ use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
 use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::leaderless::{AckCount, SessionClock};
 use atoll_ports::site::{BranchOptions, Isolation, RowChange};
-use futures::future::{join_all, try_join_all};
+use atoll_ports::work::{join_all, try_join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

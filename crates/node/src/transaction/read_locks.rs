@@ -12,8 +12,9 @@ use crate::concurrency::table_locks::{TableLockRequest, access_lock_id, ddl_lock
 use crate::shared::context::NodeContext;
 use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::{SharedLock, TableLock};
+use atoll_ports::work::join_all;
 use atoll_protocol::locks::Mode;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 
 /// Removes a waiter from the queue on drop.
 struct QueueGuard<'a>(&'a LockSet, (Access, Ticket));

@@ -17,7 +17,7 @@ use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanRequest, Site};
-use futures::future::try_join_all;
+use atoll_ports::work::try_join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;

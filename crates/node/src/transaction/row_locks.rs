@@ -11,7 +11,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
 use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica};
-use futures::future::try_join_all;
+use atoll_ports::work::try_join_all;
 use std::sync::Arc;
 
 /// Provides a [`RowLocker`] on demand, for handlers that rarely need one.

@@ -9,6 +9,7 @@ use atoll_model::{Error, Result, SiteId};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::shipping::{ReadAccess, ShippedQuery, ShippedRead, ShippedResult, ShippedTable};
 use atoll_ports::site::Branch;
+use atoll_ports::work::fork;
 use futures::future::{poll_immediate, try_join};
 use std::pin::pin;
 
@@ -53,7 +54,7 @@ async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[Shi
                 txn.node.role.confirm_term().await?;
                 tables.iter().try_for_each(|own| txn.catalog_view().check_serves(&own.table, 0, site, indexes))
             };
-            try_join(acquire, snapshot).await?;
+            try_join(acquire, fork(snapshot)).await?;
         }
         (0..table.fragments.len()).try_for_each(|position| txn.catalog_view().check_locks(table, position))?;
     }

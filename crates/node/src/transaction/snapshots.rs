@@ -19,7 +19,7 @@ use crate::coordinator::torn_read_error;
 use crate::shared::context::NodeContext;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
-use futures::future::try_join_all;
+use atoll_ports::work::{self, try_join_all};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -116,7 +116,7 @@ impl Snapshots<'_> {
         if let Some(branch) = self.ready_branch(participant)? {
             return Ok(branch);
         }
-        let mut opened = self.open_more(participant, site).await?;
+        let mut opened = work::shared(self.open_more(participant, site)).await?;
         if !self.branches.uses_timestamp() && self.node.role.uses_timestamps() {
             // The cluster has switched since the first snapshot, so the ledgers no longer have all commits.
             if !self.is_per_statement() {

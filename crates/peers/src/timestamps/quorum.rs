@@ -8,9 +8,9 @@
 //! Invariant: a batch accepts no more waiters once its first request may have been sent.
 
 use atoll_model::Timestamp;
+use atoll_ports::work::{self, try_join_all};
 use atoll_protocol::membership::State;
 use atoll_protocol::timestamp::{Reply, Request, ServerId, SessionId};
-use futures::future::try_join_all;
 use parking_lot::Mutex;
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -96,6 +96,10 @@ impl QuorumClient {
 
     /// Adds a waiter to the open batch, unless that is full.
     fn join(&self) -> Option<(Arc<Batch>, u16)> {
+        // The requests of a shared session would count for the waiter that happens to run it.
+        if work::is_counted() {
+            return Some((Arc::new(Batch { size: AtomicU16::new(1), result: OnceCell::new() }), 0));
+        }
         let mut open = self.open.lock();
         let index = open.size.load(Ordering::Relaxed);
         let Some(size) = index.checked_add(1) else {

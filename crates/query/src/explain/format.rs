@@ -4,8 +4,9 @@
 
 use super::cost::{Cost, CostModel};
 use super::property::Layout;
-use super::{Actual, ExplainOptions, Input, Kind, Node, Property, Reads, Role, Tree, conjunction};
+use super::{Actual, ExplainOptions, Input, Kind, Node, Property, Reads, Role, Tree, conjunction, work_fields};
 use atoll_model::Catalog;
+use atoll_ports::work::WorkCounts;
 use atoll_sql::stack;
 use atoll_sql::syntax::quote_identifier;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub(crate) struct Explanation {
     pub planning: Duration,
     /// Present with ANALYZE.
     pub execution: Option<Duration>,
+    /// Present with ANALYZE.
+    pub work: Option<WorkCounts>,
 }
 
 impl Explanation {
@@ -31,9 +34,11 @@ impl Explanation {
     pub(crate) fn lines(&self, options: &ExplainOptions, catalog: &Catalog) -> Vec<String> {
         let writer = Writer { tree: &self.tree, costs: CostModel::SHOWN.costs(&self.tree), options };
         let root = self.tree.nodes.len() - 1;
+        let mut counts = Vec::new();
         let mut times = Vec::new();
         // Released programs read the planning time from every JSON plan.
         if options.summary.unwrap_or(options.analyze || options.json) {
+            counts.extend(self.work.into_iter().flat_map(work_fields).map(|(name, count)| (name, count.to_string())));
             times.push(("Planning Time", millis(self.planning, 1)));
             times.extend(self.execution.map(|time| ("Execution Time", millis(time, 1))));
         }
@@ -41,6 +46,7 @@ impl Explanation {
             let mut lines = Vec::new();
             writer.text(root, None, &mut lines);
             lines.extend(self.reads.lines(catalog, options.analyze));
+            lines.extend(counts.into_iter().map(|(name, count)| format!("{name}: {count}")));
             lines.extend(times.into_iter().map(|(name, time)| format!("{name}: {time} ms")));
             return lines;
         }
@@ -49,7 +55,7 @@ impl Explanation {
         let reads =
             [("Fragments", self.reads.fragments_json()), ("Sites", self.reads.sites_json(catalog, options.analyze))];
         let reads = reads.map(|(name, value)| (name, format!("{value:#}").replace('\n', "\n    ")));
-        for (name, value) in reads.into_iter().chain(times) {
+        for (name, value) in reads.into_iter().chain(counts).chain(times) {
             document.push_str(&format!(",\n    \"{name}\": {value}"));
         }
         document.push_str("\n  }\n]");

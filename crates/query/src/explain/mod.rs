@@ -14,7 +14,7 @@ pub(crate) use expr::{Printer, abbreviated, column_name, conjunction, literal, s
 pub(crate) use format::Explanation;
 pub use options::ExplainOptions;
 pub(crate) use property::Property;
-pub(crate) use reads::{Reads, SiteReads, TableFragments};
+pub(crate) use reads::{Reads, SiteReads, TableFragments, work_fields};
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

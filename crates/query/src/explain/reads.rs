@@ -1,8 +1,9 @@
-//! The fragments and the sites that a plan reads.
+//! The fragments and the sites that a plan reads, and the work that this has taken.
 //!
 //! Invariant: the lines and the JSON fields keep their released form, because scripts read them.
 
 use atoll_model::{Catalog, SiteId, Table};
+use atoll_ports::work::WorkCounts;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,6 +57,16 @@ impl SiteReads {
             self.fragments.push(name.to_owned());
         }
     }
+}
+
+/// Returns the names and values of the totals that ANALYZE shows. A count that is too low is left out.
+pub(crate) fn work_fields(work: WorkCounts) -> Vec<(&'static str, u64)> {
+    let mut fields = Vec::new();
+    if !work.is_incomplete {
+        fields.push(("Rows Read", work.rows_read));
+    }
+    fields.extend([("Requests", work.requests), ("Round Trips", work.round_trips)]);
+    fields
 }
 
 /// All reads of a plan.

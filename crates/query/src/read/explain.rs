@@ -8,8 +8,9 @@ use super::operator_profile::OperatorProfile;
 use super::profile;
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
-use crate::explain::{ExplainOptions, Reads, SiteReads};
+use crate::explain::{ExplainOptions, Reads, SiteReads, work_fields};
 use atoll_model::{Catalog, Error, Result, SiteId};
+use atoll_ports::work::WorkCounts;
 use datafusion::physical_plan::ExecutionPlan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +36,8 @@ pub(crate) struct Report<'a> {
     planning: Duration,
     /// With ANALYZE, the duration and the number of rows.
     pub(crate) execution: Option<(Duration, usize)>,
+    /// Present with ANALYZE.
+    pub(crate) work: Option<WorkCounts>,
 }
 
 /// The operators and reads of all steps.
@@ -56,7 +59,8 @@ impl<'a> Report<'a> {
             Step::Rows(_) => None,
             Step::Batches(plan) => plan.execution.as_ref()?.tasks(),
         };
-        Report { options, catalog, tasks: steps.iter().map(tasks_of).collect(), steps, planning, execution: None }
+        let tasks = steps.iter().map(tasks_of).collect();
+        Report { options, catalog, tasks, steps, planning, execution: None, work: None }
     }
 
     /// Returns the rows of the result.
@@ -83,9 +87,14 @@ impl<'a> Report<'a> {
         self.options.summary.unwrap_or(true)
     }
 
+    fn counts(&self) -> Vec<(&'static str, u64)> {
+        self.work.filter(|_| self.has_summary()).map(work_fields).unwrap_or_default()
+    }
+
     fn text(&self, profile: Profile) -> Vec<String> {
         let mut lines = profile.reads.lines(self.catalog, self.options.analyze);
         lines.extend(profile.operators.iter().map(|operator| self.line(operator)));
+        lines.extend(self.counts().into_iter().map(|(name, count)| format!("{name}: {count}")));
         if self.has_summary() && (self.options.analyze || self.options.verbose) && self.options.timing {
             lines.push(format!("Planning Time: {:.3} ms", millis(self.planning)));
         }
@@ -148,6 +157,9 @@ impl<'a> Report<'a> {
         let sites = reads.sites_json(self.catalog, self.options.analyze);
         let mut document =
             serde_json::json!({ "Plan": self.json_tree(&operators), "Fragments": fragments, "Sites": sites });
+        for (name, count) in self.counts() {
+            document[name] = count.into();
+        }
         if self.has_summary() {
             document["Planning Time"] = millis(self.planning).into();
             if let Some((time, _)) = self.execution {

@@ -30,6 +30,7 @@ mod optimizer;
 mod partials;
 mod partition_wise;
 mod per_fragment_aggregate;
+mod plan_work;
 mod planned_part;
 mod predicate;
 mod profile;

@@ -6,11 +6,13 @@
 use super::error::map_error;
 use super::large_read::LargeReadMarker;
 use super::operators::{self, QueryPool};
+use super::plan_work::PlanWork;
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
 use atoll_model::Result;
 use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
+use atoll_ports::work;
 use atoll_sql::eval::MemoryPool;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -180,7 +182,12 @@ impl Workspace {
 
     /// Like [`Workspace::start`], with an extended [`Workspace::config`].
     pub(super) fn start_with(&self, plan: Arc<dyn ExecutionPlan>, config: SessionConfig) -> Result<BatchStream> {
-        Ok(execute_stream(plan, self.context(config)).map_err(map_error)?.map_err(map_error).boxed())
+        let work = config.get_extension::<PlanWork>();
+        let batches = execute_stream(plan, self.context(config)).map_err(map_error)?.map_err(map_error).boxed();
+        Ok(match work {
+            Some(work) => work.report_with(batches, None),
+            None => batches,
+        })
     }
 
     /// Returns the configuration with which a plan runs. Its spill files count for `database`.
@@ -189,6 +196,9 @@ impl Workspace {
         let stops_early = plan.properties().emission_type != EmissionType::Final;
         if stops_early && plan_limit(plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
+        }
+        if work::is_counted() {
+            config.set_extension(Arc::new(PlanWork::new(plan)));
         }
         config
     }

@@ -8,6 +8,7 @@ use super::query;
 use super::recursions;
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::Result;
+use atoll_ports::work::Chain;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
 use futures::{FutureExt, TryStreamExt};
@@ -28,6 +29,22 @@ pub async fn explain(
     if !options.internal {
         return super::describe::explain(plan, cx, parameters, options).boxed().await;
     }
+    if !options.analyze {
+        return internal_report(plan, cx, parameters, options).boxed().await?.lines().boxed().await;
+    }
+    let chain = Chain::default();
+    let mut report = chain.count(internal_report(plan, cx, parameters, options).boxed()).await?;
+    report.work = Some(chain.finish());
+    report.lines().boxed().await
+}
+
+/// Plans a statement, and runs it for ANALYZE.
+async fn internal_report<'a>(
+    plan: &'a Arc<RowPlan>,
+    cx: RunContext,
+    parameters: &[Datum],
+    options: &'a ExplainOptions,
+) -> Result<Report<'a>> {
     let started_at = Instant::now();
     let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
     // A small change runs on the row executor, but only the parts show its fragments and sites.
@@ -59,7 +76,7 @@ pub async fn explain(
         };
         report.execution = Some((started_at.elapsed() - planning, rows));
     }
-    report.lines().boxed().await
+    Ok(report)
 }
 
 fn steps(plan: &RowPlan, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, Step)> {

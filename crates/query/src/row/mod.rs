@@ -99,6 +99,7 @@ pub use violations::{redact_violation, with_table_schema};
 
 use atoll_model::{Error, ErrorKind, Result, Row};
 use atoll_ports::session::{BatchStream, Execution};
+use atoll_ports::work;
 use atoll_sql::algebra::Command;
 use atoll_sql::types::Datum;
 use datafusion::arrow::datatypes::Schema;
@@ -187,7 +188,7 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
         Some(workers) => {
             let task = {
                 let _runtime_guard = workers.enter();
-                SpawnedTask::spawn(query)
+                SpawnedTask::spawn(work::fork(query))
             };
             task.join_unwind().await.map_err(|_| Error::new(ErrorKind::AdminShutdown, "server is shutting down"))??
         }

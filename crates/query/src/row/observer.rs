@@ -39,6 +39,8 @@ pub(super) struct Record {
     pub(super) planning: Duration,
     /// The replica group on whose host the statement runs.
     pub(super) shipped_to: Option<SiteId>,
+    /// The rows that a point plan has changed.
+    pub(super) point_rows: Option<usize>,
     /// The operators that the row evaluator has opened on this node.
     pub(super) actuals: HashMap<usize, Actual>,
     /// What these operators have read.

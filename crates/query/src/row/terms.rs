@@ -6,11 +6,11 @@ use super::row_source::RowSource;
 use atoll_model::{IndexId, Result, Value, packed};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::{KeyRange, RowChunk, ScanRequest};
+use atoll_ports::work::join_all;
 use atoll_sql::functions::index_terms;
 use atoll_sql::functions::terms::Terms;
 use atoll_sql::types::Datum;
 use futures::TryStreamExt;
-use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 

@@ -217,7 +217,10 @@ impl Runner<'_> {
         is_first: bool,
     ) -> Result<Execution> {
         let Some(plan) = portal.bound.dml_plan() else {
-            txn.set_reads_announced(false);
+            // EXPLAIN reads only for its plan, which declares that itself. A timestamp would add to its round trips.
+            if !matches!(portal.bound.syntax.statement, Statement::Explain { .. }) {
+                txn.set_reads_announced(false);
+            }
             let cx = self.context(txn);
             if matches!(portal.bound.syntax.statement, Statement::Call(_) | Statement::Do { .. }) {
                 return Box::pin(call::run(&cx, self.block, self.cursors, portal, is_first)).await;

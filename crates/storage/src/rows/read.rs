@@ -8,7 +8,7 @@ use super::codec::TableCodec;
 use super::row::{RowReader, corrupt, encode_row};
 use crate::kv::{KeySpan, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
-use atoll_model::{Column, Error, Result, Row, Value};
+use atoll_model::{Column, Error, Result, Row, Value, effort};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl TableCodec {
     /// Returns `DataCorrupted` or `Io` if the read fails.
     pub fn get(&self, txn: &Txn, space: &Space, fragment: u32, key: &[Value]) -> Result<Option<Row>> {
         let key = self.row_key(fragment, key)?;
-        txn.get(space, &key)?.map(|stored| self.decode(stored.payload())).transpose()
+        txn.get(space, &key)?.map(|stored| self.read_row(&stored)).transpose()
     }
 
     /// Like [`TableCodec::get`], in a view.
@@ -89,7 +89,13 @@ impl TableCodec {
     /// # Errors
     /// As [`TableCodec::get`].
     pub fn get_in_view(&self, view: &View, fragment: u32, key: &[Value]) -> Result<Option<Row>> {
-        view.get(&self.row_key(fragment, key)?)?.map(|stored| self.decode(stored.payload())).transpose()
+        view.get(&self.row_key(fragment, key)?)?.map(|stored| self.read_row(&stored)).transpose()
+    }
+
+    /// Decodes a row that a lookup has found, and counts it as read.
+    pub(super) fn read_row(&self, stored: &StoredValue) -> Result<Row> {
+        count_row(stored);
+        self.decode(stored.payload())
     }
 
     /// Scans rows in the transaction's current view and returns them as batches.
@@ -168,6 +174,12 @@ impl TableCodec {
     }
 }
 
+#[inline]
+fn count_row(stored: &StoredValue) {
+    effort::add_rows_read(1);
+    effort::add_bytes(stored.payload().len());
+}
+
 fn as_bytes(bound: &Bound<fjall::Slice>) -> Bound<&[u8]> {
     bound.as_ref().map(|slice| slice.as_ref())
 }
@@ -216,6 +228,7 @@ impl RowBatches {
         while !self.builder.is_full()
             && let Some(row) = self.source.next_row()?
         {
+            count_row(&row);
             if self.builder.is_count_only() {
                 self.builder.count();
             } else {
@@ -253,6 +266,7 @@ impl DecodedRows {
             && bytes < byte_limit
             && let Some(stored) = self.source.next_row()?
         {
+            count_row(&stored);
             bytes += stored.payload().len();
             rows.push(if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? });
         }

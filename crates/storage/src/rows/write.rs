@@ -82,7 +82,7 @@ impl TableCodec {
                 continue;
             }
             let (latest, changed) = txn.read_locked(space, &key, timed_fragment)?;
-            let row = latest.map(|stored| self.decode(stored.payload())).transpose()?;
+            let row = latest.map(|stored| self.read_row(&stored)).transpose()?;
             results.push(RowLockResult { locked: true, row, changed });
         }
         Ok(results)
@@ -117,7 +117,7 @@ impl TableCodec {
             }
         };
         match txn.latest(space, &row_key)? {
-            Some(stored) => Ok(Some(self.decode(stored.payload())?)),
+            Some(stored) => Ok(Some(self.read_row(&stored)?)),
             None if index == 0 => Ok(None),
             None => Err(self.with_table_name(corrupt("index entry without row"))),
         }

@@ -14,7 +14,7 @@ use crate::columns::Filter;
 use crate::kv::{KeySpan, View};
 use crate::rows::{RowBatches, ScanPlan};
 use arrow_array::RecordBatch;
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{ErrorKind, Result, effort};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -200,6 +200,7 @@ impl MergedScan {
             return self.steps.push_front(Step::Rows { span: segment.block_span(block), needs_build });
         }
         let rows = segment.file.block_rows(block).len() as u64;
+        effort::add_rows_read(rows);
         self.counts.from_segments += rows;
         if needs_build {
             self.counts.needing_build += rows;

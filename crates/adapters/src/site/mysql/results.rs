@@ -25,6 +25,7 @@ use crate::site::columns::{self, Batch};
 use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result, Row};
 use atoll_ports::session::BatchStream;
+use atoll_ports::work;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -38,7 +39,7 @@ const CONSUMER_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Runs a query and returns its result as a stream.
 pub(super) fn stream_query(inner: Arc<BranchInner>, statement: Statement) -> BatchStream {
-    stream::once(run_to_completion(open(inner, statement))).try_flatten().boxed()
+    stream::once(run_to_completion(open(inner, statement))).try_flatten().inspect_ok(columns::count_rows).boxed()
 }
 
 async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStream> {
@@ -64,6 +65,8 @@ async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStre
         consumed_at_last_timeout: None,
     };
     let end_guard = EndGuard(buffer.clone());
+    // The consumer waits for the response, but the task that receives it is in no chain.
+    work::send_request().reach();
     tokio::spawn(async move {
         let outcome = conn.stream(&sql, &mut reader).await;
         // Release the connection before signalling the end of the result.

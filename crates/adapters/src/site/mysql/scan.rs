@@ -25,6 +25,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanRequest};
+use atoll_ports::work::{fork, send_request};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -81,7 +82,7 @@ pub(super) fn check_reads_match<T: PartialEq>(snapshot_read: T, locked: T) -> Re
 /// Streams the rows of a range.
 pub(super) fn scan(inner: Arc<BranchInner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, request)?;
-    Ok(stream::once(run_to_completion(open(inner, plan))).try_flatten().boxed())
+    Ok(stream::once(run_to_completion(open(inner, plan))).try_flatten().inspect_ok(columns::count_rows).boxed())
 }
 
 /// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Otherwise a partially read
@@ -89,7 +90,7 @@ pub(super) fn scan(inner: Arc<BranchInner>, layout: Arc<Layout>, request: ScanRe
 pub(super) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
-    tokio::spawn(work).await.map_err(|e| Error::internal(format!("task for a site request failed: {e}")))?
+    tokio::spawn(fork(work)).await.map_err(|e| Error::internal(format!("task for a site request failed: {e}")))?
 }
 
 /// The rows and columns that a scan fetches, and its output schema.
@@ -280,6 +281,8 @@ impl Cursor {
 
     /// Waits for the next page, and starts fetching it unless it is being prefetched.
     async fn next_page(&self, progress: &mut Progress) -> Result<Page> {
+        // A page counts when it is needed, whether or not it was prefetched.
+        send_request().reach();
         let pending = progress.prefetch.take().unwrap_or_else(|| tokio::spawn(self.fetch(progress)));
         self.inner
             .record_failure(pending.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?)

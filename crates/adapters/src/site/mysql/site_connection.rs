@@ -17,6 +17,7 @@ use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::work;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Row};
 use parking_lot::Mutex;
@@ -344,9 +345,11 @@ impl SiteConnection {
     async fn await_response<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
         let mut guard = InFlightGuard { conn: self, completed: false };
         self.in_flight.fetch_add(1, Ordering::Relaxed);
+        let answered = work::send_request();
         let response = self.control_pool.with_liveness_probe(response).await.inspect_err(|e| {
             self.poison_error.lock().get_or_insert_with(|| e.clone());
         })?;
+        answered.reach();
         guard.completed = true;
         response
     }

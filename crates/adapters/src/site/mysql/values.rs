@@ -6,7 +6,7 @@
 use super::numeric::{self, is_exact_numeric};
 use crate::site::predicate::Unstorable;
 use atoll_model::text::{civil_from_days, days_from_civil};
-use atoll_model::{Error, ErrorKind, ExactType, Result, Row, SqlType, UNCONSTRAINED_SCALE, Value, Zone, text};
+use atoll_model::{Error, ErrorKind, ExactType, Result, Row, SqlType, UNCONSTRAINED_SCALE, Value, Zone, effort, text};
 use mysql_async::Value as Wire;
 
 const DAY: i64 = 86_400_000_000;
@@ -259,6 +259,7 @@ fn describe_wire_type(wire: &Wire) -> &'static str {
 
 /// Decodes a row whose columns have the given types.
 pub(super) fn decode_row<'a>(row: mysql_async::Row, types: impl Iterator<Item = &'a SqlType>) -> Result<Row> {
+    effort::add_rows_read(1);
     row.unwrap().into_iter().zip(types).map(|(wire, ty)| decode(ty, wire)).collect()
 }
 

@@ -21,7 +21,7 @@ use super::values::Raw;
 use super::{types, values};
 use crate::site::branch::{Phase, State, check_writable};
 use crate::site::locks::ValueLocks;
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Table, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Table, Value, effort};
 use atoll_ports::site::{BranchOptions, Isolation, LockTimeout};
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -340,6 +340,7 @@ fn lock_timeout_command(timeout: Duration) -> String {
 
 /// Decodes a complete table row that starts at result column `first`.
 pub(super) fn decode_row(layout: &Layout, row: &tokio_postgres::Row, first: usize) -> Result<Row> {
+    effort::add_rows_read(1);
     decode_columns(layout, row, first, 0..layout.table.columns.len())
 }
 

@@ -18,6 +18,7 @@ use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_ports::work;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
@@ -294,7 +295,9 @@ impl SiteConnection {
             };
             response.map_err(|e| self.handle_error(&e))
         });
+        let answered = work::send_request();
         let outcome = self.await_response(response).await?;
+        answered.reach();
         let prefetch = outcome.is_err().then(|| self.last_prefetch.lock().clone()).flatten();
         let response = with_cause(outcome, prefetch).await?;
         self.ruled_out_failures.fetch_max(possible_failures, Ordering::Relaxed);

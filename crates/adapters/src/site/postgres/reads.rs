@@ -12,7 +12,7 @@ use super::shared::SharedSite;
 use super::values::Param;
 use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::{Batcher, ExpectedCallers};
-use atoll_model::{Result, Row, SqlType, Value};
+use atoll_model::{Result, Row, SqlType, Value, effort};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 /// The maximum number of column sets with their own reader. Requests for other sets fetch all columns.
@@ -130,6 +130,7 @@ async fn run_select(
 ) -> Result<Vec<Row>> {
     let conn = SiteConnection::autocommit(&site.pool).await?;
     let rows = conn.query(sql, &with_pg_types(parameters)).await?;
+    effort::add_rows_read(rows.len() as u64);
     rows.iter().map(|row| decode_columns(layout, row, 0, reader.columns.iter().copied())).collect()
 }
 

@@ -20,6 +20,7 @@ use atoll_model::{Error, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::ScanRequest;
+use atoll_ports::work::{self, Position};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -56,7 +57,7 @@ pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]
 /// Streams the rows of a range.
 pub(super) fn scan(inner: Arc<BranchInner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, &request)?;
-    Ok(stream::once(async move { open(inner, plan).await }).try_flatten().boxed())
+    Ok(stream::once(async move { open(inner, plan).await }).try_flatten().inspect_ok(columns::count_rows).boxed())
 }
 
 /// Streams the result of a pushed-down query.
@@ -80,7 +81,7 @@ pub(super) fn query(inner: Arc<BranchInner>, query: &SiteQuery, statement: State
         }
         open(inner, plan).await
     };
-    stream::once(open_stream).try_flatten().boxed()
+    stream::once(open_stream).try_flatten().inspect_ok(columns::count_rows).boxed()
 }
 
 /// The statement that a scan runs, and its output schema.
@@ -184,6 +185,8 @@ struct Cursor {
     savepoint_rollbacks: u64,
     ready: VecDeque<RecordBatch>,
     prefetch: Option<JoinHandle<Result<Page>>>,
+    /// The position of the response to `prefetch`.
+    answered: Position,
     requested_rows: usize,
 }
 
@@ -209,6 +212,7 @@ impl Cursor {
             savepoint_rollbacks,
             ready: VecDeque::new(),
             prefetch: Some(prefetch),
+            answered: work::send_request(),
             requested_rows: FIRST_PAGE_ROWS,
         }
     }
@@ -220,6 +224,7 @@ impl Cursor {
             }
             let Some(prefetch) = self.prefetch.take() else { return Ok(None) };
             let fetched = prefetch.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?;
+            self.answered.reach();
             let page = self.inner.record_table_failure(&self.plan.layout, fetched)?;
             if page.rows == self.requested_rows {
                 let size = (page.bytes / page.rows).max(1);
@@ -229,6 +234,7 @@ impl Cursor {
                 let name = self.name.clone();
                 let count = self.requested_rows;
                 self.prefetch = Some(self.conn.prefetch(async move { fetch(&conn, &plan, &name, count).await }));
+                self.answered = work::send_request();
             } else {
                 self.inner.close_cursor(&self.conn, &self.name, self.savepoint_rollbacks);
             }

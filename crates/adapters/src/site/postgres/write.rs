@@ -17,6 +17,7 @@ use crate::site::select::operation;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::RowChange;
+use atoll_ports::work;
 use bytes::{BufMut as _, BytesMut};
 use futures::SinkExt as _;
 use std::fmt::Write as _;
@@ -307,7 +308,9 @@ async fn copy(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result<(
         sink.feed(message.freeze()).await.map_err(|e| conn.handle_error(&e))?;
         sink.as_mut().finish().await.map_err(|e| conn.handle_error(&e))
     };
+    let answered = work::send_request();
     let affected = conn.await_response(copying).await??;
+    answered.reach();
     check_affected_rows(&layout.table, affected, rows.len())
 }
 

@@ -12,17 +12,18 @@
 use super::frames::{Inbox, Outbox};
 use super::peer::{OpenStream, Peer};
 use super::wire::{
-    self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader,
+    self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader, WORK_VERSION,
 };
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::transport::RpcStream;
+use atoll_ports::work::{self, Position, WorkCounts};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -43,8 +44,16 @@ struct State {
     next_request_number: u64,
     /// The frames received for each pending request, by request number.
     responses: HashMap<u64, VecDeque<Bytes>>,
+    /// The pending requests whose work is counted.
+    counted: BTreeMap<u64, CountedRequest>,
     greeting: Option<Greeting>,
     blockers: Vec<u64>,
+}
+
+struct CountedRequest {
+    response: Position,
+    /// One report for each frame that the caller has not taken. Work that it never asks for thus does not count.
+    reports: VecDeque<WorkCounts>,
 }
 
 enum StreamState {
@@ -89,6 +98,7 @@ impl BranchStream {
             stream_state: StreamState::New,
             next_request_number: wire::NOTIFICATION_NUMBER + 1,
             responses: HashMap::new(),
+            counted: BTreeMap::new(),
             greeting: None,
             blockers: vec![],
         };
@@ -138,6 +148,9 @@ impl BranchStream {
             return Err(reason.clone());
         }
         let number = state.next_request_number;
+        if work::is_counted() {
+            state.count_request(number, self.peer.protocol_version() >= WORK_VERSION)?;
+        }
         state.outbox.push_frame(|buffer| wire::write(&Command::Request(number, request), buffer))?;
         state.next_request_number += 1;
         state.responses.insert(number, VecDeque::new());
@@ -164,7 +177,7 @@ impl BranchStream {
     /// Stops waiting for a request, and cancels it if it has not completed.
     pub(super) fn release_request(&self, number: u64, is_complete: bool) {
         let state = &mut *self.state.lock();
-        state.responses.remove(&number);
+        state.forget_request(number);
         // Clear the reported blockers, because they would not be updated until a caller waits again.
         state.blockers.clear();
         if is_complete || matches!(state.stream_state, StreamState::Closed(_)) {
@@ -180,7 +193,7 @@ impl BranchStream {
 
     /// Stops waiting for a request that holds no locks, and cancels it with the next message.
     pub(super) fn cancel_later(&self, number: u64) {
-        self.state.lock().responses.remove(&number);
+        self.state.lock().forget_request(number);
         self.send_command(&Command::Cancel(number));
     }
 
@@ -213,7 +226,7 @@ impl BranchStream {
         self.peer.rollbacks.begin().hold_until(async move {
             // If the stream has failed, the transaction's next request reports the error.
             let _ = stream.next_response(number).await;
-            stream.state.lock().responses.remove(&number);
+            stream.state.lock().forget_request(number);
         });
     }
 
@@ -293,7 +306,13 @@ impl BranchStream {
     /// Sends queued commands and reads received frames without blocking.
     fn exchange(&self, state: &mut State, context: &mut Context<'_>) -> Result<()> {
         let State {
-            outbox, stream_state: StreamState::Established(established), responses, greeting, blockers, ..
+            outbox,
+            stream_state: StreamState::Established(established),
+            responses,
+            counted,
+            greeting,
+            blockers,
+            ..
         } = state
         else {
             return Ok(());
@@ -320,6 +339,11 @@ impl BranchStream {
                         *greeting = Some(received);
                     }
                     Notification::Blocked(owners) => *blockers = owners,
+                    Notification::Work(number, report) => {
+                        if let Some(request) = counted.get_mut(&number) {
+                            request.reports.push_back(report);
+                        }
+                    }
                 }
             }
         }
@@ -328,10 +352,32 @@ impl BranchStream {
 }
 
 impl State {
+    /// Counts a request that is about to be queued, and asks the node for its work if it can report that.
+    fn count_request(&mut self, number: u64, has_reports: bool) -> Result<()> {
+        let mut reports = VecDeque::new();
+        if has_reports {
+            self.outbox.push_frame(|buffer| wire::write(&Command::CountWork(number), buffer))?;
+        } else {
+            reports.push_back(WorkCounts { is_incomplete: true, ..WorkCounts::default() });
+        }
+        self.counted.insert(number, CountedRequest { response: work::send_request(), reports });
+        Ok(())
+    }
+
+    fn forget_request(&mut self, number: u64) {
+        self.responses.remove(&number);
+        self.counted.remove(&number);
+    }
+
     /// Takes the next frame for a request, or returns the reason why none will arrive.
     fn take_response(&mut self, number: u64) -> Option<Result<Bytes>> {
         // Frames received before the stream was closed are still delivered.
         let response = self.responses.get_mut(&number).and_then(VecDeque::pop_front);
+        if response.is_some()
+            && let Some(request) = self.counted.get_mut(&number)
+        {
+            request.response.receive(request.reports.pop_front().unwrap_or_default());
+        }
         match (response, &self.stream_state) {
             (Some(response), _) => Some(Ok(response)),
             (None, StreamState::Closed(reason)) => Some(Err(reason.clone())),

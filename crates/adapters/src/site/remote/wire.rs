@@ -23,12 +23,15 @@ use atoll_ports::site::{
     ScanRequest,
 };
 use atoll_ports::statistics::SampleEffort;
+use atoll_ports::work::WorkCounts;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The current protocol version, which is also that of release 0.4.0.
-pub(super) const VERSION: u16 = 11;
+/// The current protocol version. That of release 0.4.0 is 11.
+pub(super) const VERSION: u16 = 12;
+/// The first version with [`Command::CountWork`].
+pub(super) const WORK_VERSION: u16 = 12;
 
 /// The version in every [`SenderHeader`], including those of release 0.4.0.
 pub(super) const MIN_VERSION: u16 = 2;
@@ -103,6 +106,9 @@ pub(super) enum Command<'a> {
     SetCommitTiming(CommitTiming),
     /// Changes the timeout of later lock waits.
     SetLockTimeout(std::time::Duration),
+    /// Asks for a [`Notification::Work`] before each response to the request that follows with this number. Since
+    /// version 12.
+    CountWork(u64),
 }
 
 /// A request on a stream. Each variant documents the `Ok` type of its response.
@@ -332,6 +338,8 @@ pub(super) enum Notification {
     Greeting(Greeting),
     /// The lock owners that the branch is waiting for.
     Blocked(Vec<u64>),
+    /// The work for a request since its previous response.
+    Work(u64, WorkCounts),
 }
 
 /// Identifies the server's process and the branch.

@@ -6,6 +6,7 @@ use super::wire::{self, ReadInstruction, StreamRequest, term_ended};
 use super::{NodeRequest, RPC_TIMEOUT, Term};
 use atoll_model::{ErrorKind, ParticipantId, Result};
 use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
+use atoll_ports::work::{self, Position};
 use atoll_protocol::Incarnation;
 use futures::future::join_all;
 use std::time::Duration;
@@ -16,6 +17,8 @@ pub(crate) struct RemoteWatch {
     pub(crate) incarnation: Incarnation,
     epoch: u64,
     stream: RpcStream,
+    /// The position of the response to the latest message.
+    answered: Position,
 }
 
 impl Term {
@@ -62,7 +65,8 @@ impl Term {
     ) -> Result<RemoteWatch> {
         let epoch = self.links.epoch();
         let opening = wire::encode(epoch, &StreamRequest::Read(participants.to_vec()))?;
-        Ok(RemoteWatch { incarnation, epoch, stream: self.links.open_stream(incarnation.node, opening).await? })
+        let stream = self.links.open_stream(incarnation.node, opening).await?;
+        Ok(RemoteWatch { incarnation, epoch, stream, answered: work::send_request() })
     }
 }
 
@@ -72,14 +76,17 @@ impl RemoteWatch {
     /// # Errors
     /// Fails if the stream to the node is lost.
     pub(crate) async fn next_instruction(&mut self) -> Result<ReadInstruction> {
-        wire::decode(self.epoch, &self.stream.incoming.next().await.ok_or_else(term_ended)??)
+        let instruction = self.stream.incoming.next().await.ok_or_else(term_ended)??;
+        self.answered.reach();
+        wire::decode(self.epoch, &instruction)
     }
 
     /// Reports that the snapshots were taken.
     ///
     /// # Errors
     /// Fails if the stream to the node is lost.
-    pub(crate) async fn report_opened(&self) -> Result<()> {
+    pub(crate) async fn report_opened(&mut self) -> Result<()> {
+        self.answered = work::send_request();
         self.stream.outgoing.send(wire::encode(self.epoch, &())?).await
     }
 }

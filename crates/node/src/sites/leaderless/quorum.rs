@@ -13,8 +13,8 @@ use super::wire::{CatchUp, LeaderlessRequest};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
 use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result, SiteId};
 use atoll_ports::leaderless::AckCount;
+use atoll_ports::work::{fork, try_join_all};
 use atoll_protocol::leaderless::{Acks, AllocationStatus, SyncAction};
-use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -138,7 +138,7 @@ impl Replicator {
         let mut sources = vec![];
         let quorum = fragment_info.options.read_quorum as usize;
         let others = fragment_info.fragment().replicas.iter().copied().filter(|site| *site != replica.1 && quorum > 1);
-        let send_request = |site| async move { (site, self.fetch_progress((replica.0, site)).await) };
+        let send_request = |site| fork(async move { (site, self.fetch_progress((replica.0, site)).await) });
         let mut pending: FuturesUnordered<_> =
             others.clone().filter(|site| layout.is_up(*site)).map(send_request).collect();
         while sources.len() + 1 < quorum {
@@ -217,7 +217,7 @@ impl Replicator {
         let send_request = |(site, is_stand_in): (SiteId, bool)| {
             let request =
                 CatchUp { replica: (fragment, site), required: required.clone(), sources: vec![origin], is_stand_in };
-            async move { (site, self.advance_replica(request).await.is_ok()) }
+            fork(async move { (site, self.advance_replica(request).await.is_ok()) })
         };
         let mut pending: FuturesUnordered<_> = acks.pending().iter().copied().map(send_request).collect();
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;

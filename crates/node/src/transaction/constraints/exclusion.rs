@@ -14,9 +14,9 @@ use crate::transaction::row_locks::RowLocker;
 use atoll_model::{
     Catalog, ColumnId, Error, ErrorKind, Exclusion, FragmentId, Fragmentation, Result, Row, SqlType, Table, Value,
 };
+use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, LockMode, LockWait, Replica, ScanRequest};
 use futures::TryStreamExt;
-use futures::future::join_all;
 use std::ops::Bound;
 use std::sync::Arc;
 

@@ -16,9 +16,9 @@ use crate::shared::context::NodeContext;
 use crate::sites::route;
 use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, Table, Value};
 use atoll_ports::site::{Branch, LockMode, Replica};
+use atoll_ports::work::{join_all, try_join_all};
 use deferred::DeferredChecks;
 use exclusion::NewRow;
-use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 
 /// Values to look up for a uniqueness or foreign key check.

@@ -29,10 +29,11 @@ use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, T
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
+use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
 use cascade::{Cascades, ChangedParents};
 use event_buffer::BrokerEventBuffer;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use repartition::{TargetWriter, target_writes};
 use row_version::RowVersion;

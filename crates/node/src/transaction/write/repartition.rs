@@ -12,7 +12,7 @@ use crate::transaction::branches::Branches;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value};
 use atoll_ports::site::{Replica, RowChange};
-use futures::future::join_all;
+use atoll_ports::work::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

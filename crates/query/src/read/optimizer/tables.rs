@@ -10,10 +10,10 @@ use crate::read::transport::input::StageInput;
 use crate::read::{predicate, sites};
 use atoll_model::{ColumnId, Fragmentation, Table};
 use atoll_ports::cluster::Cluster;
+use atoll_ports::work::join_all;
 use datafusion::catalog::MemTable;
 use datafusion::datasource::DefaultTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
-use futures::future::join_all;
 use std::collections::HashMap;
 
 /// The assumed size of a table that seems empty. It may be remote, or hold uncommitted rows.

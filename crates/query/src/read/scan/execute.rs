@@ -7,6 +7,7 @@ use super::conditions::{ConditionBuilder, with_canonical_nan};
 use super::{FragmentScanExec, Partition, ScanReader};
 use crate::read::error::{external, map_error};
 use crate::read::lookup;
+use crate::read::plan_work::count_partition;
 use atoll_model::{IndexId, SchemaId};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::session::BatchStream;
@@ -245,8 +246,8 @@ impl ExecutionPlan for FragmentScanExec {
         datafusion::physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
     }
 
-    fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        start(self, partition)
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        count_partition(self, &context, || start(self, partition))
     }
 
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {

@@ -7,6 +7,7 @@ use super::expr::Reason;
 use super::semijoin::{accepts_semijoin, with_semijoin_conditions};
 use crate::read::error::external;
 use crate::read::filter_display::format_filters;
+use crate::read::plan_work::count_partition;
 use crate::read::scan::with_canonical_nan;
 use async_trait::async_trait;
 use atoll_model::SiteId;
@@ -294,7 +295,7 @@ impl ExecutionPlan for SiteQueryExec {
         datafusion::physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
     }
 
-    fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = MetricBuilder::new(&self.metrics).counter("shipped_rows", partition);
         let bytes = MetricBuilder::new(&self.metrics).counter("shipped_bytes", partition);
         let schema = self.schema();
@@ -326,7 +327,7 @@ impl ExecutionPlan for SiteQueryExec {
             }
             next
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, timed)))
+        count_partition(self, &context, || Ok(Box::pin(RecordBatchStreamAdapter::new(schema, timed))))
     }
 
     fn handle_child_pushdown_result(

@@ -6,8 +6,10 @@ use super::registry::TaskRegistry;
 use super::wire::{Route, TaskId};
 use crate::read::external;
 use crate::read::operators::batches;
+use crate::read::plan_work::count_partition;
 use async_trait::async_trait;
 use atoll_ports::session::BatchStream;
+use atoll_ports::work::Position;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
@@ -109,7 +111,7 @@ impl Inputs {
         let id = TaskId { query: self.query, stage };
         let mut streams = Vec::new();
         for node in &self.routes[stage].producers {
-            streams.push(stream::once(self.registry.clone().read(*node, id)).try_flatten().boxed());
+            streams.push(stream::once(self.registry.clone().read(*node, id, Position::here())).try_flatten().boxed());
         }
         let end = stream::poll_fn(move |_| {
             self.completed.lock().insert(stage);
@@ -183,8 +185,10 @@ impl ExecutionPlan for ExchangeExec {
             count.add(rows);
             batches::new(schema.clone(), arrays, rows)
         };
-        let rows = inputs.read(stage).map(convert);
-        Ok(Box::pin(cooperative(RecordBatchStreamAdapter::new(self.schema(), rows))))
+        count_partition(self, &context, || {
+            let rows = inputs.read(stage).map(convert);
+            Ok(Box::pin(cooperative(RecordBatchStreamAdapter::new(self.schema(), rows))))
+        })
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

@@ -8,6 +8,7 @@
 
 use crate::read::operators::spill::{Page, SpillFile};
 use crate::read::operators::{batches, spill};
+use crate::read::plan_work::PlanWork;
 use crate::read::{external, map_error};
 use atoll_model::{Error, NodeId};
 use atoll_ports::counters::Subject;
@@ -55,6 +56,8 @@ pub(in crate::read) struct Outbox {
     file: Mutex<Weak<SpillFile>>,
     pub produced_rows: Count,
     pub produced_bytes: Count,
+    /// The work of the task, under EXPLAIN ANALYZE. Each part of it is reported to one of the consumers.
+    pub work: Option<Arc<PlanWork>>,
 }
 
 struct State {
@@ -163,6 +166,7 @@ impl Outbox {
             file: Mutex::default(),
             produced_rows: Count::new(),
             produced_bytes: Count::new(),
+            work: None,
         }
     }
 

@@ -9,6 +9,7 @@ use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::BatchStream;
 use atoll_ports::transport::{RpcStream, Service};
+use atoll_ports::work::Position;
 use futures::{StreamExt, stream};
 use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
@@ -70,14 +71,26 @@ impl TaskRegistry {
         Ok(self.links.transport.open_stream(&self.address(node)?, Service::Exchange, wire::encode(request)?).await?)
     }
 
-    /// Returns this node's share of the rows of a task on `node`.
-    pub(in crate::read) async fn read(self: Arc<Self>, node: NodeId, id: TaskId) -> Result<BatchStream> {
+    /// Returns this node's share of the rows of a task on `node`. The task's work counts from `start`.
+    pub(in crate::read) async fn read(
+        self: Arc<Self>,
+        node: NodeId,
+        id: TaskId,
+        start: Position,
+    ) -> Result<BatchStream> {
         if node == self.links.node {
-            return self.outbox(id)?.open(node);
+            let outbox = self.outbox(id)?;
+            let work = outbox.work.clone();
+            let batches = outbox.open(node)?;
+            return Ok(match work {
+                Some(work) => work.report_with(batches, Some(start)),
+                None => batches,
+            });
         }
+        let answered = start.send_request();
         // The sending half is kept, because closing it stops the producer.
         let next = move |mut stream: RpcStream| async move {
-            let batch = wire::receive_batch(&mut stream.incoming, node).await;
+            let batch = wire::receive_batch(&mut stream.incoming, node, answered).await;
             batch.map(|batch| batch.map(|batch| (batch, stream)))
         };
         Ok(stream::try_unfold(self.connect(node, &Request::Read(id)).await?, next).boxed())

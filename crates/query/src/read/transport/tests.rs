@@ -6,6 +6,7 @@ use crate::read::operators::{QueryPool, batches};
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_ports::counters::Subject;
 use atoll_ports::transport::RpcStream;
+use atoll_ports::work::Position;
 use datafusion::arrow::array::{ArrayRef, AsArray, Float64Array, RecordBatch};
 use datafusion::arrow::datatypes::Float64Type;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
@@ -109,13 +110,14 @@ async fn only_the_end_marker_ends_the_rows() {
     let (sender, mut receiver) = RpcStream::pair();
     let large = batch((0..300_000).map(f64::from).collect());
     for sent in [large.slice(7, 9), large, batches::unnamed(Vec::new(), 5).expect("batch")] {
-        let receiving = wire::receive_batch(&mut receiver.incoming, NODES[0]);
+        let receiving = wire::receive_batch(&mut receiver.incoming, NODES[0], Position::default());
         let both = tokio::try_join!(wire::send_batch(&sender.outgoing, sent.clone()), receiving);
         assert!(both.expect("transfer").1 == Some(sent));
     }
     wire::send_end(&sender.outgoing).await.expect("send");
     drop(sender);
-    assert!(matches!(wire::receive_batch(&mut receiver.incoming, NODES[0]).await, Ok(None)));
-    let error = wire::receive_batch(&mut receiver.incoming, NODES[0]).await.expect_err("closed stream");
+    assert!(matches!(wire::receive_batch(&mut receiver.incoming, NODES[0], Position::default()).await, Ok(None)));
+    let error =
+        wire::receive_batch(&mut receiver.incoming, NODES[0], Position::default()).await.expect_err("closed stream");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
 }

@@ -1,6 +1,7 @@
 //! The messages of `Service::Exchange`. They are sent only between nodes that have the same plan format.
 //!
-//! A batch travels as its length followed by an Arrow IPC stream, divided into messages of bounded size.
+//! A batch travels as its length followed by an Arrow IPC stream, divided into messages of bounded size. Under
+//! EXPLAIN ANALYZE, a report of the task's work precedes each batch and the end.
 //!
 //! Invariant: only a length of zero ends the rows. A stream that closes before it is an error.
 
@@ -10,6 +11,7 @@ use crate::read::operator_profile::OperatorProfile;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::counters::Subject;
 use atoll_ports::transport::{Incoming, Outgoing};
+use atoll_ports::work::{Position, WorkCounts};
 use bytes::Bytes;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::buffer::MutableBuffer;
@@ -23,6 +25,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum memory that is allocated for a batch before its bytes have arrived.
 const MAX_RESERVED_BYTES: u64 = 4 << 20;
 const LENGTH_BYTES: usize = size_of::<u64>();
+/// Takes the place of the length in a message with [`WorkCounts`].
+const REPORT_MARKER: [u8; LENGTH_BYTES] = [u8::MAX; LENGTH_BYTES];
 
 /// Identifies the task of a stage on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,7 +48,7 @@ pub(in crate::read) struct Route {
 pub(in crate::read) enum Request {
     /// Plans one task for each of the given stages, and keeps them until the stream ends. An empty message confirms
     /// it. Each further message has an optional `Naming`, and asks for the list of their [`TaskProfile`]s.
-    Prepare { query: u128, database: Subject, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)> },
+    Prepare { query: u128, database: Subject, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)>, counts_work: bool },
     /// Asks for the sender's share of a task's rows.
     Read(TaskId),
 }
@@ -91,6 +95,10 @@ pub(in crate::read) async fn send_batch(outgoing: &Outgoing, batch: RecordBatch)
     Ok(())
 }
 
+pub(in crate::read) async fn send_report(outgoing: &Outgoing, report: WorkCounts) -> Result<()> {
+    outgoing.send(encode(&(REPORT_MARKER, report))?).await
+}
+
 pub(in crate::read) async fn send_end(outgoing: &Outgoing) -> Result<()> {
     outgoing.send(Bytes::from_static(&[0; LENGTH_BYTES])).await
 }
@@ -104,9 +112,17 @@ fn encode_batch(batch: RecordBatch) -> datafusion::common::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Returns the next batch from `node`, or `None` if its rows are complete.
-pub(in crate::read) async fn receive_batch(incoming: &mut Incoming, node: NodeId) -> Result<Option<RecordBatch>> {
-    let first = receive(incoming, node).await?;
+/// Returns the next batch from `node`, or `None` if its rows are complete. The task's work counts from `position`.
+pub(in crate::read) async fn receive_batch(
+    incoming: &mut Incoming,
+    node: NodeId,
+    position: Position,
+) -> Result<Option<RecordBatch>> {
+    let mut first = receive(incoming, node).await?;
+    if let Some(report) = first.strip_prefix(&REPORT_MARKER) {
+        position.receive(decode(report)?);
+        first = receive(incoming, node).await?;
+    }
     let (length, start) = first.split_first_chunk::<LENGTH_BYTES>().ok_or_else(|| invalid("missing length"))?;
     let length = u64::from_le_bytes(*length);
     if length == 0 {

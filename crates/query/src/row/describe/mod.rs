@@ -24,6 +24,7 @@ use crate::read::DescribeOptions;
 use atoll_model::Result;
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::Execution;
+use atoll_ports::work::{self, Chain};
 use atoll_sql::algebra::Relation;
 use atoll_sql::types::Datum;
 use futures::{FutureExt, TryStreamExt};
@@ -43,24 +44,29 @@ pub(super) async fn explain(
     let started_at = Instant::now();
     let observer = Arc::new(Observer::new(plan));
     let cx = RunContext { observer: options.analyze.then(|| observer.clone()), ..cx };
-    let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
+    let chain = options.analyze.then(Chain::default);
+    let past = work::within(chain.as_ref(), cx.at_system_times(plan, parameters)).await?;
+    let cx = past.unwrap_or(cx);
     let environment = StatementEnvironment::new(plan, &cx);
     let scans = scans::plan_scans(plan, &cx, parameters, &environment).boxed().await?;
     let qualifies = options.verbose || count_sources(plan) > 1;
     let statement = Statement { plan, parameters, environment: &environment, scans: &scans, qualifies };
 
     let (record, execution) = if options.analyze {
-        let duration = run(plan, cx.clone(), parameters.to_vec()).boxed().await?;
+        let (duration, count) =
+            work::within(chain.as_ref(), run(plan, cx.clone(), parameters.to_vec()).boxed()).await?;
         let mut record = observer.take_record();
+        add_point_change(plan, &mut record, duration, count);
         add_shipped_query(plan, &mut record, duration);
         let execution = duration.saturating_sub(record.planning);
         (record, Some(execution))
     } else {
         (predict(statement, &cx).boxed().await?, None)
     };
+    let work = chain.map(|chain| chain.finish());
     let (tree, reads) = describe(statement, &cx, record, options).boxed().await?;
     let planning = started_at.elapsed().saturating_sub(execution.unwrap_or_default());
-    Ok(Explanation { tree, reads, planning, execution }.lines(options, &plan.catalog))
+    Ok(Explanation { tree, reads, planning, execution, work }.lines(options, &plan.catalog))
 }
 
 /// Counts the tables and the other sources of rows. The columns of a single one need no alias.
@@ -73,19 +79,35 @@ fn count_sources(plan: &RowPlan) -> usize {
         .count()
 }
 
-/// Runs a statement to its end, and returns how long that took.
-async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Duration> {
+/// Runs a statement to its end, and returns how long that took and the number of changed rows.
+async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<(Duration, u64)> {
     let started_at = Instant::now();
-    // A point plan has no operators to measure. The evaluator makes the same lookup.
-    let execution = if plan.is_point() {
+    // A point plan has no operators to measure. The evaluator makes the same lookup, but a change in more requests.
+    let execution = if plan.is_point() && !plan.writes() {
         super::run_in_evaluator(plan, cx, parameters).boxed().await?
     } else {
         super::run(plan, cx, parameters).boxed().await?
     };
-    if let Execution::Batches { mut stream, .. } = execution {
-        while stream.try_next().await?.is_some() {}
+    let mut count = 0;
+    match execution {
+        Execution::Batches { mut stream, .. } => while stream.try_next().await?.is_some() {},
+        Execution::Done { rows: Some(rows), .. } => count = rows,
+        _ => {}
     }
-    Ok(started_at.elapsed())
+    Ok((started_at.elapsed(), count))
+}
+
+/// Measures a change that has run as a point plan. Each operator below the root stands for the `count` changed rows.
+fn add_point_change(plan: &RowPlan, record: &mut Record, duration: Duration, count: u64) {
+    if !(plan.is_point() && plan.writes() && record.actuals.is_empty()) {
+        return;
+    }
+    record.point_rows = Some(count as usize);
+    for operator in plan.algebra.root.operators() {
+        let rows = if matches!(operator, Relation::Modify(..)) { 0 } else { count };
+        let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };
+        record.actuals.insert(address(operator), actual);
+    }
 }
 
 /// Measures the root of a shipped query, which no operator on this node has read.
@@ -133,7 +155,7 @@ async fn describe(
     options: &ExplainOptions,
 ) -> Result<(Tree, Reads)> {
     let plan = statement.plan;
-    let Record { mut parts, shipped_to, actuals, sites, .. } = record;
+    let Record { mut parts, shipped_to, actuals, sites, point_rows, .. } = record;
     let mut tree = Tree::default();
     let mut reads = Reads { tables: Vec::new(), sites };
     let part_options = DescribeOptions {
@@ -160,11 +182,14 @@ async fn describe(
     let (tree, scans) = describer.describe();
     for (ScanPlan { scan, .. }, fragments) in scans {
         // The scans that have run on this node have recorded their sites.
-        if !options.analyze || shipped_to.is_some() {
+        if !options.analyze || shipped_to.is_some() || point_rows.is_some() {
             let reader = cx.reader_of(plan, &scan.table)?;
+            let mut rows = point_rows.unwrap_or(0);
             for &position in &fragments.kept {
                 let site = reader.txn.site_for_read(&FragmentRef { table: fragments.table.clone(), position });
-                reads.sites.entry(site).or_default().add_fragment(&fragments.table.fragments[position].name);
+                let site_reads = reads.sites.entry(site).or_default();
+                site_reads.add_fragment(&fragments.table.fragments[position].name);
+                site_reads.rows += std::mem::take(&mut rows);
             }
         }
         reads.tables.push(fragments);

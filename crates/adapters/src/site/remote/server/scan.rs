@@ -4,12 +4,13 @@
 //! rest concurrently with the branch's other requests, as far ahead as the client's credit allows.
 
 use crate::site::remote::frames::Outbox;
-use crate::site::remote::wire::{self, SCAN_WINDOW, ScanFrameKind};
+use crate::site::remote::wire::{self, Notification, SCAN_WINDOW, ScanFrameKind};
 use arrow_array::RecordBatch;
 use arrow_ipc::writer::StreamEncoder;
 use atoll_model::{Error, Result, Row};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{RowChunk, RowStream};
+use atoll_ports::work::Chain;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ struct BatchWriter {
     number: u64,
     stream: RowStream,
     encoder: Option<StreamEncoder>,
+    /// Present if the client counts the work.
+    chain: Option<Chain>,
 }
 
 pub(super) fn into_chunks(batches: BatchStream) -> RowStream {
@@ -70,13 +73,14 @@ pub(super) fn into_chunks(batches: BatchStream) -> RowStream {
 pub(super) fn begin(
     number: u64,
     stream: Result<RowStream>,
+    chain: Option<Chain>,
     batch_size: usize,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
     workers: &Handle,
 ) -> Result<Option<ScanTask>> {
     let mut batches = match stream {
-        Ok(stream) => BatchWriter { number, stream, encoder: None },
+        Ok(stream) => BatchWriter::new(number, stream, chain),
         Err(error) => return write_error(number, &error, out).map(|()| None),
     };
     let mut sent = 0;
@@ -104,13 +108,14 @@ pub(super) fn begin(
 pub(super) fn spawn_query(
     number: u64,
     stream: Result<RowStream>,
+    chain: Option<Chain>,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
     workers: &Handle,
 ) -> Result<Option<ScanTask>> {
     match stream {
         Ok(stream) => {
-            Ok(Some(ScanTask::start(BatchWriter { number, stream, encoder: None }, SCAN_WINDOW, batch_sender, workers)))
+            Ok(Some(ScanTask::start(BatchWriter::new(number, stream, chain), SCAN_WINDOW, batch_sender, workers)))
         }
         Err(error) => write_error(number, &error, out).map(|()| None),
     }
@@ -136,8 +141,19 @@ async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender
 }
 
 impl BatchWriter {
+    fn new(number: u64, mut stream: RowStream, chain: Option<Chain>) -> Self {
+        if let Some(chain) = &chain {
+            stream = chain.count(stream).boxed();
+        }
+        BatchWriter { number, stream, encoder: None, chain }
+    }
+
     /// Writes the next batch, error or end marker. Returns false if the scan has ended.
     fn write(&mut self, next: Option<Result<RowChunk>>, out: &mut Outbox) -> Result<bool> {
+        if let Some(chain) = &self.chain {
+            let report = Notification::Work(self.number, chain.take_report());
+            out.push_frame(|to| wire::write(&(wire::NOTIFICATION_NUMBER, report), to))?;
+        }
         let written = match next {
             Some(Ok(RowChunk::Decoded { rows, is_last })) => self.write_rows(&rows, is_last, out).map(|()| !is_last),
             Some(Ok(RowChunk::Batch(batch))) => self.write_batch(&batch, out).map(|()| true),

@@ -20,11 +20,12 @@ use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::site::{Branch, COMMIT_IN_PROGRESS, Replica, RowStream};
 use atoll_ports::transport::{Outgoing, RpcStream};
+use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{AbortHandle, Abortable, Aborted, BoxFuture, abortable};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,8 @@ pub(super) struct StreamSession {
     view_guards: FuturesUnordered<Call>,
     abort_handles: HashMap<u64, AbortHandle>,
     scans: HashMap<u64, ScanTask>,
+    /// The chains of the requests whose work the client counts. A scan takes its chain along.
+    chains: BTreeMap<u64, Chain>,
     /// The channel through which scan tasks deliver their frames.
     batch_sender: mpsc::Sender<ScanChunk>,
     batches: mpsc::Receiver<ScanChunk>,
@@ -91,6 +94,7 @@ impl StreamSession {
             view_guards: FuturesUnordered::new(),
             abort_handles: HashMap::new(),
             scans: HashMap::new(),
+            chains: BTreeMap::new(),
             batch_sender,
             batches,
             reported_blockers: vec![],
@@ -179,7 +183,7 @@ impl StreamSession {
                     return scan::write_error(*number, &error, &mut self.out);
                 }
                 Command::Request(number, _) => return self.respond(*number, &Err(error)),
-                Command::Cancel(_) | Command::Credit(..) | Command::SetLockTimeout(_) => {}
+                Command::Cancel(_) | Command::Credit(..) | Command::SetLockTimeout(_) | Command::CountWork(_) => {}
                 Command::BeginStatement
                 | Command::ReadAt(_)
                 | Command::SetCommitTiming(_)
@@ -216,7 +220,11 @@ impl StreamSession {
                 }
             }
             Command::SetLockTimeout(timeout) => self.branch().await?.set_lock_timeout(timeout),
+            Command::CountWork(number) => {
+                self.chains.insert(number, Chain::default());
+            }
             Command::Cancel(number) => {
+                self.chains.remove(&number);
                 self.scans.remove(&number);
                 if let Some(call) = self.abort_handles.remove(&number) {
                     call.abort();
@@ -243,13 +251,16 @@ impl StreamSession {
             Command::Request(number, Request::Query(query)) => {
                 let branch = self.branch().await?;
                 let server = &self.server;
+                let chain = self.chains.remove(&number);
                 // Wait until the query has started, so that it does not see the writes of later commands.
                 let stream = match query.map_replicas(|replica_ref| server.definitions.replica(replica_ref)) {
-                    Ok(query) => server.host.query(&branch, query).await.map(scan::into_chunks),
+                    Ok(query) => {
+                        work::within(chain.as_ref(), server.host.query(&branch, query)).await.map(scan::into_chunks)
+                    }
                     Err(error) => Err(error),
                 };
                 if let Some(scan) =
-                    scan::spawn_query(number, stream, &mut self.out, &self.batch_sender, &self.server.workers)?
+                    scan::spawn_query(number, stream, chain, &mut self.out, &self.batch_sender, &self.server.workers)?
                 {
                     self.scans.insert(number, scan);
                 }
@@ -275,8 +286,9 @@ impl StreamSession {
     }
 
     fn begin_scan(&mut self, number: u64, stream: Result<RowStream>, batch_size: usize) -> Result<()> {
+        let chain = self.chains.remove(&number);
         if let Some(scan) =
-            scan::begin(number, stream, batch_size, &mut self.out, &self.batch_sender, &self.server.workers)?
+            scan::begin(number, stream, chain, batch_size, &mut self.out, &self.batch_sender, &self.server.workers)?
         {
             self.scans.insert(number, scan);
         }
@@ -345,6 +357,9 @@ impl StreamSession {
 
     /// Responds immediately if the call completes without waiting. Otherwise runs it concurrently.
     fn call(&mut self, number: u64, mut call: BoxFuture<'static, (u64, Result<ResponseBody>)>) -> Result<()> {
+        if let Some(chain) = self.chains.get(&number) {
+            call = chain.count(call).boxed();
+        }
         if let Some((_, response)) = (&mut call).now_or_never() {
             return self.respond(number, &response);
         }
@@ -364,6 +379,9 @@ impl StreamSession {
     }
 
     fn respond(&mut self, number: u64, response: &Result<ResponseBody>) -> Result<()> {
+        if let Some(chain) = self.chains.remove(&number) {
+            self.notify(&Notification::Work(number, chain.take_report()))?;
+        }
         let status = match &self.branch {
             Some(branch) => BranchStatus { writes: branch.has_writes(), locks: branch.has_locks() },
             None => BranchStatus::default(),

@@ -12,9 +12,9 @@ use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use atoll_ports::transport::RpcStream;
+use atoll_ports::work::{self, try_join_all};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
-use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ impl Execution {
             requests.push(prepare_on(
                 registry,
                 node,
-                Request::Prepare { query, database, routes: routes.to_vec(), plans },
+                Request::Prepare { query, database, routes: routes.to_vec(), plans, counts_work: work::is_counted() },
             ));
         }
         let local = async {
@@ -135,8 +135,10 @@ impl Execution {
 }
 
 async fn prepare_on(registry: &TaskRegistry, node: NodeId, request: Request) -> Result<(NodeId, RpcStream)> {
+    let answered = work::send_request();
     let mut stream = registry.connect(node, &request).await?;
     wire::receive(&mut stream.incoming, node).await?;
+    answered.reach();
     Ok((node, stream))
 }
 

@@ -6,6 +6,7 @@ use super::task::{LocalTasks, TaskPlan, join_error};
 use crate::read::describe::Naming;
 use crate::read::exchange::codec;
 use crate::read::function_codec::FunctionCodec;
+use crate::read::plan_work::PlanWork;
 use crate::read::transport::registry::TaskRegistry;
 use crate::read::transport::wire::{self, Request};
 use crate::read::{Interrupt, Workspace};
@@ -14,6 +15,7 @@ use atoll_model::{NodeId, Result};
 use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
+use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
 use std::sync::Arc;
@@ -35,9 +37,9 @@ impl ExchangeHandler {
     async fn serve(self, from: NodeId, opening: Bytes, stream: RpcStream, interrupt: Interrupt) -> Result<()> {
         let RpcStream { outgoing, mut incoming } = stream;
         match wire::decode::<Request>(&opening)? {
-            Request::Prepare { query, database, routes, plans } => {
+            Request::Prepare { query, database, routes, plans, counts_work } => {
                 let plans = plans.into_iter().map(|(stage, plan)| (stage, TaskPlan::Encoded(plan))).collect();
-                let tasks = LocalTasks::prepare(
+                let preparing = LocalTasks::prepare(
                     &self.workspace,
                     &self.registry,
                     query,
@@ -45,8 +47,9 @@ impl ExchangeHandler {
                     routes.into(),
                     plans,
                     &interrupt,
-                )
-                .await?;
+                );
+                let chain = counts_work.then(Chain::default);
+                let tasks = work::within(chain.as_ref(), preparing).await?;
                 outgoing.send(Bytes::new()).await?;
                 while let Some(Ok(request)) = incoming.next().await {
                     let naming = wire::decode::<Option<Naming>>(&request)?;
@@ -56,9 +59,11 @@ impl ExchangeHandler {
                 Ok(())
             }
             Request::Read(id) => {
-                let batches = self.registry.outbox(id)?.open(from)?;
+                let outbox = self.registry.outbox(id)?;
+                let work = outbox.work.clone();
+                let batches = outbox.open(from)?;
                 tokio::select! {
-                    sent = send_rows(batches, &outgoing) => sent,
+                    sent = send_rows(batches, work, &outgoing) => sent,
                     _ = incoming.next() => Ok(()),
                 }
             }
@@ -66,11 +71,15 @@ impl ExchangeHandler {
     }
 }
 
-async fn send_rows(mut batches: BatchStream, outgoing: &Outgoing) -> Result<()> {
-    while let Some(batch) = batches.try_next().await? {
+async fn send_rows(mut batches: BatchStream, work: Option<Arc<PlanWork>>, outgoing: &Outgoing) -> Result<()> {
+    loop {
+        let next = batches.try_next().await?;
+        if let Some(work) = &work {
+            wire::send_report(outgoing, work.take_report()).await?;
+        }
+        let Some(batch) = next else { return wire::send_end(outgoing).await };
         wire::send_batch(outgoing, batch).await?;
     }
-    wire::send_end(outgoing).await
 }
 
 #[dyn_async]

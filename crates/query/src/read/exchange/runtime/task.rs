@@ -5,6 +5,7 @@
 use crate::read::describe::{self, Names, Naming};
 use crate::read::exchange::codec;
 use crate::read::optimizer::OperatorEstimates;
+use crate::read::plan_work::PlanWork;
 use crate::read::transport::input::{Inputs, StageInput};
 use crate::read::transport::outbox::Outbox;
 use crate::read::transport::registry::{Registration, TaskRegistry};
@@ -61,7 +62,9 @@ impl LocalTasks {
             let inputs = Inputs::new(registry.clone(), query, routes.clone());
             let context = workspace.context(workspace.config(&plan, database).with_extension(inputs.clone()));
             let Route { consumers, hash_columns, .. } = &routes[stage];
-            let outbox = Arc::new(Outbox::new(consumers, hash_columns.as_deref(), &context.runtime_env(), database));
+            let mut outbox = Outbox::new(consumers, hash_columns.as_deref(), &context.runtime_env(), database);
+            outbox.work = context.session_config().get_extension::<PlanWork>();
+            let outbox = Arc::new(outbox);
             local.tasks.push((registry.register(TaskId { query, stage }, outbox.clone())?, plan.clone(), logical));
             let run = async move {
                 tokio::select! {
