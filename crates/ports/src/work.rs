@@ -260,7 +260,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn round_trips_do_not_depend_on_the_order_of_responses() {
-        for branches in [[&[1, 1, 1][..], &[9, 9]], [&[9, 9, 9], &[1, 1]], [&[1, 9, 1], &[2, 2]]] {
+        let cases: [[&[u64]; 2]; 3] = [[&[1, 1, 1], &[9, 9]], [&[9, 9, 9], &[1, 1]], [&[1, 9, 1], &[2, 2]]];
+        for branches in cases {
             let chain = Chain::default();
             let statement = async {
                 requests(&[1]).await;

@@ -79,6 +79,30 @@ async fn rebound_statement_runs_inline_again() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn work_of_the_last_run_decides_whether_a_statement_runs_inline() -> TestResult {
+    let (server, mut client) = server_with_table().await?;
+    let body = "BEGIN FOR i IN 1..n LOOP NULL; END LOOP; RETURN n; END";
+    client.run(&format!("CREATE FUNCTION spin(n bigint) RETURNS bigint LANGUAGE plpgsql AS '{body}'")).await?;
+    let mut session = connect(&server).await?;
+    for (sql, large) in [
+        ("SELECT spin($1)", 10_000),
+        ("SELECT length(repeat('x', $1::bigint::int))", 1_000_000),
+        ("SELECT count(*) FROM generate_series(1, $1::bigint)", 100_000),
+    ] {
+        let prepared = prepare(&mut *session, sql).await?;
+        for (size, is_short) in [(1, true), (large, false)] {
+            // The first run of a routine also binds its statements.
+            for _ in 0..2 {
+                session.execute(&prepared, vec![Value::Int8(size)]).await?;
+                session.sync(false).await?;
+            }
+            assert_eq!(session.can_execute_inline(&prepared), is_short, "{sql} with {size}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unsupported_session_statements_are_rejected() -> TestResult {
     let (_server, mut client) = server_with_table().await?;
     client.run("PREPARE p (bigint) AS SELECT $1").await?;

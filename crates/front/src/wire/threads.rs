@@ -113,8 +113,11 @@ impl ConnectionThreads {
             all.push(Thread::new(handle_rx.recv().map_err(io::Error::other)??));
         }
         threads.all = all.into();
-        for (thread_index, thread) in threads.all.iter().enumerate() {
-            thread.handle.spawn(monitor_load(threads.all.clone(), thread_index));
+        // The connections of an only thread cannot migrate.
+        if count.get() > 1 {
+            for (thread_index, thread) in threads.all.iter().enumerate() {
+                thread.handle.spawn(monitor_load(threads.all.clone(), thread_index));
+            }
         }
         Ok(threads)
     }

@@ -5,7 +5,7 @@
 
 use super::error::external;
 use super::time_slice::check_time_slice;
-use atoll_model::{Error, ErrorKind};
+use atoll_model::{Error, ErrorKind, effort};
 use atoll_ports::session::Canceller;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
@@ -42,6 +42,8 @@ impl Interrupt {
 
     /// Fails if the statement was cancelled, has timed out or exhausts the node's memory. Lets other tasks run.
     pub fn check(&self) -> atoll_model::Result<()> {
+        // Routines and triggers check before each of their statements.
+        effort::add_steps(effort::ROUTINE_STATEMENT);
         let now = Instant::now();
         let message = if self.canceller.is_cancelled() {
             "canceling statement due to user request"

@@ -9,7 +9,7 @@ use super::operators::{self, QueryPool};
 use super::plan_work::PlanWork;
 use super::size::reads_few_rows;
 use super::transport::registry::TaskRegistry;
-use atoll_model::Result;
+use atoll_model::{Result, effort};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::BatchStream;
 use atoll_ports::work;
@@ -152,6 +152,8 @@ impl Workspace {
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
     pub(super) async fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        // A routine that needs this executor is not short. The work of the plan's own tasks would not count for it.
+        effort::add_steps(effort::MILLISECOND);
         let state = if reads_few_rows(plan) { &*self.state } else { &*self.parallel_state };
         let rewritten = super::connectives::hide_boolean_ordering(plan).map_err(map_error)?;
         let plan = &super::zeros::normalize_sort_keys(rewritten.unwrap_or_else(|| plan.clone())).map_err(map_error)?;

@@ -24,7 +24,7 @@ use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Value};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Value, effort};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
@@ -192,6 +192,7 @@ impl<'a> TransactionBackend<'a> {
     }
 
     fn change(&mut self, table: &algebra::Table, id: &RowId, assigned: Option<Vec<(usize, Value)>>) -> Result<()> {
+        effort::add_steps(effort::ROW_CHANGE);
         let old = self.conflicts.as_mut().and_then(|conflicts| conflicts.record_old_version(table, id));
         // With several changes, the row that ON CONFLICT has locked may belong to another of them.
         let old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writes_in_with));
@@ -285,7 +286,11 @@ impl Backend for TransactionBackend<'_> {
         let cx = self.cx.reader_of(self.plan, request.table)?;
         let table = match plan.source(request.table)? {
             Source::Table(_) | Source::Fragment(..) => plan.table(request.table)?,
-            Source::System(table) => return Ok(self.system_tables.scan(table, request, plan, cx)),
+            Source::System(table) => {
+                // Its rows are generated whole, so a routine that reads it is not short.
+                effort::add_steps(effort::MILLISECOND);
+                return Ok(self.system_tables.scan(table, request, plan, cx));
+            }
             Source::Broker(_) => return virtual_tables::scan_broker(&request, plan, cx),
             Source::Input => return virtual_tables::scan_input(&request, cx),
         };
@@ -439,6 +444,7 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn insert(&mut self, table: &algebra::Table, values: Vec<Datum>) -> Result<RowId> {
+        effort::add_steps(effort::ROW_CHANGE);
         let row = self.plan.table(table)?.to_row(&values)?;
         self.plan.table(table)?.check_bounds(&row)?;
         self.usage.add(&row)?;

@@ -4,7 +4,7 @@ use super::context::RunContext;
 use super::plan::RowPlan;
 use crate::access::SessionAccess;
 use crate::read::{Interrupt, check_time_slice};
-use atoll_model::{Error, Result, clock};
+use atoll_model::{Error, Result, clock, effort};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use std::sync::Arc;
@@ -77,6 +77,7 @@ impl Environment for StatementEnvironment {
     }
 
     fn check_interrupt(&self) -> Result<()> {
+        effort::add_steps(effort::INTERRUPT_CHECK);
         if self.budget.as_ref().is_some_and(|budget| budget.fetch_sub(1, Ordering::Relaxed) <= 0) {
             return Err(Error::internal("the query has exceeded the budget of a small query"));
         }

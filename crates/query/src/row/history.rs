@@ -1,44 +1,40 @@
-//! What the recent runs of a plan suggest for the next one.
+//! What the recent runs of a plan suggest for the next one. Runs are judged by their [`effort`], not by a clock, so
+//! the same statements take the same path on a busy machine.
 //!
 //! Invariant: a wrong guess costs only time.
 
+use atoll_model::effort;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-/// A run shorter than this does not noticeably delay other connections on its thread.
-const SHORT_RUN: Duration = Duration::from_millis(1);
-/// After a short run, a plan stays on its connection's thread until its longer runs add up to this. A single one may
-/// only mean that the thread was preempted.
-const TOLERANCE_MICROS: u32 = 8_000;
+/// A run with fewer steps does not noticeably delay other connections on its thread.
+const SHORT_RUN_STEPS: u64 = effort::MILLISECOND;
 /// The number of runs that go straight to the batch executor after a query has proved large.
 const LARGE_RUNS: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct History {
-    remaining_tolerance_micros: AtomicU32,
+    was_short: AtomicBool,
     remaining_large_runs: AtomicU32,
 }
 
 impl History {
-    /// Returns true if recent runs were short, so the next one can run on its connection's thread.
+    /// Returns true if the last run was short, so the next one can run on its connection's thread.
     pub(super) fn is_likely_short(&self) -> bool {
-        self.remaining_tolerance_micros.load(Ordering::Relaxed) > 0
+        self.was_short.load(Ordering::Relaxed)
     }
 
-    pub(super) fn record_duration(&self, duration: Duration) {
-        let before = self.remaining_tolerance_micros.load(Ordering::Relaxed);
-        let micros = u32::try_from(duration.as_micros()).unwrap_or(u32::MAX);
-        let after = if duration < SHORT_RUN { TOLERANCE_MICROS } else { before.saturating_sub(micros) };
+    pub(super) fn record_steps(&self, steps: u64) {
+        let is_short = steps < SHORT_RUN_STEPS;
         // Threads share the plan, so an unnecessary store would cost the others a cache miss.
-        if after != before {
-            self.remaining_tolerance_micros.store(after, Ordering::Relaxed);
+        if is_short != self.is_likely_short() {
+            self.was_short.store(is_short, Ordering::Relaxed);
         }
     }
 
     pub(super) fn record_large(&self) {
-        self.remaining_tolerance_micros.store(0, Ordering::Relaxed);
+        self.was_short.store(false, Ordering::Relaxed);
         self.remaining_large_runs.store(LARGE_RUNS, Ordering::Relaxed);
     }
 
@@ -50,19 +46,17 @@ impl History {
     }
 }
 
-/// Returns the result of a run, and how long it occupied its thread. Waits for locks and for other nodes do not count,
-/// unless the run `may_spawn` tasks, which would use the same thread meanwhile.
-pub(super) async fn measure<F: Future>(mut run: Pin<&mut F>, may_spawn: bool) -> (F::Output, Duration) {
-    let mut first_poll = None::<Instant>;
-    let mut busy = Duration::ZERO;
+/// Returns the result of a run, and its steps. Those of other tasks, which run while it waits, do not count.
+pub(super) async fn measure<F: Future>(mut run: Pin<&mut F>) -> (F::Output, u64) {
+    let mut steps = 0;
     let result = poll_fn(|context| {
-        let polled_at = Instant::now();
+        let before = effort::steps();
         let poll = run.as_mut().poll(context);
-        busy = if may_spawn { first_poll.get_or_insert(polled_at).elapsed() } else { busy + polled_at.elapsed() };
+        steps += effort::steps().wrapping_sub(before);
         poll
     })
     .await;
-    (result, busy)
+    (result, steps)
 }
 
 #[cfg(test)]
@@ -70,28 +64,16 @@ mod tests {
     use super::*;
     use std::pin::pin;
 
-    #[test]
-    fn one_slow_run_does_not_move_a_plan_to_the_workers() {
-        let history = History::default();
-        for (millis, is_short) in
-            [(2, false), (0, true), (5, true), (0, true), (5, true), (5, false), (0, true), (9, false)]
-        {
-            history.record_duration(Duration::from_millis(millis));
-            assert_eq!(history.is_likely_short(), is_short, "{millis} ms");
-        }
-    }
-
     #[tokio::test]
-    async fn waits_count_only_if_a_run_may_spawn_tasks() {
-        let wait = Duration::from_millis(20);
-        for may_spawn in [false, true] {
-            let started_at = Instant::now();
-            let run = pin!(tokio::task::yield_now());
-            let mut measured = pin!(measure(run, may_spawn));
-            assert!(futures::poll!(measured.as_mut()).is_pending());
-            std::thread::sleep(wait);
-            let ((), busy) = measured.await;
-            assert!(if may_spawn { busy >= wait } else { busy + wait <= started_at.elapsed() });
-        }
+    async fn run_counts_only_its_own_steps() {
+        let run = pin!(async {
+            effort::add_steps(1);
+            tokio::task::yield_now().await;
+            effort::add_steps(2);
+        });
+        let mut measured = pin!(measure(run));
+        assert!(futures::poll!(measured.as_mut()).is_pending());
+        effort::add_steps(100);
+        assert_eq!(measured.await, ((), 3));
     }
 }

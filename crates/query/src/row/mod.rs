@@ -124,9 +124,9 @@ pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) ->
         return run_query(plan, cx, parameters).await;
     }
     let evaluation = pin!(run_in_evaluator(plan, cx, parameters));
-    let (result, duration) = history::measure(evaluation, plan.summary.needs_frame()).await;
+    let (result, steps) = history::measure(evaluation).await;
     if !plan.may_be_large {
-        plan.history.record_duration(duration);
+        plan.history.record_steps(steps);
     }
     result
 }
@@ -162,10 +162,10 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
     let columns = plan.columns.clone();
     let tag = tag(Command::Select);
     if let Some(shipper) = Shipper::new(plan, &cx, &parameters) {
-        let (result, duration) = history::measure(Box::pin(shipper.query()).as_mut(), false).await;
+        let (result, steps) = history::measure(Box::pin(shipper.query()).as_mut()).await;
         if let Some(rows) = result? {
             crate::metrics::record_small_plan(true);
-            plan.history.record_duration(duration);
+            plan.history.record_steps(steps);
             return Ok(Execution::Rows { columns, rows, tag });
         }
     }
@@ -174,9 +174,9 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
         && (is_inline || !full_scan::is_required(plan, &*cx.cluster, &parameters))
     {
         let attempt = pin!(query::run_small(plan, &cx, &parameters, budget));
-        let (result, duration) = history::measure(attempt, plan.summary.needs_frame()).await;
+        let (result, steps) = history::measure(attempt).await;
         if let Some(rows) = result? {
-            plan.history.record_duration(duration);
+            plan.history.record_steps(steps);
             return Ok(Execution::Rows { columns, rows, tag });
         }
     }

@@ -15,7 +15,7 @@ use super::summary::Summary;
 use crate::access::{FilterColumns, Identity, TransitionTable};
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value, effort};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Reach, Relation, TableAccess};
@@ -150,6 +150,8 @@ impl RowPlan {
         options: BindOptions<'_>,
         bind: &Bind<'_>,
     ) -> Result<RowPlan> {
+        // A routine can bind a statement in each iteration of a loop.
+        effort::add_steps(effort::BINDING);
         let is_replicated = options.is_replicated;
         let schema = if is_replicated {
             CatalogSchema::stored(definitions, identity.database)

@@ -4,7 +4,7 @@
 
 use crate::ddl;
 use crate::statement::StatementContext;
-use atoll_model::{Error, Result, SqlType, Value};
+use atoll_model::{Error, Result, SqlType, Value, effort};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::read::ExplainOptions;
 use atoll_query::row::{self, RowPlan};
@@ -70,7 +70,11 @@ pub(crate) async fn run(
             row::fire_deferred_triggers(&cx.run_context(), false).await?;
             done("SET CONSTRAINTS")
         }
-        _ => super::run_ddl(cx, statement, text).await,
+        _ => {
+            // A routine that runs DDL is not short.
+            effort::add_steps(effort::MILLISECOND);
+            super::run_ddl(cx, statement, text).await
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::subquery::Members;
 use crate::algebra::{ColumnId, CommonTableId};
 use crate::functions::Environment;
 use crate::types::Datum;
-use atoll_model::Result;
+use atoll_model::{Result, effort};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -139,20 +139,24 @@ impl<'a> Machine<'a> {
 
     /// Counts the work for a long condition, so that the next check for an interrupt comes sooner.
     pub fn count_operands(&mut self, operands: usize) {
-        self.steps += operands / OPERANDS_PER_STEP;
+        let steps = operands / OPERANDS_PER_STEP;
+        effort::add_steps(steps as u64);
+        self.steps += steps;
     }
 
     /// Counts the work for a value that an operation reads or produces. With large values, a single row can take long
     /// and use much memory, so this checks for an interrupt at once, and makes the next step yield.
     #[inline]
     pub fn count_value(&mut self, value: &Datum) -> Result<()> {
-        self.processed_bytes += match value {
+        let bytes = match value {
             Datum::Text(text) | Datum::Bpchar(text) | Datum::Json(text) => text.len(),
             Datum::Bytea(bytes) => bytes.len(),
             Datum::Array(array) => size_of_val(array.elements()),
             Datum::Bits(_) | Datum::Numeric(_) => value.memory_size(),
             _ => return Ok(()),
         };
+        effort::add_bytes(bytes);
+        self.processed_bytes += bytes;
         if self.processed_bytes < INTERRUPT_BYTES {
             return Ok(());
         }
@@ -167,6 +171,7 @@ impl<'a> Machine<'a> {
 
     /// Counts a unit of work. Occasionally lets other tasks run, and checks whether the statement was cancelled.
     pub async fn step(&mut self) -> Result<()> {
+        effort::add_steps(1);
         self.steps += 1;
         if self.steps < INTERRUPT_INTERVAL {
             return Ok(());

@@ -7,7 +7,7 @@
 
 use super::plan::Arguments;
 use crate::read::check_time_slice;
-use atoll_model::{Error, Result, clock};
+use atoll_model::{Error, Result, clock, effort};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use parking_lot::Mutex;
@@ -66,6 +66,7 @@ impl Environment for HostEnvironment {
     }
 
     fn check_interrupt(&self) -> Result<()> {
+        effort::add_steps(effort::INTERRUPT_CHECK);
         let is_inline = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
         let limit = if is_inline { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
         if self.remaining_checks.fetch_sub(1, Ordering::Relaxed) <= 0 || self.polled_at.lock().elapsed() > limit {

@@ -73,16 +73,16 @@ impl ShippedPlans {
         let environment = HostEnvironment::new(&plan.settings, &arguments);
         let reader = BranchReader { group, branch, tables, reads: Mutex::default(), counters: Default::default() };
         let mut backend = BranchBackend::new(&plan, reader);
-        let (result, busy) = {
+        let (result, steps) = {
             let mut evaluation = pin!(evaluate(&plan, &parameters, &mut backend, &environment, arguments.max_rows));
             let run = poll_fn(|context| {
                 environment.begin_poll();
                 evaluation.as_mut().poll(context)
             });
             let run = pin!(run);
-            history::measure(run, false).await
+            history::measure(run).await
         };
-        plan.history.record_duration(busy);
+        plan.history.record_steps(steps);
         pacing::record_statement(started_at.elapsed());
         let outcome = match result {
             Ok(rows) => rows,

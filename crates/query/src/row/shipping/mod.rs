@@ -30,7 +30,6 @@ use atoll_sql::eval::{Evaluator, StoredRow, TableRows};
 use atoll_sql::types::Datum;
 use plan::Arguments;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// The checks for an interrupt, one every 1,024 steps, after which the batch executor is likely to be faster.
 const SMALL_QUERY_CHECKS: u32 = 16;
@@ -130,7 +129,7 @@ impl<'a> Shipper<'a> {
             ShippedOutcome::Declined | ShippedOutcome::UnknownPlan => {
                 self.shipment.history.record_large();
                 // The shipped runs say nothing about the work that now happens on this node.
-                self.plan.history.record_duration(Duration::MAX);
+                self.plan.history.record_steps(u64::MAX);
                 Shipped::Declined
             }
         };

@@ -6,7 +6,7 @@
 use super::state::SharedState;
 use crate::site::clock::Clock;
 use crate::site::remote::wire::{Command, Request};
-use atoll_model::CommitTime;
+use atoll_model::{CommitTime, effort};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -19,8 +19,8 @@ const MAX_BYTES: usize = 32 << 10;
 const MAX_ROWS: usize = 16;
 /// The batch size of a scan. The workers read what follows its first full batch.
 const MAX_SCAN_ROWS: usize = 128;
-/// The total time for which a stream may occupy the event loop.
-const MAX_STREAM_MICROS: u64 = 50_000;
+/// The total work that a stream may do on the event loop.
+const MAX_STREAM_STEPS: u64 = 50 * effort::MILLISECOND;
 /// A read at an older timestamp may have to undo many commits.
 const MAX_SNAPSHOT_AGE_MICROS: u64 = 1_000_000;
 
@@ -71,14 +71,15 @@ pub(super) async fn serve<F: Future>(
     mut revoked: oneshot::Receiver<()>,
 ) -> Option<F::Output> {
     let offload_until = &server.offload_branches_until;
-    let mut busy_micros = 0;
+    let mut steps = 0;
     poll_fn(|context| {
         let start = server.now();
+        let steps_before = effort::steps();
         let poll = serving.as_mut().poll(context);
+        steps += effort::steps().wrapping_sub(steps_before);
         let elapsed = server.now().saturating_sub(start);
         offload_until.store(charge(offload_until.load(Ordering::Relaxed), start, elapsed), Ordering::Relaxed);
-        busy_micros += elapsed;
-        let must_move = busy_micros > MAX_STREAM_MICROS || revoked.try_recv() == Err(TryRecvError::Closed);
+        let must_move = steps > MAX_STREAM_STEPS || revoked.try_recv() == Err(TryRecvError::Closed);
         if poll.is_pending() && must_move { Poll::Ready(None) } else { poll.map(Some) }
     })
     .await
