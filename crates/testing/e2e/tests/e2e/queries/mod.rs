@@ -8,3 +8,4 @@ mod row_executor;
 mod segments;
 mod small_plans;
 mod tpch;
+mod work_counts;
