@@ -23,8 +23,6 @@ use std::time::Duration;
 /// [all its nodes run it](Maintenance::all_nodes_run).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Release {
-    /// Release 0.4.0.
-    V0_4,
     /// Release 0.5.0.
     V0_5,
 }

@@ -257,11 +257,13 @@ impl Site for EmbeddedSite {
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
+        // A node log goes first. Without the log table beside it, one that was never used would look valid.
+        self.engine.members.purge_member(self.id, fragment, self.epoch).await?;
         let space = self.engine.storage.space(self.id)?;
         self.engine.storage.store.purge_fragment(&space, fragment.0, self.epoch).await?;
         self.engine.storage.store.reset_size(&space, fragment.0);
         self.engine.storage.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
-        self.engine.members.purge_member(self.id, fragment, self.epoch).await
+        Ok(())
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {

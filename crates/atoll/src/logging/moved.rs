@@ -51,6 +51,7 @@ const MOVED_IN_0_5: Moves = &[
     ("atoll_node::sites::groups::seal", "atoll_node::sites::groups::replication::tasks::seal"),
     ("atoll_node::sites::groups::status", "atoll_node::sites::groups::transactions::status"),
     ("atoll_node::sites::groups::supervised", "atoll_node::sites::groups::host::supervised"),
+    ("atoll_node::sites::groups::switch", "atoll_node::sites::groups::upgrade"),
 ];
 
 /// Adds a directive for the current target of each moved module that `filter` selects.

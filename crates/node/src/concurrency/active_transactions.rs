@@ -48,9 +48,6 @@ pub(crate) trait ActiveTransaction: Send + Sync {
     /// Returns one of the transaction's exported snapshots.
     fn exported_snapshot(&self, number: u32) -> Option<ExportedSnapshot>;
 
-    /// Returns true if the transaction began to commit before the cluster used timestamps.
-    fn is_committing_untimed(&self) -> bool;
-
     fn info(&self) -> TransactionInfo;
 }
 

@@ -1,7 +1,7 @@
 //! Default replica groups as last agents: finds and deletes the commit decisions that they store.
 //!
-//! Once commits have timestamps, a decision is an outcome in the group's log, which the group itself deletes. Until
-//! then it is a row of a table, which is to be removed in release 0.5.0.
+//! A decision is an outcome in the group's log, which the group itself deletes. One from before the cluster had
+//! timestamps is a row of a table, which recovery deletes.
 //!
 //! The transaction that drops a group copies the decisions that are still needed to the home site. If the group does
 //! not respond, it records there that the decisions are lost.
@@ -38,9 +38,6 @@ const DELETE_BATCH_SIZE: usize = 1024;
 
 /// Maximum number of queued deletions for one group. Recovery finds the others after this incarnation has ended.
 const MAX_QUEUED_DELETES: usize = 64 * DELETE_BATCH_SIZE;
-
-/// Time after which a commit that has no response is also looked up.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a failed lookup is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -92,37 +89,11 @@ impl Agents {
         Ok(self.sites.get(SiteId(agent.0))?.site)
     }
 
-    /// Commits an agent's branch, which contains the decision. If the response is lost, waits until the agent can
-    /// report the outcome.
+    /// Commits an agent's branch together with the decision, and returns the service value in the commit timestamp. If
+    /// the response is lost, waits until the agent can report the outcome.
     ///
     /// # Errors
     /// The error is indeterminate only if this node has left the term.
-    pub(super) async fn commit(
-        &self,
-        branch: &dyn Branch,
-        agent: ParticipantId,
-        id: TransactionId,
-    ) -> Result<Timestamp> {
-        let late_lookup = async {
-            sleep(RESPONSE_TIMEOUT).await;
-            Box::pin(self.wait_for_outcome(agent, id)).await
-        };
-        let response = tokio::select! {
-            biased;
-            response = branch.commit() => response,
-            outcome = late_lookup => outcome,
-        };
-        if !response.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
-            return response;
-        }
-        branch.rollback();
-        tokio::select! {
-            outcome = Box::pin(self.wait_for_outcome(agent, id)) => outcome,
-            () = self.term.ended() => response,
-        }
-    }
-
-    /// Like [`Agents::commit`], if commits have timestamps. Returns the service value in the commit timestamp.
     pub(super) async fn vote(
         &self,
         branch: &dyn Branch,
@@ -176,13 +147,10 @@ impl Agents {
             return Ok(found);
         }
         let site = self.site(agent)?;
-        if !self.term.uses_timestamps() {
-            return Ok(decisions::find(&*site, id).await?.map_or(Lookup::Aborted, Lookup::Committed));
-        }
         match request_status(&*site, ResolveRequest::Inquire(id.commit_id())).await? {
             VoteStatus::Committed(at) => Ok(Lookup::CommittedAt(at)),
             VoteStatus::Aborted => {
-                // A site that was down may have a branch from before the cluster had timestamps.
+                // The branch may be from before the cluster had timestamps.
                 let row = decisions::list(&*site).await?.into_iter().find(|decision| decision.transaction == id);
                 Ok(row.map_or(Lookup::Aborted, Lookup::Committed))
             }
@@ -251,14 +219,12 @@ impl Agents {
                 .hint("Create another group, and move the fragments there."));
         }
         let mut dropped = &old - &new;
-        if self.term.uses_timestamps() {
-            let groups = before
-                .sites()
-                .groups()
-                .filter(|group| !after.sites().is_group(group.id))
-                .map(|group| ParticipantId(group.id.0));
-            dropped.extend(groups.filter(|group| self.sites.is_timestamped(*group)));
-        }
+        let groups = before
+            .sites()
+            .groups()
+            .filter(|group| !after.sites().is_group(group.id))
+            .map(|group| ParticipantId(group.id.0));
+        dropped.extend(groups.filter(|group| self.sites.is_timestamped(*group)));
         let requests: Vec<_> = dropped.iter().map(|agent| self.needed_decisions(*agent)).collect();
         let results = join_all(requests).await;
         for (agent, needed) in dropped.into_iter().zip(results) {
@@ -273,22 +239,16 @@ impl Agents {
     /// Returns a group's decisions, or `None` if it is unavailable.
     async fn stored_decisions(&self, agent: ParticipantId) -> Option<Vec<Decision>> {
         let site = self.site(agent).ok()?;
-        if self.term.uses_timestamps() {
-            let response = timeout(REQUEST_TIMEOUT, site.resolve(ResolveRequest::Outcomes)).await.ok()?.ok()?;
-            let ResolveResponse::Outcomes(outcomes) = response else { return None };
-            let rows = timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()?;
-            let to_decision = |CommitOutcome { id, at, peers, is_parallel }| Decision {
-                transaction: TransactionId::of(self.cluster, id),
-                prepared: peers,
-                ledger: if is_parallel { Gid::PARALLEL } else { Some(agent) },
-                timestamp: Some(Timestamp(at.micros)),
-            };
-            return Some(outcomes.into_iter().map(to_decision).chain(rows).collect());
-        }
-        let unused = TransactionId { cluster: self.cluster, coordinator: self.term.me(), sequence: 0 };
-        // A lookup succeeds only if the group has a quorum, so no earlier commit is stuck in its log.
-        timeout(REQUEST_TIMEOUT, decisions::find(&*site, unused)).await.ok()?.ok()?;
-        timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()
+        let response = timeout(REQUEST_TIMEOUT, site.resolve(ResolveRequest::Outcomes)).await.ok()?.ok()?;
+        let ResolveResponse::Outcomes(outcomes) = response else { return None };
+        let rows = timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()?;
+        let to_decision = |CommitOutcome { id, at, peers, is_parallel }| Decision {
+            transaction: TransactionId::of(self.cluster, id),
+            prepared: peers,
+            ledger: if is_parallel { Gid::PARALLEL } else { Some(agent) },
+            timestamp: Some(Timestamp(at.micros)),
+        };
+        Some(outcomes.into_iter().map(to_decision).chain(rows).collect())
     }
 
     /// Returns a group's decisions that may still have a prepared branch, or `None` if the group is unavailable.

@@ -5,9 +5,8 @@
 //! within the task, one per participant.
 //!
 //! Invariants: an inconclusive response from a site is reported to the state machine as a lost response. A branch is
-//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet. If the decision
-//! is a row in a replica group, no branch is prepared before the group's branch holds it. A timestamp that orders the
-//! commit is taken after all prepares, so it exceeds every snapshot that has not waited for them.
+//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet. A timestamp that
+//! orders the commit is taken after all prepares, so it exceeds every snapshot that has not waited for them.
 
 use super::abandon::{self, DecisionWrite, unknown_outcome_error};
 use super::recover::{finish_branch, prepared_name};
@@ -72,7 +71,7 @@ pub(crate) async fn commit(
         let mut writers = branches.iter().filter(|(_, writer)| writer.access == BranchAccess::Wrote);
         writers.any(|(p, _)| !coordinator.is_home(*p) && coordinator.sites.is_timestamped(*p) == is_timestamped)
     };
-    let timestamp_source = coordinator.timestamp_source().filter(|_| has_writer(true)).cloned();
+    let timestamp_source = coordinator.timestamp_source().filter(|_| agent.is_some() || has_writer(true)).cloned();
     if timestamp_source.is_some() && agent.is_none() && has_writer(false) {
         // Reads of external databases need the timestamp to be taken within the commit's window. The window opens
         // before the decision only if there is a last agent.
@@ -100,9 +99,6 @@ pub(crate) async fn commit(
         coordinator: coordinator.clone(),
         id,
         machine,
-        staged_decision: agent
-            .filter(|_| timestamp_source.is_none())
-            .and_then(|agent| stage_decision(id, agent, &branches)),
         has_agent: agent.is_some(),
         timestamp_source,
         branches,
@@ -127,24 +123,8 @@ pub(crate) async fn commit(
     })
 }
 
-/// Returns the request that adds the decision to the agent's branch.
-fn stage_decision(
-    id: TransactionId,
-    agent: ParticipantId,
-    branches: &BTreeMap<ParticipantId, CommitBranch>,
-) -> Option<Shared<BoxFuture<'static, Result<()>>>> {
-    let (group, branch) = branches.get(&agent).map(|agent| (agent.site.id(), agent.branch.clone()))?;
-    let voters = branches.iter().filter(|(p, voter)| **p != agent && voter.access == BranchAccess::Wrote);
-    let prepared = voters.map(|(p, _)| *p).collect();
-    let decision = Decision { transaction: id, prepared, ledger: Some(agent), timestamp: None };
-    Some(async move { decisions::insert(&*branch, group, &decision).await }.boxed().shared())
-}
-
 /// Maximum time that a commit waits for its timestamp.
 const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The same limit if a replica group is the last agent. Reads across the commit's participants wait meanwhile.
-const AGENT_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The result of a prepare request.
 #[derive(Clone, Debug)]
@@ -159,8 +139,6 @@ struct CommitDriver {
     id: TransactionId,
     machine: Commit,
     branches: BTreeMap<ParticipantId, CommitBranch>,
-    /// The insertion of the decision into the agent's branch, if the decision is a row there.
-    staged_decision: Option<Shared<BoxFuture<'static, Result<()>>>>,
     has_agent: bool,
     /// Set if the commit needs a timestamp. The decision write then returns its service value.
     timestamp_source: Option<Arc<Term>>,
@@ -265,7 +243,7 @@ impl CommitDriver {
                 Effect::DeleteDecision(decision) => {
                     self.coordinator.record_outcome(self.id, true, None, decision.ledger.is_some());
                     self.in_history = true;
-                    if !self.has_agent || self.staged_decision.is_some() {
+                    if !self.has_agent {
                         self.coordinator.delete_decision(decision);
                     }
                 }
@@ -294,14 +272,7 @@ impl CommitDriver {
         let Some(branch) = self.branch(p) else { return };
         self.coordinator.sites.ownership.require_marker(p);
         let name = prepared_name(self.machine.gid(p));
-        let staged_decision = self.staged_decision.clone();
         let vote = async move {
-            if let Some(staged_decision) = staged_decision
-                && let Err(error) = staged_decision.await
-            {
-                branch.rollback();
-                return Vote::No(error);
-            }
             let name = match name {
                 Ok(name) => name,
                 Err(error) => return Vote::No(error),
@@ -331,9 +302,8 @@ impl CommitDriver {
         let is_needed = self.timestamp.is_none() && self.timestamp_source.is_none();
         let Some(term) = self.coordinator.term.clone().filter(|_| is_needed) else { return };
         let coordinator = self.coordinator.clone();
-        let limit = if self.staged_decision.is_some() { AGENT_TIMESTAMP_TIMEOUT } else { TIMESTAMP_TIMEOUT };
         let request = tokio::spawn(async move {
-            let result = tokio::time::timeout(limit, term.links().timestamp()).await;
+            let result = tokio::time::timeout(TIMESTAMP_TIMEOUT, term.links().timestamp()).await;
             let timestamp = result.ok().and_then(Result::ok);
             coordinator.has_timestamps.store(timestamp.is_some(), Ordering::Relaxed);
             timestamp
@@ -379,12 +349,8 @@ impl CommitDriver {
                 None => home.begin(BranchOptions::default()).await?,
             };
             if let Some((agents, agent)) = coordinator.agents.as_ref().zip(decision.ledger) {
-                return match floor {
-                    Some(floor) => {
-                        agents.vote(&*branch, agent, decision, floor, coordinator.finished_through(id)).await
-                    }
-                    None => agents.commit(&*branch, agent, id).await,
-                };
+                let floor = floor.ok_or_else(|| Error::internal("a commit with a last agent has no timestamp"))?;
+                return agents.vote(&*branch, agent, decision, floor, coordinator.finished_through(id)).await;
             }
             log::write(&*branch, &decision)?;
             branch.commit().await.map(|written_at| floor.map_or(written_at, |floor| Timestamp(floor.micros)))

@@ -1,5 +1,5 @@
 //! Driver of [`atoll_protocol::snapshot`]: opens consistent snapshots for reads that span several participants and
-//! cannot rely on timestamps, because they include an external database or the cluster is being upgraded.
+//! cannot rely on timestamps, because they include an external database.
 //!
 //! The state machine has no task of its own. Each reader's task feeds it inputs and receives instructions over a
 //! channel. A commit receives its admission over its own channel.

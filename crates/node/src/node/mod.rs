@@ -145,10 +145,7 @@ impl Node {
         sites.set_incarnation(me.number);
         let is_relocated = sites.start_ownership(recovered.cluster, &home).await?;
         let timestamps_since = match links.as_ref().filter(|_| state.is_none()) {
-            Some(links) => {
-                let is_new = (me.number == 1 || sites.nodes().len() == 1) && recovered.decisions.is_empty();
-                snapshots::switch::at_startup(&**links, &*home, &catalog, is_new).await?
-            }
+            Some(links) => Some(snapshots::start_of_timestamps(&**links, &*home).await?),
             None => None,
         };
         let (begun, own_stream) = links.filter(|_| joined.is_none()).map(|links| member::begin(links, me)).unzip();
@@ -224,7 +221,8 @@ impl Node {
         supervisor::spawn("catalog lock", move |_| hold_catalog_lock(weak_context.clone()));
         let weak_context = Arc::downgrade(&context);
         supervisor::spawn("dropped sites", move |_| dropped_sites::run(weak_context.clone()));
-        snapshots::start(&context);
+        let weak_context = Arc::downgrade(&context);
+        supervisor::spawn("snapshot retention", move |_| snapshots::retention::run(weak_context.clone()));
         let weak_context = Arc::downgrade(&context);
         context.role.in_background(|| {
             supervisor::spawn("dropped indexes", move |job| dropped_indexes::run(weak_context.clone(), job));

@@ -101,7 +101,7 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &())
             }
             NodeRequest::CpuCounters => wire::encode(epoch, &splits::cpu_counters(node)),
-            NodeRequest::DrainUntimedCommits => wire::encode(epoch, &snapshots::switch::drain_local(node).await?),
+            NodeRequest::DrainUntimedCommits => wire::encode(epoch, &()),
             NodeRequest::HoldSnapshot(oldest) => {
                 node.snapshots.hold_for(from, oldest);
                 wire::encode(epoch, &())

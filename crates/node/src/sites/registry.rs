@@ -57,12 +57,6 @@ pub trait Environment: Send + Sync {
         Err(Error::unsupported("query pushdown is not supported by this site"))
     }
 
-    /// Returns false to keep groups of embedded members on the log table, as earlier releases do. Tests of the upgrade
-    /// need this until release 0.5.0.
-    fn has_node_log(&self) -> bool {
-        true
-    }
-
     /// Returns the runtime for a replica group's driver, if it is not the one that opens the node. The driver of a
     /// group of embedded members mostly forwards batches. Any other driver also replays their rows.
     fn group_runtime(&self, _is_embedded: bool) -> Option<tokio::runtime::Handle> {
@@ -516,10 +510,6 @@ impl MemberSites for Sites {
 
     fn capacity(&self, site: SiteId) -> Option<Capacity> {
         self.get(site).ok()?.site.capacity()
-    }
-
-    fn has_node_log(&self) -> bool {
-        self.environment.has_node_log()
     }
 }
 

@@ -6,37 +6,33 @@
 //! | `export` | passes a snapshot to a transaction on any node |
 //! | `layouts` | keeps the replicas that moves, splits and TRUNCATE have replaced |
 //! | `retention` | tells the store which row versions to keep |
-//! | `switch` | turns timestamps on after a rolling upgrade |
+//! | `start` | the time from which commits have timestamps |
 //!
 //! Invariant: the timestamp service has reached a snapshot's timestamp, so every later commit is above it.
 
 pub(crate) mod definitions;
 pub(crate) mod export;
 pub(crate) mod layouts;
-mod retention;
-pub(crate) mod switch;
+pub(crate) mod retention;
+mod start;
 mod take;
 
 use crate::shared::context::NodeContext;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
-pub(crate) use switch::start;
+pub(crate) use start::start_of_timestamps;
 pub(crate) use take::{take, take_at};
 
 fn are_available(node: &NodeContext) -> bool {
-    node.role.term.is_none() || node.role.uses_timestamps()
+    node.role.minority.is_none()
 }
 
 /// Checks that commits have timestamps.
 pub(crate) fn check_available(node: &NodeContext) -> Result<()> {
-    if node.role.minority.is_some() {
-        let message = "cannot use a cluster-wide snapshot while this node reaches no majority of the cluster";
-        return Err(Error::new(ErrorKind::CannotConnectNow, message));
-    }
     if are_available(node) {
         return Ok(());
     }
-    Err(Error::unsupported("cluster-wide snapshots are not available until the upgrade is complete")
-        .hint("Upgrade all nodes, and check that they are running."))
+    let message = "cannot use a cluster-wide snapshot while this node reaches no majority of the cluster";
+    Err(Error::new(ErrorKind::CannotConnectNow, message))
 }
 
 async fn now(node: &NodeContext) -> Result<CommitTime> {

@@ -28,7 +28,7 @@ fn ago(node: &NodeContext, age: Duration) -> CommitTime {
 }
 
 /// Runs until the node is dropped or its term ends.
-pub(super) async fn run(node: Weak<NodeContext>) {
+pub(crate) async fn run(node: Weak<NodeContext>) {
     let started_at = Instant::now();
     let mut previous = None;
     let mut has_reported = false;

@@ -29,7 +29,6 @@ use atoll_ports::site::{Branch, BranchOptions, CommitTiming, Isolation, Particip
 use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Commits the branches of a transaction that has ended.
 pub(super) struct Committer<'a> {
@@ -185,7 +184,6 @@ impl Committer<'_> {
             Some(Box::pin(self.capture.begin_commit(branches, &catalog)).await?)
         } else {
             let _lock = self.node.commits.lock_shared().await?;
-            self.owner.is_committing_untimed.store(!self.node.role.uses_timestamps(), Ordering::SeqCst);
             None
         };
         self.node.role.confirm_term().await?;

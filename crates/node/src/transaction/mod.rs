@@ -116,8 +116,6 @@ pub(crate) struct Txn {
     has_events: AtomicBool,
     /// See [`Txn::begin_yielding`].
     is_yielding: AtomicBool,
-    /// True once a commit without a timestamp has begun.
-    is_committing_untimed: AtomicBool,
     savepoints: Mutex<Vec<Savepoint>>,
 }
 
@@ -175,7 +173,6 @@ impl Txn {
                 channel_commands: Mutex::default(),
                 has_events: AtomicBool::new(false),
                 is_yielding: AtomicBool::new(false),
-                is_committing_untimed: AtomicBool::new(false),
                 savepoints: Mutex::default(),
             })
         })

@@ -613,10 +613,6 @@ impl ActiveTransaction for Txn {
         self.snapshot_state.timestamp.lock().exports.get(number.checked_sub(1)? as usize).cloned()
     }
 
-    fn is_committing_untimed(&self) -> bool {
-        self.is_committing_untimed.load(Ordering::SeqCst)
-    }
-
     fn bypasses_log(&self, log: atoll_model::RelationId) -> bool {
         self.capture_state.lock().bypasses_log(log)
     }

@@ -128,7 +128,7 @@ fn obstacle(txn: &Txn) -> Option<&'static str> {
         (txn.options.isolation == Isolation::Serializable, "is serializable"),
         (txn.has_events() || txn.take_broker_rows().is_some(), "has written to a topic"),
         (locked.iter().any(is_leaderless), "has written to a leaderless table"),
-        (node.role.term.is_some() && !node.role.uses_timestamps(), "runs during an upgrade or without a majority"),
+        (node.role.minority.is_some(), "runs during an upgrade or without a majority"),
         (
             voters(txn).iter().any(|(participant, _)| !can_hold(node, *participant)),
             "has written or locked rows at a site that does not support prepared transactions",

@@ -116,15 +116,7 @@ impl Snapshots<'_> {
         if let Some(branch) = self.ready_branch(participant)? {
             return Ok(branch);
         }
-        let mut opened = work::shared(self.open_more(participant, site)).await?;
-        if !self.branches.uses_timestamp() && self.node.role.uses_timestamps() {
-            // The cluster has switched since the first snapshot, so the ledgers no longer have all commits.
-            if !self.is_per_statement() {
-                return Err(torn_read_error());
-            }
-            self.snapshot_state.timestamp.lock().is_enabled = Some(true);
-            opened = self.open_more(participant, site).await?;
-        }
+        let opened = work::shared(self.open_more(participant, site)).await?;
         self.snapshot_state.snapshot_set.lock().open_participants.extend(opened);
         self.branches.branch_at(site).await
     }

@@ -96,7 +96,7 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
             txn.catalog_state.lock().refresh(catalog)?;
             branches.branch_at(node.home.site.id()).await?;
         }
-    } else if node.role.uses_timestamps() && branches.uses_timestamp() {
+    } else if branches.uses_timestamp() {
         for _ in 0..MAX_ATTEMPTS {
             txn.snapshot_state.discard_timestamp();
             txn.catalog_state.lock().refresh(catalog.clone())?;

@@ -10,15 +10,12 @@ use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::verify::VerifyEvent;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The engine of the members.
 #[derive(Clone, Copy, PartialEq)]
 enum MemberEngine {
     Embedded,
-    /// Embedded members that have not switched to the node log.
-    EmbeddedTable,
     External(Engine),
 }
 
@@ -30,10 +27,9 @@ fn rig_with_group(members: MemberEngine) -> TestResult<Rig> {
 
 fn rig_with_member_options(members: MemberEngine, member_options: &[(&str, &str)]) -> TestResult<Rig> {
     let rig = match members {
-        MemberEngine::Embedded | MemberEngine::EmbeddedTable => Rig::embedded()?,
+        MemberEngine::Embedded => Rig::embedded()?,
         MemberEngine::External(engine) => Rig::with_engines([engine; 2])?,
     };
-    rig.has_node_log.store(members != MemberEngine::EmbeddedTable, Ordering::SeqCst);
     for (name, server) in [("m1", 0), ("m2", 1), ("m3", 1)] {
         let mut command = create_site(name, rig.databases.get(server).map(|database| database.url()));
         if let (CatalogCommand::CreateSite { options, .. }, MemberEngine::External(_)) = (&mut command, members) {
@@ -78,7 +74,7 @@ fn crash_at_every_step(members: MemberEngine) -> TestResult {
         (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
     ];
     let commits = match members {
-        MemberEngine::Embedded | MemberEngine::EmbeddedTable => commits.to_vec(),
+        MemberEngine::Embedded => commits.to_vec(),
         MemberEngine::External(engine) => atoll_e2e::share(commits, engine as usize, 3),
     };
     for (isolation, moves, committed_deltas) in commits {
@@ -171,7 +167,7 @@ fn large_transaction_is_atomic_after_crash_at_any_step() -> TestResult {
 
 #[test]
 fn large_transaction_in_the_log_table_is_atomic_after_crash_at_any_step() -> TestResult {
-    crash_at_every_step_of_large_transaction(MemberEngine::EmbeddedTable)
+    crash_at_every_step_of_large_transaction(MemberEngine::External(Engine::Postgres))
 }
 
 /// Creates a table in the group, and returns true if that has logged nothing.
@@ -186,37 +182,7 @@ fn creates_table_without_logging(rig: &Rig, name: &str) -> TestResult<bool> {
 #[test]
 fn only_the_log_table_logs_new_tables() -> TestResult {
     assert!(creates_table_without_logging(&rig_with_group(MemberEngine::Embedded)?, "t")?);
-    assert!(!creates_table_without_logging(&rig_with_group(MemberEngine::EmbeddedTable)?, "t")?);
-    Ok(())
-}
-
-/// The three members take each step at about the same time, so every fifth step covers each kind of them.
-#[test]
-fn switch_to_the_node_log_survives_crash_at_any_step() -> TestResult {
-    for step in [0, 1].into_iter().chain((5..45).step_by(5)) {
-        let mut rig = rig_with_group(MemberEngine::EmbeddedTable)?;
-        let deposit = |rig: &Rig| {
-            rig.incarnation().block_on(run_transfer(rig.node().clone(), Isolation::ReadCommitted, &[(0, -1), (1, 1)]))
-        };
-        deposit(&rig)?;
-        assert_members_agree(rig.incarnation())?;
-        rig.incarnation().faults.crash_at(step);
-        rig.has_node_log.store(true, Ordering::SeqCst);
-        rig.incarnation().block_on(rig.incarnation().faults.reached());
-        rig.restart_node()?;
-
-        // A driver with a node log probes its members there.
-        let incarnation = rig.incarnation();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        incarnation.faults.crash_at(usize::MAX);
-        while !incarnation.faults.steps().iter().any(|name| name.starts_with("after log")) {
-            assert!(Instant::now() < deadline, "the group did not switch after a crash at step {step}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        deposit(&rig)?;
-        assert_eq!(rig.balances()?, [INITIAL_BALANCE - 2, INITIAL_BALANCE + 2, INITIAL_BALANCE], "at step {step}");
-        assert_members_agree(incarnation)?;
-    }
+    assert!(!creates_table_without_logging(&rig_with_group(MemberEngine::External(Engine::Postgres))?, "t")?);
     Ok(())
 }
 
@@ -530,7 +496,7 @@ fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
 
 #[test]
 fn equal_keys_with_different_bytes_are_one_key() -> TestResult {
-    [MemberEngine::Embedded, MemberEngine::EmbeddedTable].into_iter().try_for_each(check_equal_keys)
+    [MemberEngine::Embedded, MemberEngine::External(Engine::Postgres)].into_iter().try_for_each(check_equal_keys)
 }
 
 fn check_equal_keys(members: MemberEngine) -> TestResult {

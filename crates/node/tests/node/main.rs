@@ -14,5 +14,6 @@ mod rig;
 mod scrub;
 mod site_ddl;
 mod transactions;
+mod upgrade;
 mod verify;
 mod writes;

@@ -73,7 +73,7 @@ pub struct LogState {
     pub applied: Option<Applied>,
     /// The store's [restore count](super::RESTORE_COUNT), and the [`UNSURE_BIT`].
     pub restore_count: u64,
-    /// True if the fragment with the group's ID has any key. Only needed until release 0.5.0.
+    /// True if the fragment with the group's ID has any key. Earlier releases kept the log there.
     pub has_table: bool,
 }
 
@@ -147,7 +147,7 @@ pub enum LogCommand {
         /// The new metadata.
         metadata: Blob,
     },
-    /// Deletes the keys of the fragment with the group's ID, and nothing else. Only needed until release 0.5.0.
+    /// Deletes the keys of the fragment with the group's ID, and nothing else. See [`LogState::has_table`].
     DropTable,
     /// Clears the [`UNSURE_BIT`]. Send it only to a member that has reported that bit.
     Confirm,

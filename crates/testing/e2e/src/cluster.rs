@@ -282,28 +282,20 @@ impl Cluster {
     /// # Errors
     /// Fails if a node does not accept connections.
     pub fn start_archived(directory: &std::path::Path) -> io::Result<Self> {
-        let mut cluster = Self::launch_archived(directory)?;
+        let mut cluster = Self::archived(directory, crate::ports::ARCHIVED_PORTS)?;
+        (1..=3).try_for_each(|id| cluster.launch(id))?;
         (1..=3).try_for_each(|id| cluster.wait_for_connections(id))?;
         Ok(cluster)
     }
 
-    /// Like [`Cluster::start_archived`], without waiting for the nodes.
+    /// Like [`Cluster::start_archived`] for nodes that listen on `ports`, without starting any.
     ///
     /// # Errors
     /// Any operating system error.
-    pub fn launch_archived(directory: &std::path::Path) -> io::Result<Self> {
-        let mut cluster = Self::archived(directory)?;
-        (1..=3).try_for_each(|id| cluster.launch(id))?;
-        Ok(cluster)
-    }
-
-    /// Like [`Cluster::start_archived`], without starting any node.
-    ///
-    /// # Errors
-    /// Any operating system error.
-    pub fn archived(directory: &std::path::Path) -> io::Result<Self> {
+    pub fn archived(directory: &std::path::Path, ports: [u16; 3]) -> io::Result<Self> {
+        crate::ports::reserve_archived(ports)?;
         let mut cluster = Self::unstarted(3)?;
-        for (node, port) in cluster.nodes.iter_mut().zip(crate::ports::archived_ports()?) {
+        for (node, port) in cluster.nodes.iter_mut().zip(ports) {
             node.peers.set_port(port);
             copy_directory(&directory.join(format!("n{}", node.id)), &node.data())?;
         }

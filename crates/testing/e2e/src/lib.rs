@@ -22,7 +22,7 @@ pub mod network;
 pub mod objects;
 pub mod pacer;
 pub mod pgbouncer;
-mod ports;
+pub mod ports;
 pub mod postgres;
 pub mod prerequisite;
 mod process;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,9 @@ const FIRST: u32 = 12_000;
 const COUNT: u32 = 20_000;
 
 /// The ports that are recorded in the archived clusters of `tests/releases`. No other test gets them.
-const ARCHIVED_PORTS: [u16; 3] = [17_431, 17_432, 17_433];
+pub const ARCHIVED_PORTS: [u16; 3] = [17_431, 17_432, 17_433];
+/// The same for the clusters that were killed with transactions in doubt.
+pub const IN_DOUBT_PORTS: [u16; 3] = [17_441, 17_442, 17_443];
 
 /// Each reservation holds a file descriptor, so a process keeps only its latest ones.
 const MAX_RESERVATIONS: usize = 64;
@@ -27,7 +29,7 @@ pub fn free_port() -> io::Result<u16> {
     for _ in 0..COUNT {
         let offset = begin.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % COUNT;
         let port = u16::try_from(FIRST + offset).map_err(io::Error::other)?;
-        if !ARCHIVED_PORTS.contains(&port) && reserve(port).is_ok() {
+        if !ARCHIVED_PORTS.contains(&port) && !IN_DOUBT_PORTS.contains(&port) && reserve(port).is_ok() {
             return Ok(port);
         }
     }
@@ -36,13 +38,14 @@ pub fn free_port() -> io::Result<u16> {
 
 /// Reserves the ports of an archived cluster. Waits for up to two minutes while another test run has them.
 /// Only one test of a process may use them.
-pub(crate) fn archived_ports() -> io::Result<[u16; 3]> {
-    static IS_RESERVED: AtomicBool = AtomicBool::new(false);
-    if IS_RESERVED.swap(true, Ordering::Relaxed) {
-        return Ok(ARCHIVED_PORTS);
+pub(crate) fn reserve_archived(ports: [u16; 3]) -> io::Result<()> {
+    static RESERVED: Mutex<Vec<[u16; 3]>> = Mutex::new(Vec::new());
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    if reserved.contains(&ports) {
+        return Ok(());
     }
     let deadline = Instant::now() + Duration::from_secs(120);
-    for port in ARCHIVED_PORTS {
+    for port in ports {
         while let Err(error) = reserve(port) {
             if Instant::now() > deadline {
                 return Err(io::Error::other(format!("port {port}: {error}")));
@@ -50,7 +53,8 @@ pub(crate) fn archived_ports() -> io::Result<[u16; 3]> {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
-    Ok(ARCHIVED_PORTS)
+    reserved.push(ports);
+    Ok(())
 }
 
 /// Fails if the port is reserved or in use.

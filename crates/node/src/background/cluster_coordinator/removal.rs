@@ -122,14 +122,13 @@ pub(super) async fn distribute_stored_catalog(coordinator: &ClusterCoordinator, 
     coordinator.term.broadcast(&NodeRequest::ReloadCatalog).await;
 }
 
-/// Applies the stored catalog, purge list and switch to timestamps on this node.
+/// Applies the stored catalog and purge list on this node.
 ///
 /// # Errors
 /// Any error from reading the metadata.
 pub(crate) async fn reload_catalog(node: &NodeContext) -> Result<()> {
     let known: BTreeSet<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
     let branch = node.home.branch().await?;
-    crate::snapshots::switch::load(node, &*branch)?;
     let catalog = persist::catalog(&*branch)?;
     let stored: BTreeSet<Purge> = persist::purges(&*branch)?.into_iter().collect();
     node.catalog.remove_completed_purges(&known.difference(&stored).copied().collect::<Vec<_>>());

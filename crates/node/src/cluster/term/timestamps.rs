@@ -1,6 +1,4 @@
 //! A node's use of the timestamp service.
-//!
-//! Invariant: once a node uses timestamps, every commit that begins on any node of the term has one.
 
 use super::Term;
 use atoll_model::{CommitTime, NodeId, Result};
@@ -21,7 +19,7 @@ impl Drop for TimestampHold {
 }
 
 impl Term {
-    /// Returns true if commits and snapshots have timestamps. It is false in minority mode, and never becomes false.
+    /// Returns true if commits and snapshots have timestamps. It is false only in minority mode.
     pub(crate) fn uses_timestamps(&self) -> bool {
         self.timestamps_since().is_some()
     }

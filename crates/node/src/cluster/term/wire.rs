@@ -213,7 +213,7 @@ pub(crate) enum NodeRequest {
     StopWriters(Vec<RelationId>),
     /// Requests the node's processor counters, if it has any. Response: `Vec<(NodeId, CpuCounters)>`.
     CpuCounters,
-    /// Waits for the node's commits that have no timestamp. Response: `()`.
+    /// Sent only by release 0.4.0, in a term without timestamps. It keeps the numbers of later variants. Response: `()`.
     DrainUntimedCommits,
     /// Reports the sender's oldest open snapshot, whose row versions the node must keep. Response: `()`.
     HoldSnapshot(Option<CommitTime>),

@@ -13,6 +13,7 @@
 //! Raft gives the last two roles to one server. Here they are separate, because a member may be a stock database
 //! server that runs no Atoll code. An [`external`] member keeps the [`log`] in a table, and the driver replays row
 //! images on it. An [`embedded`] member keeps it in its node log, and applies encoded keys and values itself.
+//! Earlier releases used the table for both, so their embedded groups go through an [`upgrade`] before they serve.
 //!
 //! # A commit
 //!
@@ -80,8 +81,8 @@ mod maintenance;
 mod replication;
 mod site;
 mod supervise;
-mod switch;
 mod transactions;
+mod upgrade;
 
 pub(crate) use completion::run_to_completion;
 pub(crate) use embedded::decisions;

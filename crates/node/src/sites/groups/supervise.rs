@@ -14,8 +14,8 @@ use super::replication::rollback::RollbackDetector;
 use super::replication::roster::{Roster, Watermarks};
 use super::replication::setup::DriverSetup;
 use super::replication::tasks::{rebuild, seal};
-use super::switch;
 use super::transactions::status;
+use super::upgrade;
 use crate::cluster::term::Term;
 use atoll_model::{Error, Result, SiteId};
 use atoll_protocol::Backoff;
@@ -49,14 +49,13 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, generation: u32) {
                 stop_token.cancel();
             };
             let failure = tokio::select! {
-                error = drive(&group, setup.clone(), epoch, stop_token.clone(), watermarks.clone()) => Some(error),
+                result = drive(&group, setup.clone(), epoch, stop_token.clone(), watermarks.clone()) => result.err(),
                 () = changed => None,
-                () = switch::run(&group, epoch) => None,
             };
             stop_token.cancel();
             if let Some(driver) = group.current_driver().ok().filter(|driver| driver.epoch == epoch) {
                 watermarks = driver.update_watermarks();
-                if driver.with_state(|state| state.log.committed() > 0) {
+                if !driver.is_upgrading() && driver.with_state(|state| state.log.committed() > 0) {
                     (failures, last_cause) = (0, String::new());
                 }
             }
@@ -95,14 +94,15 @@ async fn wait_for_restart(
     }
 }
 
-/// Runs one driver, and returns why it ended. `watermarks` are those of the previous driver.
+/// Runs one driver, which ends with an error unless it has upgraded the group. `watermarks` are those of the previous
+/// driver.
 async fn drive(
     group: &Arc<SupervisedGroup>,
     setup: Arc<DriverSetup>,
     epoch: Epoch,
     stop_token: CancellationToken,
     watermarks: Watermarks,
-) -> Error {
+) -> Result<()> {
     let recovery = group.recovery.lock().take();
     let started = match recovery {
         None => start(group, &setup, epoch, stop_token, watermarks, None).await,
@@ -112,10 +112,12 @@ async fn drive(
             started
         }
     };
-    match started {
-        Ok((driver, roster)) => run_tasks(group, &driver, roster).await.err().unwrap_or_else(|| end_cause(&driver)),
-        Err(error) => error,
+    let (driver, roster) = started?;
+    let tasks = async { run_tasks(group, &driver, roster).await.err().unwrap_or_else(|| end_cause(&driver)) };
+    if driver.is_upgrading() {
+        return Box::pin(upgrade::run(group, &driver, tasks)).await;
     }
+    Err(tasks.await)
 }
 
 /// Records the acceptance of data loss in the roster, and creates a driver that continues the group.
@@ -207,7 +209,9 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
     let Roster { former_members, watermarks, reconcile, .. } = roster;
     let mut tasks = JoinSet::new();
     tasks.spawn(reconfigure::run(group.clone(), driver.clone(), former_members));
-    tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
+    if !driver.is_upgrading() {
+        tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
+    }
     tasks.spawn(driver.clone().log_idle_outcomes());
     tasks.spawn(status::log_data_loss(driver.clone()));
     tasks.spawn(roster_store::persist_watermarks(group.clone(), driver.clone(), watermarks));
@@ -225,11 +229,12 @@ async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
     let member = driver.open_member(survivor)?;
     let store = member.log();
     let promotion = async {
+        let has_log = driver.uses_node_log || store.exists().await?;
+        if has_log && store.seal(driver.epoch).await?.0.role != MemberRole::Blank {
+            return store.promote(driver.epoch).await;
+        }
         seal::check_not_converted(driver, &member).await?;
-        if driver.uses_node_log || store.exists().await? {
-            if store.seal(driver.epoch).await?.0.role != MemberRole::Blank {
-                return store.promote(driver.epoch).await;
-            }
+        if has_log {
             rebuild::remove_tables(driver, &member).await?;
         }
         // No member has complete data, so the group starts empty.

@@ -10,7 +10,6 @@ use crate::sites::groups::{GroupDraft, Roster};
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::{Txn, pending_catalog};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};
-use atoll_ports::cluster::Release;
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::collections::BTreeSet;
@@ -109,9 +108,8 @@ impl GroupChange<'_> {
         };
         let sites = &*self.node.sites;
         let cluster = self.node.coordinator.cluster();
-        let supports_node_log = self.node.role.all_nodes_run(Release::V0_4);
         let stored_replicas = self.stored_replicas(next);
-        let draft = GroupDraft { sites, cluster, catalog: next, group, supports_node_log, stored_replicas };
+        let draft = GroupDraft { sites, cluster, catalog: next, group, stored_replicas };
         let mut existing_members = self.node.catalog.current.load().sites().storage_sites(group.id);
         if let Some(roster) = roster {
             draft.check_quorum(&roster.quorum_config).await?;

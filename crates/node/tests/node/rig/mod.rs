@@ -24,8 +24,9 @@ use database::Database;
 pub use database::Engine;
 use faults::{FaultInjector, FaultySite};
 use futures::TryStreamExt as _;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -59,17 +60,12 @@ pub const INITIAL_BALANCE: i32 = 1000;
 struct FaultyEnvironment {
     engine: Arc<EmbeddedEngine>,
     faults: Arc<FaultInjector>,
-    has_node_log: Arc<AtomicBool>,
 }
 
 impl Environment for FaultyEnvironment {
     fn open(&self, site: &Definition, _incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
         let inner_site = atoll_adapters::site::open(&self.engine, site)?;
         Ok(Arc::new(FaultySite { site: inner_site, faults: self.faults.clone() }))
-    }
-
-    fn has_node_log(&self) -> bool {
-        self.has_node_log.load(Ordering::SeqCst)
     }
 }
 
@@ -82,7 +78,7 @@ pub struct NodeIncarnation {
 }
 
 impl NodeIncarnation {
-    fn start(dir: &TempDir, timeout: Duration, has_node_log: &Arc<AtomicBool>) -> TestResult<Self> {
+    fn start(dir: &TempDir, timeout: Duration) -> TestResult<Self> {
         let runtime = runtime()?;
         let faults = Arc::<FaultInjector>::default();
         let (store, node) = runtime.block_on(async {
@@ -93,7 +89,7 @@ impl NodeIncarnation {
                 retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) },
                 ..TransactionOptions::default()
             };
-            let environment = FaultyEnvironment { engine, faults: faults.clone(), has_node_log: has_node_log.clone() };
+            let environment = FaultyEnvironment { engine, faults: faults.clone() };
             let node = Node::open_with(Box::new(environment), options).await?;
             Ok::<_, atoll_model::Error>((store, node))
         })?;
@@ -137,8 +133,6 @@ pub struct Rig {
     dir: TempDir,
     incarnation: Option<NodeIncarnation>,
     pub timeout: Duration,
-    /// While this is false, replica groups use the log table, as before an upgrade.
-    pub has_node_log: Arc<AtomicBool>,
 }
 
 impl Rig {
@@ -164,12 +158,21 @@ impl Rig {
         Self::from_databases(runtime()?, vec![])
     }
 
-    fn from_databases(control_runtime: Runtime, databases: Vec<Database>) -> TestResult<Self> {
+    /// Starts a node on a copy of an archived data directory.
+    pub fn from_archive(archive: &Path) -> TestResult<Self> {
         let dir = tempfile::tempdir()?;
+        assert!(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(dir.path()).status()?.success());
+        Self::start(runtime()?, vec![], dir)
+    }
+
+    fn start(control_runtime: Runtime, databases: Vec<Database>, dir: TempDir) -> TestResult<Self> {
         let timeout = Duration::from_secs(10);
-        let has_node_log = Arc::new(AtomicBool::new(true));
-        let incarnation = NodeIncarnation::start(&dir, timeout, &has_node_log)?;
-        let rig = Rig { databases, control_runtime, dir, incarnation: Some(incarnation), timeout, has_node_log };
+        let incarnation = NodeIncarnation::start(&dir, timeout)?;
+        Ok(Rig { databases, control_runtime, dir, incarnation: Some(incarnation), timeout })
+    }
+
+    fn from_databases(control_runtime: Runtime, databases: Vec<Database>) -> TestResult<Self> {
+        let rig = Self::start(control_runtime, databases, tempfile::tempdir()?)?;
         rig.ddl(create_site("home", None))?;
         for (database, name) in rig.databases.iter().zip(["pa", "pb"]) {
             rig.ddl(create_site(name, Some(database.url())))?;
@@ -201,17 +204,16 @@ impl Rig {
         if let Some(incarnation) = self.incarnation.take() {
             incarnation.crash();
         }
-        self.incarnation = Some(NodeIncarnation::start(&self.dir, self.timeout, &self.has_node_log)?);
+        self.incarnation = Some(NodeIncarnation::start(&self.dir, self.timeout)?);
         Ok(())
     }
 
     /// Starts a second node on a copy of the current data directory.
     pub fn start_on_copied_directory(&self) -> TestResult<(TempDir, NodeIncarnation)> {
         let dir = tempfile::tempdir()?;
-        let copy_status =
-            std::process::Command::new("cp").arg("-R").arg(self.dir.path().join(".")).arg(dir.path()).status()?;
+        let copy_status = Command::new("cp").arg("-R").arg(self.dir.path().join(".")).arg(dir.path()).status()?;
         assert!(copy_status.success());
-        let incarnation = NodeIncarnation::start(&dir, self.timeout, &self.has_node_log)?;
+        let incarnation = NodeIncarnation::start(&dir, self.timeout)?;
         Ok((dir, incarnation))
     }
 

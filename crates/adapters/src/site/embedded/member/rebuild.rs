@@ -57,7 +57,7 @@ impl Member {
         Ok(())
     }
 
-    /// Only needed until release 0.5.0.
+    /// Deletes the log table of an earlier release.
     pub(super) async fn drop_table(self: Arc<Self>) -> Result<()> {
         self.purge_rows(self.id.group, Priority::default()).await?;
         self.store.sync().await

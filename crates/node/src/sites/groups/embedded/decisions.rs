@@ -1,19 +1,19 @@
-//! The table in which a replica group stores commit decisions, atomically with the rows of the same transactions.
+//! The commit decisions that are not outcomes in a group's log.
 //!
-//! Every group of embedded members has this table, but only default groups use it, and only until the cluster has
-//! commit timestamps. An embedded store needs no definition, so the table is never created.
+//! Before a cluster had commit timestamps, a default group stored decisions as rows of a table, atomically with the rows
+//! of the same transactions. Recovery still reads and deletes such rows. Every group of embedded members has this table,
+//! which is never created, because an embedded store needs no definition.
 //!
 //! The home site takes over the decisions and outcomes of a group that is dropped.
 //!
-//! Invariant: a decision is inserted before any branch of its transaction is prepared, and its key stays locked until
-//! the transaction's branch at the group ends. A lookup for a prepared branch takes the same lock, so its result is
-//! final. Test: `decision_outlives_its_coordinator_and_its_group`.
+//! Invariant: a decision is kept for as long as a branch may need it.
+//! Test: `decision_outlives_its_coordinator_and_its_group`.
 
 use crate::cluster::term::Term;
 use crate::metadata::persist;
 use crate::rows;
 use atoll_model::{
-    Column, ColumnId, CommitTime, Error, ErrorKind, FragmentId, ParticipantId, RelationId, RelationName, Result, Row,
+    Column, ColumnId, CommitTime, Error, ErrorKind, FragmentId, ParticipantId, RelationId, RelationName, Result,
     SiteId, SqlType, Table, Timestamp, Value,
 };
 use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, Replica, RowChange, Site};
@@ -95,27 +95,6 @@ pub(crate) fn replica(group: SiteId) -> Replica {
     Replica { site: group, fragment: FragmentId((1 << 31) | group.0), table: TABLE.clone() }
 }
 
-/// Adds a decision to its transaction's branch. The commit of that branch is the transaction's commit point.
-pub(crate) async fn insert(branch: &dyn Branch, group: SiteId, decision: &Decision) -> Result<()> {
-    let row = row(decision.transaction, persist::encode(FORMAT, decision)?);
-    branch.apply(&replica(group), vec![RowChange::Insert(row)]).await
-}
-
-/// Returns a transaction's decision, or `None` if it can no longer get one.
-pub(crate) async fn find(group: &dyn Site, transaction: TransactionId) -> Result<Option<Decision>> {
-    let replica = replica(group.id());
-    let branch = begin(group).await?;
-    if let Some(row) = branch.find_unique(&replica, None, &key(transaction), LockMode::Exclusive).await? {
-        return decode(&row).map(Some);
-    }
-    // The leader may be outdated, or may have lost the lock of a logged commit. It then cannot commit a write of the
-    // same key.
-    let placeholder = row(transaction, vec![]);
-    branch.apply(&replica, vec![RowChange::Insert(placeholder.clone())]).await?;
-    branch.apply(&replica, vec![RowChange::Delete(placeholder)]).await?;
-    branch.commit().await.map(|_| None)
-}
-
 /// Returns the committed decisions.
 pub(crate) async fn list(group: &dyn Site) -> Result<Vec<Decision>> {
     let branch = group.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
@@ -137,7 +116,7 @@ pub(crate) async fn collect(mut chunks: rows::Chunks) -> Result<Vec<Decision>> {
 /// Deletes the decisions of transactions that have committed at all their participants.
 pub(crate) async fn delete(group: &dyn Site, transactions: &[TransactionId]) -> Result<()> {
     let replica = replica(group.id());
-    let branch = begin(group).await?;
+    let branch = group.begin(BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() }).await?;
     let keys: Vec<Vec<Value>> = transactions.iter().copied().map(key).collect();
     let locked = branch.lock(&replica, &keys, LockMode::Exclusive, LockWait::Wait).await?;
     let deletes = locked.into_iter().filter_map(|locked| locked.row).map(RowChange::Delete).collect();
@@ -145,19 +124,9 @@ pub(crate) async fn delete(group: &dyn Site, transactions: &[TransactionId]) -> 
     branch.commit().await.map(drop)
 }
 
-async fn begin(group: &dyn Site) -> Result<Arc<dyn Branch>> {
-    group.begin(BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() }).await
-}
-
 fn key(TransactionId { coordinator, sequence, .. }: TransactionId) -> Vec<Value> {
     let coordinator = (i64::from(coordinator.node.0) << 32) | i64::from(coordinator.number);
     vec![Value::Int8(coordinator), Value::Int8(sequence.cast_signed())]
-}
-
-fn row(transaction: TransactionId, body: Vec<u8>) -> Row {
-    let mut row = key(transaction);
-    row.push(Value::Bytea(body));
-    row
 }
 
 fn decode(row: &[Value]) -> Result<Decision> {

@@ -7,8 +7,8 @@
 //!   Test: `log_that_does_not_continue_the_rows_is_stale`.
 //! - A voter whose log may have lost its end is reported as unsure until it is made a voter again.
 //!   Test: `voter_with_a_marked_log_is_unsure`.
-//! - A member's log table is dropped only after the node log has taken its place.
-//!   Test: `switch_to_the_node_log_survives_crash_at_any_step`.
+
+mod conversion;
 
 use super::decisions;
 use crate::sites::groups::external::store::MemberStore;
@@ -40,7 +40,7 @@ struct Metadata {
 pub(crate) struct NodeLog {
     site: Arc<dyn Site>,
     pub(crate) id: MemberId,
-    /// The log that the member has until it is converted. To be removed in release 0.5.0.
+    /// The log that the member has until it is converted.
     table: Arc<MemberStore>,
     /// The session of the last seal.
     session: AtomicU64,
@@ -102,12 +102,6 @@ impl NodeLog {
         self.restart(epoch, applied, vec![], metadata).await
     }
 
-    /// Returns true if the member has left the log table, or has never had one.
-    pub(crate) async fn is_in_use(&self) -> Result<bool> {
-        let state = self.state(LogRequest::Inspect).await?;
-        Ok(has_state(&state) && !self.needs_conversion(&state).await?)
-    }
-
     fn metadata(&self) -> Metadata {
         self.metadata.lock().clone()
     }
@@ -157,37 +151,24 @@ impl NodeLog {
         &self,
         epoch: Epoch,
         applied: Applied,
-        mut definitions: Vec<(FragmentId, String)>,
+        definitions: Vec<(FragmentId, String)>,
         metadata: Metadata,
     ) -> Result<()> {
-        // A rebuild copies only the fragments that have a definition.
-        definitions.push((decisions::replica(self.id.group).fragment, String::new()));
-        let command = LogCommand::Restart { applied, definitions, metadata: entry::encode(&metadata)?.into() };
-        self.execute(epoch, command).await?;
+        self.replace_log(epoch, applied, definitions, entry::encode(&metadata)?.into()).await?;
         *self.metadata.lock() = metadata;
         Ok(())
     }
 
-    /// Returns true if the log table still describes the member's rows.
-    async fn needs_conversion(&self, state: &LogState) -> Result<bool> {
-        // An interrupted creation of the group can leave an empty node log beside a table that is then used.
-        let is_unused = state.applied.is_none() || state.metadata.0.is_empty() || state.last == 0;
-        Ok(state.has_table && is_unused && self.table.exists().await?)
-    }
-
-    /// Starts the node log where the rows are. To be removed in release 0.5.0.
-    async fn convert(&self, epoch: Epoch, restore_count: u64) -> Result<()> {
-        self.table.seal(epoch).await?;
-        let found = self.table.inspect().await?;
-        let definitions = LogStore::definitions(&*self.table).await?;
-        // All members had applied their whole logs when the group switched, so any other state is a restored one.
-        let is_current = !found.is_marked_stale && found.applied.index == found.log.last;
-        let applied = without_log(&found);
-        let MemberLog { role, history, .. } = found.log;
-        let metadata = Metadata { role, history, restore_count: is_current.then_some(restore_count) };
-        self.restart(epoch, applied, definitions, metadata).await?;
-        tracing::info!(group = %self.id.group, member = %self.id.site, "moved a member to the node log");
-        Ok(())
+    async fn replace_log(
+        &self,
+        epoch: Epoch,
+        applied: Applied,
+        mut definitions: Vec<(FragmentId, String)>,
+        metadata: Blob,
+    ) -> Result<()> {
+        // A rebuild copies only the fragments that have a definition.
+        definitions.push((decisions::replica(self.id.group).fragment, String::new()));
+        self.execute(epoch, LogCommand::Restart { applied, definitions, metadata }).await.map(drop)
     }
 }
 
@@ -195,12 +176,12 @@ impl NodeLog {
 impl LogStore for NodeLog {
     async fn exists(&self) -> Result<bool> {
         let state = self.state(LogRequest::Inspect).await?;
-        Ok(has_state(&state) || self.needs_conversion(&state).await?)
+        Ok(has_state(&state) || self.is_table_in_force(&state).await?)
     }
 
     async fn inspect(&self) -> Result<Inspection> {
         let state = self.state(LogRequest::Inspect).await?;
-        if !self.needs_conversion(&state).await? {
+        if !self.is_table_in_force(&state).await? {
             return self.interpret(&state).await;
         }
         let found = self.table.inspect().await?;
@@ -218,8 +199,8 @@ impl LogStore for NodeLog {
 
     async fn seal(&self, epoch: Epoch) -> Result<(MemberLog, bool)> {
         let mut state = self.begin_session(epoch).await?;
-        if self.needs_conversion(&state).await? {
-            self.convert(epoch, restore_count_of(&state)).await?;
+        if self.is_table_in_force(&state).await? {
+            self.convert_late(epoch, restore_count_of(&state)).await?;
             state = self.begin_session(epoch).await?;
         }
         if state.has_table {
@@ -287,7 +268,7 @@ impl LogStore for NodeLog {
 
     async fn definitions(&self) -> Result<Vec<(FragmentId, String)>> {
         let state = self.state(LogRequest::Inspect).await?;
-        if self.needs_conversion(&state).await? {
+        if self.is_table_in_force(&state).await? {
             return LogStore::definitions(&*self.table).await;
         }
         let branch = self.table.begin_read_only().await?;

@@ -1,6 +1,6 @@
 //! The persistent state of a replica group's member, stored in one table. It is accessed through the `Site` port, so it
-//! works the same on every engine. Embedded members have it only until their group switches, and
-//! their special cases are to be removed in release 0.5.0.
+//! works the same on every engine. Embedded members have it only until their
+//! [upgrade](crate::sites::groups::upgrade).
 //!
 //! To *seal* a member is to make it promise to reject older epochs.
 //!
@@ -292,17 +292,6 @@ impl MemberStore {
         Err(rolled_back_error())
     }
 
-    /// Checks, without writing, that the member is still in `epoch` and has not lost the batch `acknowledged`.
-    pub(crate) async fn check_log(&self, epoch: Epoch, acknowledged: Index) -> Result<()> {
-        let is_trimmed = self.written_promise.lock().as_ref().is_some_and(|(_, trimmed)| acknowledged <= *trimmed);
-        let first_piece = key(RowKind::Batch, acknowledged, 0);
-        let has_batch = !is_trimmed && self.site.read(&self.replica, &first_piece, &[0]).await?.is_some();
-        // Read the promise last, because the batch may be trimmed meanwhile.
-        let promise = self.read_promise().await?;
-        promise.check(epoch)?;
-        if has_batch || acknowledged <= promise.trimmed { Ok(()) } else { Err(rolled_back_error()) }
-    }
-
     async fn read_promise(&self) -> Result<Promise> {
         let stored = self.site.read(&self.replica, &key(RowKind::Promise, 0, 0), &[0, 1, 2, 3]).await?;
         entry::decode(body(&stored.ok_or_else(missing_table_error)?))
@@ -340,14 +329,7 @@ impl MemberStore {
             ScanRequest { limit: Some(8 * CHUNK_ROWS), ..scan_keys(batches(from + 1, trimmed.max(from + 1))) };
         let mut garbage = self.scan(&*branch, request)?.try_collect::<Vec<_>>().await?;
         garbage.retain(|key| integer_column(key, 1) <= trimmed);
-        if self.site.engine() == SiteEngine::Embedded {
-            // This engine locks and deletes a row without indexes by its key, so the pieces need not be transferred.
-            let delete = |key: &Row| RowChange::Delete(key.iter().cloned().chain([Value::Bytea(vec![])]).collect());
-            let changes = garbage.iter().map(delete).collect();
-            branch.apply(&self.replica, changes).await?;
-        } else {
-            self.delete(&*branch, &garbage).await?;
-        }
+        self.delete(&*branch, &garbage).await?;
         branch.commit().await?;
         Ok(garbage.get(8 * CHUNK_ROWS - 1).map_or(trimmed, |key| integer_column(key, 1) - 1))
     }

@@ -5,8 +5,11 @@
 //! proposals of earlier leaders, which also proves that it is reachable. Then it replays the prepared transactions and
 //! reacquires their locks. A nominee that is much slower to apply that batch than another member gives way to it.
 //!
-//! Invariant: at most one member is the leader at a time, and it has applied all committed entries. Checked in `run`.
-//! Test: `survives_crash_at_any_step_with_embedded_members`.
+//! Invariants:
+//! - At most one member is the leader at a time, and it has applied all committed entries. Checked in `run`.
+//!   Test: `survives_crash_at_any_step_with_embedded_members`.
+//! - An embedded group has a leader only with the node log, and in a cluster only with commit timestamps.
+//!   Checked in `install_leader`.
 
 use super::supervised::SupervisedGroup;
 use super::{definitions, resolver};
@@ -129,7 +132,7 @@ impl Drop for LeadershipGuard {
 }
 
 /// Reads the in-doubt transactions and the outcomes from the log that the driver adopted, and returns the last leader.
-async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
+pub(crate) async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
     let adopted = |state: &DriverState| {
         let from = state.log.adopted_from()?;
         Some((state.members[&from].member.clone(), state.log.progress(from)?.trimmed, state.log.last()))
@@ -249,6 +252,9 @@ async fn wait_until_overtaken(driver: &Driver, nominee: SiteId) -> SiteId {
 
 async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     let MemberHandle { driver, member, .. } = handle;
+    invariant!(!driver.is_upgrading(), "replica group {} has the node log before it serves", driver.name());
+    let has_timestamps = driver.setup.node.term.as_ref().is_none_or(|term| term.uses_timestamps());
+    invariant!(has_timestamps, "the cluster has commit timestamps before replica group {} serves", driver.name());
     let barrier_index = handle.call(driver.barrier()).await?;
     driver.update_state(|state| {
         if let Some(leadership) = &mut state.leader_state {

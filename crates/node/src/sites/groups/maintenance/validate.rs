@@ -21,8 +21,6 @@ pub(crate) struct GroupDraft<'a> {
     pub(crate) cluster: ClusterId,
     pub(crate) catalog: &'a Catalog,
     pub(crate) group: &'a Definition,
-    /// True if all nodes accept requests to their node logs.
-    pub(crate) supports_node_log: bool,
     /// All replicas that exist on sites, including those waiting to be purged.
     pub(crate) stored_replicas: BTreeSet<Purge>,
 }
@@ -72,7 +70,7 @@ impl GroupDraft<'_> {
         let open = |id: &SiteId| {
             let site =
                 self.catalog.sites().get(id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?;
-            Member::open(self.cluster, self.group, site, self.supports_node_log, |site| self.sites.open_member(site))
+            Member::open(self.cluster, self.group, site, true, |site| self.sites.open_member(site))
         };
         members.iter().map(open).collect()
     }

@@ -34,7 +34,8 @@ pub(crate) struct Driver {
     latest_setup: Mutex<Arc<DriverSetup>>,
     /// True if the members are embedded sites of the nodes of a cluster.
     pub(crate) is_on_nodes: bool,
-    pub(crate) is_embedded: bool,
+    /// True if the members of the group's definition are embedded sites.
+    is_embedded: bool,
     /// True if the members keep the log in their node logs, and false if in tables.
     pub(crate) uses_node_log: bool,
     pub(crate) epoch: Epoch,
@@ -67,7 +68,7 @@ impl Driver {
         epochs: Arc<Epochs>,
         rollbacks: RollbackDetector,
     ) -> Arc<Self> {
-        let is_embedded = members.iter().all(|member| member.is_embedded());
+        let is_embedded = setup.catalog.sites().is_stored_embedded(setup.group.id);
         let is_on_nodes = setup.is_in_cluster() && is_embedded;
         let epoch = log.epoch();
         let state = DriverState::new(log, members, &stopped);
@@ -93,6 +94,11 @@ impl Driver {
     /// Returns the group's name.
     pub(crate) fn name(&self) -> &str {
         &self.setup.group.name
+    }
+
+    /// Returns true if the driver only runs the [upgrade](crate::sites::groups::upgrade), and elects no leader.
+    pub(crate) fn is_upgrading(&self) -> bool {
+        self.is_embedded && !self.uses_node_log
     }
 
     /// Returns the configuration that has the current members.

@@ -209,9 +209,6 @@ pub(crate) trait MemberSites: Send + Sync {
 
     /// Returns the connection limits of an open site, if it has any.
     fn capacity(&self, site: SiteId) -> Option<Capacity>;
-
-    /// See [`Environment::has_node_log`](crate::Environment::has_node_log).
-    fn has_node_log(&self) -> bool;
 }
 
 #[cfg(test)]

@@ -67,6 +67,7 @@ pub(crate) struct Replay<'a> {
     branch: &'a dyn Branch,
     replicas: &'a mut MemberReplicas,
     unwritten: BTreeMap<FragmentId, NetChanges>,
+    unstored_definitions: BTreeMap<FragmentId, String>,
 }
 
 /// The net changes to a fragment's keys, in the order in which the keys were first changed.
@@ -90,7 +91,12 @@ impl<'a> Replay<'a> {
         branch: &'a dyn Branch,
         replicas: &'a mut MemberReplicas,
     ) -> Self {
-        Replay { driver, member, branch, replicas, unwritten: BTreeMap::new() }
+        Replay { driver, member, branch, replicas, unwritten: BTreeMap::new(), unstored_definitions: BTreeMap::new() }
+    }
+
+    /// Returns the definitions that were replayed on a member with a node log. Only an export stores them there.
+    pub(crate) fn into_unstored_definitions(self) -> Vec<(FragmentId, String)> {
+        self.unstored_definitions.into_iter().collect()
     }
 
     /// Replays a transaction's operations. Row changes are buffered until [`Replay::flush`].
@@ -159,7 +165,11 @@ impl<'a> Replay<'a> {
                     let replica = self.replicas.share_definition(self.member.replica_from_log(*fragment, table)?);
                     let before = if *is_new { None } else { Some(&*self.replicas.get(*fragment)?.table) };
                     branch.define(&replica, before).await?;
-                    store.set_definition(branch, *fragment, Some(table)).await?;
+                    if self.member.node_log.is_some() {
+                        self.unstored_definitions.insert(*fragment, table.clone());
+                    } else {
+                        store.set_definition(branch, *fragment, Some(table)).await?;
+                    }
                     self.replicas.0.insert(*fragment, replica);
                 }
                 Op::BuildIndex(fragment, index) => {

@@ -41,7 +41,8 @@ pub(crate) struct Roster {
     /// True from the acceptance of data loss until the members' tables match the catalog.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) reconcile: bool,
-    /// True if the members keep the log in their node logs. It never becomes false again.
+    /// True if the members keep the log in their node logs. Embedded members lack it only until their
+    /// [upgrade](crate::sites::groups::upgrade).
     #[serde(default, rename = "node_log", skip_serializing_if = "is_default")]
     pub(crate) uses_node_log: bool,
 }

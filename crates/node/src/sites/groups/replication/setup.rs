@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 
 use atoll_model::{Catalog, ClusterId, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
-use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_protocol::Incarnation;
 use atoll_protocol::election::nomination::Policy;
@@ -89,12 +88,6 @@ impl DriverSetup {
         Member::open(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
             sites.open_member(definition)
         })
-    }
-
-    /// Returns true if all nodes accept requests to their node logs.
-    pub(crate) fn supports_node_log(&self) -> bool {
-        self.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_4))
-            && self.node.sites.upgrade().is_some_and(|sites| sites.has_node_log())
     }
 
     /// Returns true if a member is in this process and therefore stops together with the driver.

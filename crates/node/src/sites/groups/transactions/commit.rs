@@ -23,7 +23,7 @@ use super::staged::{Origin, StagedCommit};
 use super::votes::sole_vote;
 use crate::metadata::prepared_registry::{held_branch_of, is_held};
 use crate::sites::groups::completion::run_to_completion;
-use crate::sites::groups::log::clock::PendingCommit;
+use crate::sites::groups::log::clock::{PendingCommit, Writes};
 use crate::sites::groups::log::entry::{Ballot, CommitMarker, Entry, TransactionWork, parallel_commit};
 use crate::sites::groups::log::footprint::{Footprint, InFlightGuard};
 use crate::sites::groups::replication::driver::DriverState;
@@ -131,9 +131,11 @@ impl Leader {
                     self.handle.log(Entry::Abort(name.clone())).await?;
                 } else {
                     let at = match resolution {
-                        Resolution::Commit(Some(at)) if self.handle.driver.uses_node_log => Some(at),
-                        _ if self.uses_timestamps() => Some(self.now().await?.next()),
-                        _ => None,
+                        // A transaction from before the cluster had timestamps is visible at all of them, because it may
+                        // be so in another group.
+                        _ if staged.work.ballot.is_none() => None,
+                        Resolution::Commit(Some(at)) => Some(at),
+                        _ => Some(self.now().await?.next()),
                     };
                     let outcome = at.and_then(|at| staged.parallel_outcome(&name, at));
                     staged.commit(&self, Some(name.clone()), at, outcome).await?;
@@ -171,8 +173,7 @@ impl Leader {
             } else {
                 Origin::Inherited
             };
-            let pending =
-                work.ballot.as_ref().map(|ballot| self.clock.inherit(ballot.vote.proposal, work.writes.clone()));
+            let pending = self.uses_timestamps().then(|| self.inherit_proposal(&work));
             let mut staged = StagedCommit::new(self.handle.clone(), branch, work, marker, in_flight, None, pending);
             staged.origin = origin;
             staged
@@ -187,6 +188,16 @@ impl Leader {
         let staged = staged.prepared_as(&name);
         self.prepared.lock().insert(name, Arc::new(Some(staged).into()));
         Ok(())
+    }
+
+    /// Makes reads wait for an inherited transaction. One from before the cluster had timestamps has no vote, and does
+    /// not list its writes, so every read of a table waits for it.
+    fn inherit_proposal(&self, work: &TransactionWork) -> PendingCommit {
+        if let Some(ballot) = &work.ballot {
+            return self.clock.inherit(ballot.vote.proposal, work.writes.clone());
+        }
+        let fragments = self.defined.lock().iter().chain(&work.defines).copied().collect();
+        self.clock.inherit(CommitTime::default(), Writes { fragments, ..Writes::default() })
     }
 
     /// Runs every step that the leader can reject, so that the transaction is certain to be committable. Then

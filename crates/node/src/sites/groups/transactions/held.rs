@@ -39,7 +39,7 @@ pub(crate) async fn run(leader: &Arc<Leader>) {
         // Copies make up at most a third of the log.
         let copied: u64 = old.iter().map(|(_, work)| logged_bytes(work)).sum();
         let limit = ROUND_BYTES.min(driver.setup.options.max_log).max(2 * copied);
-        if !driver.uses_node_log || last_bytes.is_some_and(|bytes| written - bytes < limit) {
+        if last_bytes.is_some_and(|bytes| written - bytes < limit) {
             continue;
         }
         for (name, work) in old {

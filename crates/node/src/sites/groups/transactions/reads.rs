@@ -11,7 +11,7 @@ use super::leader::Leader;
 use crate::cluster::term::TimestampHold;
 use crate::sites::groups::log::clock::{Awaited, Scope};
 use crate::sites::groups::replication::member_handle::Batches;
-use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result};
+use atoll_model::{CommitTime, Error, FragmentId, Result};
 use atoll_ports::site::{Branch, CommitWaits, Isolation};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -61,8 +61,7 @@ impl Reader {
     fn begin_statement(&self) -> Snapshot {
         let has_prepares = self.leader.clock.has_prepares_during(|| self.branch.begin_statement());
         // A member on another node takes its snapshot later.
-        let is_exact = self.leader.handle.is_resident || !self.leader.uses_timestamps();
-        if is_exact && !has_prepares { Snapshot::Native } else { Snapshot::Incomplete }
+        if self.leader.handle.is_resident && !has_prepares { Snapshot::Native } else { Snapshot::Incomplete }
     }
 
     /// Returns the snapshot, after trying to renew an incomplete one.
@@ -78,9 +77,7 @@ impl Reader {
         match self.current() {
             Snapshot::Native => true,
             Snapshot::Incomplete => false,
-            Snapshot::At(at) => {
-                self.leader.handle.driver.uses_node_log && self.leader.clock.admits(Awaited::Through(at), scope)
-            }
+            Snapshot::At(at) => self.leader.clock.admits(Awaited::Through(at), scope),
         }
     }
 
@@ -101,7 +98,6 @@ impl Reader {
     async fn wait(&self, scope: Scope) -> Result<()> {
         self.complete().await?;
         let Snapshot::At(at) = self.current() else { return Ok(()) };
-        self.leader.require_node_log()?;
         self.wait_for_commits(Awaited::Through(at), scope).await
     }
 
@@ -141,9 +137,8 @@ pub(crate) struct BranchReads {
 impl BranchReads {
     /// `had_prepares` is true if a transaction was prepared just before the branch began.
     pub(crate) fn new(leader: Arc<Leader>, branch: Arc<dyn Branch>, isolation: Isolation, had_prepares: bool) -> Self {
-        let is_incomplete = had_prepares
-            || leader.clock.prepared_in(Scope::Group).is_some()
-            || (!leader.handle.is_resident && leader.uses_timestamps());
+        let is_incomplete =
+            had_prepares || leader.clock.prepared_in(Scope::Group).is_some() || !leader.handle.is_resident;
         let snapshot = if is_incomplete { Snapshot::Incomplete } else { Snapshot::Native };
         let reader = Arc::new(Reader {
             leader,
@@ -235,14 +230,5 @@ impl Leader {
         }
         let error = handle.driver.unavailable("a transaction that has written the requested rows is in doubt");
         Err(error.hint("Run SELECT * FROM atoll.in_doubt to see the prepared transactions."))
-    }
-
-    /// Fails if the group's log cannot store timestamps yet.
-    pub(crate) fn require_node_log(&self) -> Result<()> {
-        if self.handle.driver.uses_node_log {
-            return Ok(());
-        }
-        let message = format!("replica group \"{}\" is switching to the node log", self.handle.driver.name());
-        Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."))
     }
 }

@@ -64,6 +64,7 @@ pub(crate) fn group_info(
         let leader_id = leader.map(|leader| leader.handle.member.id());
         let problem = match leader {
             _ if !log.has_quorum() => Some(describe_missing_quorum(state)),
+            None if driver.is_upgrading() => Some("it is switching to the node log".to_owned()),
             None => Some("a leader is being elected".to_owned()),
             Some(_) => None,
         };

@@ -45,8 +45,7 @@ impl Leader {
 
     /// Returns true if the group's commits have timestamps.
     pub(crate) fn uses_timestamps(&self) -> bool {
-        let driver = &self.handle.driver;
-        driver.uses_node_log && driver.setup.node.term.as_ref().is_some_and(|term| term.uses_timestamps())
+        self.handle.driver.is_on_nodes
     }
 
     /// Returns a new value of the timestamp service.
@@ -82,7 +81,6 @@ impl Leader {
     ) -> Result<CommitTime> {
         let VoteRequest { id, floor, peers, is_parallel, finished_through, allowance } = request;
         record.set_allowance(allowance);
-        self.require_node_log()?;
         if !self.gate.lock().enter(id) {
             return Err(Error::new(ErrorKind::SerializationFailure, "commit was rejected because it arrived too late"));
         }
@@ -146,7 +144,6 @@ impl Leader {
 
     async fn close(&self, at: CommitTime) -> Result<Index> {
         let driver = &self.handle.driver;
-        self.require_node_log()?;
         let waited = timeout(CLOSE_TIMEOUT, self.clock.wait(Awaited::Through(at), Scope::Group)).await;
         waited.map_err(|_| driver.unavailable("it has transactions in doubt"))?;
         self.handle.flush_outcomes().await?;

@@ -3,6 +3,7 @@
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::ports::ARCHIVED_PORTS;
 use atoll_e2e::server::Server;
 use atoll_e2e::sql_helpers::{expect_sql_error, rows};
 use std::process::Command;
@@ -63,7 +64,7 @@ fn rolling_upgrade_is_refused_until_the_previous_one_is_complete() -> TestResult
     let directory = tempfile::tempdir()?;
     let archive = atoll_e2e::repository().join("tests/releases/e23eae3/nodes.tgz");
     assert!(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(directory.path()).status()?.success());
-    let mut cluster = Cluster::archived(directory.path())?;
+    let mut cluster = Cluster::archived(directory.path(), ARCHIVED_PORTS)?;
     start_nodes(&mut cluster, &[1, 2], true)?;
     assert_eq!(expect_sql_error(&mut cluster.node(1).connect()?, "SELECT pg_export_snapshot()").0, "0A000");
 

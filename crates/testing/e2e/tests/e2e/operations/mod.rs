@@ -1,6 +1,7 @@
 //! Tests of installing, upgrading and monitoring a server.
 
 mod activity;
+mod conversion;
 mod data_directory;
 mod deployment;
 mod index_usage;

@@ -1,12 +1,11 @@
 //! Tests that the data directories of earlier releases in `tests/releases` open intact and return the same results.
 
-use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster};
+use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 /// Stops the server and replaces its data directory with the contents of `archive`.
 fn replace_data_directory(atoll: &mut Atoll, archive: &Path) {
@@ -21,7 +20,7 @@ fn replace_data_directory(atoll: &mut Atoll, archive: &Path) {
     }
 }
 
-fn extract(archive: &Path, directory: &Path) {
+pub(super) fn extract(archive: &Path, directory: &Path) {
     fs::create_dir_all(directory).expect("should create the directory");
     let status = Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(directory).status();
     assert!(status.is_ok_and(|status| status.success()), "could not extract {}", archive.display());
@@ -36,7 +35,7 @@ fn archives(name: &str) -> Vec<PathBuf> {
     archives
 }
 
-fn check_answers(atoll: &dyn Server, script: &Path, answers: &Path) {
+pub(super) fn check_answers(atoll: &dyn Server, script: &Path, answers: &Path) {
     let expected = normalize_output(&fs::read_to_string(answers).expect("should read the expected output"));
     let actual = normalize_output(&psql_output(atoll, script));
     for line in 0..actual.len().max(expected.len()) {
@@ -133,51 +132,8 @@ fn opens_cluster_of_three_nodes_of_every_release() -> std::io::Result<()> {
     Ok(())
 }
 
-/// The log lines that mark the steps of the switch to the node log, each with the number of times that one node logs it.
-const SWITCH_STEPS: [(&str, usize); 5] = [
-    ("all nodes are upgraded", 1),
-    ("is switching to the node log", 1),
-    ("has switched to the node log", 1),
-    ("moved a member to the node log", 1),
-    ("moved a member to the node log", 3),
-];
-
-#[test]
-#[ignore = "long tier: opens a cluster ten times"]
-fn cluster_without_node_logs_survives_a_crash_at_each_step_of_its_switch() -> std::io::Result<()> {
-    let archive = atoll_e2e::repository().join("tests/releases/e23eae3/nodes.tgz");
-    let directory = tempfile::tempdir()?;
-    extract(&archive, directory.path());
-    for (line, count) in SWITCH_STEPS {
-        for kills_all in [false, true] {
-            let mut cluster = Cluster::launch_archived(directory.path())?;
-            let actor = await_step(&cluster, line, count);
-            let victims = if kills_all { vec![1, 2, 3] } else { vec![actor] };
-            victims.iter().for_each(|id| cluster.kill(*id));
-            victims.iter().try_for_each(|id| cluster.launch(*id))?;
-            let has_node_log = |id| cluster.node(id).data().join("wal").exists();
-            cluster.eventually("every node has a node log", |_| Ok((1..=3).all(has_node_log)))?;
-            wait_until_whole(&cluster)?;
-            check_answers(&cluster, &archive.with_extension("sql"), &archive.with_extension("txt"));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the first node that logs a line `count` times. It polls quickly, because the steps are milliseconds apart.
-fn await_step(cluster: &Cluster, line: &str, count: usize) -> usize {
-    let started = Instant::now();
-    loop {
-        if let Some(id) = (1..=3).find(|id| cluster.node(*id).log_output().matches(line).count() >= count) {
-            return id;
-        }
-        assert!(started.elapsed() < CLUSTER_TIMEOUT, "no node has logged {line:?} {count} times");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 /// Waits until the three nodes and their replicas are ready.
-fn wait_until_whole(cluster: &Cluster) -> std::io::Result<()> {
+pub(super) fn wait_until_whole(cluster: &Cluster) -> std::io::Result<()> {
     for node in (1..=3).map(|id| cluster.node(id)) {
         cluster.eventually("the node is ready and sees the others", |_| {
             let alive = node.connect()?.query("SELECT node FROM atoll.nodes WHERE state = 'alive'")?;

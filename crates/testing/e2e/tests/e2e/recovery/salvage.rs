@@ -23,7 +23,7 @@ pub(crate) fn salvage(data: &Path) -> (TempDir, Option<i32>, String) {
     salvage_all(&[data])
 }
 
-fn salvage_all(directories: &[&Path]) -> (TempDir, Option<i32>, String) {
+pub(crate) fn salvage_all(directories: &[&Path]) -> (TempDir, Option<i32>, String) {
     let data = directories.iter().map(|data| data.to_string_lossy()).collect::<Vec<_>>().join(" --data ");
     let repository = TempDir::new().expect("should create a directory");
     let line = from_manual("atoll salvage", &repository).replace("/var/lib/atoll", &data);
@@ -103,7 +103,7 @@ fn one_of_three_nodes_has_the_last_commit_over_all_groups() -> std::io::Result<(
 }
 
 /// Restores a salvaged backup into a new server, and runs a query there.
-fn query_restored(repository: &TempDir, query: &str) -> Vec<String> {
+pub(crate) fn query_restored(repository: &TempDir, query: &str) -> Vec<String> {
     let target = Atoll::start();
     let client = &mut connect(&target);
     run(client, &from_manual("RESTORE", repository));

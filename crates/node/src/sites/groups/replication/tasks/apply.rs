@@ -28,8 +28,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Time for which batches accumulate while no caller waits for them. Each apply transaction costs the member one flush.
 const ACCUMULATE_DELAY: Duration = Duration::from_millis(40);
-/// The same time for a member on a node, whose flushes delay the appends of all groups on that node.
-const NODE_ACCUMULATE_DELAY: Duration = Duration::from_millis(100);
 /// Time that appends have to deliver the commit index to a node log, before a separate request does.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(100);
 /// Delay before retrying after an error.
@@ -151,8 +149,7 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
             (member_state.applied, member_state.problem) = (applier.applied.index, None);
         });
         if last.is_ok_and(|last| last == applier.applied.index) {
-            let delay = if driver.is_on_nodes { NODE_ACCUMULATE_DELAY } else { ACCUMULATE_DELAY };
-            let _ = timeout(delay, member.apply_requested.notified()).await;
+            let _ = timeout(ACCUMULATE_DELAY, member.apply_requested.notified()).await;
         }
     }
 }

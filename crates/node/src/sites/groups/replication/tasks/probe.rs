@@ -61,11 +61,7 @@ async fn probe(driver: &Driver, member: &Member, count: i64) -> Result<i64> {
     if let Some(log) = &member.node_log {
         return log.execute(driver.epoch, LogCommand::Probe).await.map(|_| count);
     }
-    if !driver.is_on_nodes {
-        return member.store.probe(driver.epoch, count).await;
-    }
-    let matched = driver.with_state(|state| state.log.progress(member.id()).map_or(0, |progress| progress.matched));
-    member.store.check_log(driver.epoch, matched).await.map(|()| count)
+    member.store.probe(driver.epoch, count).await
 }
 
 /// Resolves when the probe sent at `sent` has timed out.

@@ -25,7 +25,10 @@ pub(crate) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
         }
         sealed => sealed?,
     };
-    driver.epochs.record_sealed(id);
+    // An upgrade has yet to seal the member's node log, which has its own promise.
+    if !driver.is_upgrading() {
+        driver.epochs.record_sealed(id);
+    }
     if log.role == MemberRole::Blank {
         check_not_converted(driver, member).await?;
     }
@@ -121,9 +124,9 @@ fn proving_marker(entry: &Entry) -> Option<CommitMarker> {
     }
 }
 
-/// Fails if a member without a usable log table has a node log. The roster was then restored from before the switch.
+/// Fails if a member without a usable log table has a node log. The roster was then restored from before the upgrade.
 pub(crate) async fn check_not_converted(driver: &Driver, member: &Member) -> Result<()> {
-    if driver.uses_node_log || !driver.is_embedded || !driver.setup.supports_node_log() {
+    if !driver.is_upgrading() {
         return Ok(());
     }
     let member = driver.latest_setup().open_member(member.id(), true)?;
