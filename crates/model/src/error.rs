@@ -3,8 +3,12 @@
 //! Invariant: every error states whether its outcome is determinate. Only the user may retry after an
 //! [`Outcome::Indeterminate`] error, such as a commit whose acknowledgement was lost.
 
+mod cause;
 mod kind;
+mod violation;
+mod wording;
 
+pub use cause::Cause;
 pub use kind::ErrorKind;
 
 use crate::{ColumnId, RelationId};
@@ -25,7 +29,7 @@ pub enum Outcome {
 }
 
 /// A user-facing error with a message and an optional detail, hint and position.
-#[derive(Clone, Debug, thiserror::Error, Serialize, Deserialize)]
+#[derive(Clone, Debug, thiserror::Error, Serialize)]
 #[error("{}", self.0.message)]
 pub struct Error(Box<Inner>);
 
@@ -43,6 +47,8 @@ struct Inner {
     /// The encoding between nodes is not self-describing, so it cannot have further fields.
     #[serde(skip)]
     local: LocalFields,
+    #[serde(skip)]
+    cause: Cause,
 }
 
 /// The fields of an error that are set on the node that runs the statement.
@@ -93,6 +99,7 @@ impl Error {
             outcome: Outcome::Determinate,
             no_effect: false,
             local: LocalFields::default(),
+            cause: Cause::Other,
         }))
     }
     /// Creates an error of a routine. Its kind is [`ErrorKind::Raised`], so the server never acts on its SQLSTATE.
@@ -113,6 +120,15 @@ impl Error {
     /// Shorthand for [`ErrorKind::Internal`], which indicates a bug in Atoll.
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Internal, message)
+    }
+    /// Returns an error with the same kind and cause, another message, and no other fields.
+    pub fn reworded(&self, message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(self.kind(), message).because(self.cause())
+    }
+    /// Sets the cause. Other nodes see only the causes of errors from constructors such as [`Error::site_outage`].
+    pub fn because(mut self, cause: Cause) -> Self {
+        self.0.cause = cause;
+        self
     }
     /// Puts `context` and a colon before the message, and keeps all other fields.
     pub fn context(mut self, context: impl fmt::Display) -> Self {
@@ -228,6 +244,10 @@ impl Error {
     /// Returns the error's kind.
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
+    }
+    /// Returns the error's cause.
+    pub fn cause(&self) -> Cause {
+        self.0.cause
     }
     /// Returns the SQLSTATE that the client receives.
     pub fn sqlstate(&self) -> &str {

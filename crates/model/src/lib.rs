@@ -33,7 +33,7 @@ mod zone;
 pub use catalog::*;
 pub use commit_time::CommitTime;
 pub use convert::round_seconds;
-pub use error::{CompleteError, DetailValues, Error, ErrorKind, Outcome, Result};
+pub use error::{Cause, CompleteError, DetailValues, Error, ErrorKind, Outcome, Result};
 pub use fragmentation::*;
 pub use ids::*;
 pub use invariants::broken_invariant;

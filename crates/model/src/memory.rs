@@ -4,7 +4,7 @@
 //!
 //! Invariant: large reservations never take the headroom, so small statements keep working while large ones fail.
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, Result};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,8 +15,6 @@ pub static BUDGET: Budget = Budget::new();
 pub const SMALL_BYTES: usize = 16 << 20;
 /// Reservations are rounded down to this unit, so a small statement never writes to the shared counter.
 const UNIT_BYTES: usize = 128 << 10;
-/// The message that [`is_shortage`] recognizes. It is part of the protocol between nodes.
-const SHORTAGE_MESSAGE: &str = "out of memory";
 
 /// The memory of a node, and how much of it is reserved.
 #[derive(Debug)]
@@ -103,15 +101,10 @@ impl Budget {
 
     /// Returns the error for work that does not fit (53200).
     pub fn shortage(&self) -> Error {
-        Error::new(ErrorKind::OutOfMemory, SHORTAGE_MESSAGE)
+        Error::memory_shortage()
             .detail(format!("The work in progress needs more than the node's {} MiB of memory.", self.total() >> 20))
             .hint("Run fewer or smaller statements at a time, or raise limits.total_memory.")
     }
-}
-
-/// Returns true for the error of [`Budget::shortage`]. Unlike a fixed limit, a shortage can end.
-pub fn is_shortage(error: &Error) -> bool {
-    error.kind() == ErrorKind::OutOfMemory && error.message().ends_with(SHORTAGE_MESSAGE)
 }
 
 /// One consumer's part of the budget. Dropping it releases that part.
@@ -195,7 +188,7 @@ mod tests {
         let [mut first, mut second, mut small] =
             [(); 3].map(|()| Reservation { budget: &NODE, bytes: 0, is_refused: false });
         assert!(first.try_resize(600 << 20).is_ok() && second.try_resize(500 << 20).is_ok());
-        assert!(first.try_resize(601 << 20).is_err_and(|error| is_shortage(&error)));
+        assert!(first.try_resize(601 << 20).is_err_and(|error| error.cause() == crate::Cause::MemoryShortage));
         assert!(second.try_resize(600 << 20).is_ok() && second.try_resize(601 << 20).is_err());
         assert!(small.try_resize(SMALL_BYTES).is_ok());
         drop((first.clone(), first, second, small));

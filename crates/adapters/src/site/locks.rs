@@ -112,10 +112,5 @@ pub(super) fn convert_nowait_error(error: Error, table: &Table, wait: LockWait) 
     if wait != LockWait::NoWait || error.kind() != ErrorKind::LockTimeout {
         return error;
     }
-    Error::new(error.kind(), format!("could not obtain lock on row in relation \"{}\"", table.name))
-}
-
-/// Returns the error for a row that has changed since the transaction's snapshot.
-pub(super) fn concurrent_update() -> Error {
-    Error::new(ErrorKind::SerializationFailure, "could not serialize access due to concurrent update")
+    error.reworded(format!("could not obtain lock on row in relation \"{}\"", table.name))
 }

@@ -1,6 +1,6 @@
 //! The name of a site, for use in messages.
 
-use atoll_model::{Error, ErrorKind};
+use atoll_model::Error;
 
 /// The name of a site.
 #[derive(Clone, Debug)]
@@ -9,6 +9,6 @@ pub(super) struct SiteName(pub(super) String);
 impl SiteName {
     /// Returns the error for a site that cannot be reached.
     pub(super) fn unavailable(&self, reason: impl std::fmt::Display) -> Error {
-        Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable: {reason}", self.0))
+        Error::site_outage(&self.0, format_args!("is unavailable: {reason}"))
     }
 }

@@ -155,7 +155,10 @@ impl Restore<'_> {
 
     /// Adds the name of the restored table to an error that names its staging table.
     fn name_table(&self, plan: &RestorePlan, schema: SchemaId, error: Error) -> Error {
-        match plan.tables().find(|table| error.message().contains(&*RestorePlan::staging_name(schema, table.id))) {
+        // Any site may have raised the error. Whole words are compared, because one name can begin another.
+        let has_word =
+            |name: &str| error.message().split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name);
+        match plan.tables().find(|table| has_word(&RestorePlan::staging_name(schema, table.id))) {
             Some(table) => {
                 error.within(format!("restoring table \"{}\"", self.source.catalog.display_name(&table.name)))
             }

@@ -301,7 +301,7 @@ pub(super) async fn select_quorum(
         let detail = group
             .problem
             .unwrap_or_else(|| format!("Only {} of {quorum_size} required members are available.", quorum.len()));
-        let error = Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{}\" has no quorum", group.name));
+        let error = Error::group_outage(&group.name, "has no quorum");
         return Err(error.detail(detail).hint("See /status for the state of each member.").into());
     }
     let candidates = voters.into_iter().map(MemberStatus::from_member).collect();

@@ -144,19 +144,13 @@ struct UnreachableSite(Option<Definition>);
 impl UnreachableSite {
     fn error(&self) -> Error {
         let Some(site) = &self.0 else { return no_majority_error() };
-        let (message, detail) = if site.id == WITHHELD_SITE {
-            (
-                "fragment is temporarily unavailable".to_owned(),
-                "A transaction that changed the fragment is in doubt, or the fragment is being moved.",
-            )
-        } else {
-            let message = format!("site \"{}\" cannot be reached", site.name);
-            (
-                message,
-                "This node reaches no majority of the cluster, so it serves only data that is stored solely on this node.",
-            )
-        };
-        Error::new(ErrorKind::SiteUnavailable, message).detail(detail)
+        if site.id == WITHHELD_SITE {
+            return Error::new(ErrorKind::SiteUnavailable, "fragment is temporarily unavailable")
+                .detail("A transaction that changed the fragment is in doubt, or the fragment is being moved.");
+        }
+        Error::site_outage(&site.name, "cannot be reached").detail(
+            "This node reaches no majority of the cluster, so it serves only data that is stored solely on this node.",
+        )
     }
 }
 

@@ -11,7 +11,7 @@ use crate::concurrency::snapshot_registry::Origin;
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::sites::damage;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
+use atoll_model::{Catalog, Cause, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
 use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use futures::FutureExt as _;
@@ -444,11 +444,11 @@ pub(super) fn name_unavailable_site(catalog: &Catalog, site: SiteId, error: Erro
     let Some((name, node)) = catalog.sites().get(&site).and_then(|site| Some((&site.name, site.node()?))) else {
         return error;
     };
-    if error.message().starts_with("site \"") {
+    if error.cause() == Cause::SiteOutage {
         return error;
     }
     let has_hint = error.hint_text().is_some();
-    let error = error.context(format_args!("site \"{name}\" is unavailable"));
+    let error = error.at_unavailable_site(name);
     if has_hint {
         error
     } else {

@@ -24,7 +24,7 @@ use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Value, effort};
+use atoll_model::{Error, RelationId, Result, Value, effort};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
@@ -183,7 +183,7 @@ impl<'a> TransactionBackend<'a> {
 
     fn stale_snapshot(&mut self) -> Error {
         self.has_stale_snapshot = true;
-        Error::new(ErrorKind::SerializationFailure, "could not serialize access due to concurrent update")
+        Error::concurrent_update()
     }
 
     fn changes_of(&mut self, table: &algebra::Table) -> Result<&mut TableChanges> {

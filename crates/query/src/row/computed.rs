@@ -12,9 +12,7 @@ use crate::datums;
 use crate::partition_keys::PartitionKeys;
 use crate::schema::DEFINITION_SETTINGS;
 use atoll_model::datetime::XmlInput;
-use atoll_model::{
-    Error, ErrorKind, HiddenValue, Index, KeyEncoding, KeySource, Result, Row, Table, Value, packed, text,
-};
+use atoll_model::{Error, HiddenValue, Index, KeyEncoding, KeySource, Result, Row, Table, Value, packed, text};
 use atoll_ports::cluster::RowRules;
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
@@ -139,12 +137,11 @@ impl<'a> Computer<'a> {
 
     fn violating_row<'r>(&self, error: &Error, rows: &'r [Row]) -> Option<(&'a Index, &'r Row)> {
         let table = self.table;
-        let detail = error.detail_text().filter(|_| error.kind() == ErrorKind::UniqueViolation)?;
         let index = table.indexes.iter().find(|index| error.constraint_name() == Some(&index.name))?;
         let is_named = |row: &&Row| {
             let positions = index.columns.iter().filter_map(|id| table.position(*id));
             let values: Vec<_> = positions.map(|at| text::to_text(&table.columns[at].ty, &row[at])).collect();
-            detail.contains(&format!(")=({})", values.join(", ")))
+            error.is_duplicate_of(&values)
         };
         Some((index, rows.iter().rfind(is_named)?))
     }

@@ -8,7 +8,7 @@ use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
 use crate::rows;
 use crate::schema::Definitions;
-use atoll_model::{Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value};
+use atoll_model::{HiddenValue, Index, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
@@ -170,22 +170,10 @@ impl<'a> IndexBuild<'a> {
         let changes = old.into_iter().zip(new.clone()).map(|(old, new)| RowChange::Update { old, new }).collect();
         let Err(error) = self.cx.txn.write_index_values(self.table, changes).await else { return Ok(()) };
         let error = Computer::new(&self.plan, &self.cx, self.table)?.with_declared_key(error, &new).await;
-        Err(creation_error(error, self.table, self.index))
+        Err(error.while_building_index(&self.index.name, self.table.name.as_str()))
     }
 }
 
 fn request(columns: Vec<usize>) -> ScanRequest {
     ScanRequest { columns, index: None, range: KeyRange::ALL, reverse: false, limit: None, batch_size: CHUNK_ROWS }
-}
-
-/// Words a violation as PostgreSQL does while it builds an index.
-fn creation_error(error: Error, table: &Table, index: &Index) -> Error {
-    let (object, written, built) = match error.kind() {
-        ErrorKind::UniqueViolation => ("unique index", ") already exists.", ") is duplicated."),
-        ErrorKind::ExclusionViolation => ("exclusion constraint", " with existing key", " with key"),
-        _ => return error,
-    };
-    let renamed = Error::new(error.kind(), format!("could not create {object} \"{}\"", index.name));
-    let renamed = renamed.constraint(&index.name).table(table.name.as_str());
-    error.detail_text().into_iter().fold(renamed, |error, detail| error.detail(detail.replace(written, built)))
 }

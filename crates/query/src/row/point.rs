@@ -13,7 +13,7 @@ use super::point_plan::{Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{Cause, Error, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
@@ -210,8 +210,7 @@ impl Run<'_> {
     /// Returns the error of a row lock, unless it is a conflict with a row that the snapshot lacks. The statement does
     /// not match such a row. An external database may have aborted the transaction, so its errors always count.
     async fn ignore_later_insert(&self, error: Error, key: &[Value], fragments: Range<usize>) -> Result<()> {
-        let is_conflict = error.kind() == ErrorKind::SerializationFailure
-            && error.message().ends_with("due to concurrent update")
+        let is_conflict = error.cause() == Cause::ConcurrentUpdate
             && crate::schema::is_embedded(&self.plan.catalog, &self.point.table.table);
         if is_conflict && !self.is_in_snapshot(key, fragments).await? { Ok(()) } else { Err(error) }
     }

@@ -136,15 +136,9 @@ async fn copy_stored_values(
 
 /// Restates an error about a copied row as one about the rows that the table already has.
 fn describe_existing_rows(table: &RelationName, error: Error) -> Error {
-    let column = error.message().strip_prefix("null value in column \"").and_then(|rest| rest.split_once("\" of "));
-    match (error.kind(), column, error.constraint_name().zip(error.detail_text())) {
-        (ErrorKind::NotNullViolation, Some((column, _)), _) => ddl::contains_nulls(table, column),
-        (ErrorKind::UniqueViolation, _, Some((index, detail))) => {
-            Error::new(error.kind(), format!("could not create unique index \"{index}\""))
-                .detail(detail.replace(" already exists.", " is duplicated."))
-                .constraint(index)
-                .table(table)
-        }
+    match (error.kind(), error.column_name(), error.constraint_name()) {
+        (ErrorKind::NotNullViolation, Some(column), _) => ddl::contains_nulls(table, column),
+        (ErrorKind::UniqueViolation, _, Some(index)) => error.clone().while_building_index(index, table),
         _ => error,
     }
 }

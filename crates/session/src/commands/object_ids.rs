@@ -5,7 +5,7 @@
 use super::data_steps;
 use crate::ddl;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, Column, Error, Result, Table};
+use atoll_model::{Catalog, Column, Result, Table};
 use atoll_query::access::Identity;
 use atoll_query::{names, object_names};
 use atoll_sql::catalog::TypeId;
@@ -29,9 +29,9 @@ pub(super) async fn update_stored(cx: &StatementContext, before: &Catalog) -> Re
     }
     let oids = Replacement { old: oid_array(replaced.keys()), new: oid_array(replaced.values()) };
     for (owner, tables) in by_owner {
-        update_tables(cx, owner, &tables, &oids).await.map_err(|error| {
-            Error::new(error.kind(), error.message().to_owned()).within("updating stored regclass values")
-        })?;
+        update_tables(cx, owner, &tables, &oids)
+            .await
+            .map_err(|error| error.reworded(error.message().to_owned()).within("updating stored regclass values"))?;
     }
     Ok(())
 }

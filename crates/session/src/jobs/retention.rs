@@ -7,7 +7,7 @@ use crate::ddl::public_name;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, Error, RESPONSES_TABLE, RelationId, Result, SqlType, Value, clock,
+    BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RESPONSES_TABLE, RelationId, Result, SqlType, Value, clock,
 };
 use atoll_ports::supervisor::JobHandle;
 use atoll_query::uuids;
@@ -46,7 +46,7 @@ async fn delete_expired(engine: &Arc<EngineShared>) -> Result<()> {
                 Ok(false) => break,
                 Err(error) => {
                     let message = format!("could not delete expired rows of \"{}\": {error}", expired.table);
-                    result = Err(Error::new(error.kind(), message));
+                    result = Err(error.reworded(message));
                     break;
                 }
             }

@@ -34,6 +34,8 @@ pub(crate) enum Clause {
     Returning,
     Default,
     Check,
+    /// USING in ALTER COLUMN … TYPE.
+    Transform,
     Execute,
     Call,
     Policy,
@@ -70,6 +72,7 @@ impl Clause {
             Clause::Returning => "RETURNING",
             Clause::Default => "DEFAULT expressions",
             Clause::Check => "check constraints",
+            Clause::Transform => "transform expressions",
             Clause::Execute => "EXECUTE parameters",
             Clause::Call => "CALL argument",
             Clause::Policy => "policy expressions",
@@ -97,7 +100,7 @@ impl Clause {
 
     pub fn allows_subqueries(self) -> bool {
         !matches!(self, Clause::IndexKey | Clause::IndexPredicate | Clause::Generation | Clause::SystemTime)
-            && self != Clause::CopyCondition
+            && !matches!(self, Clause::CopyCondition | Clause::Transform)
             && !matches!(
                 self,
                 Clause::Default | Clause::Check | Clause::Execute | Clause::Call | Clause::TriggerCondition

@@ -230,13 +230,25 @@ impl Context<'_> {
     /// # Errors
     /// As for [`Context::statement`].
     pub fn check(self, table: &Arc<Table>, expr: &tree::Expr) -> Result<Plan> {
+        self.row_condition(table, Clause::Check, expr)
+    }
+
+    /// Like [`Context::check`], for a condition on the USING expression of ALTER COLUMN … TYPE.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn transform(self, table: &Arc<Table>, expr: &tree::Expr) -> Result<Plan> {
+        self.row_condition(table, Clause::Transform, expr)
+    }
+
+    fn row_condition(self, table: &Arc<Table>, place: Clause, expr: &tree::Expr) -> Result<Plan> {
         self.plan(Command::Select, &[], |b| {
             b.in_query(|b| {
                 let access = b.new_access(table);
                 b.accesses[access].select = Some(Default::default());
                 let (scan, item) = queries::from::scan(b, table, access);
                 b.scopes.current().items.push(item);
-                let condition = clause::condition(b, Clause::Check, Some(expr))?;
+                let condition = clause::condition(b, place, Some(expr))?;
                 let targets = condition.into_iter().map(|expr| queries::query::Target { name: "check".into(), expr });
                 Ok(Output::new(Relation::Scan(Box::new(scan)), targets.collect()))
             })

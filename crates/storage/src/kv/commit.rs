@@ -606,6 +606,6 @@ fn fail(shared: &Shared, round: Vec<(u64, Request)>, nothing_committed: bool, er
     };
     let hint = cause.hint_text().unwrap_or("Fix the cause and restart Atoll. Reads are not affected.");
     let message = format!("writes are disabled after an earlier write failure: {}", cause.message());
-    reject_writes(shared, Error::new(cause.kind(), message).hint(hint));
+    reject_writes(shared, cause.reworded(message).hint(hint));
     round.into_iter().for_each(|(_, request)| request.respond(Err(client_error.clone())));
 }

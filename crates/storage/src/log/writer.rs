@@ -77,7 +77,8 @@ impl Shared {
     pub(super) fn reject_writes(&self, cause: &Error) {
         tracing::error!(error = %cause, "node log no longer accepts writes");
         self.write_error.get_or_init(|| {
-            Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
+            cause
+                .reworded(format!("writes are disabled after an earlier write failure: {}", cause.message()))
                 .hint("Fix the cause and restart Atoll. Reads are not affected.")
         });
     }

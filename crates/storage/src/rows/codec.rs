@@ -168,7 +168,7 @@ impl TableCodec {
 
     /// Adds the table name to a decoding error.
     pub(crate) fn with_table_name(&self, error: Error) -> Error {
-        Error::new(error.kind(), format!("table {}: {}", self.table.name, error.message())).table(&self.table.name)
+        error.reworded(format!("table {}: {}", self.table.name, error.message())).table(&self.table.name)
     }
 
     /// Returns true if a concurrent build has yet to index a row.

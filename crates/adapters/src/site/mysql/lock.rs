@@ -176,7 +176,7 @@ async fn check_unchanged(
     if keys.iter().zip(attempts).all(is_unchanged) {
         return Ok(vec![false; keys.len()]);
     }
-    Err(locks::concurrent_update())
+    Err(Error::concurrent_update())
 }
 
 /// Locks the given values of a unique index and returns the latest row that has them.

@@ -17,7 +17,6 @@ use super::read_set::{key_hash, row_hash};
 use super::site_connection::SiteConnection;
 use super::values::{Params, column_u64, decode, decode_row};
 use crate::site::columns::{self, Batch};
-use crate::site::locks::concurrent_update;
 use crate::site::predicate::{Condition, has_more_digits};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -76,7 +75,7 @@ fn raw_values(row: &mysql_async::Row) -> Vec<Option<&mysql_async::Value>> {
 
 /// Fails with a serialization error if the snapshot read and the locking read differ.
 pub(super) fn check_reads_match<T: PartialEq>(snapshot_read: T, locked: T) -> Result<()> {
-    if snapshot_read == locked { Ok(()) } else { Err(concurrent_update()) }
+    if snapshot_read == locked { Ok(()) } else { Err(Error::concurrent_update()) }
 }
 
 /// Streams the rows of a range.

@@ -29,10 +29,7 @@ pub(super) async fn for_written_rows(
     if layout.adopted {
         // The server's message has the key's values, which belong in the detail, where privileges apply.
         let message = format!("duplicate key value violates unique constraint \"{site_index_name}\"");
-        return Error::new(error.kind(), message)
-            .detail(error.message())
-            .constraint(site_index_name)
-            .table(&layout.table.name);
+        return error.reworded(message).detail(error.message()).constraint(site_index_name).table(&layout.table.name);
     }
     match inner.site.is_index_registered(layout.fragment, &site_index_name).await {
         Ok(true) => {}

@@ -5,7 +5,7 @@
 //! was sent.
 
 use crate::site::name::SiteName;
-use atoll_model::{Error, ErrorKind, Table};
+use atoll_model::{Cause, Error, ErrorKind, Table};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
 /// The fields of an error that a server has sent.
@@ -50,6 +50,7 @@ impl SiteName {
             detail: server.detail(),
             hint: server.hint(),
         });
+        let error = if is_memory_shortage(server) { error.because(Cause::MemoryShortage) } else { error };
         match server.constraint() {
             Some(constraint) => error.constraint(constraint),
             None => error,
@@ -73,6 +74,13 @@ impl SiteName {
         }
         error
     }
+}
+
+/// Returns true if an allocation has failed. Full lock tables and a routine's RAISE can have the same SQLSTATE.
+fn is_memory_shortage(server: &DbError) -> bool {
+    *server.code() == SqlState::OUT_OF_MEMORY
+        && server.message() == "out of memory"
+        && server.routine() != Some("exec_stmt_raise")
 }
 
 /// Maps a SQLSTATE that has no error kind of its own to a kind of the same class.
@@ -133,7 +141,7 @@ pub(super) fn with_user_names(error: Error, table: &Table, user_name_of: impl Fn
     } else {
         format!("duplicate key value violates unique constraint \"{name}\"")
     };
-    let renamed = Error::new(error.kind(), message).constraint(name).table(&table.name);
+    let renamed = error.reworded(message).constraint(name).table(&table.name);
     match error.detail_text() {
         Some(detail) => renamed.detail(detail),
         None => renamed,

@@ -240,7 +240,7 @@ pub(super) async fn find_unique(
     if inner.options.isolation != Isolation::ReadCommitted
         && has_invisible_row(inner, &conn, layout, &positions, &params).await?
     {
-        return inner.record_failure(Err(locks::concurrent_update()));
+        return inner.record_failure(Err(Error::concurrent_update()));
     }
     Ok(None)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
@@ -126,7 +126,8 @@ impl Branch for PostgresBranch {
             Err(error) if error.kind() != ErrorKind::NotInPrerequisiteState => Err(error),
             Err(error) => {
                 let site = &self.0.site.name.0;
-                Err(Error::new(error.kind(), format!("prepared transactions are disabled at site \"{site}\""))
+                Err(error
+                    .reworded(format!("prepared transactions are disabled at site \"{site}\""))
                     .detail(error.message().to_owned())
                     .hint(
                         "Set max_prepared_transactions on that server to at least its max_connections and restart it, \

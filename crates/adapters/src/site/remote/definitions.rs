@@ -8,7 +8,7 @@
 //! writes, and a buffered write to any other table carries its definition.
 
 use super::wire::{ReplicaRef, Request};
-use atoll_model::{Error, ErrorKind, Result, Table};
+use atoll_model::{Cause, Error, Result, Table};
 use atoll_ports::site::Replica;
 use parking_lot::RwLock;
 use std::collections::hash_map::Entry;
@@ -85,13 +85,9 @@ impl NumberedDefinition {
     }
 }
 
-/// The error message for an unknown table number, which usually means that the node has restarted. Clients on other
-/// nodes compare it, so it must not change.
-const UNKNOWN_DEFINITION_MESSAGE: &str = "the node was started anew";
-
 /// Returns true if a request had no effect and must be repeated with the table's definition.
 pub(super) fn is_unknown_definition(error: &Error) -> bool {
-    error.kind() == ErrorKind::SiteUnavailable && error.message() == UNKNOWN_DEFINITION_MESSAGE
+    error.cause() == Cause::UnknownDefinition
 }
 
 /// The definitions that one stream keeps until it ends.
@@ -142,7 +138,7 @@ impl DefinitionCache {
         let entry = self.0.read().tables.get(&replica_ref.table).cloned();
         let table = entry
             .or_else(|| Some(self.insert(replica_ref.table, *replica_ref.definition.table()?)))
-            .ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, UNKNOWN_DEFINITION_MESSAGE))?;
+            .ok_or_else(Error::unknown_definition)?;
         Ok(Replica { site: replica_ref.site, fragment: replica_ref.fragment, table })
     }
 

@@ -206,7 +206,8 @@ async fn replica_with_most_rows(
             let rows = count_rows(node, &replica).await.map_err(|error| {
                 let fragment = &fragment.name;
                 let site = catalog.sites().name_of(site);
-                Error::new(error.kind(), format!("could not read the replica of \"{fragment}\" on site \"{site}\""))
+                error
+                    .reworded(format!("could not read the replica of \"{fragment}\" on site \"{site}\""))
                     .detail(error.message().to_owned())
                     .hint("Start that site, or name the replica to keep: ACCEPT DATA LOSS FOR FRAGMENT … USING site.")
             })?;

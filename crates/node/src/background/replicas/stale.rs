@@ -136,11 +136,8 @@ pub(crate) async fn mark_replicas_stale(node: &Arc<NodeContext>, site: SiteId) -
     };
     tokio::time::timeout(MARK_STALE_TIMEOUT, marked).await.map_err(|_| {
         let name = node.catalog.current.load().sites().name_of(site);
-        Error::new(
-            ErrorKind::SiteUnavailable,
-            format!("site \"{name}\" is down, and its replicas could not be marked stale"),
-        )
-        .detail("Open transactions hold locks on the affected tables.")
-        .hint("Retry the transaction.")
+        Error::site_outage(&name, "is down, and its replicas could not be marked stale")
+            .detail("Open transactions hold locks on the affected tables.")
+            .hint("Retry the transaction.")
     })
 }

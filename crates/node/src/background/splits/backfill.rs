@@ -347,8 +347,7 @@ impl RepartitionTask {
             .flat_map(|target| &target.replicas)
             .find(|site| node.sites.is_down(**site))
         {
-            let message = format!("site \"{}\" is down", node.catalog.latest().sites().name_of(*site));
-            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+            return Err(Error::site_outage(&node.catalog.latest().sites().name_of(*site), "is down"));
         }
         let txn = self.begin_with_catalog_lock(node).await?;
         if let Some(since) = self.waiting_since {

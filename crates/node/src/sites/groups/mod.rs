@@ -87,7 +87,7 @@ mod upgrade;
 pub(crate) use completion::run_to_completion;
 pub(crate) use embedded::decisions;
 pub(crate) use embedded::write_time::WriteTime;
-pub(crate) use errors::{is_group_outage, is_leader_change, unavailable, unknown_outcome};
+pub(crate) use errors::{unavailable, unknown_outcome};
 pub(crate) use external::store::log_fragment;
 pub(crate) use follower::LocalMember;
 pub(crate) use host::election::cannot_lead;

@@ -8,9 +8,9 @@
 
 use super::router::{Destination, HOST_TIMEOUT, Router, Wait};
 use crate::sites::groups;
-use crate::sites::groups::{WriteTime, is_leader_change};
+use crate::sites::groups::WriteTime;
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
+use atoll_model::{Cause, CommitTime, Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
@@ -88,7 +88,8 @@ impl Shared {
 
     /// Returns true if `error` ends an attempt, but another may succeed.
     fn is_attempt_lost(&self, attempt: &Attempt, error: &Error) -> bool {
-        attempt.host.is_host_failure(error) || (is_leader_change(error) && self.state.lock().is_replaceable())
+        attempt.host.is_host_failure(error)
+            || (error.cause() == Cause::LeaderChange && self.state.lock().is_replaceable())
     }
 
     /// Pins the branch if necessary. Returns false if a concurrent request has moved it away from `attempt`.

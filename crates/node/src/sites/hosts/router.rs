@@ -4,8 +4,10 @@
 
 use super::context::{HostSites, HostView};
 use crate::cluster::term::term_ended;
-use crate::sites::groups::{GroupSite, LocalMember, is_group_outage, unavailable};
-use atoll_model::{Catalog, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId};
+use crate::sites::groups::{GroupSite, LocalMember, unavailable};
+use atoll_model::{
+    Catalog, Cause, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId,
+};
 use atoll_ports::site::Site;
 use atoll_protocol::group::Index;
 use parking_lot::RwLock;
@@ -101,7 +103,7 @@ impl Destination {
     pub(super) fn is_host_failure(&self, error: &Error) -> bool {
         match (&self.local, error.kind()) {
             (Some(group), ErrorKind::CoordinatorChanged | ErrorKind::SerializationFailure) => group.is_stopped(),
-            (None, ErrorKind::SiteUnavailable) => !is_group_outage(error),
+            (None, ErrorKind::SiteUnavailable) => error.cause() != Cause::GroupOutage,
             (None, kind) => kind.is_outage(),
             _ => false,
         }

@@ -278,7 +278,7 @@ impl Replicator {
             let message = LeaderlessRequest::CatchUp(request);
             return tokio::select! {
                 response = self.call(node, &message, CATCH_UP_TIMEOUT + Duration::from_secs(1)) => response,
-                () = link.wait_for_failure() => Err(unavailable(format!("site \"{}\" cannot be reached", layout.name_of(site)))),
+                () = link.wait_for_failure() => Err(Error::site_outage(&layout.name_of(site), "cannot be reached")),
             };
         }
         if let Some(progress) = self.has_reached(&layout, &request)? {

@@ -8,7 +8,7 @@ use super::Replicator;
 use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, LocalReplica, unavailable};
 use super::wire::{CatchUp, LeaderlessRequest};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
-use atoll_model::{FragmentId, Result, SiteId};
+use atoll_model::{Error, FragmentId, Result, SiteId};
 use atoll_protocol::leaderless::AllocationStatus;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Replicator {
             tokio::select! {
                 response = self.call::<()>(node, &request, SALVAGE_TIMEOUT) => response?,
                 () = link.wait_for_failure() => {
-                    return Err(unavailable(format!("site \"{}\" cannot be reached", layout.name_of(target))));
+                    return Err(Error::site_outage(&layout.name_of(target), "cannot be reached"));
                 }
             }
         } else {

@@ -168,23 +168,20 @@ impl OwnershipGuard {
     /// previous owner is running.
     pub(super) async fn verify(&self, site: &dyn Site, purpose: CheckPurpose) -> Result<()> {
         let name = &self.definition.name;
-        let unavailable = |message: String| Error::new(ErrorKind::SiteUnavailable, message);
         loop {
             return match self.check(site, purpose).await {
                 GuardStatus::Usable => Ok(()),
                 GuardStatus::Pending | GuardStatus::Newer if self.is_retired() => {
-                    Err(unavailable(format!("site \"{name}\" is being closed")))
+                    Err(Error::site_outage(name, "is being closed"))
                 }
                 GuardStatus::Pending | GuardStatus::Newer => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
                 }
                 GuardStatus::Failed(error) | GuardStatus::Unresolved(error) => Err(error),
-                GuardStatus::DataLost => {
-                    Err(unavailable(format!("site \"{name}\" was emptied or restored from a backup"))
-                        .hint("Retry shortly. Its replicas are rebuilt from other sites where that is possible."))
-                }
-                GuardStatus::OwnedByOther => Err(unavailable(format!("site \"{name}\" is in use by another server"))
+                GuardStatus::DataLost => Err(Error::site_outage(name, "was emptied or restored from a backup")
+                    .hint("Retry shortly. Its replicas are rebuilt from other sites where that is possible.")),
+                GuardStatus::OwnedByOther => Err(Error::site_outage(name, "is in use by another server")
                     .detail("That server's data directory and this one are copies of each other.")
                     .hint("Stop the other server and restart this one, or use ALTER SITE to name another database.")),
             };
@@ -378,11 +375,8 @@ impl OwnershipGuard {
             |gid: &Gid| gid.transaction.cluster == self.context.cluster && gid.participant == site.participant();
         let prepared = site.in_doubt().await?;
         let Some(gid) = prepared.iter().filter_map(parse).find(is_own) else { return Ok(None) };
-        let message = format!(
-            "site \"{}\" has prepared transactions that are newer than the data directory",
-            self.definition.name
-        );
-        let error = Error::new(ErrorKind::SiteUnavailable, message)
+        let state = "has prepared transactions that are newer than the data directory";
+        let error = Error::site_outage(&self.definition.name, state)
             .detail(format!("The outcome of transaction {} is unknown.", gid.transaction))
             .hint("List them in atoll.in_doubt, and end each with atoll.resolve_transaction().");
         Ok(Some(error))

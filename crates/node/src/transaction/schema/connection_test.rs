@@ -6,7 +6,7 @@
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::sites::registry::Sites;
 use crate::sites::route;
-use atoll_model::{Catalog, Error, Result, Site as Definition};
+use atoll_model::{Catalog, Result, Site as Definition};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use futures::TryStreamExt as _;
 
@@ -49,7 +49,7 @@ async fn test_site(sites: &Sites, options: BranchOptions, definition: &Definitio
                     "with these options, site \"{}\" does not have fragment \"{}\"",
                     definition.name, fragment.name
                 );
-                Error::new(error.kind(), message).detail(error.message())
+                error.reworded(message).detail(error.message())
             })?;
         }
     }

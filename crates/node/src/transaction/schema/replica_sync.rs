@@ -5,8 +5,8 @@
 use crate::shared::context::NodeContext;
 use crate::transaction::locks::Locker;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, LayoutStep, RepartitionStep, Result, SiteId,
-    Table, TableChange,
+    Catalog, CatalogCommand, Error, Fragment, FragmentId, LayoutStep, RepartitionStep, Result, SiteId, Table,
+    TableChange,
 };
 use atoll_ports::cluster::TableLock;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -85,7 +85,8 @@ impl ReplicaSync<'_> {
             fragments.map(|f| (f.id, f.written_replicas().collect())).collect();
         let requires_all_error = |error: Error| {
             let message = format!("this operation requires all replicas of leaderless table \"{}\"", table.name);
-            Error::new(error.kind(), format!("{message}: {}", error.message()))
+            error
+                .reworded(format!("{message}: {error}"))
                 .detail("A partitioned replica may be accepting writes.")
                 .hint("Retry when the replica is reachable or the move has finished. Use REMOVE NODE to remove a node permanently.")
         };
@@ -117,9 +118,6 @@ impl ReplicaSync<'_> {
         if node == term.links().me() || term.other_members().iter().any(|member| member.node == node) {
             return Ok(());
         }
-        Err(Error::new(
-            ErrorKind::SiteUnavailable,
-            format!("site \"{}\" is unavailable", catalog.sites().name_of(site)),
-        ))
+        Err(Error::site_outage(&catalog.sites().name_of(site), "is unavailable"))
     }
 }

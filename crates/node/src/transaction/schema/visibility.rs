@@ -19,8 +19,7 @@ const MAX_OWN_WRITES: usize = 1_000_000;
 pub(in crate::transaction) async fn check_sees_all_rows(branches: &Branches<'_>, table: &Table) -> Result<()> {
     for replica in committed_replicas(branches, table)? {
         if !is_current(branches, &replica).await? {
-            let message = "could not serialize access due to concurrent update";
-            return Err(Error::new(ErrorKind::SerializationFailure, message).table(&table.name));
+            return Err(Error::concurrent_update().table(&table.name));
         }
     }
     Ok(())

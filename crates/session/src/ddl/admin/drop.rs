@@ -25,10 +25,7 @@ pub(crate) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result
             Ok(target) if targets.contains(&target) => {}
             Ok(target) => targets.push(target),
             Err(error) if if_exists && object::is_missing(&error) => {
-                bound.notice(
-                    "00000",
-                    format!("{}, skipping", error.message().replace("\" for table", "\" for relation")),
-                );
+                bound.notice("00000", skipping(kind, name, &error))
             }
             Err(error) => return Err(error),
         }
@@ -36,6 +33,16 @@ pub(crate) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result
     targets.iter().try_for_each(|target| check_can_drop(binder, target))?;
     cascade::drop_with_dependents(binder, &targets, cascade, &mut bound)?;
     Ok(bound)
+}
+
+/// Returns the notice for a missing object. Unlike the error, it calls the table of a trigger or policy a relation.
+fn skipping(kind: ObjectKind, name: &ObjectName, error: &Error) -> String {
+    match name {
+        ObjectName::Member { name, parent, on_domain: false } if error.kind() == ErrorKind::UndefinedObject => {
+            format!("{} \"{name}\" for relation \"{}\" does not exist, skipping", object::noun(kind), parent.name)
+        }
+        _ => format!("{error}, skipping"),
+    }
 }
 
 /// Resolves a name. Unlike other statements, DROP reports a missing relation by its kind.

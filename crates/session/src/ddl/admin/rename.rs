@@ -43,7 +43,7 @@ pub(crate) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<B
         }
         (ObjectAction::RenameColumn { from, to, .. }, ObjectId::Relation(id)) => {
             typed::check_untyped(catalog, *id, "rename column of")?;
-            let missing = |error: Error| Error::new(error.kind(), format!("column \"{from}\" does not exist"));
+            let missing = |error: Error| error.reworded(format!("column \"{from}\" does not exist"));
             rename(binder, &object::column(catalog, *id, from).map_err(missing)?, to, &mut bound)?;
         }
         (ObjectAction::RenameConstraint { from, to }, ObjectId::Relation(id) | ObjectId::Fragment(id, _)) => {

@@ -69,11 +69,10 @@ impl TypeChange {
     }
 
     fn check_value(&self, binder: &Binder<'_>, table: &Table, has_using: bool) -> Result<()> {
-        // USING has the restrictions of a CHECK constraint.
         let row = binder.definitions.relation(&table.name)?.ok_or_else(|| undefined_table(&table.name))?;
-        binder.plan(|context| context.check(&row, &build::is_null(self.value.clone()))).map_err(|error| {
-            Error::new(error.kind(), error.message().replace("check constraint", "transform expression"))
-        })?;
+        binder
+            .plan(|context| context.transform(&row, &build::is_null(self.value.clone())))
+            .map_err(Error::without_position)?;
         if matches!(self.value.kind, ExprKind::Literal(_)) {
             return binder.plan(|context| context.value(&self.value, &self.ty.ty)).map(drop);
         }

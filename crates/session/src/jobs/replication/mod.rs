@@ -73,9 +73,7 @@ async fn replicate(weak: &Weak<EngineShared>, id: RelationId, job: &JobHandle) {
 
 /// The views and the log show only the message of a job's error.
 fn with_hint_in_message(error: Error) -> Error {
-    let message = error.hint_text().map(|hint| format!("{error}. {hint}"));
-    let kind = error.kind();
-    message.map_or(error, |message| Error::new(kind, message))
+    error.hint_text().map(|hint| error.reworded(format!("{error}. {hint}"))).unwrap_or(error)
 }
 
 impl Worker {

@@ -10,7 +10,7 @@ use crate::bind::typing::type_name;
 use crate::bind::{annotations, lenient};
 use crate::syntax::tree::{Name, Position};
 use crate::types::Datum;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Cause, Error, ErrorKind, Result};
 
 /// Binds the name of a column or a variable.
 pub(super) fn column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Result<Expr> {
@@ -43,7 +43,7 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
                 return error_at(position, ErrorKind::NotSupported, "SYSTEM_USER is not supported");
             }
             let items = b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items());
-            with_similar_column(missing(format!("\"{name}\"")), name, items)
+            with_similar_column(missing(format!("\"{name}\"")).because(Cause::UnknownColumn), name, items)
         });
     };
     let column = match item(b, qualifiers, position) {

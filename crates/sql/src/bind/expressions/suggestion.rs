@@ -4,7 +4,7 @@
 
 use crate::bind::scope::Item;
 use crate::syntax::quote_literal;
-use atoll_model::Error;
+use atoll_model::{Cause, Error};
 
 /// Adds a hint with the column of `items` whose name is closest to `name`, if one is close enough.
 pub(super) fn with_similar_column<'a>(error: Error, name: &str, items: impl Iterator<Item = &'a Item>) -> Error {
@@ -22,8 +22,9 @@ pub(super) fn with_similar_column<'a>(error: Error, name: &str, items: impl Iter
 /// Adds a hint if the missing column is in double quotes, and may thus be meant as a string.
 pub(crate) fn with_string_quotes(error: Error, text: &str) -> Error {
     let rest = error.position_in_statement().and_then(|offset| text.get(offset as usize..));
-    let Some((name, _)) = rest.and_then(|rest| rest.strip_prefix('"')?.split_once('"')) else { return error };
-    if error.hint_text().is_some() || error.message() != format!("column \"{name}\" does not exist") {
+    let Some((name, after)) = rest.and_then(|rest| rest.strip_prefix('"')?.split_once('"')) else { return error };
+    let has_inner_quote = after.starts_with('"');
+    if error.cause() != Cause::UnknownColumn || error.hint_text().is_some() || has_inner_quote {
         return error;
     }
     let literal = quote_literal(name);

@@ -12,7 +12,7 @@ use crate::kv::undo::{self, Past};
 use crate::kv::value::StoredValue;
 use crate::kv::versioning::Timing;
 use crate::kv::view::View;
-use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, Result};
 use std::sync::Arc;
 
 impl State {
@@ -103,10 +103,7 @@ impl Txn {
             snapshot.timestamp < newest.timestamp && (is_newer || snapshot.read(space, key)?.as_deref() != current)
         };
         if changed && self.options.isolation != Isolation::ReadCommitted {
-            let message = "could not serialize access due to concurrent update";
-            return Err(
-                Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried.")
-            );
+            return Err(Error::concurrent_update().hint("The transaction might succeed if retried."));
         }
         Ok((latest, changed))
     }

@@ -13,9 +13,9 @@ use super::outcome_log::OutcomeLog;
 use super::rollback::RollbackDetector;
 use super::roster::Watermarks;
 use super::setup::DriverSetup;
-use crate::sites::groups::errors::{LEADER_LOST, unavailable, unknown_outcome};
+use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
-use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
+use atoll_model::{Error, Result, SiteId, invariant};
 use atoll_protocol::group::{self, Epoch, Index};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -324,8 +324,7 @@ impl Driver {
 
     /// Returns the error for a leader change (40001). Nothing of the transaction was logged.
     pub(crate) fn leader_lost(&self) -> Error {
-        let message = format!("the member of replica group \"{}\" {LEADER_LOST}", self.name());
-        Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.")
+        Error::leader_change(self.name()).hint("Retry the transaction.")
     }
 
     /// Returns the error for an unknown commit outcome (40003).

@@ -9,7 +9,6 @@
 
 use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::node_log::NodeLog;
-use crate::sites::groups::errors::MEMBER_PREFIX;
 use crate::sites::groups::external::store::{LogOwner, MemberStore};
 use crate::sites::groups::log::entry::corruption_error;
 use crate::sites::groups::log::log_store::LogStore;
@@ -164,7 +163,7 @@ impl Member {
 
     /// Adds the member's name to an error, for a client that addressed the group.
     pub(crate) fn annotate_error(&self, error: &Error) -> Error {
-        let annotated = Error::new(error.kind(), format!("{MEMBER_PREFIX}{}\": {}", self.name, error.message()));
+        let annotated = error.reworded(error.to_string()).at_member(&self.name);
         let annotated = error.detail_text().into_iter().fold(annotated, Error::detail);
         error.hint_text().into_iter().fold(annotated, Error::hint)
     }

@@ -6,7 +6,7 @@ use super::state::{Datetime, Flow, Item, Stop, failure};
 use crate::functions::json::convert::scalar_text;
 use crate::types::datetime::parse_with_template;
 use crate::types::{Datum, Settings, TimestampTz};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Cause, Error, ErrorKind, Result};
 use std::cmp::Ordering;
 
 const DATE_TEMPLATE: &str = "yyyy-mm-dd";
@@ -23,7 +23,7 @@ pub(super) fn parse(item: &Item, template: Option<&str>) -> Flow<Datetime> {
     let read = |template: &str| parse_with_template(text, template).map(|(value, offset)| Datetime { value, offset });
     if let Some(template) = template {
         // An invalid separator is a mistake in the path, not in the data.
-        let is_in_path = |error: &Error| error.message().starts_with("invalid datetime format separator");
+        let is_in_path = |error: &Error| error.cause() == Cause::InvalidSeparator;
         return read(template)
             .map_err(|error| if is_in_path(&error) { Stop::Aborted(error) } else { Stop::Failed(error) });
     }

@@ -7,7 +7,7 @@ use super::values::Resolved;
 use super::{Field, Node, Template, invalid};
 use crate::types::Datum;
 use crate::types::datetime::{Date, Time, TimeTz, TimeZone, TimestampTz, input_out_of_range, out_of_range};
-use atoll_model::Result;
+use atoll_model::{Cause, Result};
 
 /// The characters that a strict template allows outside patterns and quotes.
 const STRICT_SEPARATORS: &str = "-./,':; ";
@@ -54,7 +54,8 @@ fn inspect_strict_template(template: &str) -> Result<(bool, bool)> {
     for node in Template::new(template) {
         match node {
             Node::Separator(c) | Node::Literal(c) if !STRICT_SEPARATORS.contains(c) => {
-                return Err(invalid(format!("invalid datetime format separator: \"{c}\"")));
+                let message = format!("invalid datetime format separator: \"{c}\"");
+                return Err(invalid(message).because(Cause::InvalidSeparator));
             }
             Node::Pattern(pattern) => match pattern.field {
                 Field::Hour12

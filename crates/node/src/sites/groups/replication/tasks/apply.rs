@@ -16,8 +16,7 @@ use crate::sites::groups::log::log_store::AppliedPosition;
 use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::member::{Member, REQUEST_TIMEOUT};
 use crate::sites::groups::replication::replay::{MemberReplicas, Replay};
-use atoll_model::memory::is_shortage;
-use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_model::{Cause, Error, ErrorKind, Result, invariant};
 use atoll_ports::group::LogCommand;
 use atoll_ports::site::Branch;
 use atoll_protocol::group::Progress;
@@ -62,7 +61,7 @@ pub(crate) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         let applied = driver.with_state(|state| state.members[&member.id()].applied);
         let is_repeated = failed_at.replace(applied) == Some(applied);
         shortages = if is_repeated { shortages } else { 0 };
-        if is_shortage(&error) && shortages < MAX_SHORTAGE_ATTEMPTS {
+        if error.cause() == Cause::MemoryShortage && shortages < MAX_SHORTAGE_ATTEMPTS {
             shortages += 1;
             sleep(SHORTAGE_DELAY).await;
             continue;

@@ -42,12 +42,7 @@ pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> 
         tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
         remove_tables(driver, member).await?;
         member.log().create(driver.epoch, MemberRole::Blank).await?;
-        let donor_lost = || {
-            Err(Error::new(
-                ErrorKind::SiteUnavailable,
-                format!("member \"{}\" became unavailable while it was being copied", donor.name),
-            ))
-        };
+        let donor_lost = || Err(Error::member_outage(&donor.name, "became unavailable while it was being copied"));
         let copy = copy_from_donor(driver, &donor, member, history);
         let copied = session.run_until_cancelled(copy).await.unwrap_or_else(donor_lost);
         if copied.is_ok() || !driver.with_state(|state| state.members[&donor.id()].is_unreadable) {
