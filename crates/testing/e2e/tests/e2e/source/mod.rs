@@ -1,6 +1,8 @@
 //! Checks of the source code. They start no server.
 
 mod default_methods;
+mod error_texts;
+mod files;
 mod invariants;
 mod layering;
 mod packed_bindings;

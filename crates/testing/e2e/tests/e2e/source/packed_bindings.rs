@@ -1,20 +1,10 @@
 //! Checks that no `let` builds a tuple only to take it apart, which separates each name from its value.
 
+use super::files::rust_files;
 use regex::Regex;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::fs;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
-
-fn find_sources(path: &Path, sources: &mut Vec<PathBuf>) -> io::Result<()> {
-    if path.is_dir() {
-        return fs::read_dir(path)?.try_for_each(|entry| find_sources(&entry?.path(), sources));
-    }
-    if path.extension().is_some_and(|extension| extension == "rs") {
-        sources.push(path.to_owned());
-    }
-    Ok(())
-}
 
 /// Returns the text after the parenthesis that closes one which was opened just before `text`.
 fn after_group<'t>(text: &'t str, tokens: &Regex) -> Option<&'t str> {
@@ -55,11 +45,8 @@ impl Finder {
 #[test]
 fn no_let_packs_its_bindings() -> TestResult {
     let finder = Finder::new()?;
-    let mut sources = vec![];
-    find_sources(&atoll_e2e::repository().join("crates"), &mut sources)?;
-    assert!(!sources.is_empty());
     let mut places = vec![];
-    for path in sources {
+    for path in rust_files()? {
         let lines = finder.packed_lines(&fs::read_to_string(&path)?);
         places.extend(lines.iter().map(|line| format!("{}:{line}", path.display())));
     }
