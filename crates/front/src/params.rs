@@ -5,14 +5,12 @@
 
 use crate::cells::item_type;
 use crate::encode::Format;
+use atoll_model::binary::{RawNumeric, Reader};
 use atoll_model::text::{self, ArrayValue, Inet, Interval};
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, TextBudget, Value, Zone};
 use atoll_ports::session::{ParameterType, TypeCodec};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings, Type};
-
-/// Maximum number of array dimensions, as in PostgreSQL.
-pub(crate) const MAX_DIMENSIONS: usize = 6;
 
 /// The bytes of a binary array that hold the lower bound of its first dimension.
 const FIRST_LOWER_BOUND: std::ops::Range<usize> = 16..20;
@@ -205,12 +203,12 @@ fn exact_text(ty: &SqlType, exact: &ExactType, bytes: &[u8]) -> Result<String> {
             Ok(text::to_text(&base, &decode_binary(&base, bytes)?))
         }
         ExactType::Array(item) => {
-            let mut fields = Fields { ty, rest: bytes };
-            let dimensions = fields.array_dimensions()?;
+            let mut reader = Reader::new(bytes);
+            let dimensions = read_dimensions(ty, &mut reader)?;
             let mut elements = Vec::new();
             let mut budget = TextBudget::default();
-            while !fields.rest.is_empty() {
-                elements.push(budget.admit(fields.element(item)?)?);
+            while reader.remaining() > 0 {
+                elements.push(budget.admit(read_element(ty, item, &mut reader)?)?);
             }
             let array = ArrayValue::new(dimensions, elements).map_err(|_| invalid_binary(ty))?;
             Ok(array.to_text(item, &Zone::UTC))
@@ -218,102 +216,52 @@ fn exact_text(ty: &SqlType, exact: &ExactType, bytes: &[u8]) -> Result<String> {
     }
 }
 
-/// A cursor over the fields of a binary value.
-struct Fields<'a> {
-    ty: &'a SqlType,
-    rest: &'a [u8],
-}
-
-impl<'a> Fields<'a> {
-    fn take(&mut self, n: usize) -> Result<&'a [u8]> {
-        let (head, tail) = self.rest.split_at_checked(n).ok_or_else(|| invalid_binary(self.ty))?;
-        self.rest = tail;
-        Ok(head)
-    }
-    fn i16(&mut self) -> Result<i16> {
-        Ok(i16::from_be_bytes(fixed_bytes(self.ty, self.take(2)?)?))
-    }
-    fn i32(&mut self) -> Result<i32> {
-        Ok(i32::from_be_bytes(fixed_bytes(self.ty, self.take(4)?)?))
-    }
-
-    /// Reads the header of an array. Returns the lower bound and the length of each dimension.
-    fn array_dimensions(&mut self) -> Result<Vec<(i32, i32)>> {
-        let count = usize::try_from(self.i32()?).ok().filter(|count| *count <= MAX_DIMENSIONS);
-        let count = count.ok_or_else(|| invalid_binary(self.ty))?;
-        let _has_nulls = self.i32()?;
-        let _element_type = self.i32()?;
-        let mut dimensions = Vec::with_capacity(count);
-        for _ in 0..count {
-            let length = self.i32()?;
-            dimensions.push((self.i32()?, length));
-        }
-        Ok(dimensions)
-    }
-
-    /// Reads an element of an array.
-    fn element(&mut self, item: &SqlType) -> Result<Value> {
-        let length = match self.i32()? {
-            -1 => return Ok(Value::Null),
-            length => usize::try_from(length).map_err(|_| invalid_binary(self.ty))?,
-        };
-        decode_binary(item, self.take(length)?)
-    }
-}
-
-/// Decodes a binary `numeric` from base-10000 digits to the scale of the type.
+/// Decodes a binary `numeric` to the scale of the type.
 fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>) -> Result<(i128, i8)> {
-    let mut fields = Fields { ty, rest: bytes };
-    let digits = usize::try_from(fields.i16()?).map_err(|_| invalid_binary(ty))?;
-    let weight = i32::from(fields.i16()?);
-    let sign = fields.i16()?;
-    let _display_scale = fields.i16()?;
-    match sign {
-        0 | 0x4000 => {}
-        // NaN, +Infinity, -Infinity.
-        -0x4000 | -0x3000 | -0x1000 => {
-            return Err(Error::unsupported("numeric cannot hold NaN or Infinity").hint("Use double precision."));
-        }
-        _ => return Err(invalid_binary(ty)),
-    }
-    if fields.rest.len() != digits * 2 {
-        return Err(invalid_binary(ty));
+    let raw = RawNumeric::parse(bytes).map_err(|_| invalid_binary(ty))?;
+    if !raw.sign.is_finite() {
+        return Err(Error::unsupported("numeric cannot hold NaN or Infinity").hint("Use double precision."));
     }
     // Format as a decimal literal, so that rounding and limit checks are shared with the text parser.
-    let mut literal = String::with_capacity(digits * 4 + 12);
-    if sign != 0 {
-        literal.push('-');
-    }
-    literal.push('0');
-    for _ in 0..digits {
-        let group = fields.i16()?;
-        if !(0..10_000).contains(&group) {
-            return Err(invalid_binary(ty));
-        }
-        literal.push_str(&format!("{group:04}"));
-    }
-    literal.push_str(&format!("e{}", (weight - digits as i32 + 1) * 4));
+    let mut literal = String::with_capacity(raw.groups().len() * 4 + 12);
+    literal.push_str(if raw.is_negative() { "-0" } else { "0" });
+    literal.extend(raw.digits().map(|digit| char::from(b'0' + digit)));
+    literal.push_str(&format!("e{}", raw.exponent()));
     text::parse_numeric(&literal, limits)
 }
 
-fn decode_array(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
-    let mut fields = Fields { ty, rest: bytes };
-    let lengths = fields.array_dimensions()?.into_iter().map(|(_, length)| usize::try_from(length).ok());
-    let shape = lengths.collect::<Option<Vec<_>>>().ok_or_else(|| invalid_binary(ty))?;
-    let value = if shape.is_empty() { Value::Array(Vec::new()) } else { decode_elements(ty, &shape, &mut fields)? };
-    if fields.rest.is_empty() { Ok(value) } else { Err(invalid_binary(ty)) }
+/// Reads an array up to its elements. Returns the lower bound and the length of each dimension.
+fn read_dimensions(ty: &SqlType, reader: &mut Reader<'_>) -> Result<Vec<(i32, i32)>> {
+    reader.array_header().and_then(|header| reader.dimensions(header)).map_err(|_| invalid_binary(ty))
 }
 
-fn decode_elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>) -> Result<Value> {
-    let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(invalid_binary(ty)) };
+fn read_element(ty: &SqlType, item: &SqlType, reader: &mut Reader<'_>) -> Result<Value> {
+    let bytes = reader.item().map_err(|_| invalid_binary(ty))?;
+    bytes.map_or(Ok(Value::Null), |bytes| decode_binary(item, bytes))
+}
+
+fn decode_array(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
+    let mut reader = Reader::new(bytes);
+    let lengths = read_dimensions(ty, &mut reader)?.into_iter().map(|(_, length)| usize::try_from(length).ok());
+    let shape = lengths.collect::<Option<Vec<_>>>().ok_or_else(|| invalid_binary(ty))?;
+    let value = if shape.is_empty() { Value::Array(Vec::new()) } else { decode_elements(ty, ty, &shape, &mut reader)? };
+    if reader.remaining() == 0 { Ok(value) } else { Err(invalid_binary(ty)) }
+}
+
+/// Decodes one `level` of an array whose type is `ty`.
+fn decode_elements(ty: &SqlType, level: &SqlType, shape: &[usize], reader: &mut Reader<'_>) -> Result<Value> {
+    let (SqlType::Array(item), Some((&len, inner))) = (level, shape.split_first()) else {
+        return Err(invalid_binary(level));
+    };
     // Each element takes at least four bytes. An empty inner dimension would evade that bound, so it is rejected.
-    if inner.is_empty() && len > fields.rest.len() / 4 || inner.contains(&0) {
-        return Err(invalid_binary(ty));
+    if inner.is_empty() && len > reader.remaining() / 4 || inner.contains(&0) {
+        return Err(invalid_binary(level));
     }
-    let mut values = Vec::with_capacity(len.min(fields.rest.len() / 4 + 1));
+    let mut values = Vec::with_capacity(len.min(reader.remaining() / 4 + 1));
     let mut budget = TextBudget::default();
     for _ in 0..len {
-        let value = if inner.is_empty() { fields.element(item)? } else { decode_elements(item, inner, fields)? };
+        let value =
+            if inner.is_empty() { read_element(ty, item, reader)? } else { decode_elements(ty, item, inner, reader)? };
         values.push(budget.admit(value)?);
     }
     Ok(Value::Array(values))

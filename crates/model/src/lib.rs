@@ -4,6 +4,7 @@
 //! it. Every type is plain data that a test can construct directly. Terminology follows Özsu & Valduriez, *Principles
 //! of Distributed Database Systems*.
 
+pub mod binary;
 mod catalog;
 pub mod clock;
 mod commit_time;

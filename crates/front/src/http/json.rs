@@ -5,10 +5,10 @@
 
 use crate::cells::{Cell, item_type};
 use crate::encode::write_text;
-use crate::params::{self, MAX_DIMENSIONS};
+use crate::params;
 use atoll_model::text;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
-use atoll_sql::types::result_text;
+use atoll_sql::types::{MAX_DIMENSIONS, result_text};
 use serde_json::value::RawValue;
 
 /// Writes a value as JSON, formatting timestamps in `zone`.

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the first bit is the most significant bit of the first byte, and the unused bits of the last byte are 0.
 
-use super::binary_reader::Reader;
 use super::bytes_key::append_bytes_key;
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -2,13 +2,13 @@
 //!
 //! Invariant: a decoded value is identical to the encoded one. The format never outlives its process.
 
-use super::binary_reader::{Reader, read_exactly};
 use super::{
     Array, Bits, Date, Datum, Dimension, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Ranges, Record,
     RowType, Time, TimeTz, Timestamp, TimestampTz, Uuid,
 };
 use crate::catalog::TypeId;
 use crate::stack;
+use atoll_model::binary::{Reader, read_exactly};
 use atoll_model::{Error, Result};
 use std::sync::Arc;
 

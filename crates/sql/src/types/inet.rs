@@ -7,7 +7,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 use std::net::IpAddr;
 
-use super::binary_reader::Reader;
+use atoll_model::binary::Reader;
 
 /// The codes of the address families in the binary format.
 const FAMILY_V4: u8 = 2;

@@ -8,7 +8,6 @@
 
 mod array;
 pub(crate) mod binary_format;
-pub(crate) mod binary_reader;
 mod bits;
 mod bytes_key;
 pub(crate) mod collation;

@@ -6,7 +6,7 @@ use atoll_model::Result;
 use atoll_model::text::{invalid_text, uuid_bytes, uuid_text};
 use std::cmp::Ordering;
 
-use super::binary_reader::read_exactly;
+use atoll_model::binary::read_exactly;
 
 /// A universally unique identifier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

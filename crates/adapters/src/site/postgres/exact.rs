@@ -2,14 +2,15 @@
 //!
 //! Invariant: a round trip keeps the text, including the scale of a number and the bounds of an array.
 
-use super::numeric::{NEGATIVE, POSITIVE};
 use super::values::{self, malformed};
+use atoll_model::binary::{NumericSign, RawNumeric};
 use atoll_model::text::{self, ArrayValue};
 use atoll_model::{ExactType, Result, SqlType, Zone};
 use bytes::{BufMut, BytesMut};
 
 /// The values of `numeric` that are not finite, each with its sign field.
-const SPECIAL_NUMBERS: [(&str, u16); 3] = [("NaN", 0xC000), ("Infinity", 0xD000), ("-Infinity", 0xF000)];
+const SPECIAL_NUMBERS: [(&str, NumericSign); 3] =
+    [("NaN", NumericSign::NaN), ("Infinity", NumericSign::Infinity), ("-Infinity", NumericSign::NegativeInfinity)];
 /// The place value of each decimal digit in a group.
 const PLACES: [u16; 4] = [1000, 100, 10, 1];
 
@@ -32,7 +33,9 @@ pub(super) fn encode(ty: &ExactType, canonical: &str, out: &mut BytesMut) -> Res
 
 pub(super) fn decode(ty: &ExactType, bytes: &[u8]) -> Result<String> {
     match ty {
-        ExactType::Numeric(_) => number_text(bytes).ok_or_else(|| malformed("invalid numeric")),
+        ExactType::Numeric(_) => {
+            RawNumeric::parse(bytes).map(RawNumeric::to_text).map_err(|_| malformed("invalid numeric"))
+        }
         ExactType::Interval => values::decode_interval(bytes),
         ExactType::Jsonb => values::decode_text(&SqlType::Jsonb, bytes).map(str::to_owned),
         ExactType::Array(item) => {
@@ -46,9 +49,10 @@ pub(super) fn decode(ty: &ExactType, bytes: &[u8]) -> Result<String> {
 /// Returns the number of groups, the weight, the sign, the scale and the groups. The server removes zero groups.
 fn number_words(text: &str) -> Option<Vec<u16>> {
     if let Some((_, sign)) = SPECIAL_NUMBERS.iter().find(|(name, _)| *name == text) {
-        return Some(vec![0, 0, *sign, 0]);
+        return Some(vec![0, 0, *sign as u16, 0]);
     }
-    let (sign, digits) = text.strip_prefix('-').map_or((POSITIVE, text), |digits| (NEGATIVE, digits));
+    let (sign, digits) =
+        text.strip_prefix('-').map_or((NumericSign::Positive, text), |digits| (NumericSign::Negative, digits));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()).then_some(())?;
     let group = |digits: &[u8], places: &[u16]| -> u16 {
@@ -58,34 +62,10 @@ fn number_words(text: &str) -> Option<Vec<u16>> {
     let after = fraction.as_bytes().chunks(PLACES.len());
     let count = u16::try_from(before.len() + after.len()).ok()?;
     let weight = i16::try_from(before.len().checked_sub(1)?).ok()?;
-    let mut words = vec![count, weight.cast_unsigned(), sign, u16::try_from(fraction.len()).ok()?];
+    let mut words = vec![count, weight.cast_unsigned(), sign as u16, u16::try_from(fraction.len()).ok()?];
     words.extend(before.rev().map(|digits| group(digits, &PLACES[PLACES.len() - digits.len()..])));
     words.extend(after.map(|digits| group(digits, &PLACES)));
     Some(words)
-}
-
-fn number_text(bytes: &[u8]) -> Option<String> {
-    let (header, groups) = bytes.as_chunks::<2>().0.split_first_chunk::<4>()?;
-    let [count, weight, sign, scale] = header.map(u16::from_be_bytes);
-    if let Some((name, _)) = SPECIAL_NUMBERS.iter().find(|(_, special)| *special == sign) {
-        return Some((*name).to_owned());
-    }
-    (groups.len() == usize::from(count) && matches!(sign, POSITIVE | NEGATIVE)).then_some(())?;
-    let digits = |index: i32| {
-        let group = usize::try_from(index).ok().and_then(|index| groups.get(index));
-        let value = group.map_or(0, |group| u16::from_be_bytes(*group));
-        PLACES.map(|place| char::from(b'0' + (value / place % 10) as u8))
-    };
-    let weight = i32::from(weight.cast_signed());
-    let mut text = String::from(if sign == NEGATIVE { "-" } else { "" });
-    let mut whole = (0..=weight).flat_map(digits).skip_while(|digit| *digit == '0');
-    text.push(whole.next().unwrap_or('0'));
-    text.extend(whole);
-    if scale > 0 {
-        text.push('.');
-        text.extend((weight + 1..).flat_map(digits).take(scale.into()));
-    }
-    Some(text)
 }
 
 #[cfg(test)]
@@ -106,12 +86,5 @@ mod tests {
             }
         }
         Ok(())
-    }
-
-    #[test]
-    fn restores_the_zero_groups_that_the_server_omits() {
-        assert_eq!(number_text(&[0, 1, 0xff, 0xfe, 0, 0, 0, 9, 0, 1]).as_deref(), Some("0.000000010"));
-        assert_eq!(number_text(&[0, 1, 0, 2, 0x40, 0, 0, 1, 0, 7]).as_deref(), Some("-700000000.0"));
-        assert_eq!(number_text(&[0, 1, 0, 0, 0, 0, 0, 0]), None);
     }
 }

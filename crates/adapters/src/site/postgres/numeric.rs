@@ -3,11 +3,10 @@
 //!
 //! Invariant: decoding is exact. A number that Atoll's column type cannot represent is rejected, never rounded.
 
+use atoll_model::binary::{NumericSign, RawNumeric};
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::{BufMut, BytesMut};
 
-pub(super) const NEGATIVE: u16 = 0x4000;
-pub(super) const POSITIVE: u16 = 0;
 /// The number of decimal digits in a group.
 const DIGITS_PER_GROUP: i32 = 4;
 const BASE: i128 = 10_000;
@@ -39,7 +38,8 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
     // An `i128` has at most 39 digits, so the group count and the weight fit in 16 bits.
     out.put_u16(groups.len() as u16);
     out.put_i16(weight as i16);
-    out.put_u16(if unscaled < 0 { NEGATIVE } else { POSITIVE });
+    let sign = if unscaled < 0 { NumericSign::Negative } else { NumericSign::Positive };
+    out.put_u16(sign as u16);
     out.put_u16(display_scale.max(0) as u16);
     for group in groups.iter().rev() {
         out.put_u16(*group);
@@ -51,22 +51,15 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
 /// # Errors
 /// `NumericOutOfRange` if it is not such a multiple, is too large, or is NaN or infinite.
 pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
-    let word = |index: usize| -> Result<u16> {
-        let pair = bytes.get(index * 2..index * 2 + 2).ok_or_else(malformed)?;
-        Ok(u16::from_be_bytes([pair[0], pair[1]]))
-    };
-    let count = usize::from(word(0)?);
-    let weight = i32::from(word(1)? as i16);
-    let sign = word(2)?;
-    if sign != POSITIVE && sign != NEGATIVE {
+    let raw = RawNumeric::parse(bytes).map_err(|_| malformed())?;
+    if !raw.sign.is_finite() {
         return Err(out_of_range("NaN and infinity are not supported"));
     }
     let mut value: i128 = 0;
-    for index in 0..count {
-        let group = i128::from(word(4 + index)?);
+    for (index, group) in raw.groups().map(i128::from).enumerate() {
         // The group is the coefficient of `10000^(weight - index)`. `shift` is the group's distance in decimal digits
         // from the last digit of the result.
-        let shift = (weight - index as i32) * DIGITS_PER_GROUP + i32::from(scale);
+        let shift = (i32::from(raw.weight) - index as i32) * DIGITS_PER_GROUP + i32::from(scale);
         let scaled = if shift >= 0 {
             10i128.checked_pow(shift as u32).and_then(|p| group.checked_mul(p))
         } else {
@@ -78,7 +71,7 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
         };
         value = scaled.and_then(|s| value.checked_add(s)).ok_or_else(|| out_of_range("it is too large"))?;
     }
-    Ok(if sign == NEGATIVE { -value } else { value })
+    Ok(if raw.is_negative() { -value } else { value })
 }
 
 fn malformed() -> Error {

@@ -5,6 +5,7 @@
 
 use super::types::is_array;
 use super::{exact, numeric};
+use atoll_model::binary::{NULL_LENGTH, Reader};
 use atoll_model::text::{Inet, Interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -180,7 +181,7 @@ pub(super) fn encode_array(
     }
     for value in values {
         if value.is_null() {
-            out.put_i32(-1);
+            out.put_i32(NULL_LENGTH);
             continue;
         }
         let length_offset = out.len();
@@ -306,12 +307,18 @@ pub(super) struct RawArray<'a> {
 
 impl<'a> RawArray<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self> {
-        use fallible_iterator::FallibleIterator as _;
-        let parsed = postgres_protocol::types::array_from_sql(bytes).and_then(|array| {
-            let dimensions = array.dimensions().map(|d| Ok((d.lower_bound, d.len))).collect()?;
-            Ok(RawArray { dimensions, elements: array.values().collect()? })
-        });
-        parsed.map_err(|e| malformed(&e.to_string()))
+        Self::read(Reader::new(bytes)).map_err(|error| malformed(error.message()))
+    }
+
+    fn read(mut reader: Reader<'a>) -> Result<Self> {
+        let header = reader.array_header()?;
+        let dimensions = reader.dimensions(header)?;
+        // No data has enough elements for a negative length.
+        let lengths = dimensions.iter().map(|(_, length)| usize::try_from(*length).unwrap_or(usize::MAX));
+        let count = lengths.reduce(usize::saturating_mul).unwrap_or(0);
+        let elements = (0..count).map(|_| reader.item()).collect::<Result<_>>()?;
+        reader.finish()?;
+        Ok(RawArray { dimensions, elements })
     }
 }
 

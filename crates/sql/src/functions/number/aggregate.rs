@@ -7,10 +7,10 @@ use super::integer::fit;
 use super::moments::{Moments, Regression};
 use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
-use crate::types::binary_reader::Reader;
 use crate::types::numeric::statistics::{Sum, SumOfSquares};
 use crate::types::{Datum, FromDatum, Numeric};
 use atoll_model::Result;
+use atoll_model::binary::Reader;
 use std::any::Any;
 
 /// Expands to the keys of the named aggregates for the exact or the floating-point types.

@@ -4,8 +4,8 @@
 //! value that is not finite makes the sums of squares NaN, and an overflow of finite values is an error.
 
 use super::float::overflow;
-use crate::types::binary_reader::Reader;
 use atoll_model::Result;
+use atoll_model::binary::Reader;
 
 /// The count and the sum of one variable, and the sum of its squared deviations from the mean.
 #[derive(Clone, Copy, Default)]

@@ -3,32 +3,24 @@
 //! Invariant: each element or field is preceded by its length, which is -1 for NULL.
 
 use crate::catalog::TypeId;
-use crate::types::binary_reader::Reader;
 use crate::types::{Array, Datum, Dimension, Record, Settings, Type};
+use atoll_model::binary::{NULL_LENGTH, Reader};
 use atoll_model::{Error, ErrorKind, Result};
-
-const NULL_LENGTH: i32 = -1;
 
 /// Object IDs from this one on differ between databases, so they cannot be checked against the expected type.
 const FIRST_UNSTABLE_OID: u32 = 10_000;
 
 pub(super) fn decode_array(bytes: &[u8], element_type: &Type, settings: &Settings) -> Result<Array> {
     let mut reader = Reader::new(bytes);
-    let count = reader.i32()?;
-    let count = usize::try_from(count).map_err(|_| invalid(format!("invalid number of dimensions: {count}")))?;
-    Array::check_dimension_count(count)?;
-    if !matches!(reader.i32()?, 0 | 1) {
-        return Err(invalid("invalid array flags".to_string()));
+    let header = reader.array_header()?;
+    if !matches!(header.flags, 0 | 1) {
+        return Err(Error::new(ErrorKind::InvalidBinary, "invalid array flags"));
     }
-    if let Some(mismatch) = type_mismatch(&mut reader, element_type)? {
+    if let Some(mismatch) = type_mismatch(header.element_oid, element_type) {
         return Err(Error::new(ErrorKind::DatatypeMismatch, format!("binary data has array element type {mismatch}")));
     }
-    let mut dimensions = Vec::new();
-    for _ in 0..count {
-        let length = reader.i32()?;
-        let lower = reader.i32()?;
-        dimensions.push(Dimension { lower, length });
-    }
+    let dimensions: Vec<_> =
+        reader.dimensions(header)?.into_iter().map(|(lower, length)| Dimension { lower, length }).collect();
     let elements = (0..Array::element_count(&dimensions)?).map(|_| decode_item(&mut reader, element_type, settings));
     let elements = Datum::collect_within_limit(elements)?;
     reader.finish()?;
@@ -45,7 +37,7 @@ pub(super) fn decode_record(bytes: &[u8], ty: &Type, settings: &Settings) -> Res
         return Err(Error::new(ErrorKind::DatatypeMismatch, message));
     }
     let values = Datum::collect_within_limit(row_type.fields.iter().enumerate().map(|(index, field)| {
-        if let Some(mismatch) = type_mismatch(&mut reader, &field.ty)? {
+        if let Some(mismatch) = type_mismatch(reader.i32()?.cast_unsigned(), &field.ty) {
             let message = format!("binary data has type {mismatch} in record column {}", index + 1);
             return Err(Error::new(ErrorKind::DatatypeMismatch, message));
         }
@@ -55,27 +47,17 @@ pub(super) fn decode_record(bytes: &[u8], ty: &Type, settings: &Settings) -> Res
     Ok(Record::new(row_type, values))
 }
 
-/// Reads the object ID of a type. Returns a description of both types if it is not the expected one.
-fn type_mismatch(reader: &mut Reader<'_>, expected: &Type) -> Result<Option<String>> {
-    let oid = reader.i32()?.cast_unsigned();
+/// Returns a description of both types if an object ID is not that of the expected type.
+fn type_mismatch(oid: u32, expected: &Type) -> Option<String> {
     if oid == expected.oid() || oid.max(expected.oid()) >= FIRST_UNSTABLE_OID {
-        return Ok(None);
+        return None;
     }
     let name = TypeId::from_oid(oid).map_or("???", |id| id.info().sql_name);
-    Ok(Some(format!("{oid} ({name}) instead of expected {} ({})", expected.oid(), expected.name())))
+    Some(format!("{oid} ({name}) instead of expected {} ({})", expected.oid(), expected.name()))
 }
 
 pub(super) fn decode_item(reader: &mut Reader<'_>, ty: &Type, settings: &Settings) -> Result<Datum> {
-    let length = reader.i32()?;
-    if length == NULL_LENGTH {
-        return Ok(Datum::Null);
-    }
-    let bytes = usize::try_from(length).ok().and_then(|length| reader.take(length).ok());
-    Datum::decode(bytes.ok_or_else(|| invalid("insufficient data left in message".to_string()))?, ty, settings)
-}
-
-fn invalid(message: String) -> Error {
-    Error::new(ErrorKind::InvalidBinary, message)
+    reader.item()?.map_or(Ok(Datum::Null), |bytes| Datum::decode(bytes, ty, settings))
 }
 
 pub(super) fn encode_array(array: &Array, element_oid: u32, out: &mut Vec<u8>) {

@@ -6,7 +6,6 @@ mod composite;
 mod range;
 mod size;
 
-use super::binary_reader::{Reader, read_exactly};
 use super::modifier::MAX_NAME_BYTES;
 use super::{
     Array, Bits, Date, Datum, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp,
@@ -14,6 +13,7 @@ use super::{
 };
 use crate::catalog::TypeId;
 use crate::stack;
+use atoll_model::binary::{Reader, read_exactly};
 use atoll_model::{Error, ErrorKind, Result};
 
 impl Datum {

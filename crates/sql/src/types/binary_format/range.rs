@@ -3,8 +3,8 @@
 //! Invariant: a range is a byte of flags followed by its finite bounds. A multirange is a count followed by ranges.
 
 use super::composite::{decode_item, encode_item};
-use crate::types::binary_reader::Reader;
 use crate::types::{Datum, Ranges, Settings, Type};
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result};
 
 const EMPTY: u8 = 1;

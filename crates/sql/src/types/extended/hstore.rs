@@ -4,9 +4,9 @@
 
 use super::input::invalid_binary;
 use super::scanner::Scanner;
-use crate::types::binary_reader::Reader;
 use crate::types::float::is_space;
 use crate::types::{Datum, json};
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use smol_str::SmolStr;
 

@@ -32,10 +32,10 @@ pub use tsquery::TsQuery;
 pub use tsvector::TsVector;
 pub use vector::Vector;
 
-use super::binary_reader::read_exactly;
 use super::bytes_key::append_bytes_key;
 use super::{Datum, FromDatum};
 use crate::catalog::TypeId;
+use atoll_model::binary::read_exactly;
 use atoll_model::text::check_text;
 use atoll_model::{Error, Result};
 use input::invalid_binary;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: coordinates are printed exactly, whatever `extra_float_digits` is.
 
-use crate::types::binary_reader::Reader;
 use crate::types::float::{self, is_space};
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result};
 
 /// A `point` value: x and y.

@@ -6,7 +6,7 @@ use super::input::invalid_binary;
 use super::scanner::Scanner;
 use super::tsvector::{self, MAX_BYTES, WEIGHTS, weight_of};
 use crate::stack::{Child, grow};
-use crate::types::binary_reader::Reader;
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 

@@ -5,8 +5,8 @@
 use super::input::invalid_binary;
 use super::scanner::Scanner;
 use crate::types::Datum;
-use crate::types::binary_reader::Reader;
 use crate::types::float::is_space;
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a vector has between 1 and [`MAX_DIMENSIONS`] elements, and all are finite.
 
-use crate::types::binary_reader::Reader;
 use crate::types::float::is_space;
 use crate::types::{NO_MODIFIER, float};
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result};
 
 const MAX_DIMENSIONS: usize = 16_000;

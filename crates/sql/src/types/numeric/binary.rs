@@ -6,13 +6,9 @@
 use super::decimal::{Rounding, divide_inline, scale_up};
 use super::digits::{Digits, MAX_SCALE};
 use super::{Numeric, Repr, assemble};
+use atoll_model::binary::{NumericSign, RawNumeric};
 use atoll_model::{Error, ErrorKind, Result};
 
-const SIGN_POSITIVE: u16 = 0x0000;
-const SIGN_NEGATIVE: u16 = 0x4000;
-const SIGN_NAN: u16 = 0xC000;
-const SIGN_INFINITY: u16 = 0xD000;
-const SIGN_NEGATIVE_INFINITY: u16 = 0xF000;
 /// The scale that PostgreSQL sends with an infinity.
 const INFINITY_SCALE: u16 = 32;
 /// The number of groups that any `i128` fits in.
@@ -20,11 +16,11 @@ const MAX_INLINE_GROUPS: usize = 10;
 
 pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
     let (sign, scale) = match value.0 {
-        Repr::NaN => (SIGN_NAN, 0),
-        Repr::Infinity { negative: false } => (SIGN_INFINITY, INFINITY_SCALE),
-        Repr::Infinity { negative: true } => (SIGN_NEGATIVE_INFINITY, INFINITY_SCALE),
-        _ if value.is_negative() => (SIGN_NEGATIVE, value.scale()),
-        _ => (SIGN_POSITIVE, value.scale()),
+        Repr::NaN => (NumericSign::NaN, 0),
+        Repr::Infinity { negative: false } => (NumericSign::Infinity, INFINITY_SCALE),
+        Repr::Infinity { negative: true } => (NumericSign::NegativeInfinity, INFINITY_SCALE),
+        _ if value.is_negative() => (NumericSign::Negative, value.scale()),
+        _ => (NumericSign::Positive, value.scale()),
     };
     if let Some((mut rest, fraction_groups)) = aligned_to_groups(value) {
         let mut groups = [0_u16; MAX_INLINE_GROUPS];
@@ -39,7 +35,7 @@ pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
         }
         let weight = (MAX_INLINE_GROUPS - start) as i32 - fraction_groups - 1;
         let end = groups.iter().rposition(|group| *group != 0).map_or(start, |last| last + 1);
-        for word in [(end - start) as u16, weight as u16, sign, scale].iter().chain(&groups[start..end]) {
+        for word in [(end - start) as u16, weight as u16, sign as u16, scale].iter().chain(&groups[start..end]) {
             out.extend_from_slice(&word.to_be_bytes());
         }
         return;
@@ -48,7 +44,9 @@ pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
         let weight = digits.weight();
         let count = if digits.is_zero() { 0 } else { weight - digits.last_exponent().div_euclid(4) + 1 };
         let groups = (0..count).map(|index| digits.group(weight - index));
-        out.extend([count as u16, weight as u16, sign, scale].into_iter().chain(groups).flat_map(u16::to_be_bytes));
+        out.extend(
+            [count as u16, weight as u16, sign as u16, scale].into_iter().chain(groups).flat_map(u16::to_be_bytes),
+        );
     });
 }
 
@@ -59,48 +57,33 @@ fn aligned_to_groups(value: &Numeric) -> Option<(u128, i32)> {
     Some((scale_up(mantissa, 4 * fraction_groups - scale)?.unsigned_abs(), fraction_groups))
 }
 
-/// Builds the number `groups * 10^exponent` without going through its digits, if it is small enough.
-fn from_few_groups(negative: bool, groups: &[[u8; 2]], exponent: i64, scale: u16) -> Option<Numeric> {
-    (groups.len() < MAX_INLINE_GROUPS).then_some(())?;
-    let digits = groups.iter().fold(0_i128, |sum, group| sum * 10_000 + i128::from(u16::from_be_bytes(*group)));
-    let shift = i32::try_from(exponent + i64::from(scale)).ok()?;
+/// Builds a finite number without going through its digits, if it is small enough.
+fn from_few_groups(raw: &RawNumeric<'_>) -> Option<Numeric> {
+    (raw.groups().len() < MAX_INLINE_GROUPS).then_some(())?;
+    let digits = raw.groups().fold(0_i128, |sum, group| sum * 10_000 + i128::from(group));
+    let shift = raw.exponent() + i32::from(raw.scale);
     let magnitude = if shift >= 0 {
         scale_up(digits, shift)?
     } else {
         divide_inline(digits, scale_up(1, -shift)?, Rounding::Truncate)
     };
-    Numeric::inline(if negative { -magnitude } else { magnitude }, scale.into())
+    Numeric::inline(if raw.is_negative() { -magnitude } else { magnitude }, raw.scale.into())
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Numeric> {
-    let invalid =
-        |field: &str| Error::new(ErrorKind::InvalidBinary, format!("invalid {field} in external \"numeric\" value"));
-    let (words, odd_byte) = bytes.as_chunks::<2>();
-    let [count, weight, sign, scale, groups @ ..] = words else { return Err(invalid("length")) };
-    let sign = u16::from_be_bytes(*sign);
-    let scale = u16::from_be_bytes(*scale);
-    if !odd_byte.is_empty() || groups.len() != usize::from(u16::from_be_bytes(*count)) {
-        return Err(invalid("length"));
+    let raw = RawNumeric::parse(bytes)?;
+    if i32::from(raw.scale) > MAX_SCALE {
+        return Err(RawNumeric::invalid("scale"));
     }
-    let special = match sign {
-        SIGN_POSITIVE | SIGN_NEGATIVE => None,
-        SIGN_NAN => Some(Numeric::nan()),
-        SIGN_INFINITY | SIGN_NEGATIVE_INFINITY => Some(Numeric::infinity(sign == SIGN_NEGATIVE_INFINITY)),
-        _ => return Err(invalid("sign")),
-    };
-    if i32::from(scale) > MAX_SCALE {
-        return Err(invalid("scale"));
+    match raw.sign {
+        NumericSign::NaN => Ok(Numeric::nan()),
+        NumericSign::Infinity => Ok(Numeric::infinity(false)),
+        NumericSign::NegativeInfinity => Ok(Numeric::infinity(true)),
+        NumericSign::Positive | NumericSign::Negative => from_few_groups(&raw).map_or_else(
+            || assemble(raw.is_negative(), raw.digits(), i64::from(raw.exponent()), i64::from(raw.scale)),
+            Ok,
+        ),
     }
-    let exponent = 4 * (i64::from(i16::from_be_bytes(*weight)) + 1 - groups.len() as i64);
-    let values = groups.iter().map(|group| u16::from_be_bytes(*group));
-    if values.clone().any(|group| group > 9999) {
-        return Err(invalid("digit"));
-    }
-    let digits = values.flat_map(|group| [1000u16, 100, 10, 1].map(|unit| (group / unit % 10) as u8));
-    let negative = sign == SIGN_NEGATIVE;
-    special
-        .or_else(|| from_few_groups(negative, groups, exponent, scale))
-        .map_or_else(|| assemble(negative, digits, exponent, i64::from(scale)), Ok)
 }
 
 const TAG_NEGATIVE_INFINITY: u8 = 1;

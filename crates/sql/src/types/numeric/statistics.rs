@@ -5,8 +5,8 @@
 use super::Numeric;
 use super::decimal::{Decimal, Rounding, multiply, scale_up};
 use super::digits::quotient_scale;
-use crate::types::binary_reader::Reader;
 use atoll_model::Result;
+use atoll_model::binary::Reader;
 use num_bigint::BigInt;
 use num_traits::{Signed, Zero};
 

@@ -4,8 +4,8 @@
 
 use super::statistics::SumOfSquares;
 use super::{Numeric, Repr, math};
-use crate::types::binary_reader::Reader;
 use atoll_model::Result;
+use atoll_model::binary::Reader;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

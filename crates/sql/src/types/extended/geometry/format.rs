@@ -5,10 +5,10 @@
 use super::plane::{Xy, is_zero};
 use super::{Circle, Geometry, Line, Path, Polygon, Rectangle, Segment};
 use crate::catalog::TypeId;
-use crate::types::binary_reader::Reader;
 use crate::types::extended::Point;
 use crate::types::extended::input::{invalid_binary, invalid_text};
 use crate::types::float::{self, is_space};
+use atoll_model::binary::Reader;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 
 impl Geometry {
