@@ -51,6 +51,6 @@ pub use range::Ranges;
 pub(crate) use range::Span;
 pub use record::Record;
 pub use sql_type::{Field, NO_MODIFIER, RowType, Type};
-pub(crate) use text_format::xml::{is_xml_content, is_xml_document};
+pub(crate) use text_format::xml::{is_xml_content, is_xml_document, scanner as xml_scanner};
 pub use user_type::{Domain, EnumValue, UserKind, UserType};
 pub use uuid::Uuid;

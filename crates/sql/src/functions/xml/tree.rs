@@ -6,6 +6,7 @@ use crate::functions::Environment;
 use crate::functions::string::build::append;
 use crate::stack::grow;
 use crate::types::is_xml_document;
+use crate::types::xml_scanner::{Scanner, Token, unescape};
 use atoll_model::{Error, ErrorKind, Result};
 use std::iter::successors;
 use std::rc::Rc;
@@ -73,39 +74,39 @@ fn is_uri(text: &str) -> bool {
         && text.split('%').skip(1).all(is_escape)
 }
 
-/// Removes and returns the text before `end`, and skips `end`.
-fn until<'a>(rest: &mut &'a str, end: &str) -> Result<&'a str> {
-    let (before, after) = rest.split_once(end).ok_or_else(malformed)?;
-    *rest = after;
-    Ok(before)
-}
-
 impl<'a> Tree<'a> {
     /// Parses a document whose lines end with line feeds.
-    pub fn parse(mut rest: &'a str, environment: &dyn Environment) -> Result<Self> {
-        if !is_xml_document(rest) {
+    pub fn parse(text: &'a str, environment: &dyn Environment) -> Result<Self> {
+        if !is_xml_document(text) {
             return Err(malformed());
         }
         let root = Node { declarations: vec![("xml", XML_NAMESPACE.into())], ..Node::default() };
         let mut tree = Tree { nodes: vec![root], declarations: 0 };
+        let mut scanner = Scanner::new(text);
+        scanner.declaration().ok_or_else(malformed)?;
         let mut open = 0;
-        while rest.contains('<') {
+        loop {
             environment.check_interrupt()?;
-            let text = until(&mut rest, "<")?;
-            if open != 0 && !text.is_empty() {
-                tree.push(open, Kind::Text, "", unescape(text)?)?;
-            }
-            if rest.starts_with('/') {
-                until(&mut rest, ">")?;
-                tree.nodes[open].end = tree.nodes.len();
-                open = tree.nodes[open].parent.ok_or_else(malformed)?;
-            } else if rest.starts_with(['!', '?']) {
-                tree.read_leaf(open, &mut rest)?;
-            } else {
-                let element = tree.read_tag(open, &mut rest)?;
-                if until(&mut rest, ">")?.is_empty() {
-                    open = element;
+            match scanner.token().ok_or_else(malformed)? {
+                Token::Text(_) if open == 0 => {}
+                Token::Text(data) => tree.push(open, Kind::Text, "", unescape(data).ok_or_else(malformed)?)?,
+                Token::Cdata(data) => tree.push_cdata(open, data)?,
+                Token::Comment(data) => tree.push(open, Kind::Comment, "", data.to_owned())?,
+                Token::Instruction { name, data } => tree.push(open, Kind::Instruction, name, data.to_owned())?,
+                Token::Doctype => {
+                    return Err(Error::unsupported("XPath is not supported for a document with a DOCTYPE"));
                 }
+                Token::StartTag(name) => {
+                    tree.push(open, Kind::Element, name, String::new())?;
+                    open = tree.nodes.len() - 1;
+                }
+                Token::Attribute { name, value } => tree.push_attribute(open, name, value)?,
+                Token::TagEnd { is_empty: false } => {}
+                Token::TagEnd { is_empty: true } | Token::EndTag(_) => {
+                    tree.nodes[open].end = tree.nodes.len();
+                    open = tree.nodes[open].parent.ok_or_else(malformed)?;
+                }
+                Token::End => break,
             }
         }
         tree.nodes[0].end = tree.nodes.len();
@@ -123,62 +124,36 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    fn push(&mut self, parent: usize, kind: Kind, name: &'a str, value: String) -> Result<usize> {
+    fn push(&mut self, parent: usize, kind: Kind, name: &'a str, value: String) -> Result<()> {
         self.check_limits(parent)?;
-        let id = self.nodes.len();
-        self.nodes.push(Node { kind, name, value, parent: Some(parent), end: id + 1, ..Node::default() });
-        Ok(id)
-    }
-
-    fn read_leaf(&mut self, parent: usize, rest: &mut &'a str) -> Result<()> {
-        if let Some(after) = rest.strip_prefix("!--") {
-            *rest = after;
-            self.push(parent, Kind::Comment, "", until(rest, "-->")?.to_owned())?;
-        } else if let Some(after) = rest.strip_prefix("![CDATA[") {
-            *rest = after;
-            let text = until(rest, "]]>")?;
-            let last = self.nodes.len() - 1;
-            if self.nodes[last].kind == Kind::Cdata && self.nodes[last].parent == Some(parent) {
-                self.nodes[last].value.push_str(text);
-            } else {
-                self.push(parent, Kind::Cdata, "", text.to_owned())?;
-            }
-        } else if let Some(after) = rest.strip_prefix('?') {
-            *rest = after;
-            let text = until(rest, "?>")?;
-            let (name, data) = text.split_once([' ', '\t', '\n']).unwrap_or((text, ""));
-            if name != "xml" {
-                self.push(parent, Kind::Instruction, name, data.trim_ascii_start().to_owned())?;
-            }
-        } else {
-            return Err(Error::unsupported("XPath is not supported for a document with a DOCTYPE"));
-        }
+        let end = self.nodes.len() + 1;
+        self.nodes.push(Node { kind, name, value, parent: Some(parent), end, ..Node::default() });
         Ok(())
     }
 
-    /// Reads a start tag up to its `>` or `/>`.
-    fn read_tag(&mut self, parent: usize, rest: &mut &'a str) -> Result<usize> {
-        let (name, after) = rest.split_at(rest.find([' ', '\t', '\n', '/', '>']).ok_or_else(malformed)?);
-        let element = self.push(parent, Kind::Element, name, String::new())?;
-        *rest = after.trim_ascii_start();
-        while !rest.starts_with(['/', '>']) {
-            let name = until(rest, "=")?.trim_ascii();
-            let (quote, mut after) = rest.trim_ascii_start().split_at_checked(1).ok_or_else(malformed)?;
-            let value = unescape(&until(&mut after, quote)?.replace(['\t', '\n'], " "))?;
-            *rest = after.trim_ascii_start();
-            if let ("xmlns", prefix) = name.split_once(':').unwrap_or((name, "")) {
-                self.check_limits(parent)?;
-                if !is_uri(&value) {
-                    return Err(malformed().detail("A namespace is not a valid URI."));
-                }
-                self.declarations += 1;
-                self.nodes[element].declarations.push((prefix, value.into()));
-            } else {
-                self.push(element, Kind::Attribute, name, value)?;
-            }
+    /// Adjacent CDATA sections form one node.
+    fn push_cdata(&mut self, parent: usize, data: &str) -> Result<()> {
+        if let Some(last) = self.nodes.last_mut().filter(|last| last.kind == Kind::Cdata && last.parent == Some(parent))
+        {
+            last.value.push_str(data);
+            return Ok(());
         }
-        self.nodes[element].end = self.nodes.len();
-        Ok(element)
+        self.push(parent, Kind::Cdata, "", data.to_owned())
+    }
+
+    /// Adds an attribute, or the declaration of a namespace.
+    fn push_attribute(&mut self, element: usize, name: &'a str, value: &str) -> Result<()> {
+        let value = unescape(&value.replace(['\t', '\n'], " ")).ok_or_else(malformed)?;
+        let ("xmlns", prefix) = name.split_once(':').unwrap_or((name, "")) else {
+            return self.push(element, Kind::Attribute, name, value);
+        };
+        self.check_limits(self.nodes[element].parent.unwrap_or_default())?;
+        if !is_uri(&value) {
+            return Err(malformed().detail("A namespace is not a valid URI."));
+        }
+        self.declarations += 1;
+        self.nodes[element].declarations.push((prefix, value.into()));
+        Ok(())
     }
 
     fn find_namespace(&self, id: usize) -> Result<Option<(usize, Rc<str>)>> {
@@ -295,26 +270,5 @@ pub(super) fn escape(text: &str) -> Result<String> {
         };
         append(&mut out, escaped)?;
     }
-    Ok(out)
-}
-
-fn unescape(mut rest: &str) -> Result<String> {
-    let mut out = String::new();
-    while rest.contains('&') {
-        out.push_str(until(&mut rest, "&")?);
-        out.push(match until(&mut rest, ";")? {
-            "lt" => '<',
-            "gt" => '>',
-            "amp" => '&',
-            "apos" => '\'',
-            "quot" => '"',
-            number => {
-                let radix = if number.starts_with("#x") { 16 } else { 10 };
-                let code = u32::from_str_radix(number.trim_start_matches(['#', 'x']), radix);
-                code.ok().and_then(char::from_u32).ok_or_else(malformed)?
-            }
-        });
-    }
-    out.push_str(rest);
     Ok(out)
 }
