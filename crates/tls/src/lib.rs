@@ -1,4 +1,4 @@
-//! TLS for client connections, with libpq's semantics for `sslmode`.
+//! TLS and password authentication for client connections, with libpq's semantics for `sslmode`.
 //!
 //! `prefer` (the default) and `require` encrypt but accept any certificate, so they protect against eavesdropping but
 //! not against a man-in-the-middle. With `sslrootcert`, the certificate must be signed by that CA. `verify-full` also
@@ -7,12 +7,14 @@
 mod binding;
 mod certificate;
 mod der;
+mod login;
 mod parameters;
 mod provider;
 mod server;
 mod verifier;
 
 pub use binding::channel_binding;
+pub use login::{Credentials, Login, LoginError};
 pub use provider::{install_provider, provider};
 pub use server::server_config;
 

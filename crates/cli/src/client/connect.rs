@@ -1,7 +1,6 @@
 //! Connection setup and authentication.
 
-use fallible_iterator::FallibleIterator;
-use postgres_protocol::authentication::{md5_hash, sasl};
+use atoll_tls::{Credentials, Login, LoginError};
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use tokio_postgres::config::ChannelBinding;
@@ -51,78 +50,42 @@ impl Target {
     }
 
     async fn authenticate(&self, client: &mut Client, binding: Option<Vec<u8>>) -> Result<(), ClientError> {
-        let require_password = || {
-            self.password.as_deref().ok_or_else(|| ClientError::Connect {
-                address: self.address.to_string(),
-                reason: format!(
-                    "password is required for user \"{}\"; specify it in the URL or in PGPASSWORD",
-                    self.user()
-                ),
-            })
-        };
-        let binding = binding.filter(|_| self.config.get_channel_binding() != ChannelBinding::Disable);
-        // True until the server has proved that it is the other end of the TLS connection.
-        let mut needs_binding = self.config.get_channel_binding() == ChannelBinding::Require;
-        let no_binding = || ClientError::Connect {
-            address: self.address.to_string(),
-            reason: "channel binding is required, but the server did not use it".into(),
-        };
-        let mut scram: Option<sasl::ScramSha256> = None;
-        let no_exchange = || ClientError::Unexpected("SASL message received before the exchange started");
+        let mut login = Login::new(Credentials {
+            user: self.user(),
+            password: self.password.as_deref(),
+            binding: binding.filter(|_| self.config.get_channel_binding() != ChannelBinding::Disable),
+            needs_binding: self.config.get_channel_binding() == ChannelBinding::Require,
+        });
         loop {
-            match client.message().await? {
-                Message::AuthenticationOk
-                | Message::AuthenticationCleartextPassword
-                | Message::AuthenticationMd5Password(_)
-                    if needs_binding =>
-                {
-                    return Err(no_binding());
-                }
-                Message::AuthenticationOk => return Ok(()),
-                Message::AuthenticationCleartextPassword => {
-                    frontend::password_message(require_password()?, &mut client.output)?;
-                }
-                Message::AuthenticationMd5Password(body) => {
-                    let hash = md5_hash(self.user().as_bytes(), require_password()?, body.salt());
-                    frontend::password_message(hash.as_bytes(), &mut client.output)?;
-                }
-                Message::AuthenticationSasl(body) => {
-                    let offers_binding = body.mechanisms().any(|m| Ok(m == sasl::SCRAM_SHA_256_PLUS))?;
-                    let (mechanism, channel) = match binding.clone() {
-                        Some(data) if offers_binding => {
-                            (sasl::SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(data))
-                        }
-                        _ if needs_binding => return Err(no_binding()),
-                        Some(_) => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unrequested()),
-                        None => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
-                    };
-                    if !body.mechanisms().any(|m| Ok(m == mechanism))? {
-                        return Err(ClientError::Unexpected(
-                            "none of the server's SASL authentication mechanisms are supported",
-                        ));
-                    }
-                    let exchange = sasl::ScramSha256::new(require_password()?, channel);
-                    frontend::sasl_initial_response(mechanism, exchange.message(), &mut client.output)?;
-                    scram = Some(exchange);
-                }
-                Message::AuthenticationSaslContinue(body) => {
-                    let exchange = scram.as_mut().ok_or_else(no_exchange)?;
-                    exchange.update(body.data())?;
-                    frontend::sasl_response(exchange.message(), &mut client.output)?;
-                }
-                Message::AuthenticationSaslFinal(body) => {
-                    scram.as_mut().ok_or_else(no_exchange)?.finish(body.data())?;
-                    needs_binding = false;
-                }
-                Message::ErrorResponse(body) => {
-                    return Err(self.connect_error(ServerError::read(body.fields())?));
-                }
-                Message::NoticeResponse(_) => {}
-                _ => {
-                    return Err(ClientError::Unexpected("authentication method is not supported"));
-                }
+            let is_authenticated = match client.message().await? {
+                Message::ErrorResponse(body) => return Err(self.connect_error(ServerError::read(body.fields())?)),
+                Message::NoticeResponse(_) => false,
+                message => login.respond(message, &mut client.output).map_err(|error| self.login_error(error))?,
+            };
+            if is_authenticated {
+                return Ok(());
             }
             client.flush().await?;
+        }
+    }
+
+    fn login_error(&self, error: LoginError) -> ClientError {
+        let refused = |reason: String| ClientError::Connect { address: self.address.to_string(), reason };
+        match error {
+            LoginError::NoPassword => refused(format!(
+                "password is required for user \"{}\"; specify it in the URL or in PGPASSWORD",
+                self.user()
+            )),
+            LoginError::NoBinding => refused("channel binding is required, but the server did not use it".into()),
+            LoginError::NoMechanism => {
+                ClientError::Unexpected("none of the server's SASL authentication mechanisms are supported")
+            }
+            LoginError::UnsupportedMethod => ClientError::Unexpected("authentication method is not supported"),
+            LoginError::ExchangeNotStarted => {
+                ClientError::Unexpected("SASL message received before the exchange started")
+            }
+            LoginError::ExchangeIncomplete => ClientError::Unexpected("the SCRAM exchange was not completed"),
+            LoginError::Invalid(error) => error.into(),
         }
     }
 }

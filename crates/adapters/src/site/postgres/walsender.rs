@@ -8,9 +8,9 @@ use super::error::ServerError;
 use super::tls::Tls;
 use crate::site::name::SiteName;
 use atoll_model::{Error, Result};
+use atoll_tls::{Credentials, Login, LoginError};
 use bytes::{Buf as _, BytesMut};
 use fallible_iterator::FallibleIterator as _;
-use postgres_protocol::authentication::{md5_hash, sasl};
 use postgres_protocol::message::backend::{ErrorResponseBody, Header, Message};
 use postgres_protocol::message::frontend;
 use socket2::{SockRef, TcpKeepalive};
@@ -105,52 +105,34 @@ impl WalSender {
     }
 
     async fn authenticate(&mut self, config: &Config, binding: Option<Vec<u8>>) -> Result<()> {
-        let site = self.input.site.clone();
-        let password = || config.get_password().ok_or_else(|| site.unavailable("password missing"));
-        let binding = binding.filter(|_| config.get_channel_binding() != ChannelBinding::Disable);
-        let needs_binding = config.get_channel_binding() == ChannelBinding::Require;
-        let no_binding = || site.unavailable("server did not use channel binding");
-        match self.input.next().await? {
-            Some(Message::AuthenticationSasl(body)) => {
-                let offers_binding = body.mechanisms().any(|name| Ok(name == sasl::SCRAM_SHA_256_PLUS));
-                let offers_binding = offers_binding.map_err(|error| site.unavailable(error))?;
-                let (mechanism, channel) = match binding {
-                    Some(data) if offers_binding => {
-                        (sasl::SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(data))
-                    }
-                    _ if needs_binding => return Err(no_binding()),
-                    Some(_) => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unrequested()),
-                    None => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
-                };
-                let exchange = sasl::ScramSha256::new(password()?, channel);
-                self.run_scram(mechanism, exchange).await
+        let mut login = Login::new(Credentials {
+            user: config.get_user().unwrap_or_default(),
+            password: config.get_password(),
+            binding: binding.filter(|_| config.get_channel_binding() != ChannelBinding::Disable),
+            needs_binding: config.get_channel_binding() == ChannelBinding::Require,
+        });
+        loop {
+            let mut response = BytesMut::new();
+            let request = self.input.next().await?.ok_or(LoginError::UnsupportedMethod);
+            let result = request.and_then(|message| login.respond(message, &mut response));
+            if result.map_err(|error| login_error(&self.input.site, error))? {
+                return Ok(());
             }
-            _ if needs_binding => Err(no_binding()),
-            Some(Message::AuthenticationOk) => Ok(()),
-            Some(Message::AuthenticationCleartextPassword) => {
-                let password = password()?;
-                self.output.send(|out| frontend::password_message(password, out)).await
-            }
-            Some(Message::AuthenticationMd5Password(body)) => {
-                let hash = md5_hash(config.get_user().unwrap_or_default().as_bytes(), password()?, body.salt());
-                self.output.send(|out| frontend::password_message(hash.as_bytes(), out)).await
-            }
-            _ => Err(site.unavailable("authentication method is not supported")),
+            self.output.write(&response).await?;
         }
     }
+}
 
-    async fn run_scram(&mut self, mechanism: &str, mut exchange: sasl::ScramSha256) -> Result<()> {
-        let site = self.input.site.clone();
-        let incomplete = || site.unavailable("the server has not completed the SCRAM exchange");
-        self.output.send(|out| frontend::sasl_initial_response(mechanism, exchange.message(), out)).await?;
-        let Some(Message::AuthenticationSaslContinue(body)) = self.input.next().await? else {
-            return Err(incomplete());
-        };
-        exchange.update(body.data()).map_err(|error| site.unavailable(error))?;
-        self.output.send(|out| frontend::sasl_response(exchange.message(), out)).await?;
-        let Some(Message::AuthenticationSaslFinal(body)) = self.input.next().await? else { return Err(incomplete()) };
-        exchange.finish(body.data()).map_err(|error| site.unavailable(error))
-    }
+fn login_error(site: &SiteName, error: LoginError) -> Error {
+    site.unavailable(match error {
+        LoginError::NoPassword => "password missing",
+        LoginError::NoBinding => "server did not use channel binding",
+        LoginError::NoMechanism | LoginError::UnsupportedMethod | LoginError::ExchangeNotStarted => {
+            "authentication method is not supported"
+        }
+        LoginError::ExchangeIncomplete => "the server has not completed the SCRAM exchange",
+        LoginError::Invalid(error) => return site.unavailable(error),
+    })
 }
 
 impl Input {
@@ -221,7 +203,11 @@ impl Output {
     pub(super) async fn send(&mut self, encode: impl FnOnce(&mut BytesMut) -> io::Result<()>) -> Result<()> {
         let mut message = BytesMut::new();
         encode(&mut message).map_err(|error| self.site.unavailable(error))?;
-        self.socket.write_all(&message).await.map_err(|error| self.site.unavailable(error))?;
+        self.write(&message).await
+    }
+
+    async fn write(&mut self, message: &[u8]) -> Result<()> {
+        self.socket.write_all(message).await.map_err(|error| self.site.unavailable(error))?;
         self.socket.flush().await.map_err(|error| self.site.unavailable(error))
     }
 }
