@@ -11,6 +11,7 @@ use atoll_model::Result;
 use atoll_ports::work::Chain;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
+use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +21,16 @@ use std::time::Instant;
 const MAX_INDENT: usize = 64;
 
 /// Explains a statement. The internal format shows it as it runs if it is large.
-pub async fn explain(
+pub fn explain<'a>(
+    plan: &'a Arc<RowPlan>,
+    cx: RunContext,
+    parameters: &'a [Datum],
+    options: &'a ExplainOptions,
+) -> BoxFuture<'a, Result<Vec<String>>> {
+    explain_in_format(plan, cx, parameters, options).boxed()
+}
+
+async fn explain_in_format(
     plan: &Arc<RowPlan>,
     cx: RunContext,
     parameters: &[Datum],

@@ -1,6 +1,9 @@
 //! The row executor: binds a statement with `atoll_sql`, and evaluates it row by row in a transaction. The batch
 //! executor computes the parts that read many rows.
 //!
+//! The entry points return boxed futures. The body of an `async fn` is compiled in each crate that awaits it, so
+//! `session` would otherwise have its own copy of both executors.
+//!
 //! Invariants:
 //! - A statement's scans never see its changes. These are buffered until it has read all its input, unless it only
 //!   inserts into a table that it does not read.
@@ -104,6 +107,7 @@ use atoll_sql::algebra::Command;
 use atoll_sql::types::Datum;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::runtime::SpawnedTask;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
 use query::{Mode, chunks, run_large};
@@ -115,7 +119,11 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
-pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
+pub fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> BoxFuture<'_, Result<Execution>> {
+    dispatch(plan, cx, parameters).boxed()
+}
+
+async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     if plan.is_point() && !cx.nesting.records_writes() {
         return run_point(plan, PointContext::of(&cx), &parameters).await;
     }
@@ -200,28 +208,36 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
 ///
 /// # Errors
 /// 0A000 if the query changes a table, and those of the query.
-pub async fn open_cursor(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<BatchStream> {
-    if plan.writes() {
-        return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
-    }
-    let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-    if plan.may_be_large && cx.allows_batches {
-        return run_large(plan.clone(), cx, parameters).await;
-    }
-    Ok(output::batches(&plan.columns, chunks(plan.clone(), cx, parameters, Mode::Cursor)))
+pub fn open_cursor(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> BoxFuture<'_, Result<BatchStream>> {
+    Box::pin(async move {
+        if plan.writes() {
+            return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
+        }
+        let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
+        if plan.may_be_large && cx.allows_batches {
+            return run_large(plan.clone(), cx, parameters).await;
+        }
+        Ok(output::batches(&plan.columns, chunks(plan.clone(), cx, parameters, Mode::Cursor)))
+    })
 }
 
 /// Runs a statement that returns rows, and returns them as batches.
 ///
 /// # Errors
 /// As for [`run`].
-pub async fn run_to_batches(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<BatchStream> {
-    if !plan.writes_or_locks() {
-        return open_cursor(&plan, cx, parameters).await;
-    }
-    let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
-    let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;
-    Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
+pub fn run_to_batches(
+    plan: Arc<RowPlan>,
+    cx: RunContext,
+    parameters: Vec<Datum>,
+) -> BoxFuture<'static, Result<BatchStream>> {
+    Box::pin(async move {
+        if !plan.writes_or_locks() {
+            return open_cursor(&plan, cx, parameters).await;
+        }
+        let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
+        let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;
+        Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
+    })
 }
 
 /// Runs a statement that writes or locks. Returns the number of affected rows, and the rows for the client.

@@ -96,7 +96,15 @@ pub(crate) async fn run_large(plan: Arc<RowPlan>, cx: RunContext, parameters: Ve
 ///
 /// # Errors
 /// Those of the query, and 53200 if the rows do not fit in memory.
-pub async fn query_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
+pub fn query_rows<'a>(
+    plan: &'a RowPlan,
+    cx: &'a RunContext,
+    parameters: &'a [Datum],
+) -> BoxFuture<'a, Result<Vec<Vec<Datum>>>> {
+    collect_rows(plan, cx, parameters).boxed()
+}
+
+async fn collect_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
     if plan.writes() {
         return Err(Error::unsupported("data-modifying statements in WITH are not supported here"));
     }

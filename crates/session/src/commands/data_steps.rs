@@ -79,7 +79,7 @@ pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
     let plan = bind(cx, statement, cx.identity(), true)?;
     let target = plan.targets.first().ok_or_else(|| Error::internal("a step's statement has no target table"))?;
     let as_owner = cx.restricted_to(cx.catalog().security().owner_of(target.id));
-    Box::pin(as_owner.execute(&plan, vec![])).await.map(drop)
+    as_owner.execute(&plan, vec![]).await.map(drop)
 }
 
 /// Runs an INSERT that copies all rows of `source`.
@@ -105,9 +105,9 @@ pub(super) async fn copy(
         }
         _ if role == CopyRole::Caller => {
             let run = RunContext { owner_session: Some(as_owner.run_context().session), ..cx.run_context() };
-            Box::pin(row::run(&plan, run, vec![])).await.map(drop)
+            row::run(&plan, run, vec![]).await.map(drop)
         }
-        _ => Box::pin(as_owner.execute(&plan, vec![])).await.map(drop),
+        _ => as_owner.execute(&plan, vec![]).await.map(drop),
     };
     copied.map_err(|error| describe_existing_rows(source, error))
 }

@@ -60,7 +60,7 @@ async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oi
     }
     if !updates.is_empty() {
         let plan = bind(format!("WITH {} SELECT 1", updates.join(", ")))?;
-        Box::pin(as_owner.execute(&plan, vec![])).await?;
+        as_owner.execute(&plan, vec![]).await?;
     }
     Ok(())
 }

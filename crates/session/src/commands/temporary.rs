@@ -216,7 +216,7 @@ pub(crate) async fn before_commit(cx: &StatementContext) -> Result<()> {
             cx.txn.begin_statement().await?;
             let delete = build::delete(ddl::table_name(&catalog, name), None).into();
             let plan = cx.bind(&delete, BindOptions { is_internal: true, ..BindOptions::default() })?;
-            Box::pin(cx.execute(&plan, vec![])).await?;
+            cx.execute(&plan, vec![]).await?;
         }
     }
     if dropped.is_empty() { Ok(()) } else { drop_objects(cx, &dropped).await }

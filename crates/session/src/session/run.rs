@@ -278,7 +278,7 @@ impl Runner<'_> {
             return row::run_point(plan, point, &parameters).await;
         }
         let cx = self.context(txn);
-        Box::pin(cx.execute(plan, parameters)).await
+        cx.execute(plan, parameters).await
     }
 
     /// Checks that the session's role may run a statement's plan. Other privileges are checked by each command.

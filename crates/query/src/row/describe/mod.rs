@@ -86,7 +86,7 @@ async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Res
     let execution = if plan.is_point() && !plan.writes() {
         super::run_in_evaluator(plan, cx, parameters).boxed().await?
     } else {
-        super::run(plan, cx, parameters).boxed().await?
+        super::run(plan, cx, parameters).await?
     };
     let mut count = 0;
     match execution {

@@ -22,7 +22,6 @@ use super::query;
 use atoll_model::{Error, ErrorKind, Result, Table};
 use atoll_ports::session::Execution;
 use atoll_sql::types::Datum;
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -153,7 +152,7 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
         return result;
     }
     cx.rewind_cursors(mark.as_ref())?;
-    let mut rows = query::query_rows(plan, cx, parameters).boxed().await?;
+    let mut rows = query::query_rows(plan, cx, parameters).await?;
     rows.truncate(max_rows.unwrap_or(usize::MAX));
     Ok(Outcome { count: rows.len() as u64, rows })
 }

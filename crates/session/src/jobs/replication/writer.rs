@@ -141,7 +141,7 @@ impl Writer {
         let cx = self.begin_change(table, sql).await?;
         let plan = self.plan(&cx, table, sql)?;
         let parameters = plan.parameters(values, &plan.parameter_types, cx.view.transaction_start)?;
-        match Box::pin(cx.execute(&plan, parameters)).await? {
+        match cx.execute(&plan, parameters).await? {
             Execution::Done { rows, .. } => Ok(rows.unwrap_or_default()),
             _ => Err(Error::internal("replicated change has an unexpected result")),
         }
