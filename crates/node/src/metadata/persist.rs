@@ -11,6 +11,7 @@ use atoll_ports::site::{Branch, Meta};
 use atoll_protocol::TransactionId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::fmt::Display;
 
 pub(crate) const CATALOG: &[u8] = b"catalog";
 pub(crate) const PURGES: &[u8] = b"purges";
@@ -71,17 +72,29 @@ pub(crate) fn decision_key(transaction: &TransactionId) -> Vec<u8> {
 pub(crate) fn encode(format: u32, value: &impl Serialize) -> Result<Vec<u8>> {
     let json =
         serde_json::to_vec(value).map_err(|e| Error::internal(format!("could not encode node metadata: {e}")))?;
+    Ok(with_header(format, &json))
+}
+
+fn with_header(format: u32, json: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + json.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&format.to_le_bytes());
-    out.extend_from_slice(&crc32fast::hash(&json).to_le_bytes());
-    out.extend_from_slice(&json);
-    Ok(out)
+    out.extend_from_slice(&crc32fast::hash(json).to_le_bytes());
+    out.extend_from_slice(json);
+    out
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(description: &str, format: u32, bytes: &[u8]) -> Result<T> {
-    let damaged =
-        |reason: &str| Error::new(ErrorKind::DataCorrupted, format!("the stored {description} is damaged: {reason}"));
+    serde_json::from_slice(payload(description, format, bytes)?).map_err(|e| damage_error(description, &e))
+}
+
+fn damage_error(description: &str, reason: &dyn Display) -> Error {
+    Error::new(ErrorKind::DataCorrupted, format!("the stored {description} is damaged: {reason}"))
+}
+
+/// Checks the header of a value, and returns its JSON.
+fn payload<'a>(description: &str, format: u32, bytes: &'a [u8]) -> Result<&'a [u8]> {
+    let damaged = |reason: &str| damage_error(description, &reason);
     let (Some(header), Some(json)) = (bytes.get(..HEADER_BYTES), bytes.get(HEADER_BYTES..)) else {
         return Err(damaged("it is too short"));
     };
@@ -102,7 +115,7 @@ pub(crate) fn decode<T: DeserializeOwned>(description: &str, format: u32, bytes:
     if word(8) != crc32fast::hash(json) {
         return Err(damaged("its checksum does not match"));
     }
-    serde_json::from_slice(json).map_err(|e| damaged(&e.to_string()))
+    Ok(json)
 }
 
 /// Reads a metadata value.

@@ -99,7 +99,12 @@ impl<T: Cell> Cell for Vec<T> {
 
 /// Collects an array.
 pub(super) fn list<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
-    items.into_iter().collect()
+    // `collect` would compile several specializations for each of the hundred callers.
+    let mut all = Vec::new();
+    for item in items {
+        all.push(item);
+    }
+    all
 }
 
 /// Collects an array, which is NULL if it is empty.

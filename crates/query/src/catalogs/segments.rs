@@ -5,8 +5,8 @@
 use super::table::{Context, Declaration, async_table, t};
 use crate::rows::number;
 use atoll_model::Row;
+use atoll_ports::join::join_all;
 use futures::FutureExt as _;
-use futures::future::join_all;
 use std::collections::HashMap;
 
 const COLUMNS: &str = "table_name:text fragment:text site:text segments:int8 rows:int8 bytes:int8 changed_rows:int8";

@@ -20,7 +20,11 @@ pub(crate) fn when(condition: bool, text: &str) -> &str {
 
 /// Returns the items with commas between them.
 pub(crate) fn commas<T: Display>(items: impl IntoIterator<Item = T>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+    let mut texts = Vec::new();
+    for item in items {
+        texts.push(item.to_string());
+    }
+    texts.join(", ")
 }
 
 /// Returns a list between `before` and `after`, or nothing if the list is empty.

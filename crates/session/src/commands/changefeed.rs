@@ -15,7 +15,7 @@ use atoll_sql::syntax::tree::ChangefeedAction;
 
 pub(super) async fn run(cx: &StatementContext, name: &str, action: &ChangefeedAction, text: &str) -> Result<Execution> {
     check_superuser(&cx.shared.cluster.catalog(), &cx.identity().current_user, "manage changefeeds")?;
-    let bound = steps::bind_with(cx, text, |binder| changefeed::bind(binder, name, action)).await?;
+    let bound = steps::bind_with(cx, text, &|binder| changefeed::bind(binder, name, action)).await?;
     let tag = bound.tag;
     let has_steps = !bound.steps.is_empty();
     steps::execute(cx, bound).await?;

@@ -69,7 +69,7 @@ async fn create_and_populate(
     let provisional = steps::bind_once(cx, text, &define)?;
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
     let rows = if query.with_data { cx.rows(plan, parameters).await? } else { vec![] };
-    let mut bound = steps::bind_with(cx, text, define).await?;
+    let mut bound = steps::bind_with(cx, text, &define).await?;
     super::large_load::choose_layout(&mut bound, &rows, &cx.catalog());
     // With IF NOT EXISTS, the table may be one that another transaction has just created.
     let is_skipped = bound.steps.is_empty();

@@ -75,7 +75,7 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
         _ => {
             check_consumer(cx, statement).await?;
             let unsupported = || unsupported::error(statement);
-            steps::bind_with(cx, text, |binder| ddl::bind(statement, binder)?.ok_or_else(unsupported)).await?
+            steps::bind_with(cx, text, &|binder| ddl::bind(statement, binder)?.ok_or_else(unsupported)).await?
         }
     };
     let tag = bound.tag;
@@ -88,7 +88,7 @@ pub(crate) async fn create_large_object_tables(cx: &StatementContext) -> Result<
     let run = cx.run_context();
     let cx = cx.restricted_to(BOOTSTRAP_ROLE);
     run.nesting.begin_utility(&run).await?;
-    steps::execute(&cx, steps::bind_with(&cx, "", large_objects::bind_tables).await?).await
+    steps::execute(&cx, steps::bind_with(&cx, "", &large_objects::bind_tables).await?).await
 }
 
 /// Fetches the definitions of a site's tables, and binds their adoption.
@@ -100,7 +100,7 @@ async fn bind_import(cx: &StatementContext, import: &ImportForeignSchema, text: 
         .named(&import.server)
         .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("site \"{}\" does not exist", import.server)))?;
     let tables = cx.shared.cluster.sites().site_tables(site.id, &import.schema).await?;
-    steps::bind_with(cx, text, |binder| ddl::import_schema(binder, site, import, &tables)).await
+    steps::bind_with(cx, text, &|binder| ddl::import_schema(binder, site, import, &tables)).await
 }
 
 /// Makes the checks of CREATE CONSUMER and ALTER CONSUMER that need the transaction.

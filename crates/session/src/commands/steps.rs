@@ -16,7 +16,7 @@ use atoll_ports::session::Notice;
 pub(super) async fn bind_with(
     cx: &StatementContext,
     text: &str,
-    bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync,
+    bind: &(dyn Fn(&Binder<'_>) -> Result<BoundDdl> + Sync),
 ) -> Result<BoundDdl> {
     loop {
         // Binding cannot wait. If a constant asks for the transaction's ID, wait for it here and bind again.
@@ -24,7 +24,7 @@ pub(super) async fn bind_with(
         if had_id {
             cx.txn.public_id().await?;
         }
-        let bound = match bind_once(cx, text, &bind) {
+        let bound = match bind_once(cx, text, bind) {
             _ if !had_id && cx.txn.has_public_id() => continue,
             result => result?,
         };

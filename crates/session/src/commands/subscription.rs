@@ -80,7 +80,7 @@ fn find(cx: &StatementContext, name: &str) -> Result<RelationId> {
 async fn change_catalog(cx: &StatementContext, tag: &'static str, command: CatalogCommand) -> Result<()> {
     let mut unlocked = BoundDdl::empty(tag);
     unlocked.cascade(command);
-    let bound = steps::bind_with(cx, "", |_| Ok(unlocked.clone())).await?;
+    let bound = steps::bind_with(cx, "", &|_| Ok(unlocked.clone())).await?;
     steps::execute(cx, bound).await
 }
 

@@ -194,7 +194,7 @@ pub(crate) async fn drop_schema(cx: &StatementContext, schema: SchemaId) -> Resu
 }
 
 async fn drop_objects(cx: &StatementContext, objects: &[ObjectId]) -> Result<()> {
-    let bound = steps::bind_with(cx, "", |binder| ddl::drop_silently(binder, objects, "DROP TABLE")).await?;
+    let bound = steps::bind_with(cx, "", &|binder| ddl::drop_silently(binder, objects, "DROP TABLE")).await?;
     Box::pin(steps::execute(cx, bound)).await
 }
 

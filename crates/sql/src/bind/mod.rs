@@ -308,7 +308,12 @@ impl Context<'_> {
         bind: impl FnOnce(&mut Binder<'_>) -> Result<Output>,
     ) -> Result<Plan> {
         let mut b = Binder::new(self.schema, self.settings, parameters);
-        let mut result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
+        let output = bind(&mut b).map_err(|error| self.locate(error))?;
+        self.finish_plan(command, b, output)
+    }
+
+    fn finish_plan(self, command: Command, mut b: Binder<'_>, output: Output) -> Result<Plan> {
+        let mut result = output.project(&mut b).map_err(|error| self.locate(error))?;
         let mut collations = typing::collation::apply(&mut b, &mut result.relation)?.into_iter();
         algebra::remove_unused_columns(&mut result.relation);
         result.relation.walk_exprs_mut(&mut algebra::Expr::mark_waiting);

@@ -57,7 +57,7 @@ impl ClusterContext<'_> {
             cursors: vec![],
         });
         cx.txn.begin_statement().await?;
-        let bound = steps::bind_with(&cx, "", bind).await?;
+        let bound = steps::bind_with(&cx, "", &bind).await?;
         Box::pin(steps::execute(&cx, bound)).await?;
         cx.txn.commit().await?;
         Ok(std::mem::take(&mut *cx.view.session.notices.lock()))

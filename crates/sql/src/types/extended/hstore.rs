@@ -33,9 +33,13 @@ impl Hstore {
             check_value_size(size)?;
             collected.push(pair);
         }
-        collected.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
-        collected.dedup_by(|a, b| a.0 == b.0);
-        Ok(Hstore(collected))
+        Ok(Hstore::sorted(collected))
+    }
+
+    fn sorted(mut pairs: Vec<Pair>) -> Hstore {
+        pairs.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+        pairs.dedup_by(|a, b| a.0 == b.0);
+        Hstore(pairs)
     }
 
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, Option<&str>)> {

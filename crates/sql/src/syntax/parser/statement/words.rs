@@ -43,13 +43,18 @@ pub(in crate::syntax::parser) fn choose<'a, T>(
     let mut best = None;
     let mut best_rank = (0, true);
     for (phrase, value) in choices {
-        let matched = phrase.split(' ').enumerate().take_while(|(index, word)| p.at_word_nth(*index, word)).count();
-        let rank = (matched, matched == phrase.split(' ').count());
+        let rank = rank_of(p, phrase);
         if rank > best_rank {
             (best, best_rank) = (Some((phrase, value)), rank);
         }
     }
     best.map(|(phrase, value)| expect(p, phrase).map(|()| value)).transpose()
+}
+
+/// Returns how many words of a phrase match, and true if that is all of them.
+fn rank_of(p: &Parser, phrase: &str) -> (usize, bool) {
+    let matched = phrase.split(' ').enumerate().take_while(|(index, word)| p.at_word_nth(*index, word)).count();
+    (matched, matched == phrase.split(' ').count())
 }
 
 /// Like [`choose`], but one of the phrases is required.
