@@ -15,10 +15,11 @@ use crate::manifest::{
 use crate::store::RepositoryStore;
 use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table, clock};
 use atoll_ports::backup::{BackupSnapshot, has_backed_up_rows};
+use atoll_ports::join::join_all;
 use atoll_ports::pacing::Pacer;
 use chrono::{DateTime, TimeDelta, Utc};
 use futures::TryStreamExt as _;
-use futures::future::{join_all, try_join};
+use futures::future::try_join;
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

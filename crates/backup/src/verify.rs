@@ -10,8 +10,8 @@ use crate::manifest::{BackupSummary, Chunk, Manifest};
 use crate::store::RepositoryStore;
 use atoll_model::{BLOBS_TABLE, Blob, ClusterId, Error, ErrorKind, RelationId, Result};
 use atoll_ports::change_log::Stamp;
+use atoll_ports::join::join_all;
 use futures::TryStreamExt as _;
-use futures::future::join_all;
 use std::collections::{BTreeMap, HashSet};
 
 const CONCURRENT_CHUNKS: usize = 4;

@@ -27,6 +27,7 @@ pub mod digest;
 pub mod exchange;
 pub mod group;
 pub mod interrupt;
+pub mod join;
 pub mod leaderless;
 pub mod mailbox;
 pub mod monitor;

@@ -6,7 +6,7 @@ use super::segment::SegmentReader;
 use super::{LogArchive, Segment};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
 use atoll_ports::change_log::{LogEvent, SequencePositions, SpanKind, Stamp};
-use futures::future::join_all;
+use atoll_ports::join::join_all;
 use std::collections::VecDeque;
 
 /// The limits on the segments that are fetched concurrently. A busy log has one for each second.

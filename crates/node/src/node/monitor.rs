@@ -9,6 +9,7 @@ use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::counters::{CounterReport, ResetTarget};
+use atoll_ports::join::join_all;
 use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionDetails,
     SessionInfo, Signal, StatementHistory,
@@ -16,7 +17,6 @@ use atoll_ports::monitor::{
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
 use bytes::Bytes;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
@@ -102,7 +102,7 @@ impl ClusterMonitor {
         sessions
     }
 
-    async fn gather<T: DeserializeOwned>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {
+    async fn gather<T: DeserializeOwned + Send>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {
         let mut failure = None;
         let mut outdated = Vec::new();
         let mut reports = Vec::from_iter(own.map(|report| (self.me(), report)));
@@ -124,7 +124,7 @@ impl ClusterMonitor {
     }
 
     /// Like [`Self::gather`], with an entry for each node that has not responded or is not in the term.
-    async fn gather_all<T: DeserializeOwned>(&self, own: Option<T>, request: MonitorRequest) -> NodeReports<T> {
+    async fn gather_all<T: DeserializeOwned + Send>(&self, own: Option<T>, request: MonitorRequest) -> NodeReports<T> {
         let Responses { reports, outdated, .. } = self.gather(own, request).await;
         let mut all = NodeReports::<T>::new();
         all.extend(self.node.sites.nodes().iter().map(|member| (Some(member.node), Err(NoReport::NoResponse))));

@@ -13,13 +13,13 @@ use atoll_model::{
     Replication, Result, Site as Definition, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::{NodeInfo, SiteInfo};
+use atoll_ports::join::join_all;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, Capacity, FenceTarget, FragmentStatistics, ParticipantId, Replica, ScanAdvisor, Site, SiteTable,
 };
 use atoll_ports::statistics::{SegmentUsage, TableStatistics};
-use futures::future::join_all;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -15,9 +15,9 @@ use super::message::{Candidate, ConsensusRequest, INVITE_VERSION, LeaderReply, L
 use super::peer::{Peer, lags, unavailable, write_failure};
 use crate::{node_status, wire};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
+use atoll_ports::join::join_all;
 use atoll_ports::transport::{RpcError, Service, Transport};
 use atoll_protocol::voters::MAX_VOTERS;
-use futures::future::join_all;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{BasicNode, ChangeMembers, RaftMetrics};

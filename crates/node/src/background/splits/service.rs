@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, FragmentId, LayoutRequest, RelationId, RelationName, RepartitionOp, Result, Table, Tag};
+use atoll_ports::join::try_join_all;
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
 use atoll_ports::supervisor::{self, JobId};
-use futures::future::try_join_all;
 
 use super::{SplitManager, backfill, converge, execute, hot, layout, load, spread};
 use crate::background::chunking;

@@ -22,12 +22,12 @@ use atoll_model::{
 };
 use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::digest::Digest;
+use atoll_ports::join::join_all;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange};
 use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
 use checked_replica::{CheckedReplica, SnapshotBranch};
 use differences::differences;
 use differences::{Differences, RowSample};
-use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use orphans::OrphanCandidates;

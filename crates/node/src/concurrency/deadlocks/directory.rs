@@ -11,7 +11,7 @@ use super::graph::LockOwner;
 use crate::cluster::term::wire::DirectoryRequest;
 use crate::cluster::term::{NodeRequest, Term};
 use atoll_model::{NodeId, Result};
-use futures::future::join_all;
+use atoll_ports::join::join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -8,7 +8,8 @@ use crate::cluster::term::{NodeRequest, term_ended};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
 use atoll_ports::change_log::LogPosition;
-use futures::future::{try_join, try_join_all};
+use atoll_ports::join::try_join_all;
+use futures::future::try_join;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,7 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITERS_TIMEOUT: Duration = Duration::from_secs(30);
 const WRITERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-async fn call_others<T: DeserializeOwned>(node: &NodeContext, request: &NodeRequest) -> Result<Vec<T>> {
+async fn call_others<T: DeserializeOwned + Send>(node: &NodeContext, request: &NodeRequest) -> Result<Vec<T>> {
     let Some(term) = &node.role.term else { return Ok(vec![]) };
     let calls = term.other_members().into_iter().map(async |member| {
         let departed = async {

@@ -16,8 +16,8 @@ use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, SiteId};
 use atoll_ports::change_log::{
     CapturedSegment, ChangeCapture, LogEvent, LogPosition, LogStatus, SequencePositions, Span, SpanKind, Stamp,
 };
+use atoll_ports::join::join_all;
 use atoll_ports::site::Site;
-use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atoll_model::{Error, Result};
+use atoll_ports::join::try_join_all;
 use atoll_protocol::group::{Epoch, Index, MemberRole};
-use futures::future::try_join_all;
 use tokio::time::timeout;
 
 use super::supervised::SupervisedGroup;
