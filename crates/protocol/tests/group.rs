@@ -60,7 +60,7 @@ fn survives_all_faults() -> Result<(), String> {
         voters_rebuilt,
         admitted,
         config_changes,
-        quorum_lost,
+        needs_operator,
         ..
     } = total;
     let event_counts = [committed, fenced, trimmed, wiped, diverged, voters_rebuilt, admitted, config_changes];
@@ -68,7 +68,7 @@ fn survives_all_faults() -> Result<(), String> {
         is_replay || event_counts.iter().all(|count| *count >= runs / 4),
         "too little activity in {runs} runs: {total:?}"
     );
-    assert!(quorum_lost <= runs / 50, "too many groups are left without a quorum in {runs} runs: {total:?}");
+    assert!(needs_operator <= runs / 50, "too many groups are left without a quorum in {runs} runs: {total:?}");
     Ok(())
 }
 
@@ -87,8 +87,10 @@ fn survives_lost_and_torn_tails() -> Result<(), String> {
         is_replay || event_counts.iter().all(|count| *count >= runs / 4),
         "too little activity in {runs} runs: {total:?}"
     );
-    let stopped = total.needs_operator + total.quorum_lost;
-    assert!(is_replay || stopped <= runs / 4, "too many groups need an operator in {runs} runs: {total:?}");
+    assert!(
+        is_replay || total.needs_operator <= runs / 20,
+        "too many groups need an operator in {runs} runs: {total:?}"
+    );
     Ok(())
 }
 

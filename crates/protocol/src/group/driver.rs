@@ -18,6 +18,7 @@
 //!   Tests: `group_rebuild.txt`, `group::survives_all_faults`.
 
 use super::{Epoch, History, Index, MemberLog, MemberRole, QuorumConfig};
+use crate::election::nomination::Position;
 use atoll_model::{SiteId, invariant};
 use std::collections::BTreeMap;
 
@@ -47,7 +48,7 @@ pub enum Request {
     },
     /// Drop the batches up to this one.
     Trim(Index),
-    /// Become a voter, and stop being unsure.
+    /// Become a voter, stop being unsure, and forget [`MemberLog::discarded_through`].
     Admit,
     /// Become blank (without a complete copy of the rows), copy the rows of a donor member as of one of its
     /// checkpoints, start an empty log at that checkpoint, store the history, and become a learner.
@@ -56,6 +57,8 @@ pub enum Request {
     /// log](Progress::follows), must not have diverged, and must have promised this epoch when its rows are read. Among
     /// such members, the one with the latest checkpoint is used, because the batches after an older checkpoint may have
     /// been trimmed.
+    ///
+    /// The write that makes the member blank should also store [`Driver::commit_bound`].
     Rebuild(History),
 }
 
@@ -127,6 +130,11 @@ impl Progress {
     /// Returns true if the member was sealed as blank or as a learner, and has not started to catch up.
     pub fn lacks_data(&self) -> bool {
         !self.role.is_voter_or_unsure() && matches!(self.stage, Stage::Sealed(_))
+    }
+
+    /// Returns true if the member [lacks data](Progress::lacks_data) only because an earlier driver was rebuilding it.
+    pub fn has_interrupted_rebuild(&self) -> bool {
+        self.lacks_data() && matches!(&self.stage, Stage::Sealed(log) if log.discarded_through.is_some())
     }
 
     /// Returns true if the member was sealed as unsure, and has neither failed nor been admitted since.
@@ -279,6 +287,13 @@ impl Driver {
         self.log.as_ref().map_or(0, |log| log.committed)
     }
 
+    /// Returns a position at or after every batch that is committed so far, or that an earlier driver can still commit.
+    pub fn commit_bound(&self) -> Option<Position> {
+        let log = self.log.as_ref()?;
+        let index = log.committed.max(log.first_in_epoch - 1);
+        Some(Position { epoch: log.history.epoch_of(index).unwrap_or(self.epoch), index })
+    }
+
     /// Returns true if enough voters accept batches to commit one.
     pub fn has_quorum(&self) -> bool {
         self.is_quorum(|progress| self.can_commit(progress))
@@ -336,9 +351,13 @@ impl Driver {
         match (request, response) {
             (_, MemberResponse::Fenced) => self.is_terminated = true,
             (Request::Seal, MemberResponse::Sealed(member_log)) => {
+                // A member that has lost the write of its admission reports the role that it had before.
+                let has_lost_writes = member_log.role.is_unsure()
+                    || (member_log.role == MemberRole::Learner && progress.role.is_voter_or_unsure());
                 (progress.role, progress.trimmed, progress.matched) = (member_log.role, member_log.trimmed, 0);
                 progress.checkpoint = progress.checkpoint.min(member_log.last).max(member_log.trimmed);
-                self.is_terminated |= self.log.as_ref().is_some_and(|log| log.is_lost_by(member, &member_log));
+                self.is_terminated |=
+                    has_lost_writes && self.log.as_ref().is_some_and(|log| log.is_lost_by(member, &member_log));
                 progress.stage = Stage::Sealed(member_log);
             }
             // This also applies to a member that is scheduled for a rebuild. Only a seal prevents the failed request
@@ -493,8 +512,8 @@ impl Driver {
     }
 
     /// Returns true if the member should be rebuilt now. A voter that is being rebuilt counts as failed until it is
-    /// admitted again. If there were more such voters than the group tolerates failures, no driver could ever start
-    /// again.
+    /// admitted again. If there were more such voters than the group tolerates failures, the next driver would need
+    /// all members.
     fn should_rebuild(&self, member: SiteId) -> bool {
         let Some(progress) = self.members.get(&member) else { return false };
         let needs_unavailable_batches = self.needs_unavailable_batches(progress);
@@ -535,18 +554,18 @@ impl Driver {
 
     /// Returns the latest log of the sealed members, if they include a quorum of voters, or are all the members.
     fn adopt(&self) -> Option<AdoptedLog> {
-        let sealed = self.config.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
-            Stage::Sealed(log) if log.role.is_voter_or_unsure() => Some((*member, log)),
+        let reported = self.config.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
+            Stage::Sealed(log) => Some((*member, log)),
             _ => None,
         });
+        let sealed = reported.clone().filter(|(_, log)| log.role.is_voter_or_unsure());
         let rank = |log: &MemberLog| (log.position(), log.role == MemberRole::Voter, std::cmp::Reverse(log.trimmed));
         let (adopted_from, log) = sealed.clone().max_by_key(|(_, log)| rank(log))?;
         let voters = sealed.clone().filter(|(_, log)| log.role == MemberRole::Voter);
         let has_survivor = voters.clone().any(|(member, _)| Some(member) == self.recovery_source);
         let has_quorum = voters.count() >= self.config.seal_quorum();
-        // A batch that is lost and in no other log may have been committed, if more than t disks are damaged.
-        let has_all = sealed.clone().count() == self.config.members.len()
-            && sealed.clone().all(|(_, other)| other.role.last_lost() <= log.last);
+        // A batch that is lost or discarded, and in no other log, may have been committed.
+        let has_all = reported.filter(|(_, other)| other.is_covered_by(log)).count() == self.config.members.len();
         if !has_survivor && !has_quorum && !has_all {
             return None;
         }
@@ -598,7 +617,6 @@ impl AdoptedLog {
     fn is_lost_by(&self, member: SiteId, member_log: &MemberLog) -> bool {
         member == self.adopted_from
             && self.committed == 0
-            && member_log.role.is_unsure()
             && self.common_prefix_end(member_log).is_none_or(|end| end + 1 < self.first_in_epoch)
     }
 

@@ -51,6 +51,9 @@ pub struct MemberLog {
     pub trimmed: Index,
     /// The last batch that the member has.
     pub last: Index,
+    /// For a blank member or a learner, the [bound](super::Driver::commit_bound) that it stored when a driver began to
+    /// rebuild it. It has helped to commit no later batch. `None` if it has lost its data in any other way.
+    pub discarded_through: Option<Position>,
 }
 
 impl MemberLog {
@@ -58,5 +61,13 @@ impl MemberLog {
     pub fn position(&self) -> Position {
         let epoch: Epoch = self.history.epoch_of(self.last).unwrap_or(0);
         Position { epoch, index: self.last }
+    }
+
+    /// Returns true if `latest` has every committed batch that this member is known to have lost or discarded.
+    pub(super) fn is_covered_by(&self, latest: &MemberLog) -> bool {
+        if self.role.is_voter_or_unsure() {
+            return self.role.last_lost() <= latest.last;
+        }
+        self.discarded_through.is_some_and(|bound| bound <= latest.position())
     }
 }

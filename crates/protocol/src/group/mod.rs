@@ -34,9 +34,10 @@
 //! - **A voter has every committed batch that it has acknowledged.** An unsure member is admitted only once it has the
 //!   driver's whole log. That log has the batches that this driver proposed, and those that earlier ones committed.
 //! - **n − t voters** include one of the t + 1 members that acknowledged a batch. Unsure members do not count.
-//! - **All n members** include all of those t + 1, and at least one of them still has the batch. A blank member or a
-//!   learner is already one failure, so this rule does not apply if there is one. Nor does it if a member is known to
-//!   have lost a batch that no log has.
+//! - **All n members** include all of those t + 1, and at least one of them still has the batch. This rule does not
+//!   apply if a member is known to have lost a batch that no log has.
+//! - **A member that is being rebuilt** is no failure under that rule if the adopted log reaches the
+//!   [bound](MemberLog::discarded_through) on the batches that it has discarded. It has acknowledged no later one.
 //! - **A lost promise is never broken.** The member rejects all requests until it is sealed again, and a driver uses
 //!   that seal only if no later driver has started (assumption 5). The new promise therefore implies the lost ones.
 //!
@@ -48,17 +49,18 @@
 //! 3. A member that loses all its data also loses its promises, so no earlier driver may be active while it is rebuilt.
 //!    The caller reports a member that lost part of its data as blank, unless the member is unsure.
 //! 4. An earlier driver never stores a configuration after a later driver has read it.
-//! 5. After the seal of an unsure member or a learner, the caller confirms that no later driver has started. Otherwise
-//!    it reports the seal as failed.
+//! 5. After the seal of an unsure member, a learner or a member with a bound, the caller confirms that no later driver
+//!    has started. Otherwise it reports the seal as failed.
 //!
 //! # Limitations
 //!
 //! A voter that is being rebuilt counts as one of the t tolerated failures. If the driver cannot commit without a voter
 //! that needs trimmed batches, it rebuilds that voter even though t others are unreachable. If the driver stops during
-//! that rebuild, the next driver must wait for the unreachable members.
+//! that rebuild, the next driver must wait for all members. The same holds for an unsure member, which is rebuilt once
+//! the driver has committed, even if too few members are sure.
 //!
-//! An unsure member that needs trimmed batches is rebuilt once the driver has committed, even if too few members are
-//! sure. If the driver stops before enough are, the next one needs an operator.
+//! A member that has lost all its data has no bound until its rebuild starts. If too few others are sure meanwhile, the
+//! group needs an operator: the last commit may have been only on that member and in the lost end of another's log.
 
 mod driver;
 mod history;

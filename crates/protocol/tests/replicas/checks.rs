@@ -120,28 +120,14 @@ impl GroupSimulation {
     pub(super) fn check_voter_rebuild(&mut self, driver_index: usize, has_outdated_role: bool) -> Result<(), String> {
         self.counts.voters_rebuilt += 1;
         let runtime = &self.runtimes[driver_index];
-        let can_seal = |config| GroupSimulation::can_seal(config, |member| self.is_stable_voter(member));
-        if can_seal(&self.stored_config) && can_seal(&runtime.target_config) {
-            return Ok(());
-        }
+        let can_seal = GroupSimulation::can_seal(&self.stored_config, |member| self.is_stable_voter(member));
         let is_outdated =
             |member| runtime.progress_matches(member, |p| p.role == MemberRole::Voter) && !self.is_stable_voter(member);
         let is_waived = has_outdated_role
             || !runtime.driver.has_quorum()
             || runtime.driver.epoch() < self.epoch
             || (0..SITES).any(is_outdated);
-        ensure(is_waived || can_seal(&self.stored_config), || {
-            "a voter that the next driver needs is being rebuilt".into()
-        })?;
-        self.lost_seal_quorum |= is_waived;
-        Ok(())
-    }
-
-    /// Records that a driver has decided to rebuild an unsure member, which it may do without a seal quorum.
-    pub(super) fn record_unsure_rebuild(&mut self, driver_index: usize) {
-        let can_seal = |config| GroupSimulation::can_seal(config, |member| self.is_stable_voter(member));
-        let keeps_quorum = can_seal(&self.stored_config) && can_seal(&self.runtimes[driver_index].target_config);
-        self.lost_seal_quorum |= !keeps_quorum;
+        ensure(is_waived || can_seal, || "a voter that the next driver needs is being rebuilt".into())
     }
 
     /// Returns a description of why the group has not converged yet, or `None` if it has.

@@ -6,6 +6,7 @@
 //! Invariant: a request that its sender abandoned is executed before the next `Seal` request or never.
 
 use super::InjectedBug;
+use atoll_protocol::election::nomination::Position;
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberResponse, MemberRole, Request};
 
 /// A request in flight, with its epoch and data.
@@ -15,6 +16,8 @@ pub(crate) struct SentRequest {
     pub(crate) request: Request,
     /// The batches of an `Append`, or the rows of a `Rebuild`.
     pub(crate) batches: Vec<Epoch>,
+    /// The driver's bound on the committed batches, which a `Rebuild` stores.
+    pub(crate) commit_bound: Option<Position>,
 }
 
 /// The number of its latest writes that a member can lose.
@@ -27,6 +30,7 @@ struct EarlierState {
     promised: Epoch,
     history: History,
     log: Vec<Epoch>,
+    discarded_through: Option<Position>,
 }
 
 #[derive(Default, Debug)]
@@ -37,6 +41,7 @@ pub(crate) struct Member {
     pub(crate) log: Vec<Epoch>,
     pub(crate) trimmed: Index,
     pub(crate) checkpoint: Index,
+    pub(crate) discarded_through: Option<Position>,
     /// True if the member's rows are corrupt. It then applies no batches.
     pub(crate) diverged: bool,
     pub(crate) is_down: bool,
@@ -63,6 +68,10 @@ impl Member {
         self.log.len() as Index
     }
 
+    pub(crate) fn position(&self) -> Position {
+        Position { epoch: self.log.last().copied().unwrap_or(0), index: self.last() }
+    }
+
     pub(crate) fn crash(&mut self) {
         self.is_down = true;
         self.delayed.clear();
@@ -87,6 +96,7 @@ impl Member {
             self.promised = state.promised;
             self.history = state.history;
             self.log = state.log;
+            self.discarded_through = state.discarded_through;
             self.is_damaged = true;
         }
     }
@@ -95,13 +105,19 @@ impl Member {
         if self.earlier.len() == MAX_LOST_WRITES {
             self.earlier.remove(0);
         }
-        let history = self.history.clone();
-        self.earlier.push(EarlierState { role: self.role, promised: self.promised, history, log: self.log.clone() });
+        self.earlier.push(EarlierState {
+            role: self.role,
+            promised: self.promised,
+            history: self.history.clone(),
+            log: self.log.clone(),
+            discarded_through: self.discarded_through,
+        });
     }
 
     /// Discards the member's data, as the first step of a `Rebuild`.
-    pub(crate) fn clear(&mut self) {
-        *self = Member { promised: self.promised, delayed: std::mem::take(&mut self.delayed), ..Member::default() };
+    pub(crate) fn clear(&mut self, sent: &SentRequest) {
+        let delayed = std::mem::take(&mut self.delayed);
+        *self = Member { promised: self.promised, delayed, discarded_through: sent.commit_bound, ..Member::default() };
     }
 
     pub(crate) fn execute(&mut self, sent: &SentRequest, bug: InjectedBug) -> MemberResponse {
@@ -131,9 +147,10 @@ impl Member {
                 self.role = MemberRole::Voter;
                 self.is_unsure = false;
                 self.is_damaged = false;
+                self.discarded_through = None;
             }
             Request::Rebuild(history) => {
-                self.clear();
+                self.clear(sent);
                 (self.log, self.history, self.role) = (sent.batches.clone(), history.clone(), MemberRole::Learner);
                 (self.trimmed, self.checkpoint) = (self.last(), self.last());
             }
@@ -159,6 +176,7 @@ impl Member {
             history: self.history.clone(),
             trimmed: self.trimmed,
             last: self.last(),
+            discarded_through: self.discarded_through,
         })
     }
 }

@@ -79,15 +79,13 @@ pub(crate) struct Counts {
     pub(crate) lost_tails: u64,
     /// Logs that were adopted without a quorum of voters.
     pub(crate) adopted_from_all: u64,
-    /// Runs that ended with both unsure and incomplete members, and too few voters.
+    /// Runs that ended with too few sure voters, and with data that may really be lost.
     pub(crate) needs_operator: u64,
     pub(crate) diverged: u64,
     /// Voters that were scheduled for a rebuild.
     pub(crate) voters_rebuilt: u64,
     pub(crate) admitted: u64,
     pub(crate) config_changes: u64,
-    /// Runs in which a driver had to rebuild so many voters that no later driver could start, and then stopped.
-    pub(crate) quorum_lost: u64,
 }
 
 impl Counts {
@@ -115,7 +113,6 @@ impl std::ops::AddAssign for Counts {
         self.voters_rebuilt += other.voters_rebuilt;
         self.admitted += other.admitted;
         self.config_changes += other.config_changes;
-        self.quorum_lost += other.quorum_lost;
     }
 }
 
@@ -131,8 +128,6 @@ pub(crate) struct GroupSimulation {
     stored_config: QuorumConfig,
     target_config: QuorumConfig,
     oracle: Oracle,
-    /// True if a driver had to rebuild so many voters that too few remained to start a new driver (a seal quorum).
-    lost_seal_quorum: bool,
     counts: Counts,
 }
 
@@ -151,7 +146,6 @@ impl GroupSimulation {
             stored_config: config.clone(),
             target_config: config,
             oracle: Oracle::default(),
-            lost_seal_quorum: false,
             counts: Counts { runs: 1, ..Counts::default() },
         };
         simulation.start_driver();
@@ -192,11 +186,6 @@ impl GroupSimulation {
                 Some(description) => problem = description,
                 None => return Ok(Counts { committed: self.oracle.committed.len() as u64, ..self.counts }),
             }
-        }
-        let has_voters =
-            GroupSimulation::can_seal(&self.stored_config, |member| self.members[member].role == MemberRole::Voter);
-        if self.lost_seal_quorum && !has_voters {
-            return Ok(Counts { quorum_lost: 1, ..self.counts });
         }
         if self.needs_operator() {
             return Ok(Counts { needs_operator: 1, ..self.counts });
@@ -328,7 +317,7 @@ impl GroupSimulation {
             self.counts.lost_tails += 1;
             self.members[member].lose_writes(count);
         }
-        if power_failures > 0 && self.rng.chance(power_failures) && self.has_only_voters() {
+        if power_failures > 0 && self.rng.chance(power_failures) && !self.has_wiped_member() {
             for member in 0..SITES {
                 if self.rng.chance(700) {
                     self.trace(|| format!("member {member} tears a write"));
@@ -338,24 +327,34 @@ impl GroupSimulation {
         }
     }
 
-    /// Returns true if at most t members are damaged after this one is. Any number of them may be unsure.
+    /// Returns true if at most t members are damaged after this one is. Any number of them may be unsure, or being
+    /// rebuilt.
     fn can_damage(&self, member: usize) -> bool {
-        let is_intact = |other: usize| other != member && self.stays_voter(other) && !self.members[other].is_damaged;
+        let is_intact = |other: usize| {
+            let Member { is_damaged, discarded_through, .. } = &self.members[other];
+            other != member && !is_damaged && (self.stays_voter(other) || discarded_through.is_some())
+        };
         self.members[member].role != MemberRole::Blank
             && GroupSimulation::can_seal(&self.stored_config, is_intact)
             && GroupSimulation::can_seal(&self.target_config, is_intact)
     }
 
-    fn has_only_voters(&self) -> bool {
-        self.stored_config.members.iter().all(|member| self.members[member.0 as usize].role == MemberRole::Voter)
+    fn stored_members(&self) -> impl Iterator<Item = &Member> {
+        self.stored_config.members.iter().map(|member| &self.members[member.0 as usize])
     }
 
-    /// Returns true if neither enough voters nor all members can start a driver, because some members are unsure.
+    /// Returns true if a member has lost its data, and no driver has begun to rebuild it.
+    fn has_wiped_member(&self) -> bool {
+        self.stored_members().any(|member| member.role != MemberRole::Voter && member.discarded_through.is_none())
+    }
+
+    /// Returns true if too few members are sure, and the voters may really lack a committed batch or intact rows.
     fn needs_operator(&self) -> bool {
         let is_sure = |member: usize| self.members[member].role == MemberRole::Voter && !self.members[member].is_unsure;
-        !self.has_only_voters()
-            && !GroupSimulation::can_seal(&self.stored_config, is_sure)
-            && self.stored_config.members.iter().any(|member| self.members[member.0 as usize].is_unsure)
+        let voters = self.stored_members().filter(|member| member.role == MemberRole::Voter);
+        let latest = voters.map(Member::position).max();
+        let has_loss = self.stored_members().any(|member| member.diverged || member.discarded_through > latest);
+        !GroupSimulation::can_seal(&self.stored_config, is_sure) && (has_loss || self.has_wiped_member())
     }
 
     /// Returns true if both configurations tolerate the loss of this member.

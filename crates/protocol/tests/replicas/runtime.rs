@@ -91,6 +91,7 @@ impl GroupSimulation {
         let driver = &self.runtimes[driver_index].driver;
         let Some(mut request) = driver.next_request(site(member)) else { return Hop::Idle };
         let epoch = driver.epoch();
+        let commit_bound = driver.commit_bound();
         let batches = match &mut request {
             Request::Append { first, last } => {
                 let last = self.rng.between(*first, *last);
@@ -106,7 +107,7 @@ impl GroupSimulation {
             _ => Some(vec![]),
         };
         match batches {
-            Some(batches) => Hop::RequestInFlight(SentRequest { epoch, request, batches }),
+            Some(batches) => Hop::RequestInFlight(SentRequest { epoch, request, batches, commit_bound }),
             None => Hop::ResponseInFlight(request, MemberResponse::Failed),
         }
     }
@@ -156,7 +157,7 @@ impl GroupSimulation {
         let is_sealed = self.members[member].promised == sent.epoch && !self.members[member].needs_seal;
         let is_rebuild = matches!(request, Request::Rebuild(_)) && is_sealed;
         if is_rebuild && self.rng.chance(3 * self.faults.loss) {
-            self.members[member].clear();
+            self.members[member].clear(&sent);
             return Ok(Hop::ResponseInFlight(request, MemberResponse::Failed));
         }
         let response = self.execute_request(member, &sent)?;
@@ -209,13 +210,9 @@ impl GroupSimulation {
         let is_voter =
             |member: usize| self.members[member].role == MemberRole::Voter && !self.members[member].is_unsure;
         let voter = (0..SITES).find(|member| is_voter(*member) && started_rebuilding(*member));
-        let rebuilds_unsure = (0..SITES).any(|member| self.members[member].is_unsure && started_rebuilding(member));
         // The response to an `Admit` may still be in flight.
         let is_admitting = |member: usize| !was_voter[member] && !matches!(runtime.links[member].hop, Hop::Idle);
         let has_outdated_role = voter.map(is_admitting);
-        if rebuilds_unsure {
-            self.record_unsure_rebuild(driver_index);
-        }
         has_outdated_role.map_or(Ok(()), |has_outdated_role| self.check_voter_rebuild(driver_index, has_outdated_role))
     }
 

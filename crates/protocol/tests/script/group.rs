@@ -6,13 +6,16 @@
 //! - `1 voter 1 1 2` makes member 1 respond to a `Seal` request as a voter, and lists the epoch of each batch in its
 //!   log. In `1 voter 1 1 | 2`, the first two batches are trimmed.
 //! - `1 unsure 1 1` is the response of an unsure member. In `1 lost 3 unsure 1 1`, it is known to have had batch 3.
+//! - `1 discarded 3 of 2 blank` is the response of a member whose rebuild began when batch 3 of epoch 2 was the bound.
+//!   `bound` prints the driver's current one.
 //!
 //! Each member without a request in flight gets its next request immediately.
 
 use super::parse;
 use atoll_model::SiteId;
 use atoll_protocol::Time;
-use atoll_protocol::group::{Driver, History, MemberLog, MemberResponse, MemberRole, QuorumConfig, Request};
+use atoll_protocol::election::nomination::Position;
+use atoll_protocol::group::{Driver, MemberLog, MemberResponse, MemberRole, QuorumConfig, Request};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -77,6 +80,7 @@ impl Subject {
             ["source", index] => {
                 return Ok(Some(driver.source(parse(Some(index))?).map_or("none".into(), |member| list([&member]))));
             }
+            ["bound"] => return Ok(driver.commit_bound().map(|bound| format!("{} of {}", bound.index, bound.epoch))),
             ["expire", through] => driver.expire(parse(Some(through))?),
             ["survivor", member] => driver.recover_from(SiteId(parse(Some(member))?)),
             ["rebuild", member] => {
@@ -118,6 +122,13 @@ fn parse_response(request: &Request, words: &[&str]) -> Result<MemberResponse, S
         (Request::Seal, ["lost", last_lost, "unsure", batches @ ..]) => {
             sealed_response(MemberRole::Unsure { last_lost: parse(Some(last_lost))? }, batches)
         }
+        (Request::Seal, ["discarded", index, "of", epoch, rest @ ..]) => {
+            let mut response = parse_response(request, rest)?;
+            if let MemberResponse::Sealed(log) = &mut response {
+                log.discarded_through = Some(Position { epoch: parse(Some(epoch))?, index: parse(Some(index))? });
+            }
+            Ok(response)
+        }
         (Request::Seal, ["blank"]) => sealed_response(MemberRole::Blank, &[]),
         (Request::Append { first, last }, ["has", index]) => match parse(Some(index))? {
             index if (*first..=*last).contains(&index) => Ok(MemberResponse::Appended(index)),
@@ -131,7 +142,7 @@ fn parse_response(request: &Request, words: &[&str]) -> Result<MemberResponse, S
 }
 
 fn sealed_response(role: MemberRole, batches: &[&str]) -> Result<MemberResponse, String> {
-    let mut log = MemberLog { role, history: History::default(), trimmed: 0, last: 0 };
+    let mut log = MemberLog { role, ..MemberLog::default() };
     for batch in batches {
         if *batch == "|" {
             log.trimmed = log.last;

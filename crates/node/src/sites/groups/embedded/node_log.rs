@@ -21,6 +21,7 @@ use atoll_ports::group::{
     UNSURE_BIT,
 };
 use atoll_ports::site::{Branch, Site};
+use atoll_protocol::election::nomination::Position;
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberRole};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,21 @@ struct Metadata {
     history: History,
     /// The store's restore count when the member was built, or `None` if the member is stale.
     restore_count: Option<u64>,
+    /// See [`MemberLog::discarded_through`]. It is stored after the other fields, where release 0.4.0 ignores it.
+    #[serde(skip)]
+    discarded_through: Option<Position>,
+}
+
+impl Metadata {
+    fn encode(&self) -> Result<Blob> {
+        Ok(entry::encode(&(self, self.discarded_through))?.into())
+    }
+
+    fn decode(stored: &[u8]) -> Result<Metadata> {
+        let extended = entry::decode::<(Metadata, Option<Position>)>(stored);
+        let combine = |(metadata, discarded_through)| Metadata { discarded_through, ..metadata };
+        extended.map(combine).or_else(|_| entry::decode(stored))
+    }
 }
 
 /// One member's part of its node log.
@@ -96,6 +112,12 @@ impl NodeLog {
         Ok(definitions)
     }
 
+    /// Makes a member blank, and stores the bound on the batches that it has helped to commit.
+    pub(crate) async fn discard(&self, epoch: Epoch, discarded_through: Option<Position>) -> Result<()> {
+        let metadata = Metadata { role: MemberRole::Blank, discarded_through, ..self.metadata() };
+        self.update(epoch, metadata, None).await.map(drop)
+    }
+
     /// Makes a member whose rows were copied a learner.
     pub(crate) async fn finish_rebuild(&self, epoch: Epoch, applied: Applied, history: History) -> Result<()> {
         let metadata = Metadata { role: MemberRole::Learner, history, ..self.metadata() };
@@ -141,7 +163,7 @@ impl NodeLog {
     }
 
     async fn update(&self, epoch: Epoch, metadata: Metadata, keep: Option<Index>) -> Result<AppliedPosition> {
-        let command = LogCommand::Update { metadata: entry::encode(&metadata)?.into(), keep };
+        let command = LogCommand::Update { metadata: metadata.encode()?, keep };
         let applied = self.execute(epoch, command).await?;
         *self.metadata.lock() = metadata;
         Ok(applied)
@@ -154,7 +176,7 @@ impl NodeLog {
         definitions: Vec<(FragmentId, String)>,
         metadata: Metadata,
     ) -> Result<()> {
-        self.replace_log(epoch, applied, definitions, entry::encode(&metadata)?.into()).await?;
+        self.replace_log(epoch, applied, definitions, metadata.encode()?).await?;
         *self.metadata.lock() = metadata;
         Ok(())
     }
@@ -190,7 +212,7 @@ impl LogStore for NodeLog {
 
     async fn create(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
         let restore_count = Some(restore_count_of(&self.begin_session(epoch).await?));
-        let metadata = Metadata { role, history: History::default(), restore_count };
+        let metadata = Metadata { role, restore_count, ..Metadata::default() };
         match role {
             MemberRole::Blank => self.update(epoch, metadata, None).await.map(drop),
             _ => self.restart(epoch, Applied::default(), vec![], metadata).await,
@@ -209,7 +231,8 @@ impl LogStore for NodeLog {
         let Inspection { log, is_marked_stale, .. } = self.interpret(&state).await?;
         let restore_count = (!is_marked_stale).then_some(restore_count_of(&state));
         let role = if log.role.is_unsure() { MemberRole::Voter } else { log.role };
-        *self.metadata.lock() = Metadata { role, history: log.history.clone(), restore_count };
+        let discarded_through = log.discarded_through;
+        *self.metadata.lock() = Metadata { role, history: log.history.clone(), restore_count, discarded_through };
         Ok((log, is_marked_stale))
     }
 
@@ -228,7 +251,10 @@ impl LogStore for NodeLog {
     }
 
     async fn set_role(&self, epoch: Epoch, role: MemberRole) -> Result<()> {
-        self.update(epoch, Metadata { role, ..self.metadata() }, None).await?;
+        let mut metadata = Metadata { role, ..self.metadata() };
+        // A voter acknowledges batches beyond the bound.
+        metadata.discarded_through = metadata.discarded_through.filter(|_| role != MemberRole::Voter);
+        self.update(epoch, metadata, None).await?;
         match role {
             MemberRole::Blank => self.execute(epoch, LogCommand::Invalidate).await.map(drop),
             MemberRole::Voter => self.confirm(epoch).await,
@@ -240,7 +266,8 @@ impl LogStore for NodeLog {
         let state = self.state(LogRequest::Inspect).await?;
         let found = self.interpret(&state).await?;
         let restore_count = Some(restore_count_of(&state));
-        let metadata = Metadata { role: MemberRole::Voter, history: found.log.history.clone(), restore_count };
+        let history = found.log.history.clone();
+        let metadata = Metadata { role: MemberRole::Voter, history, restore_count, discarded_through: None };
         if found.log.trimmed == found.log.last || found.applied.index > found.log.last {
             self.restart(epoch, without_log(&found), vec![], metadata).await?;
         } else {
@@ -299,21 +326,25 @@ fn without_log(found: &Inspection) -> Applied {
 fn interpret(state: &LogState, last_lost: Index) -> Result<Inspection> {
     let LogState { epoch, trimmed, last, .. } = *state;
     let stored = &state.metadata.0;
-    let metadata = (!stored.is_empty()).then(|| entry::decode::<Metadata>(stored)).transpose()?;
+    let metadata = (!stored.is_empty()).then(|| Metadata::decode(stored)).transpose()?;
+    // A restored member may have been a voter since it stored the bound.
+    let current = metadata.as_ref().filter(|metadata| metadata.restore_count == Some(restore_count_of(state)));
+    let discarded_through = current.and_then(|metadata| metadata.discarded_through);
     let is_blank = !has_state(state) || metadata.as_ref().is_some_and(|metadata| metadata.role == MemberRole::Blank);
     let Some(Applied { index, epoch: applied_epoch, checkpoint }) = state.applied.filter(|_| !is_blank) else {
-        return Ok(Inspection { epoch, ..Inspection::default() });
+        let log = MemberLog { discarded_through, ..MemberLog::default() };
+        return Ok(Inspection { epoch, log, ..Inspection::default() });
     };
     let continues_rows = |metadata: &Metadata| {
         trimmed <= checkpoint
             && (index <= last.max(last_lost) || metadata.role == MemberRole::Learner)
             && metadata.history.epoch_of(index).is_none_or(|logged| logged == applied_epoch)
     };
-    if let Some(Metadata { role, history, restore_count }) = metadata.filter(continues_rows) {
+    if let Some(Metadata { role, history, restore_count, .. }) = metadata.filter(continues_rows) {
         let role = if role == MemberRole::Voter && is_unsure(state) { MemberRole::Unsure { last_lost } } else { role };
         return Ok(Inspection {
             epoch,
-            log: MemberLog { role, history, trimmed, last },
+            log: MemberLog { role, history, trimmed, last, discarded_through },
             applied: AppliedPosition { index, checkpoint },
             is_marked_stale: restore_count != Some(restore_count_of(state)),
         });
@@ -322,7 +353,7 @@ fn interpret(state: &LogState, last_lost: Index) -> Result<Inspection> {
         if applied_epoch == 0 { History::default() } else { History::default().continued(0, 0, applied_epoch) };
     Ok(Inspection {
         epoch: epoch.max(applied_epoch),
-        log: MemberLog { role: MemberRole::Learner, history, trimmed: index, last: index },
+        log: MemberLog { role: MemberRole::Learner, history, trimmed: index, last: index, discarded_through: None },
         applied: AppliedPosition { index, checkpoint: index },
         is_marked_stale: true,
     })
@@ -337,8 +368,9 @@ mod tests {
     use super::*;
 
     fn state(role: MemberRole, trimmed: Index, last: Index) -> Result<LogState> {
-        let metadata = Metadata { role, history: History::default().continued(0, 0, 5), restore_count: Some(0) };
-        let metadata = entry::encode(&metadata)?.into();
+        let history = History::default().continued(0, 0, 5);
+        // This is the encoding of release 0.4.0.
+        let metadata = entry::encode(&(role, history, Some(0_u64)))?.into();
         let applied = Applied { index: 20, epoch: 5, checkpoint: 15 };
         Ok(LogState { epoch: 5, metadata, trimmed, last, applied: Some(applied), ..LogState::default() })
     }
@@ -358,6 +390,22 @@ mod tests {
         for (state, epoch) in [(missing, 5), (forked, 6), (older, 5), (newer, 5)] {
             let found = interpret(&state, 0)?;
             assert!(found.is_marked_stale && found.advancement() == (true, Some(epoch), 20), "{state:?}: {found:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn rebuilt_member_reports_its_bound_unless_it_was_restored() -> Result<()> {
+        let discarded_through = Some(Position { epoch: 5, index: 25 });
+        for role in [MemberRole::Blank, MemberRole::Learner] {
+            let without_bound = state(role, 15, 30)?;
+            let metadata = Metadata { discarded_through, ..Metadata::decode(&without_bound.metadata.0)? }.encode()?;
+            assert!(metadata.0.starts_with(&without_bound.metadata.0));
+            assert_eq!(interpret(&without_bound, 0)?.log.discarded_through, None);
+            for (restore_count, expected) in [(0, discarded_through), (UNSURE_BIT, discarded_through), (1, None)] {
+                let state = LogState { metadata: metadata.clone(), restore_count, ..without_bound.clone() };
+                assert_eq!(interpret(&state, 0)?.log.discarded_through, expected);
+            }
         }
         Ok(())
     }

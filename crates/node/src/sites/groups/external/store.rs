@@ -174,6 +174,7 @@ impl MemberStore {
             history,
             trimmed,
             last: newest.first().map_or(0, |key| integer_column(key, 1)).max(trimmed),
+            discarded_through: None,
         })
     }
 

@@ -80,7 +80,8 @@ mod tests {
     use atoll_protocol::group::QuorumConfig;
 
     fn voter(epoch: Epoch, last: Index) -> MemberLog {
-        MemberLog { role: MemberRole::Voter, history: History::default().continued(0, 0, epoch), trimmed: 0, last }
+        let history = History::default().continued(0, 0, epoch);
+        MemberLog { role: MemberRole::Voter, history, last, ..MemberLog::default() }
     }
 
     fn roster() -> Roster {

@@ -146,6 +146,7 @@ pub(crate) fn describe_data_loss(state: &DriverState) -> Option<String> {
     }
     let describe = |member_state: &MemberState| {
         let condition = match state.log.progress(member_state.member.id()) {
+            Some(progress) if progress.has_interrupted_rebuild() => "was being rebuilt",
             Some(progress) if progress.lacks_data() => "has lost data",
             Some(progress) if progress.is_sealed_voter() => "has its data",
             Some(progress) if progress.is_unsure() => describe_unsure(progress),
@@ -155,10 +156,15 @@ pub(crate) fn describe_data_loss(state: &DriverState) -> Option<String> {
     };
     let members: Vec<String> =
         quorum_config.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
-    let is_waiting = !has_lost_data && !progress().all(|member| member.is_sealed_voter() || member.is_unsure());
-    let alternative = if is_waiting { ", or all of its members" } else { "" };
+    let all_respond = progress().all(|member| member.is_sealed_voter() || member.is_unsure() || member.lacks_data());
+    let all_may_suffice = progress().all(|member| !member.lacks_data() || member.has_interrupted_rebuild());
+    let outlook = match (all_respond, all_may_suffice) {
+        (true, _) => ", and waiting does not help, because all members respond and each may lack a commit",
+        (false, true) => ", or all of its members",
+        (false, false) => "",
+    };
     let quorum = quorum_config.seal_quorum();
-    Some(format!("it needs {quorum} members with intact data to open{alternative}; {}", members.join(", ")))
+    Some(format!("it needs {quorum} members with intact data to open{outlook}; {}", members.join(", ")))
 }
 
 /// Describes why the group has no quorum.

@@ -31,7 +31,8 @@ impl NodeLog {
         let definitions = LogStore::definitions(&*self.table).await?;
         self.replace_log(epoch, without_log(&found), definitions, Blob::default()).await?;
         let MemberLog { role, history, .. } = found.log;
-        *self.metadata.lock() = Metadata { role, history, restore_count: Some(restore_count_of(&state)) };
+        let restore_count = Some(restore_count_of(&state));
+        *self.metadata.lock() = Metadata { role, history, restore_count, discarded_through: None };
         Ok(())
     }
 
@@ -52,7 +53,8 @@ impl NodeLog {
         let restore_count = is_current(&found).then_some(restore_count);
         let applied = without_log(&found);
         let MemberLog { role, history, .. } = found.log;
-        self.restart(epoch, applied, definitions, Metadata { role, history, restore_count }).await?;
+        let metadata = Metadata { role, history, restore_count, discarded_through: None };
+        self.restart(epoch, applied, definitions, metadata).await?;
         self.report_conversion();
         Ok(())
     }

@@ -40,8 +40,11 @@ pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> 
     loop {
         let (donor, session) = driver.wait_until(choose_donor).await?;
         tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
+        store_commit_bound(driver, member).await?;
         remove_tables(driver, member).await?;
         member.log().create(driver.epoch, MemberRole::Blank).await?;
+        // The first bound was removed with the member's log.
+        store_commit_bound(driver, member).await?;
         let donor_lost = || Err(Error::member_outage(&donor.name, "became unavailable while it was being copied"));
         let copy = copy_from_donor(driver, &donor, member, history);
         let copied = session.run_until_cancelled(copy).await.unwrap_or_else(donor_lost);
@@ -49,6 +52,12 @@ pub(crate) async fn run(driver: &Driver, member: &Member, history: &History) -> 
             return copied;
         }
     }
+}
+
+/// Makes an embedded member blank, in a way that lets the group open after a power failure during the rebuild.
+async fn store_commit_bound(driver: &Driver, member: &Member) -> Result<()> {
+    let Some(log) = &member.node_log else { return Ok(()) };
+    log.discard(driver.epoch, driver.with_state(|state| state.log.commit_bound())).await
 }
 
 /// Returns the best donor and its session, or `None` if the caller must wait for one.

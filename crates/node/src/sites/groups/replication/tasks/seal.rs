@@ -32,7 +32,7 @@ pub(crate) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     if log.role == MemberRole::Blank {
         check_not_converted(driver, member).await?;
     }
-    if log.role.is_unsure() || log.role == MemberRole::Learner {
+    if log.role.is_unsure() || log.role == MemberRole::Learner || log.discarded_through.is_some() {
         // The member may have lost its promise to a later driver. No such driver exists while this host has a lease.
         driver.setup.confirm_lease().await?;
     }
