@@ -12,12 +12,14 @@
 //! Invariant: an engine that computes a digest in its own SQL gets the same result as this module. Accidental
 //! collisions have a probability of 2^-60. The digest does not protect against deliberate collisions.
 
+use crate::pacing::Pacer;
 use crate::replica::Replica;
 use crate::rows::value_at;
 use crate::scan::{BatchStream, KeyRange, ScanRequest};
 use atoll_model::{Result, SqlType, Value, text};
 use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 /// The number of hexadecimal digits used from each hash. The result fits in a signed 64-bit integer in every engine.
 pub const HASH_DIGITS: usize = 15;
@@ -96,7 +98,8 @@ pub fn whole_rows(replica: &Replica, range: &KeyRange) -> ScanRequest {
     }
 }
 
-/// Computes the digest of the rows from a [`whole_rows`] scan.
+/// Computes the digest of the rows from a [`whole_rows`] scan. A long one yields to statements, so the caller must hold
+/// no lock for which they wait.
 ///
 /// # Errors
 /// Any error from the scan.
@@ -104,6 +107,8 @@ pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Dige
     let types: Vec<&SqlType> = replica.table.columns.iter().map(|column| &column.ty).collect();
     let mut digest = Digest::default();
     let mut canonical = vec![];
+    let mut pacer = Pacer::default();
+    let mut resumed_at = Instant::now();
     while let Some(batch) = batches.try_next().await? {
         for row in 0..batch.num_rows() {
             let cells = types.iter().zip(batch.columns());
@@ -114,6 +119,8 @@ pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Dige
         }
         // The scan of an embedded site never waits, and a fragment can have gigabytes.
         tokio::task::yield_now().await;
+        pacer.pause_after(resumed_at.elapsed()).await;
+        resumed_at = Instant::now();
     }
     Ok(digest)
 }

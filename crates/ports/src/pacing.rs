@@ -19,7 +19,7 @@ pub const MAX_PAUSE_FACTOR: u32 = 2;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The time for which a job works before its first pause, so that small jobs finish promptly.
-const UNPACED_WORK: Duration = Duration::from_secs(2);
+pub const UNPACED_WORK: Duration = Duration::from_secs(2);
 
 static BUDGET: Budget = Budget::new();
 

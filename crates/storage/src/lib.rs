@@ -11,6 +11,7 @@ mod error;
 pub mod kv;
 pub mod log;
 mod paced_reader;
+mod page_cache;
 pub mod rows;
 pub mod segments;
 mod verify;

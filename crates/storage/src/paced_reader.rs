@@ -1,6 +1,7 @@
 //! Reads files in chunks, at a pace that the caller of a verification sets.
 
 use crate::error::read_error;
+use crate::page_cache;
 use atoll_model::{Error, ErrorKind, Result};
 use std::fs::File;
 use std::ops::Range;
@@ -18,6 +19,7 @@ pub(crate) struct PacedReader<'a> {
 }
 
 impl<'a> PacedReader<'a> {
+    /// Returns the reader of a scrub, which reads from the disk if it starts at the beginning of a file.
     pub(crate) fn new(pace: &'a mut dyn FnMut(u64) -> bool) -> Self {
         PacedReader { pace: Some(pace), is_stopped: false }
     }
@@ -27,6 +29,9 @@ impl<'a> PacedReader<'a> {
     /// # Errors
     /// `QueryCanceled` once the reading has been ended. `DataCorrupted` or `Io`.
     pub(crate) fn read(&mut self, file: &File, path: &Path, range: Range<u64>, buffer: &mut Vec<u8>) -> Result<()> {
+        if range.start == 0 && self.pace.is_some() {
+            page_cache::evict(file);
+        }
         for offset in range.clone().step_by(CHUNK_BYTES as usize) {
             if self.is_stopped {
                 return Err(Error::new(ErrorKind::QueryCanceled, "the verification was stopped"));

@@ -5,7 +5,7 @@
 use crate::error::io_error;
 use crate::kv::{self, Store, Survey};
 use crate::paced_reader::PacedReader;
-use crate::{log, segments};
+use crate::{log, page_cache, segments};
 use atoll_model::{Error, ErrorKind, Result};
 use std::fs::{self, File, TryLockError};
 use std::ops::RangeInclusive;
@@ -14,12 +14,18 @@ use std::path::{Path, PathBuf};
 /// A data directory has at least one of these entries, whatever else it has lost.
 const STORE_ENTRIES: [&str; 2] = ["FORMAT", "lsm"];
 
+/// The number of directories between that of the LSM engine and a tree's manifest. The tree's tables are one deeper.
+const MANIFEST_DEPTH: usize = 2;
+
 impl Store {
-    /// Reads the files of the LSM engine and of the node log, bypassing the store's caches. Returns one error for each
+    /// Reads the files of the LSM engine and of the node log, from the disk itself. Returns one error for each
     /// that is damaged or missing (`DataCorrupted`) or that the process cannot read (`Io`). Blocks the calling thread.
     ///
     /// `pace` gets the size of each chunk that was read, and ends the work by returning false.
     pub fn verify_files(&self, pace: &mut dyn FnMut(u64) -> bool) -> Vec<Error> {
+        // The reader evicts each table when its turn comes. The small files that describe the tables are read at once.
+        page_cache::evict_directory(self.dir(), 0);
+        page_cache::evict_directory(&self.dir().join("lsm"), MANIFEST_DEPTH);
         let reader = &mut PacedReader::new(pace);
         let mut errors: Vec<Error> = Survey::of_running(self.dir(), reader).errors().cloned().collect();
         errors.extend(self.log().verify_files(reader));

@@ -634,7 +634,8 @@ async fn finds_indexes_that_do_not_match_their_rows() -> TestResult {
         (0, Change::Delete(row(1)), "unique plain"),
     ] {
         with_indexes(maintained).apply(write_context(&txn, &space), &[change]).await?;
-        assert_eq!(complete.find_damaged_indexes(&txn.view(&space), FRAGMENT).await?.join(" "), damaged);
+        let found = complete.find_damaged_indexes(&txn.view(&space), FRAGMENT, |worked| worked).await?;
+        assert_eq!(found.join(" "), damaged);
     }
     Ok(())
 }

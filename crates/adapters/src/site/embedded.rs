@@ -597,7 +597,9 @@ impl Branch for EmbeddedBranch {
         let mut drift = Vec::from_iter(ReplicaSegments::new(&self.engine.storage, replica)?.verify().await?);
         if replica.table.leaderless().is_none() {
             let (space, codec) = self.space_and_codec(replica)?;
-            for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0).await? {
+            let mut pacer = Pacer::default();
+            let pause = move |worked: Duration| pacer.record_step(worked);
+            for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0, pause).await? {
                 let detail = "its entries do not match the rows".to_owned();
                 drift.push(Drift { object: format!("index {name}"), detail, readable: true });
             }

@@ -162,6 +162,12 @@ impl Segment {
         let chunks = footer.blocks.iter().flat_map(|block| &block.chunks).map(|(extent, _)| extent);
         chunks.chain([&footer.statistics]).try_for_each(|extent| file.read(extent).map(drop))
     }
+
+    /// Like [`Segment::verify`], but bypasses the page cache.
+    pub(crate) fn verify_on_disk(&self) -> Result<()> {
+        crate::page_cache::evict_path(&self.path);
+        self.verify()
+    }
 }
 
 impl Drop for Segment {

@@ -118,7 +118,7 @@ impl IndexBuild<'_> {
 }
 
 /// Yields if the entry at `position` is the last of a step.
-pub(super) async fn pause(position: usize) {
+async fn pause(position: usize) {
     if position % STEP_ENTRIES == STEP_ENTRIES - 1 {
         tokio::task::yield_now().await;
     }

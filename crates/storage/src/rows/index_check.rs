@@ -4,24 +4,55 @@
 //! Invariant: the check needs constant memory, because it compares sums of hashes.
 
 use super::codec::{IndexCodec, TableCodec};
-use super::index_build::pause;
 use crate::kv::{Scan, View};
 use atoll_model::Result;
 use std::ops::Bound;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// The number of entries between two pauses.
+const STEP_ENTRIES: usize = 4096;
+
+/// Divides a check into steps, and pauses between them.
+struct Steps<F> {
+    pause: F,
+    resumed_at: Instant,
+}
+
+impl<F: FnMut(Duration) -> Duration> Steps<F> {
+    async fn advance(&mut self, position: usize) {
+        if !(position + 1).is_multiple_of(STEP_ENTRIES) {
+            return;
+        }
+        let pause = (self.pause)(self.resumed_at.elapsed());
+        if pause.is_zero() {
+            tokio::task::yield_now().await;
+        } else {
+            sleep(pause).await;
+        }
+        self.resumed_at = Instant::now();
+    }
+}
 
 impl TableCodec {
     /// Returns the names of the indexes that have missing or extra entries. Skips invalid indexes, which may be
-    /// incomplete.
+    /// incomplete. `pause` returns the time to rest after a step of the given duration.
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
-    pub async fn find_damaged_indexes(&self, view: &View, fragment: u32) -> Result<Vec<String>> {
+    pub async fn find_damaged_indexes(
+        &self,
+        view: &View,
+        fragment: u32,
+        pause: impl FnMut(Duration) -> Duration + Send,
+    ) -> Result<Vec<String>> {
         let mut expected: Vec<(&IndexCodec, u64)> =
             self.indexes.iter().filter(|index| index.invalid.is_none()).map(|index| (index, 0)).collect();
         if expected.is_empty() {
             return Ok(vec![]);
         }
+        let mut steps = Steps { pause, resumed_at: Instant::now() };
         let mut hashes = Vec::<u64>::new();
         let mut damaged = vec![];
         for (position, stored) in self.scan_whole_index(view, fragment, 0)?.enumerate() {
@@ -36,13 +67,13 @@ impl TableCodec {
                 hashes.dedup();
                 *sum = hashes.drain(..).fold(*sum, u64::wrapping_add);
             }
-            pause(position).await;
+            steps.advance(position).await;
         }
         for (index, mut sum) in expected {
             for (position, entry) in self.scan_whole_index(view, fragment, index.id)?.enumerate() {
                 let (key, stored) = entry?;
                 sum = sum.wrapping_sub(hash_entry(index, &key, stored.payload()));
-                pause(position).await;
+                steps.advance(position).await;
             }
             if sum != 0 {
                 damaged.push(index.name.clone());

@@ -166,7 +166,7 @@ impl Segments {
         // A strong reference would keep the file of a replaced segment until the end.
         let segments: Vec<_> = self.directory.all().iter().map(Arc::downgrade).collect();
         for segment in segments.iter().filter_map(Weak::upgrade) {
-            if let Err(error) = segment.file.verify() {
+            if let Err(error) = segment.file.verify_on_disk() {
                 self.directory.discard_damaged(&segment.range, &error);
                 errors.push(error);
             }

@@ -12,7 +12,7 @@ use crate::transaction::Txn;
 use atoll_model::{Catalog, Fragment, FragmentId, RelationId, Result, SiteId, Table};
 use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::digest::Digest;
-use atoll_ports::pacing::Pacer;
+use atoll_ports::pacing::{Pacer, UNPACED_WORK};
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,8 @@ async fn compare_all(node: &Arc<NodeContext>, selection: Selection<'_>) -> Resul
         if !comparison.run(None).await.is_ok_and(|found| found.is_empty()) {
             differences.extend(comparison.run(Some(TableLock::Write)).await?);
         }
-        pause_after(&mut pacer, started.elapsed()).await;
+        // The sites pace the rest of a long comparison themselves.
+        pause_after(&mut pacer, started.elapsed().min(UNPACED_WORK)).await;
     }
     Ok(differences)
 }
