@@ -397,10 +397,10 @@ impl Store {
     /// Returns the first damage that was found since the store was opened.
     pub fn damage(&self) -> Option<Error> {
         let from_write = || self.write_error().filter(|error| error.kind() == ErrorKind::DataCorrupted);
-        self.shared.damage.first().or_else(from_write)
+        self.shared.damage.first().or_else(from_write).or_else(|| self.log.damage())
     }
 
-    /// Waits until damage is [reported](Store::report_damage). Damage that has only stopped writes must be polled for.
+    /// Waits until damage is [reported](Store::report_damage). Damage that its own threads meet must be polled for.
     pub async fn wait_for_damage(&self) {
         self.shared.damage.wait().await;
     }

@@ -65,6 +65,7 @@ impl NodeLog {
             index: Mutex::new(index),
             marks: Mutex::new(marks),
             write_error: OnceLock::new(),
+            damage: OnceLock::new(),
         });
         let writer = WriterThread::NotStarted(Box::new(Writer::new(shared.clone(), active)));
         Ok(NodeLog { shared, writer: Mutex::new(writer), submitted: AtomicU64::new(0) })
@@ -155,6 +156,11 @@ impl NodeLog {
     /// Returns the error with which the log rejects writes after a failure.
     pub(crate) fn write_error(&self) -> Option<Error> {
         self.shared.write_error.get().cloned()
+    }
+
+    /// Returns the damage that the log's thread has met, which no caller has seen.
+    pub(crate) fn damage(&self) -> Option<Error> {
+        self.shared.damage.get().cloned()
     }
 
     /// Completes the waiting writes and rejects later ones. Blocks the calling thread.

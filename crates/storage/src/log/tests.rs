@@ -343,6 +343,22 @@ async fn untrimmed_log_does_not_pin_the_garbage_of_others() -> TestResult {
 }
 
 #[tokio::test]
+async fn damaged_batch_that_cannot_be_copied_forward_is_reported() -> TestResult {
+    let dir = LogDir::new()?;
+    let log = open(dir.path(), 10_000)?;
+    write(&log, A, [set(0, 0), append(1, 10)]).await?;
+    let location = log.shared.index.lock().locate(A, 1, 1, usize::MAX).remove(0);
+    let file = fs::File::options().write(true).open(file_path(dir.path(), location.file))?;
+    std::os::unix::fs::FileExt::write_all_at(&file, &[2], location.offset)?;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while log.damage().is_none() {
+        assert!(Instant::now() < deadline, "the log has grown to {} bytes", log.disk_bytes());
+        write(&log, B, [set(0, 0), append(3, 5000)]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn full_disk_rejects_appends_but_allows_trimming() -> TestResult {
     let dir = LogDir::new()?;
     write(&open(dir.path(), 1 << 20)?, A, [set(0, 0), append(1, 10)]).await?;

@@ -70,6 +70,8 @@ pub(super) struct Shared {
     /// Like the index, it is never locked during I/O.
     pub(super) marks: Mutex<Marks>,
     pub(super) write_error: OnceLock<Error>,
+    /// The first damage that has kept the writer from reclaiming a file.
+    pub(super) damage: OnceLock<Error>,
 }
 
 impl Shared {
@@ -162,6 +164,9 @@ impl Writer {
             {
                 tracing::warn!(%error, "could not reclaim space in the node log");
                 self.reclaim_at = Instant::now() + RETRY_DELAY;
+                if error.kind() == ErrorKind::DataCorrupted {
+                    self.shared.damage.get_or_init(|| error);
+                }
             }
             self.round(frame, received.into_iter().chain(requests.try_iter()));
         }

@@ -15,6 +15,7 @@ use super::supervised::SupervisedGroup;
 use super::{definitions, resolver};
 use crate::metadata::prepared_registry;
 use crate::sites::groups::replication::driver::{Driver, DriverState, LeaderState, MemberState};
+use crate::sites::groups::replication::log_reader::read_adopted;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use crate::sites::groups::replication::tasks::apply::abort_leftover_prepared;
 use crate::sites::groups::transactions::leader::{Leader, LeaderSlot};
@@ -141,10 +142,10 @@ pub(crate) async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> 
     if last == trimmed {
         return Ok(None);
     }
-    let header = member.log().batches(last, last).await?[0].header()?;
+    let header = read_adopted(driver, &member, last, last).await?[0].header()?;
     let mut next = header.resolved_through() + 1;
     while next <= last {
-        for batch in member.log().batches(next, last).await? {
+        for batch in read_adopted(driver, &member, next, last).await? {
             let entries = batch.entries()?;
             driver.update_state(|state| entries.iter().for_each(|entry| state.track_in_doubt(batch.index, entry)));
             next = batch.index + 1;

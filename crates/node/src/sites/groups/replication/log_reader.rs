@@ -5,11 +5,22 @@ use atoll_protocol::group::{Index, Progress};
 use tokio::time::sleep;
 
 use super::driver::{Driver, DriverState};
-use super::member::RETRY_BACKOFF;
+use super::member::{Member, RETRY_BACKOFF};
 use crate::sites::groups::log::entry::Batch;
 
 /// Number of attempts to find a member that has a batch.
 const SOURCE_ATTEMPTS: u32 = 50;
+
+/// Like [`read_batches`], but first reads from the member whose log was adopted, which need not be aligned yet.
+pub(crate) async fn read_adopted(driver: &Driver, member: &Member, first: Index, last: Index) -> Result<Vec<Batch>> {
+    match member.log().batches(first, last).await {
+        Err(damage) if damage.kind() == ErrorKind::StoreDamaged => {
+            driver.record_damage(member, &damage);
+            read_batches(driver, first, last).await.map_err(|_| damage)
+        }
+        read => read,
+    }
+}
 
 /// Returns at least one batch starting at `first`, from memory or from a member that has it.
 pub(crate) async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {

@@ -99,6 +99,12 @@ impl DriverSetup {
             .is_some_and(|site| site.engine == SiteEngine::Embedded && is_on_this_node(site))
     }
 
+    /// Returns true if a member is in a store that is known to be damaged.
+    pub(crate) fn is_damaged(&self, member: SiteId) -> bool {
+        let owner = self.catalog.sites().get(&member).and_then(|site| site.node());
+        self.node.term.as_ref().zip(owner).is_some_and(|(term, owner)| term.links().is_damaged(owner))
+    }
+
     pub(crate) fn is_in_cluster(&self) -> bool {
         self.node.term.is_some()
     }

@@ -28,6 +28,8 @@ const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a member without data is sealed again while the group cannot start, in case its disk has been
 /// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that the intact members have to open the group, before a damaged one is sealed.
+const DAMAGED_SEAL_DELAY: Duration = Duration::from_secs(3);
 /// A busy group collects batches for a follower that its quorum does not need, for up to this many intervals. A commit
 /// waits for at most two of them if another member stalls meanwhile.
 const SPARE_FOLLOWER_INTERVALS: u32 = 5;
@@ -37,6 +39,10 @@ const BUSY_BRANCHES: usize = 3;
 
 /// Runs until the member is removed from the group.
 pub(crate) async fn run(driver: Arc<Driver>, id: SiteId) {
+    if driver.setup.is_damaged(id) {
+        // The member may be alone with batches that it cannot read. The driver could not continue such a log.
+        let _ = timeout(DAMAGED_SEAL_DELAY, driver.wait_until(|state| state.log.adopted_from())).await;
+    }
     let mut failures = 0;
     loop {
         let member = driver.with_state(|state| state.members[&id].member.clone());
