@@ -414,7 +414,7 @@ impl Branches<'_> {
     }
 
     /// Returns a retryable error if `error` shows damage at `site`, and other replicas may be able to stand in.
-    pub(super) fn avoid_damage(&self, site: SiteId, error: Error) -> Error {
+    pub(crate) fn avoid_damage(&self, site: SiteId, error: Error) -> Error {
         let catalog = self.catalog.definitions();
         // An earlier release does not record the damage, so a retry would use the same replica.
         if error.kind() != ErrorKind::StoreDamaged

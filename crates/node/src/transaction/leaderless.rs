@@ -15,6 +15,7 @@ use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::leaderless::{AckCount, SessionClock};
 use atoll_ports::site::{BranchOptions, Isolation, RowChange};
 use atoll_ports::work::{join_all, try_join_all};
+use futures::TryFutureExt as _;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -151,7 +152,9 @@ impl LeaderlessAccess<'_> {
                     .as_ref()
                     .map(|session| session.observed(replica_id.0))
                     .filter(|observed| observed.covering_site != Some(replica_id.1));
-                replicator.catch_up(*replica_id, observed.map(|observed| observed.clock).unwrap_or_default())
+                let site = replica_id.1;
+                let clock = observed.map(|observed| observed.clock).unwrap_or_default();
+                replicator.catch_up(*replica_id, clock).map_err(move |error| self.branches.avoid_damage(site, error))
             };
             let progress_by_replica = try_join_all(pending.iter().map(catch_up)).await?;
             for (replica_id, progress) in pending.iter().zip(progress_by_replica) {

@@ -78,7 +78,8 @@ impl TargetFiller<'_> {
             branch.begin_statement();
             let mut after = None;
             loop {
-                let batch = rows::read_run(&*branch, &source, after, SCAN_BATCH_ROWS).await?;
+                let batch = rows::read_run(&*branch, &source, after, SCAN_BATCH_ROWS).await;
+                let batch = batch.map_err(|error| self.branches.avoid_damage(source.site, error))?;
                 after = batch.rows.last().map(|row| table.key_of(row));
                 progress(batch.rows.len());
                 let mut changes = vec![vec![]; table.target_fragments().len()];

@@ -29,6 +29,8 @@ pub struct PeerReplica {
     pub state: Option<ReplicaProgress>,
     /// True if the site is reachable and the replication topology lets this site pull from it.
     pub can_pull_from: bool,
+    /// True if a recent transfer from the site has met a damaged file. It is then the last choice.
+    pub is_damaged: bool,
 }
 
 /// A synchronization action of a replica.
@@ -90,8 +92,11 @@ pub fn next_sync_action(
         }
         // Rebuild from the replica that has the most of this site's earlier writes. If another peer had more of them,
         // this replica would be marked invalid and rebuilt again.
-        let sources = pull_sources().filter_map(|peer| Some((peer.complete_state()?.clock.get(site), peer.site)));
-        return sources.max().map(|(_, source)| SyncAction::Pull(source, TransferRequest::Everything));
+        let rank = |peer: &PeerReplica| Some((!peer.is_damaged, peer.complete_state()?.clock.get(site), peer.site));
+        return pull_sources()
+            .filter_map(rank)
+            .max()
+            .map(|(.., source)| SyncAction::Pull(source, TransferRequest::Everything));
     }
     if peers.iter().filter_map(PeerReplica::complete_state).any(|remote| remote.clock.get(site) > local.clock.get(site))
     {
@@ -109,7 +114,7 @@ pub fn next_sync_action(
         let newer_origins = remote.clock.iter().filter(|(origin, position)| *position > local.clock.get(*origin));
         // Prefer the peer with the oldest missing changes, so that a busy site cannot starve the others.
         let oldest = newer_origins.clone().map(|(origin, _)| local.clock.get(origin)).min()?;
-        Some((newer_origins.count(), std::cmp::Reverse(oldest), peer.site))
+        Some((!peer.is_damaged, newer_origins.count(), std::cmp::Reverse(oldest), peer.site))
     };
     pull_sources()
         .filter_map(priority)

@@ -6,7 +6,7 @@
 //!   after `log`.
 //! - `place STATUS` sets the replica's allocation status in the catalog.
 //! - `heard SITE STATUS ROLE CLOCK …` sets the status and state of a peer. A trailing `unfollowed` means that the
-//!   topology does not allow pulling from it.
+//!   topology does not allow pulling from it. `damaged SITE` records that a transfer from it has met a damaged file.
 //! - `next` prints the next action, and `forget TIME` prints what may be garbage-collected.
 //! - `write QUORUM REPLICAS [STAND_INS]` starts a write. A stand-in is a site that may store the write for a failed
 //!   replica. In `2,!3`, site 3 is down. `has SITE` and `fails SITE` are the responses.
@@ -44,7 +44,12 @@ impl super::Subject for Subject {
                     status: parse_status(status)?,
                     state,
                     can_pull_from: followed.is_none(),
+                    is_damaged: false,
                 });
+            }
+            ["damaged", other] => {
+                let site = site(other)?;
+                self.peers.iter_mut().find(|peer| peer.site == site).ok_or("unknown peer")?.is_damaged = true;
             }
             ["next"] => return Ok(vec![self.next()]),
             ["forget", time] => {

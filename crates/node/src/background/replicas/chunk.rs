@@ -80,7 +80,8 @@ async fn process_chunk(
     let source_branch = txn.branches().branch_at(source.site).await?;
     let target_branch = txn.branches().branch_at(target.site).await?;
     let from = checkpoint.last_key.clone();
-    let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await?;
+    let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
+    let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await.map_err(avoid_damage)?;
     let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
     let mut chunk = compare(&table, &source_run, &target_run)?;
     if chunk.differing.is_empty() {
@@ -88,7 +89,7 @@ async fn process_chunk(
     }
     // The two reads may differ only because a commit is partially applied.
     txn.backfill().wait_for_partial_commits(&target_replica).await?;
-    let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, sizer).await?;
+    let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, sizer).await.map_err(avoid_damage)?;
     if source_rows.is_empty() {
         return Ok(ChunkOutcome::Locked);
     }

@@ -274,10 +274,13 @@ impl RepartitionTask {
         let source = route::first_replica(&table, fragment_index)?;
         let branch = txn.branches().branch_at(source.site).await?;
         let min_rows = if self.root.is_spreading_automatically() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
-        let run = rows::read_run_in(&*branch, &source, &range, sizer.rows().max(min_rows)).await?;
+        let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
+        let run =
+            rows::read_run_in(&*branch, &source, &range, sizer.rows().max(min_rows)).await.map_err(avoid_damage)?;
         if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
             // Writers copy the rows that they append from now on. The task might never catch up with them.
-            range.upper = rows::last_key(&*branch, &source).await?.map_or(Bound::Unbounded, Bound::Included);
+            let last_key = rows::last_key(&*branch, &source).await.map_err(avoid_damage)?;
+            range.upper = last_key.map_or(Bound::Unbounded, Bound::Included);
         }
         drop(branch);
         txn.rollback();

@@ -10,6 +10,7 @@
 //! | `rpc` | handles requests from other nodes |
 //! | `report` | data for the system views |
 //! | `recovery` | rebuilds replicas that have lost data |
+//! | `damage` | remembers the replicas with damaged files |
 //! | `requests` | copies request IDs to the target fragments of splits and merges |
 //!
 //! A *stand-in* is a site that stores a fragment's writes for an unavailable replica under a sloppy quorum (hinted
@@ -18,6 +19,7 @@
 //! Invariant: the replicator is independent of terms. It uses the newest catalog that it has received, and works with
 //! whichever nodes are reachable.
 
+mod damage;
 mod layout;
 mod links;
 mod maintenance;
@@ -36,6 +38,7 @@ use atoll_model::{NodeId, Result, SiteId};
 use atoll_ports::leaderless::LeaderlessStore;
 use atoll_ports::transport::Transport;
 use atoll_protocol::leaderless::{AllocationStatus, PeerReplica};
+use damage::DamagedReplicas;
 pub(crate) use layout::LeaderlessReplicaId;
 use layout::{Layout, LeaderlessFragment, LocalReplica};
 use parking_lot::{Mutex, RwLock};
@@ -67,6 +70,7 @@ pub struct Replicator {
     /// The progress that other nodes have reported for their replicas. Has at most one entry per fragment and site of
     /// the layout.
     remote_progress: RwLock<HashMap<LeaderlessReplicaId, ReplicaProgress>>,
+    damaged: DamagedReplicas,
     /// Signalled when a local replica changes.
     changed: watch::Sender<()>,
     /// Signalled when another node reports progress.
@@ -86,6 +90,7 @@ impl Replicator {
             layout: ArcSwap::default(),
             layout_lock: Mutex::default(),
             remote_progress: RwLock::default(),
+            damaged: DamagedReplicas::default(),
             changed: watch::Sender::new(()),
             remote_changed: watch::Sender::new(()),
             stop: CancellationToken::new(),
@@ -150,7 +155,8 @@ impl Replicator {
             let can_pull_from = layout.is_up(other) && fragment_info.replicates(other, site);
             let is_relevant = status != AllocationStatus::Unallocated
                 || state.as_ref().is_some_and(|s| s.role == ReplicaRole::StandIn);
-            is_relevant.then_some(PeerReplica { site: other, status, state, can_pull_from })
+            let is_damaged = self.damaged.is_damaged_source(other);
+            is_relevant.then_some(PeerReplica { site: other, status, state, can_pull_from, is_damaged })
         };
         layout.sites().filter(|other| *other != site).filter_map(other).collect()
     }

@@ -54,10 +54,12 @@ impl Replicator {
         if local_sites.is_empty() { fragment.replicas.iter().copied().filter(is_usable).collect() } else { local_sites }
     }
 
-    /// Returns true unless a replica is known to be down or stale.
+    /// Returns true unless a replica is known to be down, stale, or stalled by damage.
     fn is_usable(&self, layout: &Layout, replica: LeaderlessReplicaId) -> bool {
-        layout.is_up(replica.1)
-            && self.cached_progress(layout, replica).is_none_or(|progress| progress.role != ReplicaRole::Invalid)
+        let is_intact = |progress: ReplicaProgress| {
+            progress.role != ReplicaRole::Invalid && !self.damaged.is_stalled(replica, &progress.clock)
+        };
+        layout.is_up(replica.1) && self.cached_progress(layout, replica).is_none_or(is_intact)
     }
 
     /// Returns the last known progress of a replica, without contacting other nodes.
@@ -214,10 +216,15 @@ impl Replicator {
             return Ok(AckCount { natural: 1, hinted: 0 });
         };
         let mut acks = self.ack_tracker(&layout, fragment_info, origin);
+        let required = &required;
         let send_request = |(site, is_stand_in): (SiteId, bool)| {
             let request =
                 CatchUp { replica: (fragment, site), required: required.clone(), sources: vec![origin], is_stand_in };
-            fork(async move { (site, self.advance_replica(request).await.is_ok()) })
+            fork(async move {
+                let response = self.advance_replica(request).await;
+                let record = |error: &Error| self.damaged.record_merge_error((fragment, site), required, error);
+                (site, response.inspect_err(record).is_ok())
+            })
         };
         let mut pending: FuturesUnordered<_> = acks.pending().iter().copied().map(send_request).collect();
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -291,6 +298,7 @@ impl Replicator {
         let task = tokio::spawn(async move { this.pull_until_caught_up(request).await });
         let cause = match timeout(CATCH_UP_TIMEOUT, task).await {
             Ok(Ok(Ok(progress))) => return Ok(progress),
+            Ok(Ok(Err(error))) if error.kind() == ErrorKind::StoreDamaged => return Err(error),
             Ok(Ok(Err(error))) => error.message().to_owned(),
             Ok(Err(panic)) => return Err(Error::internal(panic.to_string())),
             Err(_) => "timed out".to_owned(),
@@ -336,7 +344,8 @@ the session guarantees.",
             if let Some(progress) = self.has_reached(&layout, &request)? {
                 return Ok(progress);
             }
-            if Instant::now() >= deadline {
+            // No other source would help a replica that cannot read its own files.
+            if Instant::now() >= deadline || failure.kind() == ErrorKind::StoreDamaged {
                 break;
             }
             if source.is_none() {

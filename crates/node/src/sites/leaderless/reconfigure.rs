@@ -23,6 +23,7 @@ impl Replicator {
         self.remote_progress
             .write()
             .retain(|(fragment, site), _| layout.fragments.contains_key(fragment) && layout.has_site(*site));
+        self.damaged.retain(&layout);
         if previous.catalog.is_none() {
             let this = self.this.clone();
             let local = self.changed.subscribe();

@@ -140,7 +140,8 @@ impl Replicator {
         }
         let remote = self
             .advance_replica(CatchUp { replica: (fragment_info.id(), source), required, sources, is_stand_in: false })
-            .await?;
+            .await
+            .inspect_err(|error| self.damaged.record_source_error(source, error))?;
         let replica = fragment_info.replica(local.site);
         if self.store.can_resume(&replica, &remote)? {
             let request = TransferRequest::Since(self.local_progress(fragment_info, local)?.clock);

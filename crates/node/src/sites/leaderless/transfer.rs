@@ -10,7 +10,7 @@ use super::Replicator;
 use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, LocalReplica, unavailable};
 use super::wire::{FirstResponse, TransferOpenRequest, decode, encode};
 use atoll_model::leaderless::{ReplicaRole, TransferChunk, TransferHeader, TransferItemKind, TransferRequest};
-use atoll_model::{Error, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::leaderless::TransferChunks;
 use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
 use atoll_protocol::leaderless::AllocationStatus;
@@ -82,13 +82,13 @@ impl Replicator {
                     let _ = sender.outgoing.fail(error).await;
                 }
             });
-            return Ok(TransferStream { incoming: receiver.incoming, link: None, _outgoing: receiver.outgoing });
+            return Ok(TransferStream { site, incoming: receiver.incoming, link: None, _outgoing: receiver.outgoing });
         };
         let stream = tokio::select! {
             opened = self.open_stream(node, &opening) => opened?,
             () = link.wait_for_failure() => return Err(interrupted_error()),
         };
-        Ok(TransferStream { incoming: stream.incoming, link: Some(link), _outgoing: stream.outgoing })
+        Ok(TransferStream { site, incoming: stream.incoming, link: Some(link), _outgoing: stream.outgoing })
     }
 
     async fn receive(
@@ -101,7 +101,7 @@ impl Replicator {
         let replica = fragment_info.replica(local.site);
         let is_stand_in =
             *request == TransferRequest::Log || self.local_progress(fragment_info, local)?.role == ReplicaRole::StandIn;
-        let mut message = source.next().await?;
+        let mut message = self.next_message(&mut source).await?;
         let (header, mut chunk) = match decode::<FirstResponse>(&message)? {
             Some((header, chunk)) if !(is_stand_in && header.is_full) => (header, chunk),
             None if !is_stand_in => return self.mark_void(&replica).await,
@@ -131,9 +131,18 @@ impl Replicator {
             if is_last {
                 return Ok(());
             }
-            message = source.next().await?;
+            message = self.next_message(&mut source).await?;
             chunk = decode::<TransferChunk>(&message)?;
         }
+    }
+
+    /// Reports a damaged source as unavailable, so that `StoreDamaged` from a pull is always about the receiver.
+    async fn next_message(&self, source: &mut TransferStream<'_>) -> Result<Bytes> {
+        let message = source.next().await;
+        message.map_err(|error| {
+            self.damaged.record_source_error(source.site, &error);
+            if error.kind() == ErrorKind::StoreDamaged { unavailable(error.message().to_owned()) } else { error }
+        })
     }
 
     /// Sends the transfer that another replica has opened.
@@ -195,6 +204,7 @@ async fn send_message(message: Bytes, outgoing: &Outgoing) -> Result<()> {
 
 /// The receiving end of a transfer.
 struct TransferStream<'a> {
+    site: SiteId,
     incoming: Incoming,
     link: Option<&'a super::layout::PeerLink>,
     /// Keeps the stream open in both directions.

@@ -285,6 +285,7 @@ impl Simulation {
             status: allocation_status(other),
             state: progress.clone(),
             can_pull_from: self.is_connected(other, replica_index),
+            is_damaged: false,
         };
         self.replicas[replica_index]
             .peer_progress
