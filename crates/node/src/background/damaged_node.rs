@@ -37,6 +37,7 @@ impl<'a> DamagedNode<'a> {
         // The groups cannot change the answer then, and asking them costs each a commit.
         if !data.iter().any(|(_, copies)| matches!(copies, Copies::Insufficient)) {
             let groups = self.groups().await?;
+            data.extend(self.hint_copies().await?);
             data.extend(join_all(groups.into_iter().map(|group| self.group_copies(group))).await);
         }
         Ok(data)
@@ -44,8 +45,7 @@ impl<'a> DamagedNode<'a> {
 
     /// Takes the node's replicas of write-all tables out of service, so that none can become the last serving one.
     pub(crate) async fn retire_replicas(&self) -> Result<()> {
-        let sites: Vec<SiteId> = self.catalog.sites().keys().copied().filter(|site| self.owns(*site)).collect();
-        for site in sites {
+        for site in self.sites() {
             mark_damaged_site_stale(self.node, site).await?;
         }
         let after = DamagedNode::new(self.node, self.id);
@@ -82,6 +82,10 @@ impl<'a> DamagedNode<'a> {
         self.owner_of(site) == Some(self.id)
     }
 
+    fn sites(&self) -> Vec<SiteId> {
+        self.catalog.sites().keys().copied().filter(|site| self.owns(*site)).collect()
+    }
+
     /// Returns the fragments with a replica on the node. Temporary tables end with their sessions anyway.
     fn fragments(&self) -> Vec<(&Arc<Table>, &Fragment)> {
         let is_permanent = |table: &&Arc<Table>| !self.catalog.schemas().is_temporary(table.name.schema());
@@ -91,12 +95,6 @@ impl<'a> DamagedNode<'a> {
     }
 
     async fn table_copies(&self) -> Vec<(String, Copies)> {
-        let describe = |table: &Table| format!("table \"{}\"", table.name);
-        // Any site can hold the hints of a sloppy quorum.
-        let may_have_hints = |table: &&Arc<Table>| table.leaderless().is_some_and(|options| options.sloppy_quorum);
-        if let Some(table) = self.catalog.tables().values().find(may_have_hints) {
-            return vec![(describe(table), Copies::Insufficient)];
-        }
         let fragments = self.fragments();
         let others = |fragment: &Fragment| -> Vec<SiteId> {
             fragment.replicas.iter().copied().filter(|site| !self.owns(*site)).collect()
@@ -116,6 +114,25 @@ impl<'a> DamagedNode<'a> {
             data.push((describe(table), copies));
         }
         data
+    }
+
+    /// Returns the other copies of the hints for sloppy quorums, which any site can hold.
+    async fn hint_copies(&self) -> Result<Vec<(String, Copies)>> {
+        let sites = self.sites();
+        let mut data = vec![];
+        let is_sloppy = |table: &&Arc<Table>| table.leaderless().is_some_and(|options| options.sloppy_quorum);
+        let tables: Vec<&Arc<Table>> = self.catalog.tables().values().filter(is_sloppy).collect();
+        for table in tables {
+            for fragment in &table.fragments {
+                if self.node.replicator()?.replace_hints(fragment, &sites).await.is_err() {
+                    // One obstacle is enough, and each can take seconds to find.
+                    return Ok(vec![(describe(table), Copies::Complete(vec![]))]);
+                }
+                let holders = fragment.replicas.iter().map(|site| self.owner_of(*site)).collect();
+                data.push((describe(table), Copies::Complete(holders)));
+            }
+        }
+        Ok(data)
     }
 
     /// Returns the site if it responds.
@@ -151,4 +168,8 @@ impl<'a> DamagedNode<'a> {
         let survivors = response.ok().and_then(Result::ok).unwrap_or_default();
         (name, Copies::Complete(survivors.into_iter().map(|member| self.owner_of(member)).collect()))
     }
+}
+
+fn describe(table: &Table) -> String {
+    format!("table \"{}\"", table.name)
 }

@@ -256,25 +256,48 @@ impl Replicator {
     /// `SiteUnavailable` if a replica is unreachable or the replicas do not converge.
     pub async fn converge(&self, fragment: FragmentId, sites: &[SiteId]) -> Result<()> {
         for _ in 0..MAX_CONVERGENCE_ROUNDS {
-            let progress_by_site =
-                try_join_all(sites.iter().map(|site| self.fetch_progress((fragment, *site)))).await?;
-            let required: Clock = progress_by_site.iter().flat_map(|progress| progress.clock.iter()).collect();
-            let lagging = sites.iter().zip(&progress_by_site).filter(|(_, progress)| !progress.clock.covers(&required));
-            let request = |(site, own): (&SiteId, &ReplicaProgress)| {
-                let ahead = sites.iter().zip(&progress_by_site).filter(|(_, other)| !own.clock.covers(&other.clock));
-                let sources = ahead.map(|(site, _)| *site).collect();
-                self.advance_replica(CatchUp {
-                    replica: (fragment, *site),
-                    required: required.clone(),
-                    sources,
-                    is_stand_in: false,
-                })
-            };
-            if try_join_all(lagging.map(request)).await?.is_empty() {
+            if !self.synchronize(fragment, sites).await? {
                 return Ok(());
             }
         }
         Err(unavailable("the replicas of a leaderless table did not converge"))
+    }
+
+    /// Makes the replicas of a fragment independent of the hints on the sites `stand_ins`, which need not respond. A
+    /// hint is a copy of a write that some replica has accepted, so the replicas can get it from each other.
+    ///
+    /// # Errors
+    /// `SiteUnavailable` if a replica is unreachable or stale, or if it lacks a hint that a stand-in has reported.
+    pub(crate) async fn replace_hints(&self, fragment: &Fragment, stand_ins: &[SiteId]) -> Result<()> {
+        let reports = stand_ins.iter().filter_map(|site| self.last_known_progress((fragment.id, *site)));
+        let mut hinted = Clock::default();
+        reports.filter(|report| report.role == ReplicaRole::StandIn).for_each(|report| hinted.join(&report.clock));
+        self.synchronize(fragment.id, &fragment.replicas).await?;
+        for site in &fragment.replicas {
+            if !self.fetch_progress((fragment.id, *site)).await?.clock.covers(&hinted) {
+                return Err(unavailable("a stand-in has writes that the replicas lack"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives each replica the writes that the others have now. Returns true if any was behind.
+    async fn synchronize(&self, fragment: FragmentId, sites: &[SiteId]) -> Result<bool> {
+        let progress_by_site = try_join_all(sites.iter().map(|site| self.fetch_progress((fragment, *site)))).await?;
+        let required: Clock = progress_by_site.iter().flat_map(|progress| progress.clock.iter()).collect();
+        let lagging = sites.iter().zip(&progress_by_site).filter(|(_, progress)| !progress.clock.covers(&required));
+        let request = |(site, own): (&SiteId, &ReplicaProgress)| {
+            let ahead = sites.iter().zip(&progress_by_site).filter(|(_, other)| !own.clock.covers(&other.clock));
+            let sources = ahead.map(|(site, _)| *site).collect();
+            self.advance_replica(CatchUp {
+                replica: (fragment, *site),
+                required: required.clone(),
+                sources,
+                is_stand_in: false,
+            })
+        };
+        let advanced = try_join_all(lagging.map(request)).await?;
+        Ok(!advanced.is_empty())
     }
 
     /// Waits until a replica covers the requested clock.
