@@ -2,7 +2,7 @@
 //!
 //! | Name | Contents |
 //! |---|---|
-//! | `IDENTITY` | The node, its cluster and the addresses of the members |
+//! | `IDENTITY`, `IDENTITY2` | Two copies of the node, its cluster and the addresses of the members |
 //! | `DAMAGED` | The damage of the current store, and what the next start does about it |
 //! | `damaged.partial` | The old store while it is being moved. Creating this directory decides the reset |
 //! | `damaged` | The old store, until the node is rebuilt |
@@ -18,7 +18,8 @@ use atoll_peers::marks::FormerCluster;
 use atoll_peers::resets::NodeIdentity;
 use serde::{Deserialize, Serialize};
 
-const IDENTITY: &str = "IDENTITY";
+/// A node needs its identity when its disk has damaged the store, so one file would not be enough.
+const IDENTITIES: [&str; 2] = ["IDENTITY", "IDENTITY2"];
 const MARKER: &str = "DAMAGED";
 const PARTIAL: &str = "damaged.partial";
 const OLD_STORE: &str = "damaged";
@@ -81,12 +82,13 @@ impl DataDirectory {
 
     /// Returns the cluster in which this directory has served as node `me`.
     pub(in crate::cluster) fn cluster(&self, me: NodeId) -> Option<FormerCluster> {
-        let identity = NodeIdentity::decode(&fs::read(self.0.join(IDENTITY)).ok()?)?;
+        let identity = IDENTITIES.iter().find_map(|name| NodeIdentity::decode(&fs::read(self.0.join(name)).ok()?))?;
         (identity.node == me).then_some(identity.cluster)
     }
 
     pub(super) fn write_identity(&self, identity: &NodeIdentity) -> Result<()> {
-        self.replace(IDENTITY, &identity.encode()?)
+        let contents = identity.encode()?;
+        IDENTITIES.iter().try_for_each(|name| self.replace(name, &contents))
     }
 
     /// Returns the record of the current store's damage. A record that is itself damaged still counts.

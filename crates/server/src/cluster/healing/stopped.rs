@@ -110,7 +110,7 @@ impl Reset<'_> {
         let _lock = self.lock()?;
         let Some(cluster) = self.directory.cluster(self.me) else {
             // The directory may not be this node's.
-            return Err(refusal_error(damage, "its file IDENTITY does not name this node").into());
+            return Err(refusal_error(damage, "neither of its files IDENTITY and IDENTITY2 names this node").into());
         };
         if cluster.roster.addresses.len() < MIN_NODES {
             return Err(refusal_error(damage, "the cluster has no majority without it").into());

@@ -43,7 +43,7 @@ impl FileKind {
             ("wal", _) => Some(FileKind::NodeLog),
             ("tables", _) => Some(FileKind::Table),
             (_, "current") => Some(FileKind::Current),
-            (_, "FORMAT" | "INVENTORY" | "IDENTITY" | "version") => Some(FileKind::Other),
+            (_, "FORMAT" | "INVENTORY" | "IDENTITY" | "IDENTITY2" | "version") => Some(FileKind::Other),
             _ if path.extension().is_some_and(|extension| extension == "jnl") => Some(FileKind::Journal),
             _ => name.strip_prefix('v')?.parse::<u64>().ok().map(|_| FileKind::Manifest),
         }

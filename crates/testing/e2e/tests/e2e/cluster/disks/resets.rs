@@ -132,6 +132,7 @@ fn damaged_nodes_rebuild_themselves_one_after_another() -> TestResult {
     cluster.stop(2)?;
     let format = cluster.node(3).data().join("FORMAT");
     fs::write(&format, "damaged")?;
+    fs::write(cluster.node(3).data().join("IDENTITY"), "damaged")?;
     cluster.launch(3)?;
     wait_until_rejecting(&cluster, 3, "damaged store")?;
     assert_eq!(fs::read_to_string(&format)?, "damaged");
