@@ -5,6 +5,7 @@
 
 use super::{TestResult, wait_until_rebuilt, wait_until_rejecting};
 use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster, SHARDED};
+use atoll_e2e::rng::Rng;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::fs::{self, File};
@@ -69,8 +70,12 @@ fn table_files(directory: &Path) -> Vec<PathBuf> {
 
 /// Flips a bit wherever a node's table files have `text`, which changes the case of its first letter.
 fn flip(cluster: &Cluster, id: usize, text: &str) -> TestResult {
+    flip_in(table_files(&cluster.node(id).data().join("lsm")), text)
+}
+
+fn flip_in(paths: Vec<PathBuf>, text: &str) -> TestResult {
     let mut flipped = 0;
-    for path in table_files(&cluster.node(id).data().join("lsm")) {
+    for path in paths {
         // A compaction may have deleted the file.
         let (Ok(bytes), Ok(file)) = (fs::read(&path), File::options().write(true).open(&path)) else { continue };
         for (offset, _) in bytes.windows(text.len()).enumerate().filter(|(_, window)| *window == text.as_bytes()) {
@@ -78,7 +83,7 @@ fn flip(cluster: &Cluster, id: usize, text: &str) -> TestResult {
             flipped += 1;
         }
     }
-    assert!(flipped > 0, "no table file of node {id} has {text}");
+    assert!(flipped > 0, "no file has {text}");
     Ok(())
 }
 
@@ -221,5 +226,95 @@ fn replaced_node_is_rebuilt_although_a_donor_is_damaged() -> TestResult {
     assert!(logs.lines().filter(blames).all(|line| line.contains("node2")), "{logs}");
     let attempts = logs.lines().filter(|line| line.contains("rebuilding a member") && line.contains("from=\"node2\""));
     assert!((1..10).contains(&attempts.count()), "{logs}");
+    Ok(())
+}
+
+#[test]
+fn group_opens_although_a_running_node_cannot_read_its_log() -> TestResult {
+    let mut cluster = start();
+    let mut client = connect(cluster.node(2));
+    PLAIN.create(&mut client, "");
+    // A new driver must read the batch of a prepared transaction. Of equal logs, it adopts that of the last member.
+    run(&mut client, &format!("BEGIN; INSERT INTO plain VALUES (0, 0, '{}'); PREPARE TRANSACTION 'held'", SINGLE.1));
+    run(&mut client, "CREATE TABLE later (id int PRIMARY KEY)");
+    run(&mut client, "INSERT INTO later VALUES (1)");
+    run(&mut client, "VERIFY TABLE later");
+    let log_files = fs::read_dir(cluster.node(3).data().join("wal"))?.flatten().map(|entry| entry.path());
+    flip_in(log_files.collect(), SINGLE.1)?;
+    cluster.kill(1);
+
+    cluster.eventually("the group serves", |client| Ok(client.query("SELECT FROM later")?.rows.len() == 1))?;
+    cluster.eventually("the transaction commits", |client| client.query("COMMIT PREPARED 'held'").map(|_| true))?;
+    cluster.wait_for_log_line(3, &[DAMAGE_NOTICED])?;
+    cluster.restart(1)?;
+    assert_healed(&cluster, 3)?;
+    assert_eq!(rows(&mut connect(cluster.node(3)), "SELECT t FROM plain WHERE id = 0"), [SINGLE.1]);
+    Ok(())
+}
+
+#[test]
+fn node_heals_after_a_failed_compaction() -> TestResult {
+    let cluster = start();
+    let mut client = connect(cluster.node(1));
+    PLAIN.create(&mut client, "");
+    flush(&cluster)?;
+    // Node 2 leads another group, and only follows that of the table. The updated rows are in intact blocks.
+    damage(&cluster, 2, PLAIN)?;
+    repeat_until_logged(&cluster, 2, DAMAGE_NOTICED, || {
+        run(&mut client, "UPDATE plain SET t = repeat(md5(random()::text), 200) WHERE id <= 100");
+    });
+    cluster.wait_for_log_line(2, &["store no longer accepts writes"])?;
+    assert_healed(&cluster, 2)
+}
+
+#[test]
+#[ignore = "long tier: it writes megabytes to the catalog"]
+fn node_heals_after_damage_to_the_clusters_own_log() -> TestResult {
+    let cluster = start();
+    PLAIN.create(&mut connect(&cluster), "");
+    let mut rng = Rng::new(1);
+    let mut change_catalog = || {
+        let noise: String = (0..100_000).map(|_| char::from(b'a' + rng.below(26) as u8)).collect();
+        let sql = format!("COMMENT ON TABLE plain IS '{}{noise}'", SINGLE.1);
+        cluster.eventually("the catalog changes", |client| client.query(&sql).map(|_| true))
+    };
+    (0..20).try_for_each(|_| change_catalog())?;
+    let coordinator = cluster.coordinator()?;
+    flip(&cluster, coordinator, SINGLE.1)?;
+    repeat_until_logged(&cluster, coordinator, DAMAGE_NOTICED, || change_catalog().expect("DDL should keep working"));
+    assert_healed(&cluster, coordinator)
+}
+
+#[test]
+fn copies_and_quorums_do_without_a_damaged_node() -> TestResult {
+    let cluster = start();
+    let mut client = connect(cluster.node(2));
+    PLAIN.create(&mut client, "");
+    WRITE_ALL.create(&mut client, "WITH (fragments = 1, sites = 'main, node3', replicas = 2, replication = 'all')");
+    // This table keeps node 1 from resetting.
+    LEADERLESS.create(&mut client, "WITH (fragments = 1, replicas = 3, replication = 'leaderless', write_quorum = 3)");
+    let options = "sites = 'node2, node3', replicas = 2, replication = 'leaderless', sloppy_quorum = true";
+    run(&mut client, &format!("CREATE TABLE sloppy (id int PRIMARY KEY) WITH ({options})"));
+    run(&mut client, "INSERT INTO sloppy VALUES (1)");
+    flush(&cluster)?;
+
+    // The first replica is the source of a backfill.
+    damage(&cluster, 1, WRITE_ALL)?;
+    run(&mut client, "MOVE FRAGMENT write_all FROM node3 TO node2");
+    cluster.wait_for_log_line(1, &[DAMAGE_NOTICED])?;
+    WRITE_ALL.assert_complete(&mut client);
+
+    // As in a failover, only the write that meets the failure has an unknown outcome.
+    damage(&cluster, 1, LEADERLESS)?;
+    for (id, expected) in [(ROWS * 3 / 4, "40003"), (1, "08006")] {
+        let (sqlstate, message) =
+            expect_sql_error(&mut client, &format!("UPDATE leaderless SET n = 2 WHERE id = {id}"));
+        assert_eq!(sqlstate, expected, "{message}");
+    }
+    assert_eq!(rows(&mut client, "SELECT n FROM leaderless WHERE id = 1"), ["1"]);
+
+    run(&mut client, "DROP TABLE leaderless");
+    assert_healed(&cluster, 1)?;
+    assert_eq!(rows(&mut connect(cluster.node(1)), "SELECT id FROM sloppy"), ["1"]);
     Ok(())
 }
