@@ -172,8 +172,8 @@ Exit codes: 0 success, 1 the restore failed, 2 usage or connection error.")]
     /// Benchmark Atoll against PostgreSQL on this machine
     #[command(after_help = "Examples:\n  \
 atoll bench all > results.md\n  \
-atoll bench tpch --tpch-scale 1 --rounds 5\n\n\
-Requires PostgreSQL's programs (postgres, initdb, pgbench) and a release build.")]
+atoll bench tpch --tpch-scale 1 --time-limit 600\n\n\
+Requires PostgreSQL 18's programs (postgres, initdb, pgbench) and a release build.")]
     Bench(Box<atoll_bench::BenchArgs>),
     /// Show the configuration
     #[command(after_help = "Examples:\n  \
@@ -236,7 +236,9 @@ fn main() -> ExitCode {
             Command::Backup(args) => backup::run(*args).await,
             Command::Restore(args) => atoll_tools::backup::restore(*args).await,
             Command::Bench(args) => {
-                let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: memory::share(1).0 };
+                let total = memory::share(1);
+                let caches = memory::default_caches(total).0;
+                let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: total.0, caches };
                 atoll_bench::run(*args, host).await
             }
             Command::Config(args) => show_config(*args),

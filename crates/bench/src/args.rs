@@ -1,8 +1,11 @@
 //! The arguments of `atoll bench`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+
+use crate::comparison::StoppingRule;
 
 /// Arguments of `atoll bench`.
 #[derive(Args, Debug)]
@@ -10,12 +13,15 @@ pub struct BenchArgs {
     /// The benchmark to run
     #[arg(value_enum)]
     pub(crate) what: Benchmark,
-    /// Number of rounds per measurement
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) rounds: u32,
-    /// Duration of each pgbench or sysbench round in seconds
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) seconds: u32,
+    /// A fixed number of rounds [default: until each ratio's 95 % interval is within 10 %]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
+    /// The seconds after which a comparison stops, even if it has not converged
+    #[arg(long, default_value_t = 300, value_name = "N", conflicts_with = "rounds")]
+    time_limit: u32,
+    /// Duration of each pgbench or sysbench round in seconds [default: 2]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: Option<u32>,
     /// The pgbench scale factor: 100,000 accounts per unit
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) pgbench_scale: u32,
@@ -34,7 +40,7 @@ pub struct BenchArgs {
     /// The scale factor for the demo's reads: 1 is a million rows
     #[arg(long, default_value_t = 1.0, value_name = "N")]
     pub(crate) copy_scale: f64,
-    /// The directory of PostgreSQL's programs [default: version 15 under /usr/lib/postgresql, or else the newest]
+    /// The directory of PostgreSQL's programs [default: version 18 under /usr/lib/postgresql, or else the newest]
     #[arg(long, value_name = "DIR")]
     pub(crate) pg_bin: Option<PathBuf>,
     /// The etcd executable; without it, `quorum` omits the etcd results
@@ -52,10 +58,31 @@ pub struct BenchArgs {
     pub(crate) oltp: OltpArgs,
 }
 
+impl BenchArgs {
+    pub(crate) fn stopping_rule(&self) -> StoppingRule {
+        self.rounds.map_or(StoppingRule::Convergence(Duration::from_secs(self.time_limit.into())), StoppingRule::Rounds)
+    }
+
+    /// Returns the number of rounds for a measurement that does not alternate between systems.
+    pub(crate) fn fixed_rounds(&self) -> u32 {
+        self.rounds.unwrap_or(3)
+    }
+
+    /// Returns the duration of one system's turn with pgbench or sysbench.
+    pub(crate) fn round_seconds(&self) -> u32 {
+        self.seconds.unwrap_or(2)
+    }
+
+    /// Returns the duration from which other measurements derive theirs.
+    pub(crate) fn base_seconds(&self) -> u32 {
+        self.seconds.unwrap_or(10)
+    }
+}
+
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Benchmark {
-    /// All benchmarks except `oltp` and `tpcds`
+    /// All benchmarks except `oltp`, `tpcds` and `control`
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
     Pgbench,
@@ -91,6 +118,8 @@ pub(crate) enum Benchmark {
     Quorum,
     /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
     Leaderless,
+    /// pgbench on two equal PostgreSQL servers, which checks the method on this machine
+    Control,
 }
 
 /// The options of `tpch`, `tpcds` and `reports`.

@@ -14,9 +14,11 @@ use serde_json::{Value, json};
 
 use super::http::Http;
 use super::pgbench::{self, Options};
-use super::report::{Table, median, ratio};
+use super::report::{Table, median};
 use super::servers::Server;
+use crate::comparison::Comparison;
 use crate::error::BenchError;
+use crate::ratio::INTERVAL;
 
 const TABLE: &str = "
 DROP TABLE IF EXISTS posts CASCADE;
@@ -45,37 +47,36 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
     std::thread::spawn(move || {
         tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(run_baseline_service(listener, &url)).is_ok())
     });
-    let header = ["request", "endpoint, µs", "POST /query, µs", "axum and PostgreSQL, µs", "time ratio"];
+    let header = ["request", "endpoint, µs", "POST /query, µs", "axum and PostgreSQL, µs", "time ratio", INTERVAL];
     let mut table = Table::new("Endpoints", &header);
     for (query_index, (name, query)) in QUERIES.into_iter().enumerate() {
         let endpoint = format!("CREATE ENDPOINT GET '/{query_index}/{{n}}' AS {}", query.replace("$1", ":n"));
         atoll.target.connect().await?.query(&endpoint).await?;
-        let mut micros = [vec![], vec![], vec![]];
-        for variant in (0..micros.len()).cycle().take(micros.len() * options.rounds as usize) {
-            let mut http = Http::connect(if variant == 2 { port } else { atoll.http_port }).await?;
-            let started_at = Instant::now();
-            let mut requests = 0u32;
-            while started_at.elapsed() < Duration::from_secs(options.seconds.into()) {
-                let n = requests % 1000;
-                match variant {
-                    1 => http.post("/query", &json!({"query": query, "params": [n]})).await?,
-                    _ => http.get(&format!("/{query_index}/{n}")).await?,
-                };
-                requests += 1;
+        let mut micros = Comparison::new(format!("endpoints, {name}"), options.rule, 3, &[2]);
+        while let Some(order) = micros.next_round() {
+            for variant in order {
+                let mut http = Http::connect(if variant == 2 { port } else { atoll.http_port }).await?;
+                let started_at = Instant::now();
+                let mut requests = 0u32;
+                while started_at.elapsed() < Duration::from_secs(options.round_seconds.into()) {
+                    let n = requests % 1000;
+                    match variant {
+                        1 => http.post("/query", &json!({"query": query, "params": [n]})).await?,
+                        _ => http.get(&format!("/{query_index}/{n}")).await?,
+                    };
+                    requests += 1;
+                }
+                micros.record(variant, started_at.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
             }
-            micros[variant].push(started_at.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
         }
-        let micros = micros.map(|rounds| median(&rounds));
-        table.row(
-            [name.to_owned()].into_iter().chain(micros.map(|m| format!("{m:.0}"))).chain([ratio(micros[0], micros[2])]),
-        );
+        let [endpoint, query, service] = [0, 1, 2].map(|variant| format!("{:.0}", micros.mean(variant)));
+        table.row([name.to_owned(), endpoint, query, service, micros.ratio(0, 2).cell(), micros.interval_cell(0, 2)]);
     }
     let latencies = measure_event_latencies(atoll).await?;
     table.note(format!(
-        "Median of {} alternating rounds of {} s with one client. Latency from the POST of an event to the \
+        "Geometric means of alternating rounds of {} s with one client. Latency from the POST of an event to the \
 GET that returns its row: {:.1} ms (median of {EVENTS}; {:.1} ms at the 99th percentile).",
-        options.rounds,
-        options.seconds,
+        options.round_seconds,
         median(&latencies),
         latencies[latencies.len() * 99 / 100]
     ));

@@ -8,11 +8,10 @@
 use std::path::PathBuf;
 use std::thread::scope;
 
-use atoll_cli::term;
-
 use super::pgbench::{Options, run_pgbench};
-use super::report::{Table, median};
+use super::report::Table;
 use super::servers::Server;
+use crate::comparison::Comparison;
 use crate::error::BenchError;
 
 const ACCOUNTS: &str = "\\set aid random(1, 100000 * :scale)
@@ -55,31 +54,32 @@ pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, Be
     let half = |server: usize, script: usize| {
         let script = scripts[script].to_string_lossy();
         let arguments = [&base_arguments[..], &["-s", &scale, "-f", &script]].concat();
-        run_pgbench(servers[server], options.bin, &arguments, options.seconds).map(|result| result.tps)
+        run_pgbench(servers[server], options.bin, &arguments, options.round_seconds).map(|result| result.tps)
     };
-    let mut measured = [Vec::new(), Vec::new(), Vec::new()];
-    for round in 1..=options.rounds {
-        term::eprint_line(format_args!("pgbench alone: round {round} of {}", options.rounds));
-        measured[0].push(run_pgbench(servers[0], options.bin, &base_arguments, options.seconds)?.tps);
-        for (rest, measured) in (1..).zip(&mut measured[1..]) {
+    let mut tps = Comparison::new("pgbench alone", options.rule, SCRIPTS.len(), &[0]);
+    while let Some(order) = tps.next_round() {
+        for variant in order {
+            if variant == 0 {
+                tps.record(0, run_pgbench(servers[0], options.bin, &base_arguments, options.round_seconds)?.tps);
+                continue;
+            }
             let [accounts, rest] = scope(|scope| {
-                let running = [(0, 0), (1, rest)].map(|(server, script)| scope.spawn(move || half(server, script)));
+                let running = [(0, 0), (1, variant)].map(|(server, script)| scope.spawn(move || half(server, script)));
                 running.map(|thread| thread.join().expect("the pgbench thread should not panic"))
             });
-            measured.push(accounts?.min(rest?));
+            tps.record(variant, accounts?.min(rest?));
         }
     }
-    let [single_server_tps, two_phase_tps, one_phase_tps] = measured.map(|tps| median(&tps));
-    let results = [
-        ("whole transactions on one server", single_server_tps),
-        ("one half on each server, both with two-phase commit", two_phase_tps),
-        ("one half on each server, one with one-phase commit", one_phase_tps),
+    let names = [
+        "whole transactions on one server",
+        "one half on each server, both with two-phase commit",
+        "one half on each server, one with one-phase commit",
     ];
-    let mut table = Table::throughputs("Upper bound for TPC-B on both servers", "pgbench alone", &results);
+    let mut table = tps.throughputs("Upper bound for TPC-B on both servers", "pgbench alone", &names);
     table.note(format!(
-        "Median of {} alternating rounds of {} s, with 8 clients per server and the simple query protocol. \
+        "Geometric means of alternating rounds of {} s, with 8 clients per server and the simple query protocol. \
 The slower server's throughput is reported. The halves are not committed atomically.",
-        options.rounds, options.seconds
+        options.round_seconds
     ));
     Ok(table)
 }

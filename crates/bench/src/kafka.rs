@@ -17,9 +17,11 @@ use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 
 use super::events::query_number;
 use super::pgbench::Options;
-use super::report::{Table, median, ratio};
+use super::report::{Table, median};
 use super::servers::{Server, process_cpu_seconds};
+use crate::comparison::Comparison;
 use crate::error::BenchError;
+use crate::ratio::INTERVAL;
 
 const EVENTS: u64 = 1_000_000;
 
@@ -51,7 +53,7 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     config.set("bootstrap.servers", kafka.bootstrap_servers());
     fill(&config)?;
     let atoll = Server::atoll().await?;
-    let postgres = Server::postgres(Some(options.bin), &["max_prepared_transactions=16"]).await?;
+    let postgres = options.baseline.start(&["max_prepared_transactions=16"]).await?;
     let mut atoll_client = atoll.target.connect().await?;
     let mut postgres_client = postgres.target.connect().await?;
     atoll_client
@@ -59,11 +61,11 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
         .await?;
     atoll_client.query(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url("postgres"))).await?;
     atoll_client.query("CREATE TOPIC posts (n bigint, author text, content text) TABLESPACE bus").await?;
-    let mut seconds = [vec![], vec![]];
+    let mut rates = Comparison::new("kafka", options.rule, 2, &[1]);
     let mut cpu_seconds = [vec![], vec![]];
-    for round in 0..options.rounds {
-        term::eprint_line(format_args!("kafka: round {} of {}", round + 1, options.rounds));
-        for (variant, process) in [atoll.process(), Some(std::process::id())].into_iter().enumerate() {
+    while let Some(order) = rates.next_round() {
+        for variant in order {
+            let process = [atoll.process(), Some(std::process::id())][variant];
             postgres_client.query("CHECKPOINT").await?;
             let client = if variant == 0 { &mut atoll_client } else { &mut postgres_client };
             let started_at = Instant::now();
@@ -73,7 +75,7 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
             } else {
                 consume_by_hand(&config, client).await?
             }
-            seconds[variant].push(started_at.elapsed().as_secs_f64());
+            rates.record(variant, EVENTS as f64 / started_at.elapsed().as_secs_f64());
             cpu_seconds[variant].push(process_cpu_seconds(process) - cpu_used);
             if query_number(client, "SELECT count(*) FROM done").await? != EVENTS {
                 return Err(BenchError::Unexpected("events are missing".into()));
@@ -82,17 +84,16 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
         }
     }
     let title = format!("Kafka: a backlog of {} events into a PostgreSQL table", term::thousands(EVENTS));
-    let mut table = Table::new(title, &["consumer", "events/s", "ratio", "consumer CPU seconds"]);
-    let rate = |variant: usize| EVENTS as f64 / median(&seconds[variant]);
+    let mut table = Table::new(title, &["consumer", "events/s", "ratio", "consumer CPU seconds", INTERVAL]);
     for (variant, name) in ["Atoll", "hand-written: librdkafka and COPY"].into_iter().enumerate() {
         let cpu_used = format!("{:.2}", median(&cpu_seconds[variant]));
-        table.row([name.to_owned(), term::thousands(rate(variant) as u64), ratio(rate(variant), rate(1)), cpu_used]);
+        let rate = term::thousands(rates.mean(variant) as u64);
+        table.row([name.to_owned(), rate, rates.ratio(variant, 1).cell(), cpu_used, rates.interval_cell(variant, 1)]);
     }
-    table.note(format!(
-        "Median of {} alternating rounds. The broker is librdkafka's mock cluster, which runs in the \
+    table.note(
+        "Geometric means of alternating rounds. The broker is librdkafka's mock cluster, which runs in the \
 hand-written consumer's process.",
-        options.rounds
-    ));
+    );
     Ok(table)
 }
 

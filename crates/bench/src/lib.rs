@@ -1,13 +1,14 @@
 //! `atoll bench`: benchmarks Atoll against PostgreSQL on this machine, and prints Markdown for
 //! `docs/reference/benchmarks.md`.
 //!
-//! Invariant: both servers run with default settings on the same disk. Rounds alternate between them and medians are
-//! compared, so that a temporary slowdown of the machine affects both. Only `oltp` runs its systems in sequence. The
-//! servers under test are child processes of the running executable, so this crate links no part of the server.
+//! Invariant: the compared systems run at the same time on the same disk, and a `Comparison` alternates between them,
+//! so that a temporary slowdown of the machine affects all. The servers under test are child processes of the running
+//! executable, so this crate links no part of the server.
 
 mod analytics;
 mod args;
 mod backup;
+mod comparison;
 mod copy;
 mod endpoints;
 mod error;
@@ -23,6 +24,7 @@ mod nodes;
 mod oltp;
 mod pgbench;
 mod quorum;
+mod ratio;
 mod report;
 mod reports;
 mod scale;
@@ -43,6 +45,7 @@ use futures::future::LocalBoxFuture;
 pub use args::BenchArgs;
 use args::Benchmark;
 pub use error::BenchError;
+use servers::Baseline;
 pub use servers::Server;
 
 /// Information about the executable and its machine.
@@ -52,6 +55,8 @@ pub struct Host {
     pub is_optimized: bool,
     /// The memory in bytes that the nodes of a cluster share.
     pub memory: u64,
+    /// The size in bytes of the caches of a standalone server with that memory.
+    pub caches: u64,
 }
 
 /// The warning for unoptimized builds. It goes to standard error, and into the report so that it stays with the
@@ -86,45 +91,51 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     writeln!(out, "Machine: {}.", report::describe_machine())?;
     let command: Vec<String> = std::env::args().skip(1).collect();
     writeln!(out, "Command: `atoll {}`.", command.join(" "))?;
+    let baseline = Baseline { bin: args.pg_bin.as_deref(), shared_buffers: host.caches };
     if args.what == Benchmark::Oltp {
-        let (markdown, is_success) = Box::pin(oltp::run(args, host.memory)).await?;
+        let (markdown, is_success) = Box::pin(oltp::run(args, baseline, host.memory)).await?;
         write!(out, "\n{markdown}")?;
         return Ok(is_success);
     }
     let bin = servers::postgres_bin(args.pg_bin.as_deref())?;
+    let pgbench = pgbench::Options {
+        bin: &bin,
+        baseline,
+        scale: args.pgbench_scale,
+        rule: args.stopping_rule(),
+        round_seconds: args.round_seconds(),
+        base_seconds: args.base_seconds(),
+        fixed_rounds: args.fixed_rounds(),
+        memory: host.memory,
+    };
+    if args.what == Benchmark::Control {
+        write!(out, "\n{}", pgbench::control(&pgbench).await?.markdown())?;
+        return Ok(true);
+    }
     let atoll = Server::atoll().await?;
     let idle_memory = atoll.resident_bytes();
-    let postgres = Server::postgres(args.pg_bin.as_deref(), &[]).await?;
-    let mut client = postgres.target.connect().await?;
-    let version = client.parameter("server_version").unwrap_or("of unknown version").to_owned();
-    client.query("SELECT 1").await?;
-    client.close().await;
+    let postgres = baseline.start(&[]).await?;
     let server_pair = [&atoll, &postgres];
 
-    writeln!(out, "Atoll {} and PostgreSQL {version}, both with default settings.", env!("CARGO_PKG_VERSION"))?;
+    let description = local_cluster::describe_postgres(&postgres).await?;
+    writeln!(out, "Atoll {} and {description}, otherwise with default settings.", env!("CARGO_PKG_VERSION"))?;
     if let Some(idle_memory) = idle_memory {
         writeln!(out, "Atoll's memory after start: {} MiB.", idle_memory >> 20)?;
     }
-    let pgbench = pgbench::Options {
-        bin: &bin,
-        scale: args.pgbench_scale,
-        seconds: args.seconds,
-        rounds: args.rounds,
-        memory: host.memory,
-    };
     // Continue after a failure, so that the other benchmarks still produce results.
     let mut all_ok = true;
     for benchmark in Benchmark::value_variants().iter().copied().filter(|benchmark| *benchmark != Benchmark::All) {
         if args.what != benchmark
-            && (args.what != Benchmark::All || matches!(benchmark, Benchmark::Oltp | Benchmark::Tpcds))
+            && (args.what != Benchmark::All
+                || matches!(benchmark, Benchmark::Oltp | Benchmark::Tpcds | Benchmark::Control))
         {
             continue;
         }
         let tables = match benchmark {
             Benchmark::Pgbench => pgbench::run(server_pair, &pgbench).await.map(|table| vec![table]),
             Benchmark::Everyday => everyday::run(server_pair, &pgbench).await,
-            Benchmark::Copy => copy::run(server_pair, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
-            Benchmark::Events => events::run(server_pair, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Copy => copy::run(server_pair, "", args.copy_scale, pgbench.rule).await.map(|table| vec![table]),
+            Benchmark::Events => events::run(server_pair, pgbench.rule).await.map(|table| vec![table]),
             Benchmark::Backup => backup::run(&pgbench, args.tpch_scale).await,
             Benchmark::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Endpoints => endpoints::run(server_pair, &pgbench).await.map(|table| vec![table]),
@@ -134,9 +145,11 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Scale => scale::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
-            Benchmark::Tpcds => analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args).await,
-            Benchmark::Reports => analytics::run(reports::workload(args.reports_scale), args).await,
-            _ => tpch::run(args, host.memory).await,
+            Benchmark::Tpcds => {
+                analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args, baseline).await
+            }
+            Benchmark::Reports => analytics::run(reports::workload(args.reports_scale), args, baseline).await,
+            _ => tpch::run(args, baseline, host.memory).await,
         };
         match tables {
             Ok(tables) => {

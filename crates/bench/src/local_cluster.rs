@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use atoll_cli::free_port::free_port;
 
 use super::http::Http;
-use super::servers::Server;
+use super::servers::{BASELINE_VERSION, Server};
 use crate::error::{BenchError, unexpected};
 
 /// Timeout for the servers' background work, such as joining or failover.
@@ -32,6 +32,17 @@ pub async fn query_values(server: &Server, sql: &str) -> Result<Vec<String>, Ben
     let rows = client.query(sql).await?.rows;
     client.close().await;
     Ok(rows.iter().map(|row| row.get(0).unwrap_or_default().into_owned()).collect())
+}
+
+/// Names the version and the buffers of a PostgreSQL server, with a warning if it is not the baseline's version.
+pub async fn describe_postgres(server: &Server) -> Result<String, BenchError> {
+    let version = query_values(server, "SHOW server_version").await?.concat();
+    let buffers = query_values(server, "SHOW shared_buffers").await?.concat();
+    let description = format!("PostgreSQL {version} with `shared_buffers = {buffers}`");
+    if version.starts_with(&BASELINE_VERSION.to_string()) {
+        return Ok(description);
+    }
+    Ok(format!("{description} (**not the baseline**, which is version {BASELINE_VERSION})"))
 }
 
 /// Fails unless a query returns the count `expected`.

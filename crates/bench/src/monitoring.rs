@@ -4,14 +4,15 @@
 
 use std::time::Duration;
 
-use atoll_cli::term;
 use serde_json::json;
 
 use super::http::Http;
 use super::pgbench::{self, Layout, Options};
-use super::report::{Table, median};
+use super::report::Table;
 use super::servers::{Server, process_cpu_seconds};
+use crate::comparison::Comparison;
 use crate::error::BenchError;
+use crate::ratio::INTERVAL;
 
 /// The queries of the console's first screen, each with its polling interval in seconds.
 const CONSOLE_QUERIES: [(u32, &str); 13] = [
@@ -39,34 +40,31 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     for server in &servers {
         pgbench::fill(server, Layout::all(""), options.scale).await?;
     }
-    let mut micros = [vec![], vec![]];
-    for round in 0..options.rounds {
-        term::eprint_line(format_args!("watching: round {} of {}", round + 1, options.rounds));
-        for (server_index, server) in servers.iter().enumerate() {
-            let monitor = tokio::spawn(poll_metrics_and_console(
-                server.http_port,
-                if server_index == 1 { options.seconds } else { 0 },
-            ));
+    // A round covers the longest polling interval of the console.
+    let seconds = options.base_seconds;
+    let mut micros = Comparison::new("watching", options.rule, 2, &[0]);
+    while let Some(order) = micros.next_round() {
+        for system in order {
+            let server = &servers[system];
+            let monitor =
+                tokio::spawn(poll_metrics_and_console(server.http_port, if system == 1 { seconds } else { 0 }));
             let before = process_cpu_seconds(server.process());
-            let results =
-                pgbench::run_pgbench(server, options.bin, &["-S", "-M", "prepared", "-c", "8"], options.seconds)?;
+            let results = pgbench::run_pgbench(server, options.bin, &["-S", "-M", "prepared", "-c", "8"], seconds)?;
             let cpu_seconds = process_cpu_seconds(server.process()) - before;
-            micros[server_index].push(cpu_seconds * 1e6 / (results.tps * f64::from(options.seconds)));
+            micros.record(system, cpu_seconds * 1e6 / (results.tps * f64::from(seconds)));
             monitor.await.map_err(|error| BenchError::Unexpected(error.to_string()))??;
         }
     }
-    let header = ["server", "CPU µs per statement", "min", "max", "overhead"];
+    let header = ["server", "CPU µs per statement", "min", "max", "overhead", INTERVAL];
     let mut table = Table::new("Monitoring overhead under pgbench -S", &header);
-    for (name, rounds) in ["statistics off, not monitored", "statistics, metrics and console"].into_iter().zip(&micros)
-    {
-        let spread = [f64::min, f64::max].map(|pick| rounds.iter().copied().fold(f64::NAN, pick));
-        let results = [median(rounds)].into_iter().chain(spread).map(|micros| format!("{micros:.2}"));
-        let overhead = format!("{:+.1} %", 100.0 * (median(rounds) / median(&micros[0]) - 1.0));
-        table.row([name.to_owned()].into_iter().chain(results).chain([overhead]));
+    for (system, name) in ["statistics off, not monitored", "statistics, metrics and console"].into_iter().enumerate() {
+        let spread = [f64::min, f64::max].map(|pick| micros.values(system).iter().copied().fold(f64::NAN, pick));
+        let results = [micros.mean(system)].into_iter().chain(spread).map(|micros| format!("{micros:.2}"));
+        let overhead = format!("{:+.1} %", 100.0 * (micros.mean(system) / micros.mean(0) - 1.0));
+        table.row([name.to_owned()].into_iter().chain(results).chain([overhead, micros.interval_cell(system, 0)]));
     }
     table.note(format!(
-        "Median of {} alternating rounds of {} s; prepared, 8 clients.",
-        options.rounds, options.seconds
+        "Geometric means of alternating rounds of {seconds} s; prepared, 8 clients. The interval is that of the ratio."
     ));
     Ok(table)
 }

@@ -3,12 +3,11 @@
 //!
 //! Invariant: all processes run on this machine, and those not being measured are idle.
 
-use atoll_cli::term;
-
 use super::local_cluster;
 use super::pgbench::{Layout, Options, POINT_READS, fill, run_pgbench};
-use super::report::{Table, median};
+use super::report::Table;
 use super::servers::Server;
+use crate::comparison::Comparison;
 use crate::error::BenchError;
 
 /// Rows per node.
@@ -32,23 +31,18 @@ async fn reads(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> 
     let read_nodes = [named_node(nodes, "the node that stores the row", 1), named_node(nodes, "another node", 2)];
     fill(standalone, Layout::default(), options.scale).await?;
     fill(&read_nodes[0], Layout::all("WITH (sites = 'node2')"), options.scale).await?;
-    let mut measured = [Vec::new(), Vec::new(), Vec::new()];
-    for round in 1..=options.rounds {
-        for (server, measured) in [standalone, &read_nodes[0], &read_nodes[1]].into_iter().zip(&mut measured) {
-            term::eprint_line(format_args!(
-                "pgbench, point reads: round {round} of {}, {}",
-                options.rounds, server.name
-            ));
-            measured.push(run_pgbench(server, options.bin, POINT_READS, options.seconds)?.tps);
+    let servers = [standalone, &read_nodes[0], &read_nodes[1]];
+    let mut tps = Comparison::new("pgbench, point reads", options.rule, servers.len(), &[0]);
+    while let Some(order) = tps.next_round() {
+        for system in order {
+            tps.record(system, run_pgbench(servers[system], options.bin, POINT_READS, options.round_seconds)?.tps);
         }
     }
-    let [standalone_tps, owner, other] = measured.map(|tps| median(&tps));
     let title = format!("Point reads through the nodes of a cluster, pgbench scale {}", options.scale);
-    let results = [("standalone server", standalone_tps), (read_nodes[0].name, owner), (read_nodes[1].name, other)];
-    let mut table = Table::throughputs(title, "connected to", &results);
+    let mut table = tps.throughputs(title, "connected to", &["standalone server", servers[1].name, servers[2].name]);
     table.note(format!(
-        "Median of {} alternating rounds of {} s: select only, prepared, 8 clients. Higher is better.",
-        options.rounds, options.seconds
+        "Geometric means of alternating rounds of {} s: select only, prepared, 8 clients. Higher is better.",
+        options.round_seconds
     ));
     Ok(table)
 }
@@ -83,7 +77,7 @@ async fn writes(standalone: &Server, nodes: &[Server], options: &Options<'_>) ->
         let node_tps = |node_index: usize| {
             let first = format!("first={}", node_index as u32 * ROWS);
             let arguments = ["-M", "prepared", "-c", "3", "-j", "1", "-f", &script, "-D", &first];
-            run_pgbench(servers[node_index], options.bin, &arguments, options.seconds).map(|results| results.tps)
+            run_pgbench(servers[node_index], options.bin, &arguments, options.round_seconds).map(|results| results.tps)
         };
         std::thread::scope(|scope| {
             let running = [0, 1, 2].map(|node_index| scope.spawn(move || node_tps(node_index)));
@@ -93,19 +87,18 @@ async fn writes(standalone: &Server, nodes: &[Server], options: &Options<'_>) ->
                 .sum::<Result<f64, BenchError>>()
         })
     };
-    let mut measured = [Vec::new(), Vec::new()];
-    for round in 1..=options.rounds {
-        term::eprint_line(format_args!("pgbench, writes of disjoint keys: round {round} of {}", options.rounds));
-        measured[0].push(total_tps([standalone; 3])?);
-        measured[1].push(total_tps([&cluster_nodes[0], &cluster_nodes[1], &cluster_nodes[2]])?);
+    let systems = [[standalone; 3], cluster_nodes.each_ref()];
+    let mut tps = Comparison::new("pgbench, writes of disjoint keys", options.rule, systems.len(), &[0]);
+    while let Some(order) = tps.next_round() {
+        for system in order {
+            tps.record(system, total_tps(systems[system])?);
+        }
     }
-    let [standalone_tps, cluster] = measured.map(|tps| median(&tps));
-    let results = [("standalone server", standalone_tps), ("three nodes", cluster)];
-    let mut table = Table::throughputs("Writes of disjoint keys", "server", &results);
+    let mut table = tps.throughputs("Writes of disjoint keys", "server", &["standalone server", "three nodes"]);
     table.note(format!(
-        "Median of {} alternating rounds of {} s: prepared single-row updates by key, nine clients. \
+        "Geometric means of alternating rounds of {} s: prepared single-row updates by key, nine clients. \
 In the cluster, each node has three clients that update its local rows.",
-        options.rounds, options.seconds
+        options.round_seconds
     ));
     Ok(table)
 }

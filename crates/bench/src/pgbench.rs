@@ -5,9 +5,12 @@ use std::process::Command;
 
 use atoll_cli::term;
 
-use super::report::{Table, median, ratio};
-use super::servers::Server;
+use super::report::{Table, geometric_mean};
+use super::servers::{Baseline, Server};
+use crate::comparison::{Comparison, StoppingRule};
 use crate::error::BenchError;
+use crate::local_cluster::describe_postgres;
+use crate::ratio::INTERVAL;
 
 /// The tables of `pgbench -i`. Its `char(n)` columns are declared as text on both servers, with values of the same
 /// length.
@@ -22,6 +25,9 @@ const DROP_TABLES: &str = "DROP TABLE IF EXISTS pgbench_branches, pgbench_teller
 
 const TELLERS: u32 = 10;
 const ACCOUNTS: u32 = 100_000;
+
+/// The duration of the unmeasured run that precedes the rounds of a workload.
+pub const WARM_UP_SECONDS: u32 = 1;
 
 /// Arguments for point reads.
 pub const POINT_READS: &[&str] = &["-S", "-M", "prepared", "-c", "8", "-j", "2"];
@@ -88,12 +94,18 @@ pub fn tables_by_branch(sites: &[&str], scale: u32) -> Vec<String> {
 pub struct Options<'a> {
     /// The directory of the PostgreSQL binaries.
     pub bin: &'a Path,
+    /// Starts PostgreSQL servers.
+    pub baseline: Baseline<'a>,
     /// The scale factor, in units of 100,000 accounts.
     pub scale: u32,
-    /// The duration of each round, in seconds.
-    pub seconds: u32,
-    /// The number of rounds per run.
-    pub rounds: u32,
+    /// When a comparison ends.
+    pub rule: StoppingRule,
+    /// The duration of one system's turn with pgbench, in seconds.
+    pub round_seconds: u32,
+    /// The seconds from which other measurements derive their durations.
+    pub base_seconds: u32,
+    /// The number of rounds for a measurement that does not alternate between systems.
+    pub fixed_rounds: u32,
     /// The memory in bytes that the nodes of a cluster share.
     pub memory: u64,
 }
@@ -106,6 +118,21 @@ pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, 
     measure(servers, &RUNS, options, format!("pgbench, scale {}", options.scale))
 }
 
+/// Compares two equal PostgreSQL servers, whose true ratio is 1.
+pub async fn control(options: &Options<'_>) -> Result<Table, BenchError> {
+    let first = options.baseline.start(&[]).await?;
+    let second = options.baseline.start(&[]).await?;
+    for server in [&first, &second] {
+        fill(server, Layout::default(), options.scale).await?;
+    }
+    let header = ["run", "first, tps", "second, tps", "ratio", "first, latency", "second, latency", INTERVAL];
+    let table = Table::new(format!("PostgreSQL against itself, pgbench scale {}", options.scale), &header);
+    let mut table = add_runs(table, [&first, &second], &RUNS, options)?;
+    let description = describe_postgres(&first).await?;
+    table.note(format!("Both servers are {description}. Only one interval in twenty should exclude 1."));
+    Ok(table)
+}
+
 /// Runs `runs` against tables that are already loaded.
 pub fn measure(
     servers: [&Server; 2],
@@ -113,31 +140,42 @@ pub fn measure(
     options: &Options<'_>,
     title: String,
 ) -> Result<Table, BenchError> {
-    let Options { bin, seconds, rounds, .. } = *options;
-    let mut table =
-        Table::new(title, &["run", "Atoll, tps", "PostgreSQL, tps", "ratio", "Atoll, latency", "PostgreSQL, latency"]);
+    let header = ["run", "Atoll, tps", "PostgreSQL, tps", "ratio", "Atoll, latency", "PostgreSQL, latency", INTERVAL];
+    add_runs(Table::new(title, &header), servers, runs, options)
+}
+
+fn add_runs(
+    mut table: Table,
+    servers: [&Server; 2],
+    runs: &[Run<'_>],
+    options: &Options<'_>,
+) -> Result<Table, BenchError> {
+    let Options { bin, rule, round_seconds, .. } = *options;
     for &(name, arguments) in runs {
-        let mut measured = [Vec::new(), Vec::new()];
-        for round in 0..rounds {
-            for (i, server) in servers.iter().enumerate() {
-                term::eprint_line(format_args!("pgbench {name}: round {} of {rounds}, {}", round + 1, server.name));
-                measured[i].push(run_pgbench(server, bin, arguments, seconds)?);
+        for server in servers {
+            run_pgbench(server, bin, arguments, WARM_UP_SECONDS)?;
+        }
+        let mut tps = Comparison::new(format!("pgbench {name}"), rule, 2, &[1]);
+        let mut latencies = [Vec::new(), Vec::new()];
+        while let Some(order) = tps.next_round() {
+            for system in order {
+                let result = run_pgbench(servers[system], bin, arguments, round_seconds)?;
+                tps.record(system, result.tps);
+                latencies[system].push(result.latency_ms);
             }
         }
-        let median_of =
-            |i: usize, pick: fn(&PgbenchResult) -> f64| median(&measured[i].iter().map(pick).collect::<Vec<_>>());
-        let [tps, latency] = [|f: &PgbenchResult| f.tps, |f: &PgbenchResult| f.latency_ms];
         table.row([
             name.to_owned(),
-            format!("{:.0}", median_of(0, tps)),
-            format!("{:.0}", median_of(1, tps)),
-            ratio(median_of(0, tps), median_of(1, tps)),
-            format!("{:.3} ms", median_of(0, latency)),
-            format!("{:.3} ms", median_of(1, latency)),
+            format!("{:.0}", tps.mean(0)),
+            format!("{:.0}", tps.mean(1)),
+            tps.ratio(0, 1).cell(),
+            format!("{:.3} ms", geometric_mean(&latencies[0])),
+            format!("{:.3} ms", geometric_mean(&latencies[1])),
+            tps.interval_cell(0, 1),
         ]);
     }
     table.note(format!(
-        "Median of {rounds} rounds of {seconds} s, alternating between the servers. Higher tps is better. \
+        "Geometric means of alternating rounds of {round_seconds} s, after a warm-up. Higher tps is better. \
 Commits are durable on both."
     ));
     Ok(table)

@@ -16,17 +16,6 @@ impl Table {
         Self { title: title.into(), header: header.to_vec(), rows: Vec::new(), notes: Vec::new() }
     }
 
-    /// Creates a table of throughputs, each with its ratio to the first. The second argument is the header of the name
-    /// column.
-    pub fn throughputs(title: impl Into<String>, name_header: &'static str, throughputs: &[(&str, f64)]) -> Self {
-        let mut table = Self::new(title, &[name_header, "tps", "ratio"]);
-        let first = throughputs.first().map_or(f64::NAN, |(_, tps)| *tps);
-        for (name, tps) in throughputs {
-            table.row([(*name).to_owned(), format!("{tps:.0}"), ratio(*tps, first)]);
-        }
-        table
-    }
-
     /// Replaces the title.
     pub fn with_title(self, title: impl Into<String>) -> Self {
         Self { title: title.into(), ..self }

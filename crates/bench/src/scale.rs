@@ -25,7 +25,7 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let header =
         ["nodes", "busiest CPU / mean", "requests per write", "requests per read", "idle requests per node and second"];
     let mut table = Table::new("Work and messages by cluster size", &header);
-    let duration = Duration::from_secs(options.seconds.min(MAX_SECONDS).into());
+    let duration = Duration::from_secs(options.base_seconds.min(MAX_SECONDS).into());
     for size in SIZES {
         term::eprint_line(format_args!("scale: {size} nodes"));
         let mut nodes = start(size, options.memory).await?;

@@ -1,6 +1,6 @@
 //! The servers under comparison, Atoll and PostgreSQL. Each runs as a separate process in a temporary directory.
 //!
-//! Both use their default settings, so commits are durable on both. A server is stopped when it is dropped.
+//! Both have default settings apart from `shared_buffers`, so commits are durable. Dropping a server stops it.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -18,6 +18,47 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The unit of CPU times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The major version of PostgreSQL with which Atoll is compared.
+pub const BASELINE_VERSION: u32 = 18;
+
+/// Starts the PostgreSQL servers with which Atoll is compared.
+#[derive(Clone, Copy)]
+pub struct Baseline<'a> {
+    /// The directory of the programs, if it is not the default.
+    pub bin: Option<&'a Path>,
+    /// The size of `shared_buffers` in bytes.
+    pub shared_buffers: u64,
+}
+
+impl Baseline<'_> {
+    /// Starts a server with additional settings.
+    pub async fn start(self, settings: &[&str]) -> Result<Server, ServerError> {
+        self.start_in(None, settings).await
+    }
+
+    /// Starts a server in a directory that outlives it, or else in a temporary one.
+    pub async fn start_in(self, directory: Option<&Path>, settings: &[&str]) -> Result<Server, ServerError> {
+        let buffers = self.buffers_setting();
+        let mut settings = settings.to_vec();
+        settings.push(&buffers);
+        Server::postgres_in(directory, self.bin, &settings).await
+    }
+
+    /// Starts a streaming standby of a server.
+    pub async fn start_standby(self, primary: &Server) -> Result<Server, ServerError> {
+        // The slot makes the primary keep the WAL that a lagging standby needs.
+        let port = primary.port.to_string();
+        let slot = format!("--slot=standby_{}", rand::random::<u64>());
+        let arguments = ["-h", "127.0.0.1", "-p", &port, "-R", "--checkpoint=fast", "--create-slot", &slot];
+        let buffers = self.buffers_setting();
+        Server::start_postgres(None, self.bin, &[&buffers], "pg_basebackup", &arguments).await
+    }
+
+    fn buffers_setting(self) -> String {
+        format!("shared_buffers={}MB", self.shared_buffers >> 20)
+    }
+}
 
 /// A server under test.
 pub struct Server {
@@ -136,22 +177,9 @@ impl Server {
     }
 
     /// Starts PostgreSQL in a directory that outlives it, or else in a temporary one.
-    pub async fn postgres_in(
-        directory: Option<&Path>,
-        bin: Option<&Path>,
-        settings: &[&str],
-    ) -> Result<Self, ServerError> {
+    async fn postgres_in(directory: Option<&Path>, bin: Option<&Path>, settings: &[&str]) -> Result<Self, ServerError> {
         let arguments = ["-A", "trust", "--locale=C", "-E", "UTF8"];
         Self::start_postgres(directory, bin, settings, "initdb", &arguments).await
-    }
-
-    /// Starts a streaming standby of a PostgreSQL server.
-    pub async fn postgres_standby(bin: Option<&Path>, primary: &Server) -> Result<Self, ServerError> {
-        // The slot makes the primary keep the WAL that a lagging standby needs.
-        let port = primary.port.to_string();
-        let slot = format!("--slot=standby_{}", rand::random::<u64>());
-        let arguments = ["-h", "127.0.0.1", "-p", &port, "-R", "--checkpoint=fast", "--create-slot", &slot];
-        Self::start_postgres(None, bin, &[], "pg_basebackup", &arguments).await
     }
 
     /// Starts PostgreSQL. If its data directory does not exist, `init_program` creates it.
@@ -329,8 +357,8 @@ pub fn postgres_bin(configured_path: Option<&Path>) -> Result<PathBuf, ServerErr
     let mut candidates: Vec<PathBuf> = glob::glob("/usr/lib/postgresql/*/bin/postgres")
         .map(|paths| paths.flatten().filter_map(|p| p.parent().map(Path::to_owned)).collect())
         .unwrap_or_default();
-    // Prefer version 15, which the published results use.
-    candidates.sort_by_key(|p| p.components().any(|c| c.as_os_str() == "15"));
+    let version = |bin: &Path| bin.parent()?.file_name()?.to_str()?.parse::<u32>().ok();
+    candidates.sort_by_key(|bin| (version(bin) == Some(BASELINE_VERSION), version(bin)));
     candidates.pop().ok_or(ServerError::NoPostgres)
 }
 

@@ -1,11 +1,10 @@
 //! Benchmarks Atoll over two PostgreSQL servers, compared with one server alone and with `postgres_fdw` over both.
 //!
 //! Invariant: all variants read the same PostgreSQL tables, which Atoll uses in place as fragments (it adopts them).
-//! The servers use default settings, except that prepared transactions are enabled for two-phase commit.
+//! The servers have prepared transactions enabled, for two-phase commit.
 
 use std::time::Instant;
 
-use atoll_cli::client::QueryResult;
 use atoll_cli::news::{Scale, Table as News};
 use atoll_cli::term;
 
@@ -14,9 +13,11 @@ use super::analytics::{difference, texts};
 use super::copy;
 use super::halves;
 use super::pgbench::{self, Layout, Options, vacuum_and_checkpoint};
-use super::report::{Table, median, ratio};
+use super::report::Table;
 use super::servers::Server;
 use super::tpcb;
+use crate::comparison::{Comparison, StoppingRule};
+use crate::ratio::INTERVAL;
 use crate::site_setup::{FRAGMENTS, ONE_SITE, connect, run_all, vacuum};
 
 const TABLES: &str = include_str!("sites/tables.sql");
@@ -40,8 +41,8 @@ const VARIANTS: [(&str, &str, &str); 2] = [
 /// `reads`.
 pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchError> {
     let settings = ["max_prepared_transactions=100"];
-    let a = Server::postgres(Some(options.bin), &settings).await?;
-    let b = Server::postgres(Some(options.bin), &settings).await?;
+    let a = options.baseline.start(&settings).await?;
+    let b = options.baseline.start(&settings).await?;
     let atoll = Server::atoll().await?;
     for server in [&a, &b] {
         run_all(&mut server.target.connect().await?, "CREATE DATABASE site").await?;
@@ -60,7 +61,7 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
         .fold(sql.to_owned(), |sql, (name, value)| sql.replace(name, value))
     };
     run_all(&mut atoll.target.connect().await?, &substitute(ATOLL)).await?;
-    let queries = compare(&a, &atoll, [&a, &b], scaled, &substitute(POSTGRES_FDW), options.rounds).await?;
+    let queries = compare(&a, &atoll, [&a, &b], scaled, &substitute(POSTGRES_FDW), options.rule).await?;
 
     let servers = [&atoll, &a];
     pgbench::fill(&a, Layout::default(), options.scale).await?;
@@ -76,7 +77,7 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
     pgbench::fill(&b, Layout::default(), options.scale).await?;
     let upper_bound = halves::measure([&a, &b], options)?;
     run_all(&mut atoll.target.connect().await?, "DROP TABLE reads").await?;
-    let copy_results = copy::run(servers, FRAGMENTS, scale, options.rounds).await?;
+    let copy_results = copy::run(servers, FRAGMENTS, scale, options.rule).await?;
     Ok(vec![
         queries,
         point_reads,
@@ -94,7 +95,7 @@ async fn compare(
     sites: [&Server; 2],
     scale: Scale,
     postgres_fdw: &str,
-    rounds: u32,
+    rule: StoppingRule,
 ) -> Result<Table, BenchError> {
     let mut client = atoll.target.connect().await?;
     for table in News::ALL {
@@ -107,7 +108,7 @@ async fn compare(
     }
     vacuum(sites).await?;
     vacuum_and_checkpoint(a).await?;
-    let mut clients = vec![("Atoll", client)];
+    let mut clients = vec![client];
     for (database, options, settings) in VARIANTS {
         run_all(&mut a.target.connect().await?, &format!("CREATE DATABASE {database}")).await?;
         let mut fdw = connect(a, database).await?;
@@ -116,51 +117,55 @@ async fn compare(
         run_all(&mut fdw, "ANALYZE").await?;
         fdw.close().await;
         // Reconnect to pick up the database's settings.
-        clients.push((database, connect(a, database).await?));
+        clients.push(connect(a, database).await?);
     }
     let mut table = Table::new(
         format!("Queries over two PostgreSQL servers, {} rows in reads", term::thousands(scale.reads)),
-        &["query", "Atoll, ms", "postgres_fdw, ms", "speedup", "tuned, ms", "speedup", "results"],
+        &[
+            "query",
+            "Atoll, ms",
+            "postgres_fdw, ms",
+            "speedup",
+            "tuned, ms",
+            "speedup",
+            "results",
+            INTERVAL,
+            "tuned, 95 % interval",
+        ],
     );
     for (name, sql) in queries() {
-        let mut results: [Option<QueryResult>; 3] = [None, None, None];
-        let mut ms = [Vec::new(), Vec::new(), Vec::new()];
-        // Round 0 warms the caches and is not counted.
-        for round in 0..=rounds {
-            for (i, (system, client)) in clients.iter_mut().enumerate() {
-                term::eprint_line(format_args!("sites: {name}: {system}"));
+        // These runs also warm the caches.
+        let mut results = Vec::new();
+        for client in &mut clients {
+            results.push(texts(&client.query(sql).await?));
+        }
+        let mut millis = Comparison::new(format!("sites, {name}"), rule, clients.len(), &[0]);
+        while let Some(order) = millis.next_round() {
+            for system in order {
                 let started = Instant::now();
-                results[i] = Some(client.query(sql).await?);
-                if round > 0 {
-                    ms[i].push(started.elapsed().as_secs_f64() * 1e3);
-                }
+                clients[system].query(sql).await?;
+                millis.record(system, started.elapsed().as_secs_f64() * 1e3);
             }
         }
-        let [Some(atoll_result), others @ ..] = &results else {
-            return Err(BenchError::Unexpected("no round was run".into()));
-        };
-        let verdict = others
-            .iter()
-            .flatten()
-            .find_map(|other| difference(&texts(atoll_result), &texts(other)))
-            .unwrap_or_else(|| "same".into());
-        let [atoll, untuned, tuned] = [0, 1, 2].map(|i| median(&ms[i]));
-        let format_ms = |ms: f64| format!("{ms:.1}");
+        let verdict = results[1..].iter().find_map(|other| difference(&results[0], other));
+        let [atoll, untuned, tuned] = [0, 1, 2].map(|system| format!("{:.1}", millis.mean(system)));
         table.row([
             name.to_owned(),
-            format_ms(atoll),
-            format_ms(untuned),
-            ratio(untuned, atoll),
-            format_ms(tuned),
-            ratio(tuned, atoll),
-            verdict,
+            atoll,
+            untuned,
+            millis.ratio(1, 0).cell(),
+            tuned,
+            millis.ratio(2, 0).cell(),
+            verdict.unwrap_or_else(|| "same".into()),
+            millis.interval_cell(1, 0),
+            millis.interval_cell(2, 0),
         ]);
     }
-    table.note(format!(
-        "Median of {rounds} alternating rounds after one warm-up round, on one connection. postgres_fdw uses \
+    table.note(
+        "Geometric means of alternating rounds after one warm-up round, on one connection. postgres_fdw uses \
 declarative partitions. The tuned variant adds fetch_size 10000, async_capable, use_remote_estimate, \
-and partitionwise joins and aggregates."
-    ));
+and partitionwise joins and aggregates.",
+    );
     Ok(table)
 }
 

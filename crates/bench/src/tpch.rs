@@ -12,7 +12,7 @@ use tpchgen::generators::{
 
 use super::analytics::{self, Data, Engine, Lines, Measure, Workload};
 use super::report::Table;
-use super::servers::Server;
+use super::servers::{Baseline, Server};
 use crate::args::BenchArgs;
 use crate::error::BenchError;
 
@@ -24,13 +24,13 @@ const ORDERS_PER_SCALE: f64 = 1_500_000.0;
 const COLOCATED: [(&str, &str, &str); 2] = [("lineitem", "orders", "l_orderkey"), ("partsupp", "part", "ps_partkey")];
 
 /// Runs the benchmark. The nodes of a cluster share `memory` bytes.
-pub async fn run(args: &BenchArgs, memory: u64) -> Result<Vec<Table>, BenchError> {
+pub async fn run(args: &BenchArgs, baseline: Baseline<'_>, memory: u64) -> Result<Vec<Table>, BenchError> {
     let scale = args.tpch_scale;
     match args.tpch_nodes {
         Some(size) => {
             analytics::cluster::run(workload(scale), &|| colocate(data(scale)), size.into(), memory, args).await
         }
-        None => analytics::run(workload(scale), args).await,
+        None => analytics::run(workload(scale), args, baseline).await,
     }
 }
 

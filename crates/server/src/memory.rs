@@ -55,6 +55,14 @@ pub fn share(servers: u16) -> ByteSize {
     ByteSize(configured.unwrap_or_else(available).0 / u64::from(servers.max(1)))
 }
 
+/// Returns the default size of the block cache and the column cache together, for this `total_memory`.
+pub fn default_caches(total: ByteSize) -> ByteSize {
+    let mut config = ServeConfig::default();
+    config.limits.total_memory = Some(total);
+    let sizes = MemorySizes::of(&config);
+    ByteSize(sizes.blocks.0 + sizes.columns.0)
+}
+
 fn available() -> ByteSize {
     static AVAILABLE: OnceLock<ByteSize> = OnceLock::new();
     *AVAILABLE.get_or_init(|| detect(Path::new("/")).map_or(FALLBACK_MEMORY, |bytes| ByteSize::mib(bytes >> 20)))

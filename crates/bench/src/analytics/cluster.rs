@@ -9,13 +9,13 @@ use std::slice;
 use std::time::Duration;
 
 use atoll_cli::free_port::free_port;
-use atoll_cli::term;
 use futures::future::try_join_all;
 
 use super::results::{Row, are_permutations, difference};
 use super::workload::{LOADED, Workload, prepare};
 use super::{Data, Engine, load};
 use crate::args::BenchArgs;
+use crate::comparison::Comparison;
 use crate::error::BenchError;
 use crate::local_cluster::{check_count, retry_until_ok, spread_new_tables, wait_for_default_groups};
 use crate::report::Table;
@@ -37,7 +37,7 @@ const HEADER: [&str; 9] = [
     "results",
 ];
 
-/// The mean cost of a query, in milliseconds.
+/// The cost of a query, in milliseconds.
 #[derive(Default)]
 struct Cost {
     /// The CPU time of each process.
@@ -46,10 +46,10 @@ struct Cost {
 }
 
 impl Cost {
-    fn add(&mut self, other: &Cost) {
+    fn add(&mut self, other: &Cost, weight: f64) {
         self.cpu.resize(other.cpu.len(), 0.0);
-        self.cpu.iter_mut().zip(&other.cpu).for_each(|(own, other)| *own += other);
-        self.elapsed += other.elapsed;
+        self.cpu.iter_mut().zip(&other.cpu).for_each(|(own, other)| *own += other * weight);
+        self.elapsed += other.elapsed * weight;
     }
 
     fn busiest(&self) -> f64 {
@@ -58,6 +58,56 @@ impl Cost {
 
     fn total(&self) -> f64 {
         self.cpu.iter().sum()
+    }
+}
+
+/// The runs of one query on the standalone server, and on the cluster with and without distributed queries.
+#[derive(Default)]
+struct QueryRuns {
+    /// For each of the three, the cost in each round.
+    costs: [Vec<Cost>; 3],
+    /// The results, without consecutive duplicates. The first is the standalone server's.
+    results: Vec<Vec<Row>>,
+    error: Option<String>,
+}
+
+impl QueryRuns {
+    /// Runs the query on each system in `order`, unless it has failed before.
+    async fn add_round(&mut self, subjects: &mut [(Engine, &[Server]); 3], order: &[usize], sql: &str) {
+        for &system in order {
+            if self.error.is_some() {
+                return;
+            }
+            let (engine, servers) = &mut subjects[system];
+            let before = cpu_milliseconds(servers);
+            match engine.query(sql).await {
+                Ok(result) => {
+                    let used = cpu_milliseconds(servers).into_iter().zip(before).map(|(after, before)| after - before);
+                    self.costs[system].push(Cost { cpu: used.collect(), elapsed: result.milliseconds });
+                    if self.results.last() != Some(&result.rows) {
+                        self.results.push(result.rows);
+                    }
+                }
+                Err(error) => self.error = Some(error.to_string().replace('\n', " ")),
+            }
+        }
+    }
+
+    fn mean_costs(&self) -> [Cost; 3] {
+        self.costs.each_ref().map(|rounds| {
+            let mut mean = Cost::default();
+            rounds.iter().for_each(|cost| mean.add(cost, 1.0 / rounds.len() as f64));
+            mean
+        })
+    }
+
+    /// Returns the first difference between the results.
+    fn mismatch(&self) -> Option<String> {
+        let expected = self.results.first()?;
+        self.results.iter().find_map(|rows| match difference(rows, expected)? {
+            _ if are_permutations(rows, expected) => Some("in another order".to_owned()),
+            description => Some(description),
+        })
     }
 }
 
@@ -101,30 +151,31 @@ pub async fn run(
         wait_until_idle(servers).await;
         engine.query(&format!("SET statement_timeout = '{}s'", options.query_timeout)).await?;
     }
+    let (runs, cpu) = compare(&mut subjects, &queries, args).await;
     let mut table = Table::new(format!("{}: CPU time on {size} nodes", workload.title), &HEADER);
     let mut totals = <[Cost; 3]>::default();
     let mut matches = 0;
-    for (name, sql) in &queries {
-        let cells = match compare(&mut subjects, sql, args.rounds).await {
-            Ok((costs, mismatch)) => {
-                totals.iter_mut().zip(&costs).for_each(|(total, cost)| total.add(cost));
-                matches += usize::from(mismatch.is_none());
-                row(name, &costs, mismatch.unwrap_or_else(|| "equal".to_owned()))
-            }
-            Err(error) => {
-                let message = error.to_string().replace('\n', " ");
-                [vec![name.clone()], vec!["-".to_owned(); HEADER.len() - 2], vec![message]].concat()
-            }
-        };
-        term::eprint_line(cells.join(" | "));
-        table.row(cells);
+    for ((name, _), runs) in queries.iter().zip(runs) {
+        if let Some(error) = runs.error {
+            table.row([vec![name.clone()], vec!["-".to_owned(); HEADER.len() - 2], vec![error]].concat());
+            continue;
+        }
+        let costs = runs.mean_costs();
+        let mismatch = runs.mismatch();
+        totals.iter_mut().zip(&costs).for_each(|(total, cost)| total.add(cost, 1.0));
+        matches += usize::from(mismatch.is_none());
+        table.row(row(name, &costs, mismatch.unwrap_or_else(|| "equal".to_owned())));
     }
     table.row(row("all", &totals, format!("{matches} of {} match", queries.len())));
+    table.note(
+        "Milliseconds, and percentages of the standalone server's CPU time: the means of alternating rounds after a \
+         warm-up round. The client connects to the first node. The tables have three replicas. \"off\" is \
+         `atoll.distribute = off`. CPU time includes the nodes' background work, and is counted in steps of 10 ms.",
+    );
     table.note(format!(
-        "Milliseconds, and percentages of the standalone server's CPU time: the mean of {} runs after a warm-up run. \
-         The client connects to the first node. The tables have three replicas. \"off\" is `atoll.distribute = off`. \
-         CPU time includes the nodes' background work, and is counted in steps of 10 ms.",
-        args.rounds
+        "The 95 % interval for the ratio of all nodes to the standalone server: {}. With \"off\": {}.",
+        cpu.interval_cell(1, 0),
+        cpu.interval_cell(2, 0)
     ));
     for ((engine, _), name) in subjects.iter().zip(["standalone server", "cluster"]) {
         if let Some(seconds) = engine.load_seconds {
@@ -165,31 +216,29 @@ async fn start_nodes(home: &Path, size: usize, memory: u64) -> Result<Vec<Server
     Ok(nodes)
 }
 
-/// Returns the cost of a query on each subject, and the first difference between their results.
+/// Returns the runs of each query, and the comparison of the CPU times of whole rounds.
 async fn compare(
     subjects: &mut [(Engine, &[Server]); 3],
-    sql: &str,
-    rounds: u32,
-) -> Result<([Cost; 3], Option<String>), BenchError> {
-    let mut costs = <[Cost; 3]>::default();
-    let mut results = Vec::<Vec<Row>>::new();
-    for ((engine, servers), cost) in subjects.iter_mut().zip(&mut costs) {
-        results.push(engine.query(sql).await?.rows);
-        let before = cpu_milliseconds(servers);
-        for _ in 0..rounds {
-            let result = engine.query(sql).await?;
-            cost.elapsed += result.milliseconds / f64::from(rounds);
-            results.push(result.rows);
-        }
-        let used = cpu_milliseconds(servers).into_iter().zip(before).map(|(after, before)| after - before);
-        cost.cpu = used.map(|used| used / f64::from(rounds)).collect();
+    queries: &[(String, String)],
+    args: &BenchArgs,
+) -> (Vec<QueryRuns>, Comparison) {
+    let mut all = Vec::new();
+    for (_, sql) in queries {
+        let mut warm_up = QueryRuns::default();
+        warm_up.add_round(subjects, &[0, 1, 2], sql).await;
+        all.push(QueryRuns { costs: Default::default(), ..warm_up });
     }
-    let expected = &results[0];
-    let mismatch = results.iter().find_map(|rows| match difference(rows, expected)? {
-        _ if are_permutations(rows, expected) => Some("in another order".to_owned()),
-        description => Some(description),
-    });
-    Ok((costs, mismatch))
+    let mut cpu = Comparison::new("queries", args.stopping_rule(), subjects.len(), &[0]);
+    while let Some(order) = cpu.next_round() {
+        for ((_, sql), runs) in queries.iter().zip(&mut all) {
+            runs.add_round(subjects, &order, sql).await;
+        }
+        for system in order {
+            let costs = all.iter().filter(|runs| runs.error.is_none()).filter_map(|runs| runs.costs[system].last());
+            cpu.record(system, costs.map(Cost::total).sum());
+        }
+    }
+    (all, cpu)
 }
 
 /// Waits for the compactions and log replay that follow a load, which would otherwise count as the cost of queries.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use crate::args::{AnalyticsArgs, BenchArgs, Part};
 use crate::error::BenchError;
 use crate::report::Table;
-use crate::servers::Server;
+use crate::servers::{Baseline, Server};
 use series::Series;
 use workload::{LOADED, Update, prepare};
 
@@ -45,7 +45,7 @@ impl AnalyticsArgs {
 }
 
 /// Runs a workload on servers of its own.
-pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, BenchError> {
+pub async fn run(workload: Workload, args: &BenchArgs, baseline: Baseline<'_>) -> Result<Vec<Table>, BenchError> {
     let options = &args.analytics;
     let temporary = tempfile::TempDir::with_prefix("atoll-bench-")?;
     // PostgreSQL may run as another user.
@@ -60,7 +60,7 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
     let mut engines = vec![Engine::connect(&atoll).await?];
     let mut notes = Vec::new();
     if includes(Part::Postgres) {
-        let server = Server::postgres_in(Some(&prepare(&root, "PostgreSQL")?), args.pg_bin.as_deref(), &[]).await?;
+        let server = baseline.start_in(Some(&prepare(&root, "PostgreSQL")?), &[]).await?;
         engines.push(Engine::connect(postgres.insert(server)).await?);
     }
     if includes(Part::Duckdb) {
@@ -86,9 +86,10 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
         tables.push(load_table(&workload.title, &engines, &root));
         return Ok(tables);
     }
-    let mut all =
-        series::measure(&mut engines, &queries, args.rounds + 1, Duration::ZERO, options.query_timeout).await?;
-    let warm_up: Vec<_> = all.iter_mut().map(|own| format!("{:.0} ms on {}", own.remove_warm_up(), own.name)).collect();
+    let rule = args.stopping_rule();
+    let all =
+        series::compare(&mut engines, &queries, workload.measure, rule, Duration::ZERO, options.query_timeout).await?;
+    let warm_up: Vec<_> = all.iter().map(|own| format!("{:.0} ms on {}", own.warm_up_milliseconds, own.name)).collect();
     notes.push(format!("The warm-up round took {}.", warm_up.join(", ")));
     let mut loads = load_table(&workload.title, &engines, &root);
     let mut peak_memory = atoll.peak_resident_bytes();
@@ -100,10 +101,10 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
         variants.push(measure_atoll("Atoll after a restart", &atoll, &queries, 1, args).await?);
     }
     if let Some(update) = workload.update.filter(|_| includes(Part::Updates)) {
-        let earlier_rows = update_in_advance(&atoll, &update, args.seconds).await?;
+        let earlier_rows = update_in_advance(&atoll, &update, args.base_seconds()).await?;
         let mut rows = 0;
         let started = Instant::now();
-        let reader = measure_atoll("Atoll with updates", &atoll, &queries, args.rounds, args);
+        let reader = measure_atoll("Atoll with updates", &atoll, &queries, args.fixed_rounds(), args);
         variants.push(tokio::select! {
             series = reader => series?,
             failure = keep_updating(&atoll, &update, &mut rows) => match failure? {},
@@ -119,8 +120,7 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
     }
     let mut times = series::table(&workload.title, &queries, &all, &variants);
     times.note(format!(
-        "Milliseconds on one connection: the median of {} rounds, alternating between the engines. {}",
-        args.rounds,
+        "Milliseconds on one connection: geometric means of rounds that alternate between the engines. {}",
         notes.join(" ")
     ));
     Ok(vec![times, loads])
@@ -132,17 +132,15 @@ async fn compare_cpu_times(
     queries: &[(String, String)],
     args: &BenchArgs,
 ) -> Result<Vec<Table>, BenchError> {
-    let duration = Duration::from_secs(args.seconds.into()) / CPU_ROUND_DIVISOR;
-    let mut all = series::measure(engines, queries, args.rounds + 1, duration, args.analytics.query_timeout).await?;
-    for own in &mut all {
-        own.remove_warm_up();
-    }
+    let duration = Duration::from_secs(args.base_seconds().into()) / CPU_ROUND_DIVISOR;
+    let rule = args.stopping_rule();
+    let all = series::compare(engines, queries, Measure::CpuTime, rule, duration, args.analytics.query_timeout).await?;
     let [mut cpu, elapsed] = series::ratio_tables(title, queries, &all);
     cpu.note(format!(
-        "Milliseconds on one connection: the median of {} rounds after a warm-up round. A round repeats each query for \
-         {} ms on each engine. CPU time includes all processes and threads of an engine, and is counted in steps of \
-         10 ms for each round. A ratio is Atoll's time divided by the other engine's.",
-        args.rounds,
+        "Milliseconds on one connection: geometric means of alternating rounds after a warm-up round. A round repeats \
+         each query for {} ms on each engine. CPU time includes all processes and threads of an engine, and is counted \
+         in steps of 10 ms for each round. A ratio is Atoll's time divided by the other engine's. The intervals are in \
+         the order of the ratios.",
         duration.as_millis()
     ));
     Ok(vec![cpu, elapsed])
@@ -157,7 +155,7 @@ async fn measure_atoll(
 ) -> Result<Series, BenchError> {
     let mut engine = Engine::connect(atoll).await?;
     engine.name = name;
-    Ok(series::measure(&mut [engine], queries, rounds, Duration::ZERO, args.analytics.query_timeout).await?.remove(0))
+    series::measure(engine, queries, rounds, args.analytics.query_timeout).await
 }
 
 /// Makes the changes that [`keep_updating`] would make in `seconds`, without its pauses. Returns the number of rows.

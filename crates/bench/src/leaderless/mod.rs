@@ -20,10 +20,10 @@ use crate::error::BenchError;
 /// Runs the benchmarks. `garage` is the path of the Garage executable.
 pub async fn run(options: &Options<'_>, garage: &Path, outage_seconds: u32) -> Result<Vec<Table>, BenchError> {
     let garage = garage::Program::find(garage)?;
-    let duration = Duration::from_secs(options.seconds.into()) / 10;
+    let duration = Duration::from_secs(options.base_seconds.into()) / 10;
     Ok(vec![
-        writes::run(garage.as_ref(), options.rounds, duration, options.memory).await?,
-        ycsb::run(options.rounds, duration, options.memory).await?,
+        writes::run(garage.as_ref(), options.rule, duration, options.memory).await?,
+        ycsb::run(options.rule, duration, options.memory).await?,
         outage::run(garage.as_ref(), Duration::from_secs(outage_seconds.into()), options.memory).await?,
     ])
 }

@@ -6,22 +6,21 @@
 use std::ops::RangeFrom;
 use std::time::{Duration, Instant};
 
-use atoll_cli::term;
-
 use super::garage::{Garage, Program};
 use super::setup::{NO_GARAGE, REPLICA_OPTIONS, ROWS};
 use super::store::{Store, VALUE_BYTES, Write};
+use crate::comparison::{Comparison, StoppingRule};
 use crate::error::BenchError;
 use crate::local_cluster::start_cluster;
-use crate::report::{Table, median, ratio};
+use crate::ratio::Ratio;
+use crate::report::{Table, geometric_mean, median};
 use crate::servers::process_cpu_seconds;
 
 /// The measurements of all rounds for one store.
 struct Measurements {
     /// The unused keys for inserts.
     keys: RangeFrom<i32>,
-    /// The median latency of each round, in milliseconds.
-    inserts: Vec<f64>,
+    /// The median latency of the updates in each round, in milliseconds.
     updates: Vec<f64>,
     /// The total number of inserted rows. The next two fields are the CPU seconds spent on them by the client's node
     /// and by the other nodes.
@@ -49,17 +48,11 @@ async fn measure_latencies(
 
 impl Measurements {
     fn new() -> Self {
-        Measurements {
-            keys: ROWS..,
-            inserts: vec![],
-            updates: vec![],
-            inserted: 0,
-            own_cpu_seconds: 0.0,
-            other_cpu_seconds: 0.0,
-        }
+        Measurements { keys: ROWS.., updates: vec![], inserted: 0, own_cpu_seconds: 0.0, other_cpu_seconds: 0.0 }
     }
 
-    async fn add_round(&mut self, store: Store<'_>, duration: Duration) -> Result<(), BenchError> {
+    /// Runs a round, and returns the median latency of its inserts.
+    async fn add_round(&mut self, store: Store<'_>, duration: Duration) -> Result<f64, BenchError> {
         let cpu_times = || {
             let per_node: Vec<f64> = store.processes().into_iter().map(process_cpu_seconds).collect();
             (per_node[0], per_node[1..].iter().sum::<f64>())
@@ -70,15 +63,19 @@ impl Measurements {
         self.inserted += inserts.len();
         self.own_cpu_seconds += after.0 - before.0;
         self.other_cpu_seconds += after.1 - before.1;
-        self.inserts.push(median(&inserts));
         let keys = std::iter::repeat_with(|| rand::random_range(0..ROWS));
         self.updates.push(median(&measure_latencies(store, Write::Update, keys, duration).await?));
-        Ok(())
+        Ok(median(&inserts))
     }
 }
 
 /// Runs the leaderless write benchmark.
-pub async fn run(program: Option<&Program>, rounds: u32, duration: Duration, memory: u64) -> Result<Table, BenchError> {
+pub async fn run(
+    program: Option<&Program>,
+    rule: StoppingRule,
+    duration: Duration,
+    memory: u64,
+) -> Result<Table, BenchError> {
     let nodes = start_cluster(memory).await?;
     let leaderless = |extra_options: &str| format!("replication = 'leaderless', {extra_options}");
     let mut stores = vec![];
@@ -99,10 +96,11 @@ pub async fn run(program: Option<&Program>, rounds: u32, duration: Duration, mem
     for (name, garage) in &garages {
         stores.push((name, Store::garage(garage).await?, Measurements::new()));
     }
-    for round in 1..=rounds {
-        for (name, store, measurements) in &mut stores {
-            term::eprint_line(format_args!("leaderless, writes: round {round} of {rounds}, {name}"));
-            measurements.add_round(*store, duration).await?;
+    let mut inserts = Comparison::new("leaderless, writes", rule, stores.len(), &[0]);
+    while let Some(order) = inserts.next_round() {
+        for system in order {
+            let (_, store, measurements) = &mut stores[system];
+            inserts.record(system, measurements.add_round(*store, duration).await?);
         }
     }
 
@@ -116,27 +114,30 @@ pub async fn run(program: Option<&Program>, rounds: u32, duration: Duration, mem
             "vs. plain",
             "client's node, µs per INSERT",
             "other nodes, µs per INSERT",
+            "INSERT, 95 % interval",
+            "UPDATE, 95 % interval",
         ],
     );
-    let medians = |measurements: &Measurements| [median(&measurements.inserts), median(&measurements.updates)];
-    let plain = medians(&stores[0].2);
-    for (name, _, measurements) in &stores {
-        let [insert, update] = medians(measurements);
+    let (_, _, plain) = &stores[0];
+    for (system, (name, _, measurements)) in stores.iter().enumerate() {
+        let updates = Ratio::of(&measurements.updates, &plain.updates);
         let micros_per_insert = |seconds: f64| format!("{:.0}", seconds * 1e6 / measurements.inserted as f64);
         table.row([
             (*name).to_owned(),
-            format!("{insert:.3}"),
-            ratio(insert, plain[0]),
-            format!("{update:.3}"),
-            ratio(update, plain[1]),
+            format!("{:.3}", inserts.mean(system)),
+            inserts.ratio(system, 0).cell(),
+            format!("{:.3}", geometric_mean(&measurements.updates)),
+            updates.cell(),
             micros_per_insert(measurements.own_cpu_seconds),
             micros_per_insert(measurements.other_cpu_seconds),
+            inserts.interval_cell(system, 0),
+            if system == 0 { "-".to_owned() } else { updates.interval_cell() },
         ]);
     }
     table.note(format!(
-        "Median of {rounds} alternating rounds of {duration:.1?}. Each write stores {VALUE_BYTES} bytes under one key \
+        "Geometric means of alternating rounds of {duration:.1?}. Each write stores {VALUE_BYTES} bytes under one key \
 with a prepared statement. Tables have three replicas unless noted, and the plain table is on the \
-client's node in the same cluster. The last two columns are CPU time, including idle work. All nodes \
+client's node in the same cluster. The nodes' columns are CPU time, including idle work. All nodes \
 share this machine's CPUs and disk."
     ));
     table.note(match program {

@@ -10,9 +10,10 @@ use futures::future::try_join_all;
 use tokio_postgres::Statement;
 
 use super::setup::{REPLICA_OPTIONS, ROWS, client_error, connect, random_text, wait_for_catch_up};
+use crate::comparison::{Comparison, StoppingRule};
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{query_values, start_cluster};
-use crate::report::{Table, median, ratio};
+use crate::report::Table;
 use crate::servers::Server;
 
 const CLIENTS: usize = 12;
@@ -141,7 +142,7 @@ async fn measure_throughput(
 }
 
 /// Runs the YCSB benchmark.
-pub async fn run(rounds: u32, duration: Duration, memory: u64) -> Result<Table, BenchError> {
+pub async fn run(rule: StoppingRule, duration: Duration, memory: u64) -> Result<Table, BenchError> {
     let nodes = start_cluster(memory).await?;
     let mut sessions = vec![];
     let columns = (0..FIELDS).map(|field| format!("field{field} text")).collect::<Vec<_>>().join(", ");
@@ -159,31 +160,38 @@ pub async fn run(rounds: u32, duration: Duration, memory: u64) -> Result<Table, 
     }
     wait_for_catch_up(&nodes[0]).await?;
 
-    let head =
-        ["workload", "keys", "quorums of 1", "quorums of 2", "replication = 'all'", "1 vs. 'all'", "2 vs. 'all'"];
+    let head = [
+        "workload",
+        "keys",
+        "quorums of 1",
+        "quorums of 2",
+        "replication = 'all'",
+        "1 vs. 'all'",
+        "2 vs. 'all'",
+        "1, 95 % interval",
+        "2, 95 % interval",
+    ];
     let mut table = Table::new("YCSB, operations per second", &head);
     let mut longest = Duration::ZERO;
     for workload in WORKLOADS {
         for (distribution, keys) in [("uniform", Keys::new(0.0)), ("zipfian", Keys::new(0.99))] {
-            term::eprint_line(format_args!("leaderless, YCSB: {}, {distribution}", workload.0));
-            let mut measured = TABLES.map(|_| vec![]);
-            for _ in 0..rounds {
-                for (sessions, measured) in sessions.iter().zip(&mut measured) {
-                    measured.push(measure_throughput(sessions, workload, &keys, duration).await?);
+            let name = format!("leaderless, YCSB {}, {distribution}", workload.0);
+            let mut rates = Comparison::new(name, rule, TABLES.len(), &[2]);
+            while let Some(order) = rates.next_round() {
+                for system in order {
+                    rates.record(system, measure_throughput(&sessions[system], workload, &keys, duration).await?);
                     longest = longest.max(wait_for_catch_up(&nodes[0]).await?);
                 }
             }
-            let rates @ [quorum_1_rate, quorum_2_rate, all_replicas_rate] = measured.map(|rates| median(&rates));
-            let names = [workload.0, distribution].map(str::to_owned).into_iter();
-            table.row(
-                names
-                    .chain(rates.map(|rate| format!("{rate:.0}")))
-                    .chain([ratio(quorum_1_rate, all_replicas_rate), ratio(quorum_2_rate, all_replicas_rate)]),
-            );
+            let mut cells = vec![workload.0.to_owned(), distribution.to_owned()];
+            cells.extend([0, 1, 2].map(|system| format!("{:.0}", rates.mean(system))));
+            cells.extend([0, 1].map(|system| rates.ratio(system, 2).cell()));
+            cells.extend([0, 1].map(|system| rates.interval_cell(system, 2)));
+            table.row(cells);
         }
     }
     table.note(format!(
-        "Median of {rounds} alternating rounds of {duration:.1?}. {} rows of {FIELDS} fields of {FIELD_BYTES} bytes, \
+        "Geometric means of alternating rounds of {duration:.1?}. {} rows of {FIELDS} fields of {FIELD_BYTES} bytes, \
 replicated on three nodes; {CLIENTS} clients spread over the nodes; prepared statements; scans of 1 to \
 {MAX_SCAN_ROWS} rows. Quorums apply to both reads and writes, and 'all' reads the nearest replica. After each \
 round, all replicas caught up within {longest:.2?}.",

@@ -25,7 +25,7 @@ pub(super) async fn measure(
 ) -> Result<ReadsAfterLoad, BenchError> {
     term::eprint_line(format_args!("oltp, {}: reading after a load", deployment.system.title()));
     let server = deployment.first();
-    let seconds = args.seconds.min(MAX_SECONDS);
+    let seconds = args.base_seconds().min(MAX_SECONDS);
     tools.load(Dataset::Pgbench, server)?;
     let at_once = tools.run(Workload::Select, server, seconds)?.tps;
     let timeout = Duration::from_secs(args.oltp.settle_seconds.into());

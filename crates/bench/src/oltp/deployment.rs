@@ -2,13 +2,11 @@
 //!
 //! Invariant: a replicated system has three replicas before it is used, and flushes each commit on two of them.
 
-use std::path::Path;
-
 use super::dataset::Dataset;
 use crate::args::Target;
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{check_count, query_values, retry_until_ok, start_default_cluster, start_spread_cluster};
-use crate::servers::Server;
+use crate::servers::{Baseline, Server};
 
 impl Target {
     pub(super) fn system(self) -> System {
@@ -68,10 +66,10 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    pub(super) async fn start(system: System, pg_bin: Option<&Path>, memory: u64) -> Result<Self, BenchError> {
+    pub(super) async fn start(system: System, baseline: Baseline<'_>, memory: u64) -> Result<Self, BenchError> {
         let servers = match system {
-            System::Postgres => vec![Server::postgres(pg_bin, &[]).await?],
-            System::ReplicatedPostgres => start_replicated_postgres(pg_bin).await?,
+            System::Postgres => vec![baseline.start(&[]).await?],
+            System::ReplicatedPostgres => start_replicated_postgres(baseline).await?,
             System::Standalone => vec![Server::atoll().await?],
             System::DefaultCluster => start_default_cluster(memory).await?,
             System::ShardedCluster => start_spread_cluster(memory).await?,
@@ -137,10 +135,12 @@ impl Drop for Deployment {
     }
 }
 
-async fn start_replicated_postgres(bin: Option<&Path>) -> Result<Vec<Server>, BenchError> {
-    let primary = Server::postgres(bin, &["synchronous_standby_names=ANY 1 (*)"]).await?;
-    let first = Server::postgres_standby(bin, &primary).await?;
-    let second = Server::postgres_standby(bin, &primary).await?;
+async fn start_replicated_postgres(baseline: Baseline<'_>) -> Result<Vec<Server>, BenchError> {
+    // The three servers share the memory, as the nodes of a cluster do.
+    let baseline = Baseline { shared_buffers: baseline.shared_buffers / 3, ..baseline };
+    let primary = baseline.start(&["synchronous_standby_names=ANY 1 (*)"]).await?;
+    let first = baseline.start_standby(&primary).await?;
+    let second = baseline.start_standby(&primary).await?;
     let streaming = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
     retry_until_ok(async || check_count(&primary, streaming, 2).await).await?;
     Ok(vec![primary, first, second])

@@ -14,7 +14,8 @@ use super::tools::Outcome;
 use super::usage::Usage;
 use crate::args::{BenchArgs, Target, Workload};
 use crate::error::BenchError;
-use crate::report::{Table, median, ratio};
+use crate::ratio::Ratio;
+use crate::report::{Table, geometric_mean, median, ratio};
 
 /// Point reads per second.
 #[derive(Clone, Copy)]
@@ -52,6 +53,8 @@ pub(super) struct Load {
 pub(super) struct SystemResults {
     pub(super) system: System,
     pub(super) version: String,
+    /// The version and the settings, for PostgreSQL.
+    pub(super) description: Option<String>,
     /// The usage per second without tables and clients.
     pub(super) idle: Usage,
     pub(super) reads_after_load: Option<ReadsAfterLoad>,
@@ -93,11 +96,15 @@ impl Report {
             parts.push("Nothing was measured.\n".to_owned());
         } else {
             parts.push(format!(
-                "Rounds: {} of {} s, of which the median is shown. CPU, requests between nodes and flushes are per \
-                 transaction, and summed over all servers. They include background work. PostgreSQL's \
-                 flushes are only those of the primary's WAL. The data of each system below was verified.\n",
-                args.rounds, args.seconds
+                "The systems alternate in rounds of {} s. Throughputs are geometric means, and the other figures \
+                 medians. CPU, requests between nodes and flushes are per transaction, and summed over all servers. \
+                 They include the background work during a system's rounds. PostgreSQL's flushes are only those of \
+                 the primary's WAL. The data of each system below was verified.\n",
+                args.round_seconds()
             ));
+            for SystemResults { system, description, .. } in &self.systems {
+                parts.extend(description.as_ref().map(|text| format!("\"{}\" is {text}.\n", system.title())));
+            }
             parts.extend(workloads.iter().map(|workload| self.workload_table(args, *workload).markdown()));
             parts.extend(reads_after_load(&self.systems));
             if self.systems.iter().any(|results| results.ddl.is_some()) {
@@ -115,25 +122,43 @@ impl Report {
 
     fn workload_table(&self, args: &BenchArgs, workload: Workload) -> Table {
         let title = format!("{}, {}, {} clients", workload.title(), workload.dataset().size(args), workload.clients());
-        let header =
-            ["target", "tps", "/ PostgreSQL", "/ replicated", "p99, ms", "CPU, ms", "requests", "flushes", "rollbacks"];
+        let header = [
+            "target",
+            "tps",
+            "/ PostgreSQL",
+            "/ replicated",
+            "p99, ms",
+            "CPU, ms",
+            "requests",
+            "flushes",
+            "rollbacks",
+            "/ PostgreSQL, 95 % interval",
+            "/ replicated, 95 % interval",
+        ];
         let mut table = Table::new(title, &header);
-        let tps = |target: Target| median_of(&self.rounds(target, workload), |round| round.outcome.tps);
+        let tps = |target: Target| -> Vec<f64> {
+            self.rounds(target, workload).iter().map(|round| round.outcome.tps).collect()
+        };
         for &target in Target::value_variants() {
             let rounds = self.rounds(target, workload);
             if rounds.is_empty() {
                 continue;
             }
+            let ratio_to = |baseline: Target| Ratio::of(&tps(target), &tps(baseline));
+            let interval_to =
+                |baseline: Target| if baseline == target { "-".to_owned() } else { ratio_to(baseline).interval_cell() };
             table.row([
                 target.title().to_owned(),
-                number(tps(target), 0),
-                ratio(tps(target), tps(Target::Postgres)),
-                ratio(tps(target), tps(Target::PostgresReplicated)),
+                number(geometric_mean(&tps(target)), 0),
+                ratio_to(Target::Postgres).cell(),
+                ratio_to(Target::PostgresReplicated).cell(),
                 number(median_of(&rounds, |round| round.outcome.p99_ms), 2),
                 number(median_of(&rounds, |round| round.per_transaction(round.usage.cpu_seconds)) * 1e3, 3),
                 number(median_of(&rounds, |round| round.per_transaction(round.usage.requests)), 1),
                 number(median_of(&rounds, |round| round.per_transaction(round.usage.flushes)), 2),
                 number(median_of(&rounds, |round| round.outcome.rollbacks as f64), 0),
+                interval_to(Target::Postgres),
+                interval_to(Target::PostgresReplicated),
             ]);
             if rounds.iter().any(|round| round.leader_moved) {
                 table.note(format!("**The leader changed during a round:** {}.", target.title()));

@@ -90,10 +90,13 @@ async fn counters(deployment: &Deployment) -> Result<[f64; 2], BenchError> {
 /// Returns the WAL flushes of a primary. Standbys do not publish those of their WAL receiver.
 async fn wal_flushes(primary: &Server) -> Result<f64, BenchError> {
     tokio::time::sleep(BACKEND_EXIT_DELAY).await;
-    match query_values(primary, "SELECT wal_sync FROM pg_stat_wal").await {
-        Ok(values) => values.concat().parse::<f64>().map_err(unexpected),
-        // Only versions 14 to 17 have this column.
-        Err(BenchError::Client(ClientError::Server(_))) => Ok(f64::NAN),
-        Err(error) => Err(error),
+    // The first query is for versions 14 to 17, and the second for later ones.
+    for sql in ["SELECT wal_sync FROM pg_stat_wal", "SELECT sum(fsyncs) FROM pg_stat_io WHERE object = 'wal'"] {
+        match query_values(primary, sql).await {
+            Ok(values) => return values.concat().parse::<f64>().map_err(unexpected),
+            Err(BenchError::Client(ClientError::Server(_))) => {}
+            Err(error) => return Err(error),
+        }
     }
+    Ok(f64::NAN)
 }

@@ -7,7 +7,6 @@
 use std::io;
 use std::time::Duration;
 
-use atoll_cli::term;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -17,9 +16,11 @@ use tokio::time::Instant;
 use super::query_values;
 use super::setup::create_group;
 use super::writes::{Store, measure_round};
+use crate::comparison::Comparison;
 use crate::error::BenchError;
 use crate::pgbench::Options;
-use crate::report::{Table, median, ratio};
+use crate::ratio::INTERVAL;
+use crate::report::Table;
 use crate::servers::Server;
 
 /// Additional round-trip time for each successive member. The first member is the leader and has no delay.
@@ -29,8 +30,8 @@ const LATENCY_STEP: Duration = Duration::from_millis(4);
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let settings = ["max_prepared_transactions=100", "max_connections=300"];
     let server = Server::postgres(Some(options.bin), &settings).await?;
-    let duration = Duration::from_secs(options.seconds.into()) * 3 / 20;
-    let header = ["members", "majority, ms", "cabinet, ms", "speedup"];
+    let duration = Duration::from_secs(options.base_seconds.into()) * 3 / 20;
+    let header = ["members", "majority, ms", "cabinet, ms", "speedup", INTERVAL];
     let mut table = Table::new("Cabinet (tolerating one failure) vs. majority", &header);
     for size in [3, 5, 7] {
         let mut proxies = JoinSet::new();
@@ -45,24 +46,24 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
             query_values(&atoll, &format!("CREATE SITE {name} ENGINE postgres OPTIONS (url '{url}')")).await?;
             members.push(name);
         }
-        let mut measured = [("majority", vec![]), ("cabinet", vec![])];
-        for (rule, _) in &measured {
+        let rules = ["majority", "cabinet"];
+        for rule in rules {
             create_group(&atoll, rule, &members.join(", "), &format!(", quorum '{rule}'")).await?;
         }
-        for round in 1..=options.rounds {
-            term::eprint_line(format_args!("quorum, {size} members: round {round} of {}", options.rounds));
-            for (rule, latencies) in &mut measured {
-                latencies.push(measure_round(Store::Table(&atoll, rule), 1, duration).await?.latency_ms);
+        let mut millis = Comparison::new(format!("quorum, {size} members"), options.rule, rules.len(), &[1]);
+        while let Some(order) = millis.next_round() {
+            for system in order {
+                millis
+                    .record(system, measure_round(Store::Table(&atoll, rules[system]), 1, duration).await?.latency_ms);
             }
         }
-        let [majority, cabinet] = measured.map(|(_, latencies)| median(&latencies));
-        table.row([size.to_string(), format!("{majority:.1}"), format!("{cabinet:.1}"), ratio(majority, cabinet)]);
+        let [majority, cabinet] = [0, 1].map(|system| format!("{:.1}", millis.mean(system)));
+        table.row([size.to_string(), majority, cabinet, millis.ratio(0, 1).cell(), millis.interval_cell(0, 1)]);
     }
     table.note(format!(
-        "Median of {} alternating rounds of {duration:.1?}: one client updates single rows. The members are \
+        "Geometric means of alternating rounds of {duration:.1?}: one client updates single rows. The members are \
 databases of one PostgreSQL server. Proxies add no delay for the leader, {LATENCY_STEP:?} per round trip for \
-the first follower, twice that for the second, and so on.",
-        options.rounds
+the first follower, twice that for the second, and so on."
     ));
     Ok(table)
 }

@@ -8,10 +8,12 @@ use atoll_cli::term;
 
 use super::setup::create_table;
 use super::{WAIT_TIMEOUT, query_values, start_cluster};
+use crate::comparison::Comparison;
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{start_spread_cluster, wait_for_default_groups};
 use crate::pgbench::{Layout, Options, RUNS, fill, run_pgbench};
-use crate::report::{Table, median, ratio};
+use crate::ratio::INTERVAL;
+use crate::report::{Table, median};
 use crate::servers::{Process, Server};
 
 /// The number of rows that the client updates in turn, enough to reach every group.
@@ -27,23 +29,21 @@ pub async fn pgbench(options: &Options<'_>) -> Result<Table, BenchError> {
     }
     wait_for_default_groups(&clusters[0]).await?;
     let title = format!("pgbench on default tables, three nodes, scale {}", options.scale);
-    let mut table = Table::new(title, &["run", "three replicas, tps", "one replica, tps", "ratio"]);
-    let seconds = options.seconds.div_ceil(2);
+    let mut table = Table::new(title, &["run", "three replicas, tps", "one replica, tps", "ratio", INTERVAL]);
+    let seconds = options.round_seconds;
     for (name, arguments) in RUNS {
-        let mut measured = [vec![], vec![]];
-        for round in 1..=options.rounds {
-            term::eprint_line(format_args!("quorum, pgbench {name}: round {round} of {}", options.rounds));
-            for (nodes, measured) in clusters.iter().zip(&mut measured) {
-                measured.push(run_pgbench(&nodes[0], options.bin, arguments, seconds)?.tps);
+        let mut tps = Comparison::new(format!("quorum, pgbench {name}"), options.rule, clusters.len(), &[1]);
+        while let Some(order) = tps.next_round() {
+            for system in order {
+                tps.record(system, run_pgbench(&clusters[system][0], options.bin, arguments, seconds)?.tps);
             }
         }
-        let [replicated, single] = measured.map(|rates| median(&rates));
-        table.row([name.to_owned(), format!("{replicated:.0}"), format!("{single:.0}"), ratio(replicated, single)]);
+        let [replicated, single] = [0, 1].map(|system| format!("{:.0}", tps.mean(system)));
+        table.row([name.to_owned(), replicated, single, tps.ratio(0, 1).cell(), tps.interval_cell(0, 1)]);
     }
     table.note(format!(
-        "Median of {} alternating rounds of {seconds} s. All clients connect to one node, and the rows are spread \
-over all three.",
-        options.rounds
+        "Geometric means of alternating rounds of {seconds} s. All clients connect to one node, and the rows are \
+spread over all three."
     ));
     Ok(table)
 }
@@ -55,7 +55,7 @@ pub async fn pauses(options: &Options<'_>) -> Result<Table, BenchError> {
     create_table(&nodes[0], "kept", "").await?;
     let mut table =
         Table::new("Pause of writes to a default table after kill -9", &["killed node", "median, ms", "worst, ms"]);
-    let kills = 2 * options.rounds;
+    let kills = 2 * options.fixed_rounds;
     for (name, condition) in [("the coordinator", "is_coordinator"), ("another node", "NOT is_coordinator")] {
         let mut pauses = vec![];
         for kill in 1..=kills {

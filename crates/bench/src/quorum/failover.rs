@@ -25,7 +25,7 @@ const LEADER_QUERY: &str = "SELECT leader FROM atoll.groups";
 
 /// Runs the failover benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
-    let kills = 3 * options.rounds;
+    let kills = 3 * options.fixed_rounds;
     let mut table = Table::new("Write downtime after kill -9 of the leader", &["members", "median, ms", "worst, ms"]);
     let mut row = |name: &str, downtimes: Vec<f64>| {
         let worst = downtimes.iter().copied().fold(0.0, f64::max);

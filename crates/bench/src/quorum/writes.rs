@@ -13,9 +13,11 @@ use tokio_postgres::{NoTls, Statement};
 use super::etcd::{self, Etcd};
 use super::setup::{ROWS, create_group, create_table};
 use super::{NODE_SITES, start_cluster};
+use crate::comparison::Comparison;
 use crate::error::{BenchError, unexpected};
 use crate::pgbench::Options;
-use crate::report::{Table, median, ratio};
+use crate::ratio::INTERVAL;
+use crate::report::{Table, geometric_mean, median};
 use crate::servers::{Server, process_cpu_seconds};
 
 /// Number of clients in the throughput measurement.
@@ -108,19 +110,19 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     if let Some(etcd) = &etcd {
         stores.push((format!("etcd {}", etcd.version), Store::Etcd(etcd.leader().await?)));
     }
-    let duration = Duration::from_secs(options.seconds.into()) * 3 / 10;
-    let mut measurements: Vec<Vec<[f64; 3]>> = vec![vec![]; stores.len()];
-    for round in 1..=options.rounds {
-        for ((name, store), measurements) in stores.iter().zip(&mut measurements) {
-            term::eprint_line(format_args!("quorum, writes: round {round} of {}, {name}", options.rounds));
-            let single_client = measure_round(*store, 1, duration).await?;
-            let many_clients = measure_round(*store, THROUGHPUT_CLIENTS, duration).await?;
-            measurements.push([single_client.latency_ms, many_clients.per_second, many_clients.client_us]);
+    let duration = Duration::from_secs(options.base_seconds.into()) * 3 / 10;
+    let mut rates = Comparison::new("quorum, writes", options.rule, stores.len(), &[0]);
+    let mut latencies = vec![Vec::new(); stores.len()];
+    let mut client_micros = vec![Vec::new(); stores.len()];
+    while let Some(order) = rates.next_round() {
+        for system in order {
+            let (_, store) = stores[system];
+            latencies[system].push(measure_round(store, 1, duration).await?.latency_ms);
+            let many_clients = measure_round(store, THROUGHPUT_CLIENTS, duration).await?;
+            rates.record(system, many_clients.per_second);
+            client_micros[system].push(many_clients.client_us);
         }
     }
-    let medians =
-        |rounds: &Vec<[f64; 3]>| [0, 1, 2].map(|column| median(&rounds.iter().map(|f| f[column]).collect::<Vec<_>>()));
-    let medians: Vec<[f64; 3]> = measurements.iter().map(medians).collect();
     let mut table = Table::new(
         "Single-row writes with three replicas",
         &[
@@ -129,22 +131,23 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
             "many clients, writes per second",
             "replica group's ratio",
             "client CPU, µs per write",
+            INTERVAL,
         ],
     );
-    for ((name, _), [latency, rate, client]) in stores.into_iter().zip(&medians) {
+    for (system, (name, _)) in stores.into_iter().enumerate() {
         table.row([
             name,
-            format!("{latency:.2}"),
-            format!("{rate:.0}"),
-            ratio(medians[0][1], *rate),
-            format!("{client:.0}"),
+            format!("{:.2}", geometric_mean(&latencies[system])),
+            format!("{:.0}", rates.mean(system)),
+            rates.ratio(0, system).cell(),
+            format!("{:.0}", geometric_mean(&client_micros[system])),
+            rates.interval_cell(0, system),
         ]);
     }
     table.note(format!(
-        "Median of {} alternating rounds of {duration:.1?}. Each write stores 64 bytes under one of {} keys, with \
-a prepared UPDATE or a gRPC Put. Throughput uses {THROUGHPUT_CLIENTS} clients, each with a connection to the leader. \
-The clients share the CPUs with the three servers, and the last column shows their usage.",
-        options.rounds,
+        "Geometric means of alternating rounds of {duration:.1?}. Each write stores 64 bytes under one of {} keys, \
+with a prepared UPDATE or a gRPC Put. Throughput uses {THROUGHPUT_CLIENTS} clients, each with a connection to the \
+leader. The clients share the CPUs with the three servers, and their usage has its own column.",
         term::thousands(ROWS as u64),
     ));
     if etcd.is_none() {
