@@ -52,6 +52,7 @@ pub mod site;
 pub mod splits;
 pub mod statistics;
 pub mod supervisor;
+pub mod task;
 pub mod ticks;
 pub mod transport;
 pub mod verify;
