@@ -6,6 +6,7 @@
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::services::CacheServer;
+use atoll_ports::task;
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError, TlsCertificates};
@@ -86,7 +87,7 @@ impl Redis {
         {
             state.last_attempt = Some(Instant::now());
             let this = self.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if let Err(error) = this.connect().await {
                     tracing::debug!(site = this.site, %error, "could not reconnect to cache server");
                 }

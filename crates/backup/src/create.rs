@@ -17,13 +17,13 @@ use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, T
 use atoll_ports::backup::{BackupSnapshot, has_backed_up_rows};
 use atoll_ports::join::join_all;
 use atoll_ports::pacing::Pacer;
+use atoll_ports::task::TaskSet;
 use chrono::{DateTime, TimeDelta, Utc};
 use futures::TryStreamExt as _;
 use futures::future::try_join;
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The number of chunks that are compressed and uploaded at a time.
@@ -87,7 +87,7 @@ pub async fn create_backup(
     let reusable = if options.full { HashMap::new() } else { reusable_objects(store, cluster).await? };
     let prefix = format!("{}{id}_", data_prefix(cluster));
     let uploader = Arc::new(Uploader { store: store.clone(), prefix, reusable });
-    let uploads = JoinSet::new();
+    let uploads = TaskSet::default();
     let chunks = BTreeMap::new();
     let mut writer =
         BackupWriter { store, snapshot, options, progress, uploader, uploads, chunks, bytes: 0, written_bytes: 0 };
@@ -177,7 +177,7 @@ struct BackupWriter<'a> {
     options: BackupOptions,
     progress: &'a Progress,
     uploader: Arc<Uploader>,
-    uploads: JoinSet<Result<(ChunkKey, Chunk)>>,
+    uploads: TaskSet<Result<(ChunkKey, Chunk)>>,
     chunks: BTreeMap<ChunkKey, Chunk>,
     bytes: u64,
     written_bytes: u64,

@@ -3,19 +3,19 @@
 //! Invariant: compression, hashing and decoding run through [`blocking`], never on a runtime's worker thread.
 
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::task::TaskError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinError;
 
 /// Runs CPU-heavy work on the blocking thread pool.
 ///
 /// # Errors
 /// Those of `work`, or `AdminShutdown`.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(task_error)?
+    tokio::task::spawn_blocking(work).await.map_err(|error| task_error(error.into()))?
 }
 
-pub(crate) fn task_error(error: JoinError) -> Error {
+pub(crate) fn task_error(error: TaskError) -> Error {
     let kind = if error.is_cancelled() { ErrorKind::AdminShutdown } else { ErrorKind::Internal };
     Error::new(kind, format!("a background task has failed: {error}"))
 }

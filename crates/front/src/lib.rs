@@ -31,6 +31,7 @@ pub use wire::fuzzing;
 use access::DatabaseAccess;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::scram;
+use atoll_ports::task;
 use listener::ClientListener;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -152,21 +153,21 @@ fn start_listeners(
     let tasks = TaskTracker::new();
     if let Some(metrics) = metrics.clone() {
         let stop = shutdown.clone();
-        tasks.spawn(async move {
+        task::spawn(tasks.track_future(async move {
             while tokio::time::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_err() {
                 metrics.run_upkeep();
             }
-        });
+        }));
     }
     let thread_error = |e| Error::new(ErrorKind::Io, format!("could not start connection threads: {e}"));
     let sql = wire::Server::new(&config, secret, access.clone(), draining.clone()).map_err(thread_error)?;
     let sql = Arc::new(sql);
     let http = Arc::new(http::Server::new(&config, secret, access, process, metrics, shutdown.clone()));
     let sql_task = TaskTracker::new();
-    tasks.spawn(sql_task.track_future(wire::serve(sql_listener, sql)));
+    task::spawn(tasks.track_future(sql_task.track_future(wire::serve(sql_listener, sql))));
     sql_task.close();
     for listener in http_listeners {
-        tasks.spawn(http::serve(listener, http.clone(), draining.clone()));
+        task::spawn(tasks.track_future(http::serve(listener, http.clone(), draining.clone())));
     }
     tasks.close();
     Ok(FrontHandle { sql_addr, http_addrs, draining, sql_task, shutdown, tasks, database })

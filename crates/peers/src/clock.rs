@@ -6,7 +6,7 @@
 //!
 //! Invariant: the task holds a weak reference to its driver and exits when the driver is dropped.
 
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_protocol::Time;
 use nix::time::{ClockId, clock_gettime};
 use std::sync::{Arc, Weak};

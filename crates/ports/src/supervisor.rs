@@ -5,7 +5,8 @@
 //!
 //! Invariant: a job's state exists exactly as long as the job runs, so no error outlives its job.
 
-use atoll_model::{Error, RelationId, Result, invariant};
+use crate::task;
+use atoll_model::{Error, RelationId, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use metrics::{Gauge, counter, describe_counter, describe_gauge, gauge};
@@ -15,7 +16,6 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The delay after a job's first failure. It doubles up to `MAX_RETRY_DELAY`.
@@ -204,14 +204,7 @@ pub fn spawn<F>(id: impl Into<JobId>, start: impl FnMut(JobHandle) -> F + Send +
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    tokio::spawn(supervise(id.into(), start));
-}
-
-/// Spawns a task that the node needs, but that cannot start again because it owns protocol state. If it panics, the
-/// process exits, so that other nodes take over.
-pub fn spawn_essential(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    let result = AssertUnwindSafe(task).catch_unwind();
-    tokio::spawn(result.map(|result| invariant!(result.is_ok(), "the node's essential tasks do not panic")))
+    task::spawn(supervise(id.into(), start));
 }
 
 /// Runs a job until it returns or the future is dropped. Calls `start` again after each panic.
@@ -280,16 +273,6 @@ mod tests {
         assert!(status("cancelled").is_some_and(|job| job.error.is_some()));
         drop(running);
         assert!(status("cancelled").is_none());
-    }
-
-    #[tokio::test]
-    async fn a_panic_in_an_essential_task_ends_the_process() -> std::io::Result<()> {
-        const CHILD: &str = "PANIC_IN_ESSENTIAL_TASK";
-        spawn_essential(async { assert!(std::env::var_os(CHILD).is_none()) }).await?;
-        let mut child = std::process::Command::new(std::env::current_exe()?);
-        let output = child.arg("a_panic_in_an_essential_task").env(CHILD, "1").output()?;
-        assert_eq!(output.status.code(), Some(70), "{output:?}");
-        Ok(())
     }
 
     #[test]

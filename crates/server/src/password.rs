@@ -7,6 +7,7 @@ use std::time::Duration;
 use atoll_front::Availability;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::{Database, Startup};
+use atoll_ports::task;
 use tokio::sync::watch;
 
 use crate::text_file;
@@ -32,7 +33,7 @@ pub fn parse_password_file(bytes: &[u8]) -> Result<String> {
 pub fn set_in_background(database: watch::Receiver<Availability>, password: Option<String>) -> watch::Receiver<bool> {
     let (pending, is_pending) = watch::channel(password.is_some());
     if let Some(password) = password {
-        tokio::spawn(async move {
+        task::spawn(async move {
             set_when_available(database, password).await;
             pending.send_replace(false);
         });

@@ -29,9 +29,9 @@ macro_rules! common_site_methods {
         }
 
         fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-            let cached = self.shared.statistics.get_or_refresh(fragment, |runtime| {
+            let cached = self.shared.statistics.get_or_refresh(fragment, |tasks| {
                 let shared = self.shared.clone();
-                runtime.spawn(async move {
+                tasks.spawn(async move {
                     if let Err(error) = shared.fetch_statistics(fragment).await {
                         tracing::debug!(site = shared.name.0, %error, "could not fetch table statistics");
                     }

@@ -8,6 +8,7 @@
 //! each one started.
 
 use atoll_ports::site::LockWait;
+use atoll_ports::task::TaskScope;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -54,8 +55,8 @@ impl RollbackGuard {
     /// Keeps the rollback in progress until the given future completes or times out.
     pub(super) fn hold_until(self, response: impl Future<Output = ()> + Send + 'static) {
         // If there is no runtime, the process is exiting.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        runtime.spawn(async move {
+        let Some(tasks) = TaskScope::try_current() else { return };
+        tasks.spawn_unboxed(async move {
             let _ = timeout(MAX_ROLLBACK_WAIT, response).await;
             drop(self);
         });

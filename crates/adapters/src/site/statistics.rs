@@ -4,6 +4,7 @@
 
 use atoll_model::FragmentId;
 use atoll_ports::site::FragmentStatistics;
+use atoll_ports::task::TaskScope;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,11 +25,7 @@ struct CachedStatistics {
 
 impl StatisticsCache {
     /// Returns the cached statistics of a replica, and calls `refresh` if they are old.
-    pub(super) fn get_or_refresh(
-        &self,
-        fragment: FragmentId,
-        refresh: impl FnOnce(tokio::runtime::Handle),
-    ) -> FragmentStatistics {
+    pub(super) fn get_or_refresh(&self, fragment: FragmentId, refresh: impl FnOnce(TaskScope)) -> FragmentStatistics {
         let now = Instant::now();
         let mut entries = self.0.lock();
         let cached = entries.entry(fragment).or_insert(CachedStatistics {
@@ -36,10 +33,10 @@ impl StatisticsCache {
             requested_at: now.checked_sub(MAX_AGE).unwrap_or(now),
         });
         if now.duration_since(cached.requested_at) >= MAX_AGE
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && let Some(tasks) = TaskScope::try_current()
         {
             cached.requested_at = now;
-            refresh(runtime);
+            refresh(tasks);
         }
         cached.statistics
     }

@@ -23,7 +23,7 @@
 use super::forward_stream;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::transport::{RpcError, RpcHandler, RpcHandlers, RpcStream, Service, Transport, check_message_size};
 use atoll_ports::work;
 use bytes::Bytes;

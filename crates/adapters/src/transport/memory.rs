@@ -6,6 +6,7 @@
 use super::{forward_stream, run_stream_handler};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
+use atoll_ports::task;
 use atoll_ports::transport::{RpcError, RpcHandlers, RpcStream, Service, Transport, check_message_size};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -123,7 +124,7 @@ impl Transport for MemoryTransport {
         let handler = self.handlers_at(address)?.of(service).cloned().map_err(RpcError::Remote)?;
         // Use a separate task, so that the handler continues if the caller is cancelled, as on a real network.
         let node = self.node;
-        let handler_task = tokio::spawn(async move { handler.handle_call(node, request).await });
+        let handler_task = task::spawn(async move { handler.handle_call(node, request).await });
         tokio::select! {
             response = handler_task => match response {
                 Ok(response) => response.and_then(|response| check_message_size(service, &response).map(|()| response)).map_err(RpcError::Remote),
@@ -144,7 +145,7 @@ impl Transport for MemoryTransport {
             let local_address = self.address.clone();
             let other = address.to_owned();
             let partition_error = RpcError::no_response(source_address, "the network was partitioned").error();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 tokio::select! {
                     _ = forward_stream(from, &to) => {}
                     () = network.wait_until_disconnected(&local_address, &other) => drop(to.fail(partition_error).await),
@@ -154,7 +155,7 @@ impl Transport for MemoryTransport {
         spawn_forwarder(client_side.incoming, server_side.outgoing, &self.address);
         spawn_forwarder(server_side.incoming, client_side.outgoing, address);
         match handlers.of(service) {
-            Ok(handler) => drop(tokio::spawn(run_stream_handler(handler.clone(), self.node, opening, handler_stream))),
+            Ok(handler) => drop(task::spawn(run_stream_handler(handler.clone(), self.node, opening, handler_stream))),
             Err(error) => drop(handler_stream.outgoing.fail(error).await),
         }
         Ok(caller_stream)

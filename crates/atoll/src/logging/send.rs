@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use atoll_adapters::logs::{Collector, DeliveryError, Entry};
 use atoll_model::clock;
+use atoll_ports::task::{self, Task};
 use metrics::counter;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -50,7 +50,7 @@ struct Backlog {
 
 /// A handle to the task that sends entries.
 pub struct Sender {
-    task: JoinHandle<()>,
+    task: Task<()>,
     shutdown: CancellationToken,
 }
 
@@ -60,7 +60,7 @@ pub fn start(collector: Collector) -> (Queue, Sender) {
     let shutdown = CancellationToken::new();
     let backlog = Backlog { batch: vec![], entries, dropped: Arc::default() };
     let queue = Queue { entries: queue, dropped: backlog.dropped.clone() };
-    (queue, Sender { task: tokio::spawn(run(collector, backlog, shutdown.clone())), shutdown })
+    (queue, Sender { task: task::spawn(run(collector, backlog, shutdown.clone())), shutdown })
 }
 
 impl Sender {

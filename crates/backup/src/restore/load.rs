@@ -11,9 +11,9 @@ use super::target::RestoreTarget;
 use crate::{Chunk, blobs, blocking};
 use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use atoll_ports::task::{TaskScope, TaskSet};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::task::JoinSet;
 
 /// The number of concurrent transactions.
 const WRITERS: usize = 3;
@@ -50,7 +50,7 @@ impl TableLoader {
     pub(super) async fn run(self, log: Option<Spool>) -> Result<u64> {
         let table = self.input.table.clone();
         let loader = Arc::new(self);
-        let mut tasks = Tasks { loader: loader.clone(), running: JoinSet::new(), rows: 0 };
+        let mut tasks = Tasks { loader: loader.clone(), running: TaskSet::default(), rows: 0 };
         let mut images = LastImages::default();
         if let Some(log) = log {
             match blocking(move || Ok((LastImages::of_log(&table, &log, IMAGE_BYTES)?, log))).await? {
@@ -162,14 +162,15 @@ impl TableLoader {
 /// The tasks that load a table. Dropping this value aborts them.
 struct Tasks {
     loader: Arc<TableLoader>,
-    running: JoinSet<Result<u64>>,
+    running: TaskSet<Result<u64>>,
     rows: u64,
 }
 
 impl Tasks {
     async fn start(&mut self, batch: Batch) -> Result<()> {
         self.wait_until(WRITERS - 1).await?;
-        self.running.spawn_on(self.loader.clone().load(batch), &self.loader.target.workers);
+        let workers = TaskScope::on(self.loader.target.workers.clone());
+        self.running.insert(workers.spawn(self.loader.clone().load(batch)));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use atoll_model::{
 };
 use atoll_ports::objects::ObjectBytes;
 use atoll_ports::session::{Database, ObjectStoreRef, Startup};
+use atoll_ports::task;
 use axum::Json;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{Extension, Path, Request, State};
@@ -84,7 +85,7 @@ pub(super) async fn add(
     let blob = Blob { id, bytes, media_type, object, site: site.as_ref().map(|site| site.name.clone()) };
     let startup = queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()));
     // Run in a separate task, so that a client disconnect cannot interrupt the row write or the cleanup.
-    let insert_result = tokio::spawn(async move {
+    let insert_result = task::spawn(async move {
         let insert_result = insert_blob_row(&*database, startup, &blob, site.as_ref()).await;
         // If the commit outcome is unknown, keep the object. The background cleanup removes it later if no row refers
         // to it.

@@ -41,6 +41,7 @@ use crate::listener::ClientListener;
 use crate::metrics::{GaugeGuard, StatementMetrics};
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind, SchemaId};
+use atoll_ports::task;
 use auth::Authenticator;
 use axum::extract::{DefaultBodyLimit, FromRef, Query, State};
 use axum::http::{Method, StatusCode, Uri, header};
@@ -324,7 +325,7 @@ impl Server {
             Error::new(ErrorKind::TooManyConnections, "too many HTTP connections")
         })?;
         let abort = self.abort.clone();
-        self.tasks.spawn(async move {
+        task::spawn(self.tasks.track_future(async move {
             let _open = GaugeGuard::new(gauge!("atoll_connections", "entrance" => "http"));
             tokio::select! {
                 biased;
@@ -332,7 +333,7 @@ impl Server {
                 () = abort.cancelled() => {}
             }
             drop(permit);
-        });
+        }));
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use crate::metrics::{StatementKind, StatementMetrics};
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
+use atoll_ports::task;
 use axum::Json;
 use axum::extract::{Extension, Request, State};
 use axum::http::HeaderValue;
@@ -165,7 +166,7 @@ impl QueryRunner {
         let http_timeout = self.limits.http_timeout;
         // Run in a separate task. This future is dropped if the client disconnects, and the engine's future must not be
         // dropped mid-statement.
-        let mut task = tokio::spawn(run(self, session, canceller, steps, options));
+        let mut task = task::spawn_unboxed(run(self, session, canceller, steps, options));
         let result = tokio::select! {
             biased;
             joined = &mut task => joined,

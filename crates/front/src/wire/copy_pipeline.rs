@@ -11,7 +11,7 @@ use atoll_model::memory::{BUDGET, Reservation};
 use atoll_model::{Error, Result};
 use atoll_ports::progress::Progress;
 use atoll_ports::session::{RowSink, Session};
-use tokio_util::task::AbortOnDropHandle;
+use atoll_ports::task::Task;
 
 type PushOutcome = (Box<dyn RowSink>, Result<()>);
 
@@ -39,7 +39,7 @@ impl Replay {
 pub(super) struct CopyPipeline {
     /// `None` while the task owns the sink to write a batch.
     sink: Option<Box<dyn RowSink>>,
-    task: Option<AbortOnDropHandle<PushOutcome>>,
+    task: Option<Task<PushOutcome>>,
     /// The error context of the batch in flight.
     context: String,
     workers: Workers,

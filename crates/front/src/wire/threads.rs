@@ -12,6 +12,7 @@
 //! only while the task is not waiting for anything.
 
 use atoll_ports::session::STACK_BYTES;
+use atoll_ports::task::TaskScope;
 use futures::future::BoxFuture;
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
@@ -116,7 +117,7 @@ impl ConnectionThreads {
         // The connections of an only thread cannot migrate.
         if count.get() > 1 {
             for (thread_index, thread) in threads.all.iter().enumerate() {
-                thread.handle.spawn(monitor_load(threads.all.clone(), thread_index));
+                TaskScope::on(thread.handle.clone()).spawn(monitor_load(threads.all.clone(), thread_index));
             }
         }
         Ok(threads)
@@ -164,7 +165,7 @@ fn spawn_on_assigned_thread(
             spawn_on_assigned_thread(next, placement, connection_task);
         }
     };
-    tasks.spawn_on(task, &thread);
+    TaskScope::on(thread).spawn(tasks.track_future(task));
 }
 
 impl Thread {

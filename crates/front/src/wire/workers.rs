@@ -10,6 +10,7 @@ use atoll_model::{Error, Result, Value, Zone};
 use atoll_ports::session::{
     Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session, TransactionStatus,
 };
+use atoll_ports::task::{Task, TaskError, TaskScope};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -17,30 +18,25 @@ use std::future::Future;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::JoinError;
-use tokio_util::task::AbortOnDropHandle;
 
 /// A handle to the runtime that executes offloaded statements.
 #[derive(Clone)]
-pub(super) struct Workers(Handle);
+pub(super) struct Workers(TaskScope);
 
 impl Workers {
     /// Returns a handle to the current runtime.
     pub(super) fn current() -> Self {
-        Workers(Handle::current())
+        Workers(TaskScope::current())
     }
 
     /// Returns the runtime, for a thread that blocks on futures.
     pub(super) fn runtime(&self) -> Handle {
-        self.0.clone()
+        self.0.runtime()
     }
 
     /// Spawns `work` on the workers. Dropping the handle aborts it.
-    pub(super) fn spawn<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> AbortOnDropHandle<T> {
-        AbortOnDropHandle::new(self.0.spawn(work))
+    pub(super) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Task<T> {
+        self.0.spawn_unboxed(work).abort_on_drop()
     }
 
     /// Runs `work` on the workers and returns its result.
@@ -97,11 +93,9 @@ impl Workers {
 
 /// Handles a task that ended without a result. Propagates a panic. Otherwise the worker runtime is shutting down, so
 /// this waits for the current runtime to stop too.
-async fn handle_join_error<T>(error: JoinError) -> T {
-    match error.try_into_panic() {
-        Ok(panic) => std::panic::resume_unwind(panic),
-        Err(_) => std::future::pending().await,
-    }
+async fn handle_join_error<T>(error: TaskError) -> T {
+    error.resume_panic();
+    std::future::pending().await
 }
 
 /// A session wrapper that moves the session to the workers for longer statements.

@@ -8,10 +8,11 @@ use crate::metadata::persist::{self, PURGES, Purge};
 use crate::shared::catalog::{CatalogLockGuard, PendingPurge};
 use crate::shared::context::NodeContext;
 use crate::snapshots::layouts;
-use atoll_model::{CatalogVersion, Error, Result};
+use atoll_model::{CatalogVersion, Result};
 use atoll_ports::join::try_join_all;
 use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task;
 use atoll_ports::ticks;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -84,8 +85,7 @@ async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Resul
     // The catalog lock serializes writers of the list.
     let catalog_lock = node.catalog.lock().await?;
     // Use a separate task, so that all nodes are notified even if this node steps down as the coordinator.
-    let recorded = tokio::spawn(record_purged(node.clone(), purged_replicas, catalog_lock)).await;
-    recorded.map_err(|panic| Error::internal(panic.to_string()))?.and(outcome)
+    task::spawn(record_purged(node.clone(), purged_replicas, catalog_lock)).result().await.and(outcome)
 }
 
 /// Removes replicas from the purge list, durably and on all nodes.

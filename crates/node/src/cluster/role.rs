@@ -9,6 +9,7 @@ use super::term::{NodeRequest, Term, term_ended};
 use atoll_model::{ErrorKind, NodeId, Result};
 use atoll_ports::cluster::Release;
 use atoll_ports::supervisor::{JobHandle, JobId, supervise};
+use atoll_ports::task;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -86,7 +87,7 @@ impl ClusterRole {
             supervise(kind.into(), move |job| start(job, epoch))
         };
         match &self.term {
-            None => drop(tokio::spawn(task(0))),
+            None => drop(task::spawn(task(0))),
             Some(_) if self.minority.is_some() => {}
             Some(term) => term.role.spawn_in_every_epoch(Box::new(task)),
         }
@@ -99,7 +100,7 @@ impl ClusterRole {
     {
         let task = supervise(id, start);
         match (&self.term, self.coordinator_epoch()) {
-            (None, _) => drop(tokio::spawn(task)),
+            (None, _) => drop(task::spawn(task)),
             (Some(term), Some(epoch)) => self.in_background(|| term.role.spawn(epoch, task)),
             (Some(_), None) => {}
         }

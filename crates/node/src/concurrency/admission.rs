@@ -14,6 +14,7 @@
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Capacity, Site};
+use atoll_ports::task;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -64,7 +65,7 @@ impl Admission {
             // Remove the permits that are in use once they are released.
             let permits = self.permits.clone();
             let excess = u32::try_from(excess).unwrap_or(u32::MAX);
-            tokio::spawn(async move { permits.acquire_many_owned(excess).await.map(OwnedSemaphorePermit::forget) });
+            task::spawn(async move { permits.acquire_many_owned(excess).await.map(OwnedSemaphorePermit::forget) });
         }
     }
 

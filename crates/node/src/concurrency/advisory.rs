@@ -10,6 +10,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::advisory::{AdvisoryKey, AdvisoryLock};
 use atoll_ports::cluster::AdvisoryLocks;
+use atoll_ports::task;
 use atoll_protocol::Incarnation;
 use futures::future::{self, BoxFuture, FutureExt};
 use parking_lot::Mutex;
@@ -189,7 +190,7 @@ impl AdvisoryLocks for AdvisoryService {
             self.own_locks.lock().remove(lock);
         }
         let request = NodeRequest::ReleaseAdvisory(self.me, locks);
-        let release_task = tokio::spawn(async move {
+        let release_task = task::spawn_unboxed(async move {
             // Stop retrying when the term ends, because that releases the locks.
             while term.call_coordinator::<()>(&request).await.is_err() && !term.has_ended() {
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -11,6 +11,7 @@
 
 use crate::cluster::term::wire::{Access, Gate};
 use crate::cluster::term::{NodeRequest, Term};
+use atoll_ports::task;
 use atoll_protocol::Incarnation;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -59,7 +60,7 @@ impl ReaderGates {
     pub(crate) fn follow(self: &Arc<Self>, term: &Arc<Term>, gate: Gate) -> Ticket {
         let (ticket, guard) = self.close(gate);
         if let Some(guard) = guard {
-            tokio::spawn(hold_until_opened(term.clone(), guard));
+            task::spawn(hold_until_opened(term.clone(), guard));
         }
         ticket
     }
@@ -67,7 +68,7 @@ impl ReaderGates {
     /// Starts to close the gates of the locks that were taken before this node joined the term.
     pub(crate) fn follow_all(self: &Arc<Self>, term: &Arc<Term>) {
         self.is_joining.store(true, Ordering::SeqCst);
-        tokio::spawn(self.clone().fetch_all(term.clone()));
+        task::spawn(self.clone().fetch_all(term.clone()));
     }
 
     /// Asks the other members until one has sent a complete list, or each has sent its own gates or left.

@@ -16,6 +16,7 @@ use crate::sites::groups::decisions;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};
+use atoll_ports::task;
 use atoll_protocol::commit::{BranchAccess, Commit, Committed, DecisionStorage, Effect, Input, Options, Participant};
 use atoll_protocol::{Decision, TransactionId, recovery, snapshot};
 use futures::FutureExt as _;
@@ -114,7 +115,7 @@ pub(crate) async fn commit(
         in_history: false,
         finished: false,
     };
-    tokio::spawn(driver.run(effects));
+    task::spawn_unboxed(driver.run(effects));
     // The channel closes without a result only if the task panicked.
     result.await.unwrap_or_else(|_| {
         Err(Error::new(ErrorKind::StatementCompletionUnknown, "the commit was interrupted and its outcome is unknown")
@@ -302,7 +303,7 @@ impl CommitDriver {
         let is_needed = self.timestamp.is_none() && self.timestamp_source.is_none();
         let Some(term) = self.coordinator.term.clone().filter(|_| is_needed) else { return };
         let coordinator = self.coordinator.clone();
-        let request = tokio::spawn(async move {
+        let request = task::spawn_unboxed(async move {
             let result = tokio::time::timeout(TIMESTAMP_TIMEOUT, term.links().timestamp()).await;
             let timestamp = result.ok().and_then(Result::ok);
             coordinator.has_timestamps.store(timestamp.is_some(), Ordering::Relaxed);
@@ -384,7 +385,7 @@ impl CommitDriver {
         let name = prepared_name(self.machine.gid(p));
         let at = self.timestamp_source.as_ref().and(self.commit_timestamp()).map(decisions::commit_time);
         // Use a separate task so that the decision is applied even while the driver waits for something else.
-        let task = tokio::spawn(async move {
+        let task = task::spawn_unboxed(async move {
             let result = match name {
                 Ok(name) => finish_branch(&*site, &name, commit, at).await,
                 Err(error) => Err(error),

@@ -16,6 +16,7 @@ use atoll_model::{Catalog, CommitTime, ErrorKind, ParticipantId, Result, Timesta
 use atoll_ports::group::ResolveRequest;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_ports::supervisor;
+use atoll_ports::task;
 use atoll_protocol::Incarnation;
 use atoll_protocol::Time;
 use atoll_protocol::recovery::{self, Effect, Input, Recovery};
@@ -97,15 +98,15 @@ impl Coordinator {
         for effect in effects {
             match effect {
                 Effect::List { participant, round } => match self.site(participant) {
-                    Some(site) => drop(tokio::spawn(list_prepared(Arc::downgrade(self), site, round))),
+                    Some(site) => drop(task::spawn(list_prepared(Arc::downgrade(self), site, round))),
                     None => self.recover(Input::ListFailed { participant, round }),
                 },
                 Effect::Commit(gid) => self.finish(gid, true, self.decided_commit_time(gid.transaction)),
                 Effect::Abort(gid) => self.finish(gid, false, None),
                 Effect::QueryLedger(gid) if gid.is_parallel() => {
-                    drop(tokio::spawn(query_group(Arc::downgrade(self), gid)))
+                    drop(task::spawn(query_group(Arc::downgrade(self), gid)))
                 }
-                Effect::QueryLedger(gid) => drop(tokio::spawn(query_agent(Arc::downgrade(self), gid))),
+                Effect::QueryLedger(gid) => drop(task::spawn(query_agent(Arc::downgrade(self), gid))),
                 Effect::Resolved(participant) => {
                     // Check again, because a coordinator may have failed since the effect was produced. Holding the
                     // lock prevents a new failure from being recorded.
@@ -139,7 +140,7 @@ impl Coordinator {
 
     fn finish(self: &Arc<Self>, gid: Gid, commit: bool, at: Option<CommitTime>) {
         match self.site(gid.participant) {
-            Some(site) => drop(tokio::spawn(finish(Arc::downgrade(self), site, gid, commit, at))),
+            Some(site) => drop(task::spawn(finish(Arc::downgrade(self), site, gid, commit, at))),
             None => self.recover(Input::Failed(gid)),
         }
     }

@@ -6,6 +6,7 @@ use crate::cluster::role::ClusterRole;
 use crate::cluster::term::{ClusterLockGuard, NodeRequest, Resource};
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task;
 use atoll_protocol::locks::Mode;
 use futures::future::Either;
 use parking_lot::Mutex;
@@ -69,7 +70,7 @@ impl ServingReplicas {
     pub(crate) fn report_down(&self, site: SiteId) {
         match self.role.follower_term().cloned() {
             None => self.queue_down_site(site),
-            Some(term) => drop(tokio::spawn(async move {
+            Some(term) => drop(task::spawn(async move {
                 // If this request is lost, the next transaction that finds the site down reports it again.
                 let _ = term.call_coordinator::<()>(&NodeRequest::MarkStale(site)).await;
             })),

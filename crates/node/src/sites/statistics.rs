@@ -7,6 +7,7 @@ use atoll_model::{Error, ErrorKind, RelationId, Result, Table};
 use atoll_ports::counters::{self, Event};
 use atoll_ports::site::{Replica, Site};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, TableStatistics};
+use atoll_ports::task;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -112,7 +113,7 @@ impl StatisticsCache {
         let collection = timeout(RETRY_INTERVAL, collect(table.clone(), rows, sites(), SampleEffort::Quick));
         let cache = self.clone();
         let signal = finished.clone().drop_guard();
-        tokio::spawn(async move {
+        task::spawn(async move {
             match collection.await {
                 Ok(Ok(entry)) => {
                     counters::record_analyze(entry.table.id, Event::AutoAnalyze);

@@ -26,6 +26,7 @@ use crate::shared::serving::ServingGuard;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SiteId, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, CommitTiming, Isolation, ParticipantId};
+use atoll_ports::task;
 use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -97,14 +98,14 @@ impl Committer<'_> {
         let finalizer = Box::new(CommitFinalizer { txn, ddl, dropped, ticket });
         if is_one_phase {
             // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
-            let task = tokio::spawn(async move {
+            let task = task::spawn_unboxed(async move {
                 let is_voter = |branch: &Arc<dyn Branch>| branch.has_locks();
                 let outcome = commit_one_phase(branches, is_voter).await;
                 finalizer.txn.usage().handle_unknown_outcome(&outcome);
                 finalizer.on_outcome(outcome.is_ok()).await;
                 outcome
             });
-            return task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()));
+            return task.write_result().await;
         }
         let commit_branches = match self.commit_participants(branches, is_voter) {
             Ok(commit_branches) => commit_branches,

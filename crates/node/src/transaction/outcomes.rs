@@ -12,6 +12,7 @@ use atoll_model::{Error, Outcome, Result};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::{self, JobHandle};
+use atoll_ports::task;
 use atoll_ports::ticks::{self, TICK};
 use std::sync::{Arc, Weak};
 
@@ -33,7 +34,7 @@ pub(super) async fn assign(txn: &Txn) -> Result<u64> {
         }
         // Constant folding drops a call that waits. The task keeps its locks until its commits have ended.
         let context = Arc::clone(node);
-        let task = tokio::spawn(async move { store_and_reserve(&context).await });
+        let task = task::spawn(async move { store_and_reserve(&context).await });
         task.await.map_err(|error| Error::internal(format!("could not reserve transaction IDs: {error}")))??;
     }
 }

@@ -37,6 +37,7 @@ use atoll_ports::site::{
     BranchOptions, COMMIT_IN_PROGRESS, LockMode, LockWait, LockedRow, ParticipantId, RowChange, RowStream, ScanFilter,
     ScanRequest,
 };
+use atoll_ports::task;
 use atoll_protocol::locks::Mode;
 use std::pin::pin;
 use std::sync::Arc;
@@ -540,7 +541,7 @@ impl Txn {
         } else {
             // The task delivers the notifications even if the client stops waiting for the commit.
             let txn = self.this.upgrade().ok_or_else(transaction_ended_error)?;
-            let task = tokio::spawn(async move {
+            let task = task::spawn_unboxed(async move {
                 let cluster = txn.node.role.term.as_deref().map(|term| (term, txn.node.coordinator.me()));
                 txn.node.notifications.commit(txn.committer().commit_branches(branches, ddl), commands, cluster).await
             });

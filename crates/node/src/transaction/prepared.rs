@@ -27,6 +27,7 @@ use atoll_ports::cluster::{PreparedTransaction, TableLock, Transaction as _};
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::site::{BranchOptions, Isolation, PreparedName};
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::task;
 use atoll_ports::ticks;
 use futures::future::{BoxFuture, join_all};
 use std::sync::atomic::Ordering;
@@ -44,8 +45,7 @@ const MAX_AGE_MINUTES: i64 = 5;
 
 /// Runs `work` to its end, so that it keeps its locks even if the session does not wait.
 async fn run_detached(work: BoxFuture<'static, Result<()>>) -> Result<()> {
-    let result = uninterruptible(tokio::spawn(work)).await;
-    result.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+    uninterruptible(task::spawn(work).write_result()).await
 }
 
 /// Returns a transaction that holds the lock of a record.

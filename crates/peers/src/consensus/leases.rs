@@ -67,7 +67,7 @@ impl Leases {
             observed_change: Mutex::new((0, now)),
         });
         let this = leases.clone();
-        leases.peer.spawn_while_running(async move {
+        leases.peer.tasks.spawn(async move {
             this.peer.wait_for_cluster().await;
             this.catch_up().await;
             this.keep_renewing().await;

@@ -7,7 +7,7 @@ use super::members::{LIVENESS_TIMEOUT, Member, roles};
 use super::message::{Lags, LeaderReply, LeaderRequest};
 use super::peer::{Peer, stopped};
 use atoll_model::invariant;
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use openraft::error::Fatal;
 use openraft::metrics::{RaftServerMetrics, WaitError};
 use openraft::{BasicNode, ChangeMembers, RaftMetrics, ServerState};

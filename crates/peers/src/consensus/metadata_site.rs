@@ -23,6 +23,7 @@ use atoll_ports::site::{
     LockedRow, Meta, PreparedBranch, PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange,
     ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
+use atoll_ports::task;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -280,9 +281,8 @@ impl Branch for MetadataBranch {
         let epoch = self.epoch;
         let incarnation_id = self.incarnation_id;
         // Use a separate task, so that the commit continues if the caller is cancelled.
-        let committing =
-            tokio::spawn(async move { consensus.commit(epoch, incarnation_id, changes.into_iter().collect()).await });
-        committing.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+        let committing = async move { consensus.commit(epoch, incarnation_id, changes.into_iter().collect()).await };
+        task::spawn_unboxed(committing).write_result().await
     }
 
     async fn prepare(&self, _: &PreparedName) -> Result<()> {

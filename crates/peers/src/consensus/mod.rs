@@ -72,7 +72,7 @@ pub use upgrade::{UpgradeStage, complete_upgrade};
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::transport::{RpcHandler, Transport};
 use atoll_protocol::reset::Ledger;
 use atoll_storage::Store;
@@ -148,6 +148,7 @@ impl Consensus {
         let is_participating = Arc::new(AtomicBool::new(is_initialized));
         let members = maintenance::watch_member_roles(&raft);
         let peer = Peer {
+            tasks: peer::while_running(&raft),
             node_id,
             address: options.address.into(),
             raft,
@@ -160,8 +161,8 @@ impl Consensus {
             leader_heard_at: Arc::new(Mutex::new(Instant::now())),
             changing_voters: Arc::default(),
         };
-        peer.spawn_while_running(failover::run(peer.clone(), options.election.1));
-        peer.spawn_while_running(log.recorded_end.clone().keep_flushing());
+        peer.tasks.spawn(failover::run(peer.clone(), options.election.1));
+        peer.tasks.spawn(log.recorded_end.clone().keep_flushing());
         let leases = Leases::start(options.me, peer.clone(), log.clone());
         spawn_essential(maintenance::run(peer.clone(), log.clone()));
         let writes = WriteQueue::start(peer.clone());

@@ -13,6 +13,7 @@
 use super::entry::{LogId, Types};
 use super::message::{AppendResponse, ConsensusRequest, InstallResponse, VoteReply};
 use crate::wire;
+use atoll_ports::task::{self, Task};
 use atoll_ports::transport::{RpcError, Service, Transport};
 use futures::future::select_all;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
@@ -22,7 +23,6 @@ use openraft::{BasicNode, RaftNetwork, RaftNetworkFactory, Vote};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// Timeout for an append with entries.
@@ -57,7 +57,7 @@ struct InFlightAppend {
     /// The leader's vote and the preceding entry.
     start: (Vote<u64>, Option<LogId>),
     last: LogId,
-    response: JoinHandle<Result<AppendResponse, Unreachable>>,
+    response: Task<Result<AppendResponse, Unreachable>>,
 }
 
 type RaftRpcError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -114,7 +114,7 @@ impl RaftNetwork<Types> for RaftConnection {
             // The oldest appends complete first, unless their connection is dead. The newest covers that case.
             self.in_flight.truncate(MAX_IN_FLIGHT - 1);
             // Store the append in `self`, because this call may be cancelled at any time.
-            let response = tokio::spawn(self.client.clone().append(rpc));
+            let response = task::spawn_unboxed(self.client.clone().append(rpc));
             self.in_flight.push(InFlightAppend { start, last, response });
         }
         loop {

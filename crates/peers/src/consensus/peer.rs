@@ -7,7 +7,7 @@ use super::message::{ConsensusRequest, Lags, LeaderReply, LeaderRequest};
 use super::replica::Replica;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{RpcError, Service, Transport};
 use openraft::error::{ClientWriteError, Fatal, ForwardToLeader, InstallSnapshotError, RaftError, SnapshotMismatch};
 use openraft::metrics::RaftServerMetrics;
@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Timeout for a request to one leader, which may be partitioned from the other nodes.
@@ -36,6 +35,8 @@ pub(super) struct Peer {
     pub(super) raft: Raft,
     pub(super) replica: Replica,
     pub(super) transport: Arc<dyn Transport>,
+    /// The scope that [`while_running`] returns.
+    pub(super) tasks: TaskScope,
     /// True if this replica accepts Raft requests (see `members`).
     pub(super) is_participating: Arc<AtomicBool>,
     /// The replication lag last reported by the leader, if that is another node.
@@ -81,21 +82,19 @@ pub(super) fn unavailable(cause: impl std::fmt::Display) -> Error {
         .hint("A majority of the voting nodes must be running and able to reach each other.")
 }
 
+/// Returns a scope of essential tasks that ends when the replica stops.
+pub(super) fn while_running(raft: &Raft) -> TaskScope {
+    let metrics = raft.server_metrics();
+    TaskScope::default().essential().until(move || {
+        let mut metrics = metrics.clone();
+        async move { while metrics.changed().await.is_ok() {} }
+    })
+}
+
 impl Peer {
     /// Returns an error if this replica has stopped.
     pub(super) fn check_running(&self) -> Result<()> {
         self.raft.metrics().borrow().running_state.as_ref().map_err(stopped).copied()
-    }
-
-    /// Spawns a task that is cancelled when this replica stops.
-    pub(super) fn spawn_while_running(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        let mut metrics = self.raft.server_metrics();
-        spawn_essential(async move {
-            tokio::select! {
-                () = task => {}
-                () = async { while metrics.changed().await.is_ok() {} } => {}
-            }
-        })
     }
 
     /// Waits until this replica has the state of a cluster.

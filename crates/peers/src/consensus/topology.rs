@@ -29,7 +29,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn record_zone(consensus: &Arc<Consensus>, node: NodeId, zone: Option<String>) {
     let has_changed = consensus.zone(node) != zone;
     let this = consensus.clone();
-    let recorded = consensus.peer.spawn_while_running(async move {
+    let recorded = consensus.peer.tasks.spawn(async move {
         while write_zone(&this, node, zone.clone()).await.is_err() {
             ticks::pause(REVIEW_INTERVAL).await;
         }
@@ -50,7 +50,7 @@ async fn write_zone(consensus: &Consensus, node: NodeId, zone: Option<String>) -
 /// Maintains the set of voters and reports it to the failure detector, until the replica stops.
 pub fn maintain_voters(consensus: &Arc<Consensus>, members: Arc<Members>) {
     let this = consensus.clone();
-    consensus.peer.spawn_while_running(async move {
+    consensus.peer.tasks.spawn(async move {
         let mut monitors = BTreeSet::new();
         let mut absent_since = BTreeMap::new();
         loop {

@@ -117,7 +117,7 @@ pub fn complete_upgrade(consensus: &Arc<Consensus>) {
         return;
     }
     let this = consensus.clone();
-    consensus.peer.spawn_while_running(async move {
+    consensus.peer.tasks.spawn(async move {
         while !is_complete(&this.peer) {
             if this.peer.is_leader()
                 && this.peer.are_all_members_upgraded().await

@@ -7,7 +7,7 @@ use super::entry::{Batch, Command};
 use super::message::LeaderRequest;
 use super::peer::{LEADER_REQUEST_TIMEOUT, Peer};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 

@@ -26,7 +26,7 @@ pub use atoll_protocol::election::nomination::{Nomination, Policy};
 use crate::clock::{Alarm, Driver};
 use crate::wire;
 use atoll_model::{NodeId, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_protocol::election::holder::{Effect, Holder, Input, Proposal, Register};
 use atoll_protocol::election::nomination::Outcome;
 use atoll_protocol::{Incarnation, Time};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::transport::RpcHandler;
 use atoll_protocol::election::holder::{Holder, Input, Register};
 use atoll_protocol::election::nomination::Policy;

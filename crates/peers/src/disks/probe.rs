@@ -8,7 +8,7 @@
 use super::run_queue::RunQueue;
 use crate::activity::WriteActivity;
 use atoll_model::{Error, ErrorKind, Result, invariant};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::ticks;
 use atoll_storage::Store;
 use parking_lot::Mutex;

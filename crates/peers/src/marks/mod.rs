@@ -20,7 +20,7 @@ use crate::timestamps;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_ports::join::join_all;
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
 use atoll_storage::Store;

@@ -6,7 +6,7 @@ use super::Members;
 use crate::activity::WriteActivity;
 use crate::records::Records;
 use atoll_model::Result;
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::ticks;
 use atoll_protocol::membership::NodeStats;
 use atoll_storage::Store;

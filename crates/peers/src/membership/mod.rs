@@ -21,6 +21,7 @@ use crate::clock::{Alarm, Driver};
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
+use atoll_ports::task;
 use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
 use atoll_protocol::membership::{Address, Effect, Input, Membership, Message};
 use atoll_protocol::{Incarnation, Time};
@@ -263,7 +264,7 @@ impl Members {
             Err(error) => return tracing::error!(%error, "could not encode a membership message"),
         };
         if self.traffic.try_acquire(&to) {
-            tokio::spawn(deliver(self.this.clone(), self.transport.clone(), to, request));
+            task::spawn(deliver(self.this.clone(), self.transport.clone(), to, request));
         }
     }
 

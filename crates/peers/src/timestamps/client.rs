@@ -6,6 +6,7 @@
 use super::router::ServerRouter;
 use crate::clock::{Alarm, Driver};
 use atoll_model::{Error, Result, Timestamp};
+use atoll_ports::task::TaskScope;
 use atoll_protocol::timestamp::client::{Effect, Input, Options};
 use atoll_protocol::timestamp::{self, Request, ServerCount, ServerId, WaiterId};
 use atoll_protocol::{Incarnation, Time};
@@ -13,7 +14,6 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// How long a reply is awaited. A request is resent much earlier, but a distant or busy server's late reply counts.
@@ -26,7 +26,7 @@ pub(super) struct Client {
     alarm: Alarm,
     state: Mutex<State>,
     /// Stored because a waiter may be dropped on a thread without a runtime.
-    runtime: Handle,
+    tasks: TaskScope,
 }
 
 struct State {
@@ -48,7 +48,7 @@ impl Client {
             router,
             alarm: Alarm::new(),
             state: Mutex::new(State { machine, waiters: HashMap::new(), next: 0 }),
-            runtime: Handle::current(),
+            tasks: TaskScope::current(),
         });
         Alarm::spawn(&client);
         client
@@ -86,7 +86,7 @@ impl Client {
         }
         self.alarm.reset();
         for (server, request) in sends {
-            self.runtime.spawn(send_request(self.this.clone(), self.router.clone(), server, request));
+            self.tasks.spawn_unboxed(send_request(self.this.clone(), self.router.clone(), server, request));
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::{TaskScope, spawn_essential};
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, Service};
 use bytes::Bytes;
@@ -213,11 +213,11 @@ impl ClusterTimestamps {
     async fn choose(&self, occasion: Occasion) -> Result<ServerChoice> {
         let shutting_down = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
         let this = self.this.upgrade().ok_or_else(shutting_down)?;
-        let choosing = self.runtime.spawn(async move {
+        let choosing = TaskScope::on(self.runtime.clone()).spawn(async move {
             let _guard = this.choosing.lock().await;
             ServerChooser { context: &this.context, nodes: &*this }.choose(occasion).await
         });
-        choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
+        choosing.result().await
     }
 
     /// Adopts the latest choice of servers, and requests a new one if necessary. This also happens periodically. On the

@@ -7,7 +7,7 @@ use super::server_list::{Generation, ServerList};
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::TaskScope;
 use atoll_protocol::Time;
 use atoll_protocol::timestamp::server::{Effect, Input, Options};
 use atoll_protocol::timestamp::{self, Reply, Request, ServerCount, ServerId, SessionId};
@@ -18,7 +18,6 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// Maximum time that a request waits for the disk. The client will have retried by then.
@@ -51,7 +50,7 @@ pub(super) struct Server {
     server_list: ServerList,
     servers: ServerCount,
     /// Writes the limit, because requests can arrive on any thread.
-    runtime: Handle,
+    tasks: TaskScope,
     is_sealed: AtomicBool,
     records: Records,
     alarm: Alarm,
@@ -106,7 +105,7 @@ impl Server {
             generation,
             server_list: server_list.clone(),
             servers,
-            runtime: Handle::current(),
+            tasks: TaskScope::current().essential(),
             is_sealed: AtomicBool::new(is_sealed),
             records,
             alarm,
@@ -182,8 +181,7 @@ impl Server {
             match effect {
                 Effect::Reply(reply) => self.reply(reply.session, Ok(reply)),
                 Effect::Persist(limit) => {
-                    let _runtime_guard = self.runtime.enter();
-                    spawn_essential(persist(self.this.clone(), limit));
+                    self.tasks.spawn(persist(self.this.clone(), limit));
                 }
                 Effect::Reject(session, error) => {
                     tracing::error!(%session, %error, "rejected a timestamp request");

@@ -7,10 +7,11 @@
 
 use super::resident_memory::GrowthMonitor;
 use atoll_model::Result;
+use atoll_ports::task::{self, Task};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::{JoinHandle, block_in_place};
+use tokio::task::block_in_place;
 
 const TIME_SLICE: Duration = Duration::from_millis(10);
 /// The time that another thread has to take over. If none does, the next slice makes another attempt.
@@ -24,7 +25,7 @@ thread_local! {
 struct TimeSlice {
     ends_at: Option<Instant>,
     /// An empty task from the start of the slice. It finishes as soon as this thread's other tasks can run.
-    probe: Option<JoinHandle<()>>,
+    probe: Option<Task<()>>,
     memory: GrowthMonitor,
 }
 
@@ -51,7 +52,7 @@ pub(crate) fn check_time_slice(now: Instant) -> Result<()> {
             if slice.probe.as_ref().is_some_and(|probe| !probe.is_finished()) {
                 block_in_place(|| std::thread::sleep(HANDOVER_DELAY));
             }
-            slice.probe = Some(tokio::spawn(async {}));
+            slice.probe = Some(task::spawn_unboxed(async {}));
         }
         slice.memory.measure(has_workers())
     })

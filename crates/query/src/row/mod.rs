@@ -102,11 +102,11 @@ pub use violations::{redact_violation, with_table_schema};
 
 use atoll_model::{Error, ErrorKind, Result, Row};
 use atoll_ports::session::{BatchStream, Execution};
+use atoll_ports::task::TaskScope;
 use atoll_ports::work;
 use atoll_sql::algebra::Command;
 use atoll_sql::types::Datum;
 use datafusion::arrow::datatypes::Schema;
-use datafusion::common::runtime::SpawnedTask;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
@@ -194,11 +194,11 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
         None => query.await?,
         // The query has started on a thread that it shares with other connections.
         Some(workers) => {
-            let task = {
-                let _runtime_guard = workers.enter();
-                SpawnedTask::spawn(work::fork(query))
-            };
-            task.join_unwind().await.map_err(|_| Error::new(ErrorKind::AdminShutdown, "server is shutting down"))??
+            let task = TaskScope::on(workers).spawn_unboxed(work::fork(query)).abort_on_drop();
+            task.await.map_err(|error| {
+                error.resume_panic();
+                Error::new(ErrorKind::AdminShutdown, "server is shutting down")
+            })??
         }
     };
     Ok(Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag })

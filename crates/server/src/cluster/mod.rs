@@ -46,12 +46,11 @@ use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::StoredState;
 use atoll_peers::disks::DiskMonitor;
 use atoll_peers::marks::HighWaterMarks;
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::{self, Task, TaskScope, spawn_essential};
 use atoll_ports::transport::{Service, Transport};
 use atoll_storage::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
 
 use crate::components::StartError;
 use crate::config::ServeConfig;
@@ -80,9 +79,9 @@ impl RunningNode {
 pub struct RunningNode {
     rpc_server: RpcServer,
     process: Arc<ThisNode>,
-    startup_task: JoinHandle<()>,
+    startup_task: Task<()>,
     /// The task that watches the store, unless the node is simulated.
-    healer_task: Option<JoinHandle<()>>,
+    healer_task: Option<Task<()>>,
     /// Becomes true when the process must start again to replace a damaged store.
     must_restart: watch::Receiver<bool>,
     /// Receives the outcome of the startup. `None` once it has been received.
@@ -119,7 +118,8 @@ pub async fn start(
     };
     let password_pending = password::set_in_background(availability.clone(), initial_password);
     let front = FrontConfig { has_password: has_initial_password, password_pending, ..components::front(config)? };
-    let listeners = statement_runtime::handle()?.spawn(atoll_front::serve(front, availability, member.process.clone()));
+    let statements = TaskScope::on(statement_runtime::handle()?);
+    let listeners = statements.spawn(atoll_front::serve(front, availability, member.process.clone()));
     let front =
         listeners.await.map_err(|error| Error::internal(format!("could not start the listeners: {error}")))??;
     Ok((member, front))
@@ -246,7 +246,7 @@ async fn start_without_listeners(
         heals_itself: event_loop.is_some(),
     };
     let (started, outcome) = oneshot::channel();
-    let startup_task = tokio::spawn(startup.run(stored, started));
+    let startup_task = task::spawn(startup.run(stored, started));
     Ok((
         RunningNode {
             rpc_server,
@@ -285,7 +285,7 @@ impl RunningNode {
     /// Lets the open transactions finish, and hands this node's replica groups and the coordinator role to other
     /// nodes.
     pub async fn drain(&self, front: &FrontHandle) {
-        self.healer_task.iter().for_each(JoinHandle::abort);
+        self.healer_task.iter().for_each(Task::abort);
         let Some(terms) = self.process.terms.get() else { return };
         terms.is_shutting_down.store(true, Ordering::Relaxed);
         let node = terms.sessions.lock().as_ref().map(|(current, _)| current.node());

@@ -12,6 +12,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::disks::DiskMonitor;
 use atoll_peers::marks::HighWaterMarks;
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{RpcHandler, RpcHandlers, RpcStream, Service};
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -83,7 +84,7 @@ impl Slot {
 
     /// Sets a handler whose requests run on another runtime.
     pub(super) fn set_on(&self, runtime: Handle, handler: Arc<dyn RpcHandler>) {
-        self.set(Arc::new(OnRuntime { runtime, handler }));
+        self.set(Arc::new(OnRuntime { tasks: TaskScope::on(runtime), handler }));
     }
 
     /// Starts a handler that sends messages at once. Their replies wait until it is set, instead of being rejected.
@@ -116,7 +117,7 @@ impl RpcHandler for Slot {
 
 /// Runs a handler on other threads than those that receive its requests.
 struct OnRuntime {
-    runtime: Handle,
+    tasks: TaskScope,
     handler: Arc<dyn RpcHandler>,
 }
 
@@ -124,14 +125,14 @@ struct OnRuntime {
 impl RpcHandler for OnRuntime {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
         let handler = self.handler.clone();
-        let task = self.runtime.spawn(async move { handler.handle_call(from, request).await });
-        task.await.map_err(|error| Error::internal(error.to_string()).indeterminate())?
+        let task = self.tasks.spawn_unboxed(async move { handler.handle_call(from, request).await });
+        task.write_result().await
     }
 
     async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         let handler = self.handler.clone();
-        let task = self.runtime.spawn(async move { handler.handle_stream(from, opening, stream).await });
-        task.await.map_err(|error| Error::internal(error.to_string()).indeterminate())?
+        let task = self.tasks.spawn_unboxed(async move { handler.handle_stream(from, opening, stream).await });
+        task.write_result().await
     }
 }
 

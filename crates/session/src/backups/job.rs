@@ -8,11 +8,11 @@ use atoll_backup::{Progress, ProgressReport};
 use atoll_model::Result;
 use atoll_model::clock::now;
 use atoll_ports::cluster::Cluster;
+use atoll_ports::task::{self, Task};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const KEY_PREFIX: &str = "backup/job/";
@@ -42,7 +42,7 @@ pub(super) struct JobRecord {
 pub(crate) struct Job {
     pub(crate) progress: Arc<Progress>,
     outcome: oneshot::Sender<Result<(), String>>,
-    reporter: JoinHandle<()>,
+    reporter: Task<()>,
 }
 
 impl Job {
@@ -62,7 +62,7 @@ impl Job {
         let mut reporter = Reporter { cluster: cluster.clone(), progress: progress.clone(), record };
         let (outcome, finished) = oneshot::channel();
         let (announce, announced) = oneshot::channel::<()>();
-        let reporter = tokio::spawn(async move {
+        let reporter = task::spawn(async move {
             reporter.report().await;
             drop(announce);
             reporter.run(finished).await;

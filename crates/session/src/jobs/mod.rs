@@ -25,18 +25,18 @@ use atoll_model::{Catalog, RelationId, clock};
 use atoll_ports::counters;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
+use atoll_ports::task::{self, Task};
 use atoll_ports::ticks;
 use atoll_query::subscriptions;
 use metrics::describe_counter;
 use rounds::POLL_INTERVAL;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
-use tokio::task::JoinHandle;
 
 /// The jobs that the scheduler has started. They are cancelled with it, so that its restart does not duplicate them.
 struct RunningJobs {
     engine: Weak<EngineShared>,
-    tasks: BTreeMap<JobId, JoinHandle<()>>,
+    tasks: BTreeMap<JobId, Task<()>>,
 }
 
 impl RunningJobs {
@@ -47,7 +47,7 @@ impl RunningJobs {
     {
         let engine = self.engine.clone();
         let start = move |job| run(engine.clone(), job);
-        self.tasks.entry(id).or_insert_with_key(|id| tokio::spawn(supervisor::supervise(id.clone(), start)));
+        self.tasks.entry(id).or_insert_with_key(|id| task::spawn(supervisor::supervise(id.clone(), start)));
     }
 
     /// Starts the jobs that this node should run. Each job returns when it is no longer needed.
@@ -78,7 +78,7 @@ impl RunningJobs {
 
 impl Drop for RunningJobs {
     fn drop(&mut self) {
-        self.tasks.values().for_each(JoinHandle::abort);
+        self.tasks.values().for_each(Task::abort);
     }
 }
 

@@ -4,11 +4,11 @@
 
 use crate::statement::SessionState;
 use atoll_model::{Error, ErrorKind};
+use atoll_ports::task::{self, Task};
 use std::time::Duration;
-use tokio::task::JoinHandle;
 
 #[derive(Default)]
-pub(super) struct TransactionTimer(Option<JoinHandle<()>>);
+pub(super) struct TransactionTimer(Option<Task<()>>);
 
 impl TransactionTimer {
     /// Starts the timer unless it is running. A timeout of zero stops it.
@@ -18,7 +18,7 @@ impl TransactionTimer {
         } else if self.0.is_none() {
             let mailbox = session.mailbox.clone();
             let canceller = session.canceller.clone();
-            self.0 = Some(tokio::spawn(async move {
+            self.0 = Some(task::spawn_unboxed(async move {
                 tokio::time::sleep(timeout).await;
                 mailbox.close(Error::new(
                     ErrorKind::TransactionTimeout,

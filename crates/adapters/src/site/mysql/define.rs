@@ -29,6 +29,7 @@ use super::unique_violation;
 use super::values::{column_string, encode};
 use crate::site::{ddl_checks, schema_claim};
 use atoll_model::{Error, ErrorKind, Index, IndexId, Result, Table, text};
+use atoll_ports::task::TaskScope;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,10 +76,10 @@ impl PendingIndexDrops {
         // The transaction holds the table's metadata lock until it is rolled back.
         drop(conn);
         if !self.after_rollback.is_empty()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && let Some(tasks) = TaskScope::try_current()
         {
             let site = site.clone();
-            runtime.spawn(async move { self.drop_after_rollback(&site).await });
+            tasks.spawn(async move { self.drop_after_rollback(&site).await });
         }
     }
 }

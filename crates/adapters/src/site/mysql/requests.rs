@@ -12,6 +12,8 @@ use atoll_ports::site::{
     LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
     ScanRequest, Shipping, UpdatePushdown, Voting,
 };
+use atoll_ports::task;
+use atoll_ports::work::fork;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -69,8 +71,8 @@ impl Branch for MysqlBranch {
 
     async fn take_snapshot(&self) -> Result<()> {
         let inner = self.0.clone();
-        // Run to completion even if the caller drops the future, which it may do if it no longer needs to read.
-        scan::run_to_completion(async move { inner.take_snapshot().await }).await
+        // The caller may drop the future if it no longer needs to read. A separate task still reads the response.
+        task::spawn_unboxed(fork(async move { inner.take_snapshot().await })).result().await
     }
 
     fn lock_owner(&self) -> u64 {

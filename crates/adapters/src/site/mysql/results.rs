@@ -18,13 +18,14 @@ use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
 use super::query::Statement;
 use super::read_set::{key_hash, row_hash};
-use super::scan::{MAX_BUFFERED_BYTES, PAGE_BYTES, check_reads_match, run_to_completion};
+use super::scan::{MAX_BUFFERED_BYTES, PAGE_BYTES, check_reads_match};
 use super::site_connection::{RowSink, SiteConnection, WaitQueue};
 use super::values::{Params, column_u64, decode, decode_computed};
 use crate::site::columns::{self, Batch};
 use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result, Row};
 use atoll_ports::session::BatchStream;
+use atoll_ports::task;
 use atoll_ports::work;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -39,7 +40,9 @@ const CONSUMER_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Runs a query and returns its result as a stream.
 pub(super) fn stream_query(inner: Arc<BranchInner>, statement: Statement) -> BatchStream {
-    stream::once(run_to_completion(open(inner, statement))).try_flatten().inspect_ok(columns::count_rows).boxed()
+    // A separate task reads the response even if the caller is cancelled, so that none remains on the connection.
+    let opening = async move { task::spawn_unboxed(work::fork(open(inner, statement))).result().await };
+    stream::once(opening).try_flatten().inspect_ok(columns::count_rows).boxed()
 }
 
 async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStream> {
@@ -67,7 +70,7 @@ async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStre
     let end_guard = EndGuard(buffer.clone());
     // The consumer waits for the response, but the task that receives it is in no chain.
     work::send_request().reach();
-    tokio::spawn(async move {
+    task::spawn_unboxed(async move {
         let outcome = conn.stream(&sql, &mut reader).await;
         // Release the connection before signalling the end of the result.
         drop(conn);

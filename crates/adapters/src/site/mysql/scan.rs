@@ -24,12 +24,12 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanRequest};
+use atoll_ports::task::{self, Task};
 use atoll_ports::work::{fork, send_request};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
-use tokio::task::JoinHandle;
 
 /// The number of rows in the first page. Later pages are sized from the average row size.
 const FIRST_PAGE_ROWS: usize = 1000;
@@ -81,15 +81,9 @@ pub(super) fn check_reads_match<T: PartialEq>(snapshot_read: T, locked: T) -> Re
 /// Streams the rows of a range.
 pub(super) fn scan(inner: Arc<BranchInner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, request)?;
-    Ok(stream::once(run_to_completion(open(inner, plan))).try_flatten().inspect_ok(columns::count_rows).boxed())
-}
-
-/// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Otherwise a partially read
-/// result would remain on the connection.
-pub(super) async fn run_to_completion<T: Send + 'static>(
-    work: impl Future<Output = Result<T>> + Send + 'static,
-) -> Result<T> {
-    tokio::spawn(fork(work)).await.map_err(|e| Error::internal(format!("task for a site request failed: {e}")))?
+    // A separate task reads the response even if the caller is cancelled, so that none remains on the connection.
+    let opening = async move { task::spawn_unboxed(fork(open(inner, plan))).result().await };
+    Ok(stream::once(opening).try_flatten().inspect_ok(columns::count_rows).boxed())
 }
 
 /// The rows and columns that a scan fetches, and its output schema.
@@ -249,7 +243,7 @@ struct Progress {
     /// The number of rows that the limit still allows.
     remaining: Option<usize>,
     is_done: bool,
-    prefetch: Option<JoinHandle<Result<Page>>>,
+    prefetch: Option<Task<Result<Page>>>,
 }
 
 /// The rows that one statement returned.
@@ -273,7 +267,7 @@ impl Cursor {
             let page = self.next_page(&mut progress).await?;
             progress.add_page(page);
             if !progress.is_done {
-                progress.prefetch = Some(tokio::spawn(self.fetch(&progress)));
+                progress.prefetch = Some(task::spawn_unboxed(self.fetch(&progress)));
             }
         }
     }
@@ -282,7 +276,7 @@ impl Cursor {
     async fn next_page(&self, progress: &mut Progress) -> Result<Page> {
         // A page counts when it is needed, whether or not it was prefetched.
         send_request().reach();
-        let pending = progress.prefetch.take().unwrap_or_else(|| tokio::spawn(self.fetch(progress)));
+        let pending = progress.prefetch.take().unwrap_or_else(|| task::spawn_unboxed(self.fetch(progress)));
         self.inner
             .record_failure(pending.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?)
     }

@@ -17,6 +17,7 @@ use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::task::TaskScope;
 use atoll_ports::work;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Row};
@@ -415,9 +416,9 @@ impl SiteConnection {
         let kind = self.kind.clone();
         let rollback = self.rollback.lock().take();
         lease.is_broken = true;
-        match tokio::runtime::Handle::try_current() {
-            Ok(runtime) => {
-                runtime.spawn(async move {
+        match TaskScope::try_current() {
+            Some(tasks) => {
+                tasks.spawn_unboxed(async move {
                     let rolled_back = tokio::time::timeout(ROLLBACK_TIMEOUT, roll_back(&mut lease.conn, &kind)).await;
                     drop(rollback);
                     lease.is_broken = !matches!(rolled_back, Ok(Ok(())));
@@ -427,14 +428,14 @@ impl SiteConnection {
                 });
             }
             // Without a runtime the process is exiting, which closes the connection.
-            Err(_) => close(lease),
+            None => close(lease),
         }
     }
 
     /// Kills the connection on the server in the background, which also ends its statement.
     fn spawn_kill(&self) {
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(send_kill(self.control_pool.clone(), self.server_run, format!("KILL {}", self.id)));
+        if let Some(tasks) = TaskScope::try_current() {
+            tasks.spawn(send_kill(self.control_pool.clone(), self.server_run, format!("KILL {}", self.id)));
         }
     }
 }

@@ -8,6 +8,7 @@ use super::pgoutput;
 use super::walsender::{Input, Output, WalSender};
 use atoll_model::Result;
 use atoll_ports::publisher::{Changes, Lsn, Message};
+use atoll_ports::task;
 use bytes::BufMut as _;
 use futures::{StreamExt as _, stream};
 use postgres_protocol::message::{backend, frontend};
@@ -25,7 +26,7 @@ pub(super) async fn start(mut connection: WalSender, slot: &str, publications: &
     connection.begin_stream(&format!("START_REPLICATION SLOT {} LOGICAL {from} ({options})", quote(slot))).await?;
     let WalSender { input, output } = connection;
     let (confirmed, positions) = watch::channel(from);
-    tokio::spawn(report_status(output, positions));
+    task::spawn(report_status(output, positions));
     Ok(Changes { messages: stream::try_unfold(input, receive).boxed(), confirmed })
 }
 

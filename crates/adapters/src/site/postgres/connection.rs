@@ -18,6 +18,7 @@ use crate::site::branch::ended;
 use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_ports::task::{self, Task, TaskScope};
 use atoll_ports::work;
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -30,7 +31,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::task::JoinHandle;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, CopyInSink, Row, SimpleQueryStream, Statement};
 
@@ -355,14 +355,14 @@ impl SiteConnection {
     pub(super) fn prefetch<T: Send + 'static>(
         &self,
         request: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> JoinHandle<Result<T>> {
+    ) -> Task<Result<T>> {
         let mut request = request.boxed();
         let (ended, end) = oneshot::channel();
         // The lock keeps the chain in the order in which the requests are sent.
         let mut last = self.last_prefetch.lock();
         let ready = (&mut request).now_or_never();
         let previous = last.replace(end.shared());
-        tokio::spawn(async move {
+        task::spawn_unboxed(async move {
             let outcome = match ready {
                 Some(outcome) => outcome,
                 None => request.await,
@@ -452,8 +452,8 @@ impl SiteConnection {
             token.cancel_query(tls).await
         };
         // Without a runtime the process is exiting, which closes the connection.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { tokio::time::timeout(CANCEL_TIMEOUT, cancel).await });
+        if let Some(tasks) = TaskScope::try_current() {
+            tasks.spawn(async move { tokio::time::timeout(CANCEL_TIMEOUT, cancel).await });
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::site::name::SiteName;
 use crate::site::pool;
 use atoll_model::Result;
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -107,7 +108,7 @@ impl pool::Connector for Connector {
                 .hint("Create the database with CREATE DATABASE ... ENCODING 'UTF8' TEMPLATE template0."));
         }
         let site = self.site.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(site = site.0, %error, "connection to site was closed");
             }

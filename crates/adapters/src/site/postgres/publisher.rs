@@ -17,6 +17,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::publisher::{
     Changes, CopySnapshot, Field, Lsn, PublishedTable, Publisher, SlotState, TableCopy, Tuple,
 };
+use atoll_ports::task::{self, Task};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _, future};
 use std::collections::BTreeMap;
@@ -80,7 +81,7 @@ pub(crate) async fn connect(connection: String) -> Result<Box<dyn Publisher>> {
     let (client, driver) =
         connected.map_err(|_| site.unavailable("timed out"))?.map_err(|error| site.connect_error(&error))?;
     // The client's calls report the errors of the connection.
-    let driver = tokio::spawn(async move { driver.await.unwrap_or_default() });
+    let driver = task::spawn(async move { driver.await.unwrap_or_default() });
     let user = options.config.get_user().unwrap_or_default().to_owned();
     let watchdog = Arc::new(Watchdog { config: options.config.clone(), tls, site: site.clone() });
     let publisher = PostgresPublisher { client, driver, site, user, watchdog };
@@ -90,7 +91,7 @@ pub(crate) async fn connect(connection: String) -> Result<Box<dyn Publisher>> {
 
 struct PostgresPublisher {
     client: Client,
-    driver: tokio::task::JoinHandle<()>,
+    driver: Task<()>,
     site: SiteName,
     user: String,
     watchdog: Arc<Watchdog>,

@@ -20,12 +20,12 @@ use atoll_model::{Error, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::ScanRequest;
+use atoll_ports::task::Task;
 use atoll_ports::work::{self, Position};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::task::JoinHandle;
 use tokio_postgres::{Column, RowStream};
 
 /// The largest LIMIT for which a scan runs without a cursor.
@@ -184,7 +184,7 @@ struct Cursor {
     /// The number of savepoint rollbacks when the cursor was opened, for [`BranchInner::close_cursor`].
     savepoint_rollbacks: u64,
     ready: VecDeque<RecordBatch>,
-    prefetch: Option<JoinHandle<Result<Page>>>,
+    prefetch: Option<Task<Result<Page>>>,
     /// The position of the response to `prefetch`.
     answered: Position,
     requested_rows: usize,

@@ -10,7 +10,7 @@ use super::wire::{self, SenderHeader};
 use crate::site::clock::Clock;
 use crate::site::rollbacks::PendingRollbacks;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::spawn_essential;
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcError, RpcStream, Service, Transport};
 use bytes::Bytes;

@@ -14,6 +14,7 @@ use atoll_ports::site::{
     PreparedName, Pushdown, Replica, ReplicaGroup, ScanAdvisor, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
+use atoll_ports::task;
 
 use super::branch::RemoteBranch;
 use super::branch_stream::BranchStream;
@@ -74,11 +75,11 @@ impl Site for RemoteSite {
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let cached = self.node.statistics.get_or_refresh(fragment, |runtime| {
+        let cached = self.node.statistics.get_or_refresh(fragment, |tasks| {
             let node = self.node.clone();
             let site = self.id;
             // Ignore errors. A later call retries.
-            runtime.spawn(async move { node.fetch_statistics(site, fragment).await });
+            tasks.spawn(async move { node.fetch_statistics(site, fragment).await });
         });
         // This client does not learn of later writes on the node, so `change_version` must differ on every call.
         FragmentStatistics { change_version: self.node.peer.clock.now().0, ..cached }
@@ -112,7 +113,7 @@ impl Site for RemoteSite {
         self.node.peer.check()?;
         let peer = self.node.peer.clone();
         // Use a separate task, so that an unresponsive node is marked as down even if the caller is cancelled.
-        let _ = tokio::spawn(async move { peer.probe_and_update().await }).await;
+        let _ = task::spawn(async move { peer.probe_and_update().await }).await;
         self.node.peer.check()
     }
 

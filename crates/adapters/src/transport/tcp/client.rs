@@ -10,6 +10,7 @@ use super::traffic::{CallKind, MAX_ATTEMPTS, TrafficClass, keeps_closing, reques
 use crate::per_event_loop::{PerEventLoop, current_event_loop};
 use atoll_macros::dyn_async;
 use atoll_model::ClusterId;
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{RpcError, RpcStream, Service, Transport, check_message_size};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
@@ -19,7 +20,6 @@ use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 /// If a request with at least this timeout times out, the connections to its node are replaced.
@@ -35,9 +35,9 @@ pub struct TcpTransport(Arc<ConnectionCache>);
 struct ConnectionCache {
     options: Options,
     identity: LocalIdentity,
-    /// The runtime that drives the connections which multi-threaded runtimes share. If the first caller's runtime did,
-    /// statements that occupy its threads could delay heartbeats.
-    runtime: Option<Handle>,
+    /// Drives the connections that multi-threaded runtimes share. If the first caller's runtime did, statements that
+    /// occupy its threads could delay heartbeats.
+    shared: TaskScope,
     control: PerEventLoop<ConnectionTable>,
     data: PerEventLoop<ConnectionTable>,
     relayed: PerEventLoop<ConnectionTable>,
@@ -60,7 +60,7 @@ impl TcpTransport {
         TcpTransport(Arc::new(ConnectionCache {
             identity: options.local_identity(),
             options,
-            runtime: Handle::try_current().ok(),
+            shared: TaskScope::current(),
             control: PerEventLoop::default(),
             data: PerEventLoop::default(),
             relayed: PerEventLoop::default(),
@@ -183,7 +183,7 @@ impl ConnectionCache {
     async fn spawn_connect(self: Arc<Self>, address: String, class: TrafficClass) -> Result<Arc<Connection>, RpcError> {
         let to = address.clone();
         let table = self.table(class);
-        let runtime = self.runtime.clone().filter(|_| current_event_loop().is_none()).unwrap_or_else(Handle::current);
+        let tasks = if current_event_loop().is_none() { self.shared.clone() } else { TaskScope::default() };
         let cache = self.clone();
         let weak_cache = Arc::downgrade(&self);
         let target = address.clone();
@@ -193,7 +193,7 @@ impl ConnectionCache {
                 cache.evict_connections(&target);
             }
         };
-        let connecting = runtime.spawn(async move {
+        let connecting = tasks.spawn(async move {
             let outcome = connect(&address, class, &cache.options, on_misdirected).await;
             if let Ok(connection) = &outcome {
                 cache.register_task(&address, connection.task.clone());

@@ -7,10 +7,10 @@ use super::identity::{Identity, LocalIdentity};
 use super::tls::Peer;
 use super::traffic::{CallKind, StallDetector};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{RpcHandler, RpcHandlers, Service};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use tokio::runtime::Handle;
 
 /// Returns true if another member of the cluster advertises the address.
 type IsPeerAddress = Box<dyn Fn(&str) -> bool + Send + Sync>;
@@ -20,7 +20,7 @@ pub(super) struct LocalNode {
     pub identity: LocalIdentity,
     pub handlers: RpcHandlers,
     /// The runtime for handlers that may take longer.
-    pub workers: Handle,
+    pub workers: TaskScope,
     /// Present if the server has an event loop.
     pub stall_detector: Option<StallDetector>,
     pub is_peer_address: OnceLock<IsPeerAddress>,

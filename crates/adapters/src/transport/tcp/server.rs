@@ -7,16 +7,14 @@ use super::traffic::StallDetector;
 use super::{Options, framed};
 use crate::transport::sockets::{Connection, Listener};
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
-use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::task::{Task, TaskScope, TaskSet, spawn_essential};
 use atoll_ports::transport::{RpcError, RpcHandlers};
 use parking_lot::Mutex;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 /// The maximum number of concurrent connections. Each peer has up to three per event loop, and their replacements.
@@ -31,7 +29,7 @@ pub struct RpcServer {
     node: Arc<LocalNode>,
     stop: watch::Sender<bool>,
     shutdown_timeout: Duration,
-    task: JoinHandle<()>,
+    task: Task<()>,
 }
 
 /// Serves a node's RPC handlers at an address. Port 0 selects any free port.
@@ -57,7 +55,7 @@ pub async fn listen(address: SocketAddr, handlers: RpcHandlers, options: Options
     let node = Arc::new(LocalNode {
         identity: options.local_identity(),
         handlers,
-        workers: Handle::current(),
+        workers: TaskScope::current(),
         stall_detector: options.event_loop.clone().map(|own| StallDetector::new(own, options.keepalive_timeout)),
         is_peer_address: OnceLock::new(),
     });
@@ -125,17 +123,17 @@ struct Server {
 impl Server {
     /// Neither `async` nor inlined, so that the task is compiled in this crate, at its optimization level.
     #[inline(never)]
-    fn spawn(self, listener: Box<dyn Listener>) -> JoinHandle<()> {
+    fn spawn(self, listener: Box<dyn Listener>) -> Task<()> {
         spawn_essential(self.run(listener))
     }
 
     /// Accepts connections until shutdown, then waits for the open ones. Dropping this future closes them.
     async fn run(mut self, mut listener: Box<dyn Listener>) {
-        let mut connections = JoinSet::new();
+        let mut connections = TaskSet::default();
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, peer)) => drop(connections.spawn(self.clone().serve(stream, peer))),
+                    Ok((stream, peer)) => connections.spawn(self.clone().serve(stream, peer)),
                     Err(error) => {
                         // The likely cause is too many open files, so retry after a pause.
                         tracing::warn!("could not accept connection from another node: {error}");

@@ -6,11 +6,11 @@
 //! Invariant: a connection without data streams never depends on the event loop.
 
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::task::{Task, TaskScope};
 use atoll_ports::transport::{RpcError, Service};
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
 /// A request is retried once if its connection closes before it is sent.
 pub(super) const MAX_ATTEMPTS: usize = 2;
@@ -51,14 +51,15 @@ pub(super) fn request_counter(service: Service) -> metrics::Counter {
 
 /// Detects an event loop that has stalled for too long, so that other nodes stop waiting for its sites.
 pub(super) struct StallDetector {
-    event_loop: Handle,
+    event_loop: TaskScope,
     timeout: Duration,
     /// An empty task, and the time at which it was spawned.
-    last_task: Mutex<(JoinHandle<()>, Instant)>,
+    last_task: Mutex<(Task<()>, Instant)>,
 }
 
 impl StallDetector {
     pub fn new(event_loop: Handle, timeout: Duration) -> Self {
+        let event_loop = TaskScope::on(event_loop);
         let last_task = Mutex::new((event_loop.spawn(async {}), Instant::now()));
         StallDetector { event_loop, timeout, last_task }
     }

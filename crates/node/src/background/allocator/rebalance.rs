@@ -11,6 +11,7 @@ use crate::cluster::term::{NodeRequest, term_ended};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NodeId, Result};
 use atoll_ports::cluster::{NodeInfo, RebalanceRequest};
+use atoll_ports::task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(crate) async fn rebalance(allocator: &Arc<Allocator>, request: RebalanceRequ
     if request.wait {
         return completion.await;
     }
-    tokio::spawn(async move {
+    task::spawn(async move {
         if let Err(error) = completion.await {
             tracing::warn!(?request, %error, "could not move all fragments between nodes");
         }

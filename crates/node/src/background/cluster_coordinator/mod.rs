@@ -25,6 +25,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::home::allocate_incarnation;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task::TaskScope;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 use state::CoordinatorState;
@@ -45,6 +46,17 @@ struct ClusterCoordinator {
     changed: watch::Sender<()>,
     /// Serializes the changes of the term's record.
     record_lock: tokio::sync::Mutex<()>,
+    /// Ends when this coordinator is replaced or leaves the term.
+    tasks: TaskScope,
+}
+
+/// Waits until the coordinator of `epoch` is replaced, or this node leaves the term.
+async fn wait_until_deposed(term: Arc<Term>, epoch: u64) {
+    tokio::select! {
+        biased;
+        () = term.ended() => {}
+        () = term.links().wait_until_replaced(epoch) => {}
+    }
 }
 
 impl ClusterCoordinator {
@@ -56,16 +68,9 @@ impl ClusterCoordinator {
     async fn while_current<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = self.term.ended() => None,
-            () = self.term.links().wait_until_replaced(self.epoch) => None,
+            () = wait_until_deposed(self.term.clone(), self.epoch) => None,
             result = work => Some(result),
         }
-    }
-
-    fn spawn(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
-        let this = self.clone();
-        let work = futures::FutureExt::boxed(work);
-        tokio::spawn(async move { this.while_current(work).await });
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut CoordinatorState) -> T) -> T {

@@ -17,6 +17,7 @@ use crate::shared::context::NodeContext;
 use crate::shared::publish;
 use atoll_model::Result;
 use atoll_ports::site::{BranchOptions, FenceTarget};
+use atoll_ports::task;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
 use atoll_protocol::view::Input;
@@ -176,7 +177,7 @@ impl ClusterCoordinator {
     /// Feeds an input to the view manager, and starts to remove the members that are now lost.
     pub(super) fn step(self: &Arc<Self>, input: Input) {
         for member in self.update(|state| state.step(input)) {
-            tokio::spawn(remove(self.clone(), member));
+            task::spawn(remove(self.clone(), member));
         }
     }
 }

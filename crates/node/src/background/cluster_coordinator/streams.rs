@@ -8,6 +8,7 @@ use crate::cluster::term::record::{MemberRecord, TermRecord};
 use crate::cluster::term::term_ended;
 use crate::cluster::term::wire::{self, MemberMessage, Resumption};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::RpcStream;
 use atoll_protocol::Incarnation;
 use atoll_protocol::view::Input;
@@ -29,8 +30,7 @@ pub(super) async fn admit(
             .hint("Start it with an empty data directory to join the cluster again."));
     }
     // Use a separate task, so that a recorded member enters the view even if its stream is dropped.
-    let added = tokio::spawn(add_member(coordinator.clone(), from, writer)).await;
-    let (member, queue) = added.map_err(|panic| Error::internal(panic.to_string()))??;
+    let (member, queue) = task::spawn(add_member(coordinator.clone(), from, writer)).result().await?;
     let heartbeats = async {
         while !coordinator.state.lock().has_reached(member, Phase::Active) {
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
@@ -143,8 +143,8 @@ impl Drop for MemberStream {
     fn drop(&mut self) {
         let coordinator = &self.coordinator;
         // There is no runtime while the process is exiting.
-        if tokio::runtime::Handle::try_current().is_ok() {
-            coordinator.spawn(remove_if_stopped(coordinator.clone(), self.member, Some(self.attempt)));
+        if TaskScope::try_current().is_some() {
+            coordinator.tasks.spawn(remove_if_stopped(coordinator.clone(), self.member, Some(self.attempt)));
         }
     }
 }

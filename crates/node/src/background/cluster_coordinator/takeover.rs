@@ -9,7 +9,7 @@
 
 use super::state::{CoordinatorState, Phase};
 use super::streams::{self, MemberStream};
-use super::{ClusterCoordinator, allocate_number, removal};
+use super::{ClusterCoordinator, allocate_number, removal, wait_until_deposed};
 use crate::cluster::term::record::{MemberRecord, TermRecord};
 use crate::cluster::term::wire::Resumption;
 use crate::cluster::term::{ElectedCoordinator, NodeRequest, Resource, Term, term_ended};
@@ -18,6 +18,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::registry::Sites;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::site::{BranchOptions, FenceTarget};
+use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::RpcStream;
 use atoll_protocol::locks::Mode;
 use atoll_protocol::view::{Input, Options, ViewManager};
@@ -54,7 +55,7 @@ impl CoordinatorService {
         let service = CoordinatorService(watch::Sender::new(None));
         if let Some(term) = &node.role.term {
             service.0.send_replace(own_stream.map(|stream| begin(term, node, stream)));
-            tokio::spawn(service.clone().follow_elections(term.clone(), Arc::downgrade(node)));
+            task::spawn(service.clone().follow_elections(term.clone(), Arc::downgrade(node)));
         }
         service
     }
@@ -124,7 +125,7 @@ fn begin(term: &Arc<Term>, node: &Arc<NodeContext>, own_stream: RpcStream) -> Ar
     let mut state = CoordinatorState::new(view, Duration::ZERO, Some(Mode::Exclusive), term.starvation());
     let queue = state.add(me, links.writer_id(), Phase::Active).connect(0);
     let coordinator = ClusterCoordinator::start(term.clone(), Arc::downgrade(node), links.epoch(), state);
-    tokio::spawn(MemberStream { coordinator: coordinator.clone(), member: me, attempt: 0 }.serve(own_stream, queue));
+    task::spawn(MemberStream { coordinator: coordinator.clone(), member: me, attempt: 0 }.serve(own_stream, queue));
     coordinator
 }
 
@@ -162,11 +163,11 @@ async fn take_over(
         if member.is_lost {
             coordinator.step(Input::Left(member.incarnation));
         } else {
-            coordinator.spawn(streams::remove_if_stopped(coordinator.clone(), member.incarnation, None));
-            coordinator.spawn(keep_while_responsive(coordinator.clone(), member.incarnation));
+            coordinator.tasks.spawn(streams::remove_if_stopped(coordinator.clone(), member.incarnation, None));
+            coordinator.tasks.spawn(keep_while_responsive(coordinator.clone(), member.incarnation));
         }
     }
-    coordinator.spawn(complete_takeover(coordinator.clone(), node, run));
+    coordinator.tasks.spawn(complete_takeover(coordinator.clone(), node, run));
     Ok(coordinator)
 }
 
@@ -210,9 +211,11 @@ impl ClusterCoordinator {
         let state = Mutex::new(state);
         let changed = watch::Sender::new(());
         let record_lock = tokio::sync::Mutex::default();
-        let this = Arc::new(ClusterCoordinator { term, node, epoch, state, changed, record_lock });
-        this.spawn(this.clone().run_timers());
-        this.spawn(removal::retry_database_fences(this.clone()));
+        let watched = term.clone();
+        let tasks = TaskScope::default().until(move || wait_until_deposed(watched.clone(), epoch));
+        let this = Arc::new(ClusterCoordinator { term, node, epoch, state, changed, record_lock, tasks });
+        this.tasks.spawn(this.clone().run_timers());
+        this.tasks.spawn(removal::retry_database_fences(this.clone()));
         this
     }
 

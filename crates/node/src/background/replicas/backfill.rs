@@ -17,6 +17,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -241,7 +242,7 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
     manager.node.serving.step_finished.notify_waiters();
     let node = manager.node.clone();
     // Delete the checkpoints. A later attempt would ignore them, so this is only cleanup.
-    tokio::spawn(async move {
+    task::spawn(async move {
         let cleanup = async {
             let branch = node.home.branch().await?;
             for (fragment, site) in finished {

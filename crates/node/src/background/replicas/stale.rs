@@ -9,6 +9,7 @@ use crate::shared::serving::maintenance_options;
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag};
 use atoll_ports::cluster::{NodeInfo, Transaction as _};
+use atoll_ports::task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,11 +114,11 @@ pub(crate) async fn apply_replica_change(node: &Arc<NodeContext>, command: Catal
 /// known, even if the caller is cancelled.
 pub(crate) async fn commit_replica_change(node: &Arc<NodeContext>, txn: Arc<Txn>) -> Result<()> {
     let node = node.clone();
-    let task = tokio::spawn(async move {
+    let task = task::spawn(async move {
         let _serving = node.serving.lock_serving_exclusive().await?;
         txn.commit().await.map(drop)
     });
-    task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+    task.write_result().await
 }
 
 /// Waits until the replicas on `site` are marked stale or the site is available again.

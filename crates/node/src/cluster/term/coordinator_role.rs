@@ -2,6 +2,7 @@
 //!
 //! Invariant: a node connects to a later coordinator only after it has stepped down and its tasks have been dropped.
 
+use atoll_ports::task::{self, TaskScope};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::{RwLock, watch};
@@ -22,6 +23,11 @@ struct RoleState {
     epoch: u64,
     is_active: bool,
     run: u32,
+}
+
+async fn wait_until_left(mut states: watch::Receiver<RoleState>, epoch: u64) {
+    // An error means that the term is gone.
+    let _ = states.wait_for(|state| state.epoch != epoch).await;
 }
 
 impl CoordinatorRole {
@@ -80,13 +86,10 @@ impl CoordinatorRole {
     /// Runs a task until this node steps down from `epoch`.
     pub(crate) fn spawn(&self, epoch: u64, task: BoxFuture<'static, ()>) {
         let Ok(running) = self.tasks.clone().try_read_owned() else { return };
-        let mut states = self.state.subscribe();
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                _ = states.wait_for(|state| state.epoch != epoch) => {}
-                () = task => {}
-            }
+        let states = self.state.subscribe();
+        let tasks = TaskScope::default().until(move || wait_until_left(states.clone(), epoch));
+        tasks.spawn(async move {
+            task.await;
             drop(running);
         });
     }
@@ -94,7 +97,7 @@ impl CoordinatorRole {
     /// Starts a task each time that this node becomes active.
     pub(crate) fn spawn_in_every_epoch(&self, task: Box<dyn Fn(u64) -> BoxFuture<'static, ()> + Send>) {
         let role = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut next = 0;
             while let Some(epoch) = role.wait_until_active(next).await {
                 role.spawn(epoch, task(epoch));

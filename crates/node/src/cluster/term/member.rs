@@ -10,6 +10,7 @@ use super::lock_cache::ClusterLocks;
 use super::wire::{self, CoordinatorMessage, MemberMessage, Resumption, StreamRequest, term_ended};
 use super::{ElectedCoordinator, Links, Term};
 use atoll_model::Result;
+use atoll_ports::task;
 use atoll_ports::ticks;
 use atoll_ports::transport::{Incoming, Outgoing, RpcHandler, RpcStream};
 use atoll_protocol::Incarnation;
@@ -105,7 +106,7 @@ fn start(
     let term = Arc::new(Term::new(links, me, coordinator.epoch, ClusterLocks::new(sender)));
     let entry = TermEntry { term: term.clone(), is_complete: false };
     let mut member = Member { term: term.clone(), coordinator, attempt: 0, failures: 0, first_view };
-    tokio::spawn(async move {
+    task::spawn(async move {
         let cause = tokio::select! {
             biased;
             () = term.ended() => return,
@@ -179,7 +180,7 @@ impl Member {
         }
         let handler = term.local_handler()?;
         let (stream, coordinator_end) = RpcStream::pair();
-        tokio::spawn(async move { handler.handle_stream(node, request, coordinator_end).await });
+        task::spawn(async move { handler.handle_stream(node, request, coordinator_end).await });
         Ok((stream, queue))
     }
 

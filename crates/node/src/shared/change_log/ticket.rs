@@ -7,6 +7,7 @@ use crate::metadata::outbox::Outbox;
 use crate::shared::context::NodeContext;
 use atoll_model::{ErrorKind, Outcome, Result};
 use atoll_ports::change_log::Stamp;
+use atoll_ports::task::TaskScope;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -53,8 +54,8 @@ impl Drop for CommitTicket {
             return self.node.commits.end(self.number);
         }
         self.node.commits.mark_unknown(self.number, outboxes.iter().map(Outbox::site).collect());
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(seal(Arc::downgrade(&self.node), self.number, self.stamp, outboxes));
+        if let Some(tasks) = TaskScope::try_current() {
+            tasks.spawn(seal(Arc::downgrade(&self.node), self.number, self.stamp, outboxes));
         }
     }
 }

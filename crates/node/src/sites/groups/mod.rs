@@ -70,7 +70,6 @@
 //! - If two entries conflict, the transaction of the later entry saw the changes of the earlier one.
 //!   Test: `no_lost_update_when_connection_loses_its_locks`.
 
-mod completion;
 mod embedded;
 mod errors;
 mod external;
@@ -84,7 +83,6 @@ mod supervise;
 mod transactions;
 mod upgrade;
 
-pub(crate) use completion::run_to_completion;
 pub(crate) use embedded::decisions;
 pub(crate) use embedded::write_time::WriteTime;
 pub(crate) use errors::{unavailable, unknown_outcome};

@@ -31,6 +31,7 @@ use atoll_ports::site::{
     ReadConsistency, Replica, ReplicaGroup, ScanAdvisor, Site, SiteTable,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
+use atoll_ports::task::TaskScope;
 use atoll_protocol::group::Progress;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -112,8 +113,8 @@ impl GroupSite {
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
         if !has_started {
             self.supervised.leader_slot.expect_leader();
-            let runtime = runtime.unwrap_or_else(tokio::runtime::Handle::current);
-            runtime.spawn(supervise::run(self.supervised.clone(), generation));
+            let tasks = runtime.map(TaskScope::on).unwrap_or_default();
+            tasks.spawn(supervise::run(self.supervised.clone(), generation));
         }
     }
 

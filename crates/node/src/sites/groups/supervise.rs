@@ -18,12 +18,12 @@ use super::transactions::status;
 use super::upgrade;
 use crate::cluster::term::Term;
 use atoll_model::{Error, Result, SiteId};
+use atoll_ports::task::{TaskError, TaskSet};
 use atoll_protocol::Backoff;
 use atoll_protocol::group::{self, Epoch, MemberRole, QuorumConfig};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -207,7 +207,7 @@ fn end_cause(driver: &Driver) -> Error {
 /// Runs a driver's tasks until it stops or one of them fails.
 async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
     let Roster { former_members, watermarks, reconcile, .. } = roster;
-    let mut tasks = JoinSet::new();
+    let mut tasks = TaskSet::default();
     tasks.spawn(reconfigure::run(group.clone(), driver.clone(), former_members));
     if !driver.is_upgrading() {
         tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
@@ -217,7 +217,7 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
     tasks.spawn(roster_store::persist_watermarks(group.clone(), driver.clone(), watermarks));
     let first_failure = async {
         while let Some(result) = tasks.join_next().await {
-            result.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;
+            result.map_err(TaskError::into_error)??;
         }
         Ok(())
     };

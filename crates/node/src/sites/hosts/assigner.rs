@@ -9,6 +9,7 @@ use crate::cluster::term::{NodeRequest, Term, View, term_ended};
 use crate::metadata::persist;
 use atoll_model::{Catalog, Result};
 use atoll_ports::site::BranchOptions;
+use atoll_ports::task;
 use atoll_protocol::hosts::{Assignments, HostRequest, Release};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -79,7 +80,7 @@ async fn announce(hosts: &GroupHosts, term: &Term) {
 /// Assigns a released group and those without a live host, and returns the stored assignments.
 pub(super) async fn update(hosts: Arc<GroupHosts>, epoch: u64, release: Option<Release>) -> Result<Assignments> {
     // Use a separate task, so that the lock is held until the outcome of the commit is known.
-    tokio::spawn(async move { store(&hosts, epoch, release).await }).await.map_err(|_| term_ended())?
+    task::spawn(async move { store(&hosts, epoch, release).await }).await.map_err(|_| term_ended())?
 }
 
 async fn store(hosts: &Arc<GroupHosts>, epoch: u64, release: Option<Release>) -> Result<Assignments> {

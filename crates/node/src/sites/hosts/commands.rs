@@ -14,6 +14,7 @@ use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Introspection as _, Site as _};
+use atoll_ports::task;
 use atoll_protocol::hosts::{GroupCommand, HostRequest};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -66,8 +67,7 @@ async fn send(hosts: &Arc<GroupHosts>, to: Arc<Destination>, id: SiteId, command
 
 async fn execute(hosts: &Arc<GroupHosts>, id: SiteId, command: GroupCommand) -> Result<Vec<u8>> {
     let group = hosts.hosted.read().get(&id).cloned().ok_or_else(not_hosted)?;
-    let task = tokio::spawn(execute_on(hosts.clone(), group, command));
-    task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+    task::spawn(execute_on(hosts.clone(), group, command)).result().await
 }
 
 async fn execute_on(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, command: GroupCommand) -> Result<Vec<u8>> {
@@ -236,7 +236,7 @@ impl GroupHosts {
         term.mark_leaving();
         // A group may be assigned to this node before the coordinator learns that it is leaving.
         for limit in [limit, Duration::ZERO] {
-            let leave = |group| tokio::spawn(leave(self.clone(), group, limit));
+            let leave = |group| task::spawn(leave(self.clone(), group, limit));
             join_all(self.hosted_groups().into_iter().map(leave)).await;
         }
     }

@@ -9,6 +9,7 @@ use crate::cluster::term::NodeRequest;
 use crate::sites::groups::{DriverContext, GroupSite, Handover, Leadership, Postponed, Urgency};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
 use atoll_ports::site::Site as _;
+use atoll_ports::task;
 use atoll_ports::ticks;
 use atoll_protocol::Backoff;
 use atoll_protocol::hosts::{Assignment, Assignments, HostRequest, Release};
@@ -130,7 +131,7 @@ impl HostedGroup {
         handover.release(urgency).await?;
         let overruled = *self.overruled.lock();
         let release = Release { group: self.site.id(), generation, successor, overruled };
-        let _ = timeout(ASSIGNMENT_TIMEOUT, tokio::spawn(report(hosts.clone(), release))).await;
+        let _ = timeout(ASSIGNMENT_TIMEOUT, task::spawn(report(hosts.clone(), release))).await;
         Ok(())
     }
 }

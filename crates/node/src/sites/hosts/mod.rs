@@ -29,6 +29,7 @@ use crate::cluster::term::{Term, term_ended};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
 use atoll_ports::join::join_all;
 use atoll_ports::site::Site as _;
+use atoll_ports::task;
 use atoll_protocol::hosts::{Assignment, Assignments};
 use context::HostView;
 use hosted::HostedGroup;
@@ -118,7 +119,7 @@ impl GroupHosts {
         let group = HostedGroup::new(definition, assignment);
         group.apply_catalog(&context.driver, catalog);
         self.hosted.write().insert(definition.id, group.clone());
-        tokio::spawn(hosted::run(self.clone(), group.clone()));
+        task::spawn(hosted::run(self.clone(), group.clone()));
         Some(Destination::new(node, generation, group.site.clone(), Some(group.site.clone())))
     }
 

@@ -54,7 +54,7 @@ pub(super) async fn run(
             let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let this = replicator.clone();
             let id = *id;
-            replicator.spawn(async move {
+            replicator.tasks.spawn(async move {
                 let _permit = permit;
                 let layout = this.layout.load_full();
                 let Ok((fragment_info, local)) = layout.local(id) else { return };

@@ -36,6 +36,7 @@ use arc_swap::ArcSwap;
 use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
 use atoll_model::{NodeId, Result, SiteId};
 use atoll_ports::leaderless::LeaderlessStore;
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::Transport;
 use atoll_protocol::leaderless::{AllocationStatus, PeerReplica};
 use damage::DamagedReplicas;
@@ -44,7 +45,6 @@ use layout::{Layout, LeaderlessFragment, LocalReplica};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -76,13 +76,14 @@ pub struct Replicator {
     /// Signalled when another node reports progress.
     remote_changed: watch::Sender<()>,
     stop: CancellationToken,
-    /// The runtime of the background tasks, on which the replicator was created.
-    runtime: Option<Handle>,
+    /// Runs on the runtime on which the replicator was created, and ends with `stop`.
+    tasks: TaskScope,
 }
 
 impl Replicator {
     /// Creates a replicator, which is idle until a catalog contains a leaderless table.
     pub fn new(store: Arc<dyn LeaderlessStore>, peers: Option<Peers>) -> Arc<Replicator> {
+        let stop = CancellationToken::new();
         Arc::new_cyclic(|this| Replicator {
             this: this.clone(),
             store,
@@ -93,19 +94,14 @@ impl Replicator {
             damaged: DamagedReplicas::default(),
             changed: watch::Sender::new(()),
             remote_changed: watch::Sender::new(()),
-            stop: CancellationToken::new(),
-            runtime: Handle::try_current().ok(),
+            stop: stop.clone(),
+            tasks: TaskScope::current().until(move || stop.clone().cancelled_owned()),
         })
     }
 
     /// Stops the background tasks.
     pub fn stop(&self) {
         self.stop.cancel();
-    }
-
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let _context = self.runtime.as_ref().map(Handle::enter);
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(work));
     }
 
     fn to_arc(&self) -> Arc<Replicator> {

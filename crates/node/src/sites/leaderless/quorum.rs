@@ -13,6 +13,7 @@ use super::wire::{CatchUp, LeaderlessRequest};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
 use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result, SiteId};
 use atoll_ports::leaderless::AckCount;
+use atoll_ports::task;
 use atoll_ports::work::{fork, try_join_all};
 use atoll_protocol::leaderless::{Acks, AllocationStatus, SyncAction};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -318,12 +319,12 @@ impl Replicator {
         let site = request.replica.1;
         let this = self.to_arc();
         // Use a separate task, so that the transfer continues if the caller stops waiting.
-        let task = tokio::spawn(async move { this.pull_until_caught_up(request).await });
+        let task = task::spawn(async move { this.pull_until_caught_up(request).await });
         let cause = match timeout(CATCH_UP_TIMEOUT, task).await {
             Ok(Ok(Ok(progress))) => return Ok(progress),
             Ok(Ok(Err(error))) if error.kind() == ErrorKind::StoreDamaged => return Err(error),
             Ok(Ok(Err(error))) => error.message().to_owned(),
-            Ok(Err(panic)) => return Err(Error::internal(panic.to_string())),
+            Ok(Err(error)) => return Err(error.into_error()),
             Err(_) => "timed out".to_owned(),
         };
         let fragment = &fragment_info.fragment().name;

@@ -28,18 +28,18 @@ impl Replicator {
             let this = self.this.clone();
             let local = self.changed.subscribe();
             let remote = self.remote_changed.subscribe();
-            self.spawn(supervise("leaderless maintenance".into(), move |_| {
+            self.tasks.spawn(supervise("leaderless maintenance".into(), move |_| {
                 maintenance::run(this.clone(), local.clone(), remote.clone())
             }));
             let this = self.this.clone();
-            self.spawn(supervise("leaderless expiry".into(), move |job| maintenance::expire(this.clone(), job)));
+            self.tasks.spawn(supervise("leaderless expiry".into(), move |job| maintenance::expire(this.clone(), job)));
         }
         for (node, link) in layout.links.iter().filter(|(node, _)| !previous.links.contains_key(node)) {
             let this = self.this.clone();
             let node = *node;
             let link = link.clone();
             let changed = self.changed.subscribe();
-            self.spawn(supervise("leaderless reports".into(), move |_| {
+            self.tasks.spawn(supervise("leaderless reports".into(), move |_| {
                 links::run(this.clone(), node, link.clone(), changed.clone())
             }));
         }
@@ -54,7 +54,7 @@ impl Replicator {
             {
                 let store = self.store.clone();
                 let replica = fragment_info.replica(id.1);
-                self.spawn(async move { maintenance::log_failure(&replica, store.discard(&replica).await) });
+                self.tasks.spawn(async move { maintenance::log_failure(&replica, store.discard(&replica).await) });
             }
         }
         self.changed.send_replace(());

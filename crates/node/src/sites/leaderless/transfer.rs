@@ -76,7 +76,7 @@ impl Replicator {
         let (Some(node), Some(link)) = (layout.node_of(site), layout.link_to(site)) else {
             let (receiver, sender) = RpcStream::pair();
             let this = self.to_arc();
-            self.spawn(async move {
+            self.tasks.spawn(async move {
                 if let Err(error) = this.serve_transfer(opening, &sender.outgoing).await {
                     // This fails only if the receiver has disconnected.
                     let _ = sender.outgoing.fail(error).await;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use atoll_model::{Error, ErrorKind, Outcome, Result, Row, SqlType, Value};
 use atoll_ports::rows::value_at;
 use atoll_ports::session::{Execution, Session, Startup};
+use atoll_ports::task::TaskSet;
 use atoll_sim::Rng;
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
@@ -231,7 +232,7 @@ pub async fn run_clients(node: u16, seed: u64, availability: AvailabilityWatch, 
     while !ledger.0.lock().is_set_up {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let mut clients = tokio::task::JoinSet::new();
+    let mut clients = TaskSet::default();
     let mut seeds = Rng::new(seed);
     for _ in 0..TRANSFER_CLIENTS {
         clients.spawn(transfer_money(seeds.bits(), availability.clone(), ledger.clone()));

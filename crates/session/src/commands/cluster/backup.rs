@@ -10,6 +10,7 @@ use crate::backups::{BackupFlags, Job, access, back_up};
 use atoll_backup::{Progress, Verified, backups_to_verify, verify_backups};
 use atoll_model::{Error, Repository, Result, Row, SqlType, Value, text};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
+use atoll_ports::task;
 use atoll_query::rows::number;
 use atoll_sql::syntax::tree::{BackupAction, BackupLocation, Name};
 use std::sync::Arc;
@@ -56,7 +57,7 @@ pub(super) async fn run(
     let shared = cx.shared.clone();
     let identity = cx.identity.clone();
     let ddl = cx.ddl.clone();
-    tokio::spawn(async move {
+    task::spawn(async move {
         let cx = ClusterContext { shared: &shared, identity: &identity, is_in_block: false, txn: None, ddl };
         let mut notices = vec![];
         let result = request.execute(&cx, &job.progress, &mut notices).await.map(drop);

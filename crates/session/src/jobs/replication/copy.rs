@@ -7,10 +7,10 @@ use super::writer::{BatchSize, Writer};
 use crate::services::subscriptions::{connect, target};
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::publisher::{PublishedTable, Publisher, TableCopy};
+use atoll_ports::task::TaskSet;
 use atoll_query::subscriptions;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
-use tokio::task::JoinSet;
 
 /// Maximum number of tables that a subscription copies at the same time.
 const MAX_PARALLEL_COPIES: usize = 4;
@@ -22,7 +22,7 @@ pub(super) async fn copy_tables(worker: &Arc<Worker>, publisher: &dyn Publisher)
     publisher.wait_for_writers().await?;
     let published = publisher.tables(&worker.subscription.publications).await?;
     let mut pending = pending_tables(worker, &published)?;
-    let mut running = JoinSet::new();
+    let mut running = TaskSet::default();
     loop {
         while running.len() < MAX_PARALLEL_COPIES
             && let Some(table) = pending.pop()

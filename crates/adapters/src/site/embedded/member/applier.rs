@@ -12,7 +12,6 @@ use super::step::Step;
 use super::{Applier, Member, blocking, mismatch_error};
 use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant};
 use atoll_ports::group::{Applied, Blob, LogHeader, LoggedCommit, Pieces};
-use atoll_ports::supervisor::spawn_essential;
 use atoll_storage::Txn;
 use atoll_storage::kv::{Priority, Timing};
 use atoll_storage::log::{LogChange, StoredLog};
@@ -31,9 +30,9 @@ const MAX_LOAD_DELAY: Duration = Duration::from_secs(4);
 const MAX_PURGE_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) fn spawn(member: &Arc<Member>) {
-    let _runtime = member.workers.enter();
-    spawn_essential(apply_continually(Arc::downgrade(member), member.progress.subscribe()));
-    spawn_essential(trim_continually(Arc::downgrade(member), member.progress.subscribe()));
+    let tasks = member.workers.clone().essential();
+    tasks.spawn(apply_continually(Arc::downgrade(member), member.progress.subscribe()));
+    tasks.spawn(trim_continually(Arc::downgrade(member), member.progress.subscribe()));
 }
 
 async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress>) {

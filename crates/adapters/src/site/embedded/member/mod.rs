@@ -22,6 +22,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::group::{
     Applied, Blob, CommitMarker, Fence, LogCommand, LogState, MemberId, TRANSFER_BYTES, UNSURE_BIT,
 };
+use atoll_ports::task::{TaskError, TaskScope};
 use atoll_storage::log::{LogChange, LogId, StoredLog};
 use atoll_storage::{Store, Txn, TxnOptions};
 use bytes::Bytes;
@@ -29,9 +30,7 @@ use std::collections::HashSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
-use tokio::task::JoinError;
 
 /// How long [`LogCommand::Apply`] waits for the applier.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +51,7 @@ struct Member {
     seal_lock: AsyncMutex<()>,
     /// Held while the applied position or the start of the log changes. It is taken after `seal_lock`.
     applier: AsyncMutex<Applier>,
-    workers: Handle,
+    workers: TaskScope,
 }
 
 impl Member {
@@ -226,10 +225,10 @@ fn log_id(member: MemberId) -> LogId {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(task_error)?
+    tokio::task::spawn_blocking(work).await.map_err(|error| task_error(error.into()))?
 }
 
-fn task_error(error: JoinError) -> Error {
+fn task_error(error: TaskError) -> Error {
     let kind = if error.is_cancelled() { ErrorKind::SiteUnavailable } else { ErrorKind::Internal };
     Error::new(kind, format!("a task of a replica group member has ended: {error}"))
 }

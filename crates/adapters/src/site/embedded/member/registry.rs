@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use atoll_model::{FragmentId, Result, SiteId};
 use atoll_ports::group::{Blob, LogRequest, LogResponse, MemberId};
+use atoll_ports::task::TaskScope;
 use atoll_storage::TxnOptions;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
 use super::progress::Progress;
@@ -23,12 +23,12 @@ pub(in crate::site::embedded) struct Members {
     storage: Arc<SiteStorage>,
     pub(super) open: Mutex<BTreeMap<MemberId, Arc<Member>>>,
     /// The runtime for long work, which would stall the event loop that receives the requests.
-    workers: Option<Handle>,
+    workers: Option<TaskScope>,
 }
 
 impl Members {
     pub(in crate::site::embedded) fn new(storage: Arc<SiteStorage>) -> Members {
-        Members { storage, open: Mutex::default(), workers: Handle::try_current().ok() }
+        Members { storage, open: Mutex::default(), workers: TaskScope::try_current() }
     }
 
     /// See [`EmbeddedStore::member_log`](atoll_ports::site::EmbeddedStore::member_log). `epoch` is that of the
@@ -95,7 +95,7 @@ impl Members {
             progress: watch::Sender::new(Progress { applied, ..Progress::default() }),
             seal_lock: AsyncMutex::default(),
             applier: AsyncMutex::default(),
-            workers: self.workers.clone().unwrap_or_else(Handle::current),
+            workers: self.workers.clone().unwrap_or_else(TaskScope::current),
         });
         applier::spawn(&member);
         open.insert(id, member.clone());

@@ -26,13 +26,13 @@ use super::wire::{self, SenderHeader};
 use crate::per_event_loop::current_event_loop;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -49,7 +49,7 @@ impl SiteServer {
     pub fn new(host: Arc<dyn SiteHost>) -> Arc<Self> {
         Arc::new(SiteServer(Arc::new(SharedState {
             host,
-            workers: Handle::current(),
+            workers: TaskScope::current(),
             process_id: random_id(),
             definitions: DefinitionCache::default(),
             commits: CommitOutcomes::default(),
@@ -145,12 +145,10 @@ impl RpcHandler for SiteServer {
         {
             return outcome;
         }
-        match self.0.workers.spawn(serving).await {
-            Ok(outcome) => outcome,
-            // If the task did not panic, the runtime is shutting down.
-            Err(error) => {
-                error.try_into_panic().map_or_else(|_| Err(closed()), |panic| std::panic::resume_unwind(panic))
-            }
-        }
+        self.0.workers.spawn_unboxed(serving).await.unwrap_or_else(|error| {
+            error.resume_panic();
+            // The runtime is shutting down.
+            Err(closed())
+        })
     }
 }

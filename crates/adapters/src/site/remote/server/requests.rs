@@ -14,11 +14,11 @@ use atoll_ports::site::{
     PreparedBranch, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
+use atoll_ports::task::{self, TaskError};
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::task::JoinError;
 
 /// The body of a response. It is serialized without a tag, because the request determines its type.
 #[derive(Serialize)]
@@ -112,15 +112,18 @@ pub(super) async fn handle_branch_request(
         Request::Version(replica_ref) => ResponseBody::Version(branch.version(&replica(replica_ref)?).await?),
         Request::Clear(replica_ref) => ResponseBody::Done(branch.clear(&replica(replica_ref)?).await?),
         Request::Physical(member, request) => ResponseBody::Physical(branch.physical(member, request).await?),
+        // A commit, vote or prepare must not be interrupted, so it has its own task.
         Request::Commit(number) => {
             let committing = async move { server.commits.run_commit(incarnation, number, branch.commit()).await };
-            ResponseBody::Time(run_to_completion(committing).await?)
+            ResponseBody::Time(task::spawn_unboxed(committing).write_result().await?)
         }
         Request::Vote(request) => {
-            ResponseBody::Proposal(run_to_completion(async move { branch.vote(request).await }).await?)
+            let task = task::spawn_unboxed(async move { branch.vote(request).await });
+            ResponseBody::Proposal(task.write_result().await?)
         }
         Request::Prepare(name) => {
-            ResponseBody::Done(run_to_completion(async move { branch.prepare(&name).await }).await?)
+            let task = task::spawn_unboxed(async move { branch.prepare(&name).await });
+            ResponseBody::Done(task.write_result().await?)
         }
         Request::Scan(..) | Request::ScanRows(..) | Request::Query(_) | Request::ShareViews(..) | Request::Site(_) => {
             return Err(Error::internal("unexpected request type for a branch call"));
@@ -159,23 +162,26 @@ pub(super) async fn handle_site_request(
         }
         SiteRequest::Purge(id, fragment) => {
             let site = site(id)?;
-            let workers = server.workers.clone();
-            let purging = workers.spawn(async move { site.purge(fragment).await });
-            ResponseBody::Done(purging.await.unwrap_or_else(|panic| Err(task_error(&panic)))?)
+            let purging = server.workers.spawn(async move { site.purge(fragment).await });
+            ResponseBody::Done(purging.result().await?)
         }
         SiteRequest::Prepared(id) => ResponseBody::Prepared(site(id)?.prepared().await?),
         SiteRequest::RetiredCommitActivity(retired) => match retired {},
+        // Finishing a transaction must not be interrupted, so it has its own task.
         SiteRequest::Resolve(id, request) => {
             let site = site(id)?;
-            ResponseBody::Resolved(run_to_completion(async move { site.resolve(request).await }).await?)
+            let task = task::spawn_unboxed(async move { site.resolve(request).await });
+            ResponseBody::Resolved(task.write_result().await?)
         }
         SiteRequest::FinishAt(id, name, at) => {
             let site = site(id)?;
-            ResponseBody::Finished(run_to_completion(async move { site.finish_at(&name, at).await }).await?)
+            let task = task::spawn_unboxed(async move { site.finish_at(&name, at).await });
+            ResponseBody::Finished(task.write_result().await?)
         }
         SiteRequest::Finish(id, name, commit) => {
             let site = site(id)?;
-            ResponseBody::Finished(run_to_completion(async move { site.finish(&name, commit).await }).await?)
+            let task = task::spawn_unboxed(async move { site.finish(&name, commit).await });
+            ResponseBody::Finished(task.write_result().await?)
         }
         SiteRequest::Outcome { server_process_id: process_id, commit } if process_id == server.process_id => {
             ResponseBody::Outcome(server.commits.outcome(sender.incarnation, commit).await)
@@ -229,14 +235,14 @@ async fn read_rows(
     }
     if rows.len() > 0 {
         let worker_server = server.clone();
-        let reading = server.workers.spawn(async move {
+        let reading = server.workers.spawn_unboxed(async move {
             let mut results = Vec::with_capacity(rows.len());
             for row in rows {
                 results.push(read_one(&worker_server, &source, row).await);
             }
             results
         });
-        results.extend(reading.await.map_err(|panic| task_error(&panic))?);
+        results.extend(reading.await.map_err(TaskError::into_error)?);
     }
     // Each of these reads is a statement of another node's client.
     pacing::record_statement(Duration::from_micros(server.now().saturating_sub(start_micros)));
@@ -263,14 +269,4 @@ async fn read_one(
         }
     }
     Ok(row)
-}
-
-/// Runs `work` in a separate task, so that it completes even if the caller is cancelled. A commit, prepare or finish
-/// must not be interrupted.
-async fn run_to_completion<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-    tokio::spawn(work).await.unwrap_or_else(|panic| Err(task_error(&panic)))
-}
-
-fn task_error(panic: &JoinError) -> Error {
-    Error::internal(format!("task for a request from another node failed: {panic}"))
 }

@@ -10,28 +10,32 @@ use arrow_ipc::writer::StreamEncoder;
 use atoll_model::{Error, Result, Row};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{RowChunk, RowStream};
+use atoll_ports::task::{Task, TaskScope};
 use atoll_ports::work::Chain;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::AbortHandle;
 
 /// A scan that continues in a task. Dropping it aborts the task.
 pub(super) struct ScanTask {
     credit: Arc<Semaphore>,
-    abort_handle: AbortHandle,
+    _task: Task<()>,
     /// False until the scan has returned a batch. It may be waiting for a commit.
     pub(super) has_started: bool,
 }
 
 impl ScanTask {
-    fn start(batches: BatchWriter, credit: u32, batch_sender: &mpsc::Sender<ScanChunk>, workers: &Handle) -> ScanTask {
+    fn start(
+        batches: BatchWriter,
+        credit: u32,
+        batch_sender: &mpsc::Sender<ScanChunk>,
+        workers: &TaskScope,
+    ) -> ScanTask {
         let has_started = credit < SCAN_WINDOW;
         let credit = Arc::new(Semaphore::new(credit as usize));
-        let abort_handle = workers.spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
-        ScanTask { credit, abort_handle, has_started }
+        let task = workers.spawn_unboxed(stream_batches(batches, credit.clone(), batch_sender.clone()));
+        ScanTask { credit, _task: task.abort_on_drop(), has_started }
     }
 
     /// Adds credit for batches that the client has consumed.
@@ -39,12 +43,6 @@ impl ScanTask {
         // A client cannot have consumed more than one window, so cap the credit.
         let credit = (batches as usize).min(SCAN_WINDOW as usize);
         self.credit.add_permits(credit);
-    }
-}
-
-impl Drop for ScanTask {
-    fn drop(&mut self) {
-        self.abort_handle.abort();
     }
 }
 
@@ -77,7 +75,7 @@ pub(super) fn begin(
     batch_size: usize,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
-    workers: &Handle,
+    workers: &TaskScope,
 ) -> Result<Option<ScanTask>> {
     let mut batches = match stream {
         Ok(stream) => BatchWriter::new(number, stream, chain),
@@ -111,7 +109,7 @@ pub(super) fn spawn_query(
     chain: Option<Chain>,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
-    workers: &Handle,
+    workers: &TaskScope,
 ) -> Result<Option<ScanTask>> {
     match stream {
         Ok(stream) => {

@@ -10,7 +10,7 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{Branch, Replica, Site};
-use tokio::runtime::Handle;
+use atoll_ports::task::TaskScope;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -69,7 +69,7 @@ pub trait SiteHost: Send + Sync {
 /// The state that all streams share.
 pub(super) struct SharedState {
     pub(super) host: Arc<dyn SiteHost>,
-    pub(super) workers: Handle,
+    pub(super) workers: TaskScope,
     /// A random id that distinguishes this process from earlier ones.
     pub(super) process_id: u64,
     pub(super) definitions: DefinitionCache,

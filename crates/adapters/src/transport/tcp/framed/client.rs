@@ -12,6 +12,7 @@ use crate::transport::tcp::Options;
 use crate::transport::tcp::envelope::Envelope;
 use crate::transport::tcp::identity::LocalIdentity;
 use crate::transport::tcp::traffic::{CallKind, request_counter};
+use atoll_ports::task;
 use atoll_ports::transport::{RpcError, RpcStream, Service};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ impl Connection {
                 on_misdirected();
             }
         });
-        let task = tokio::spawn(driver.run(format!("connection to {address}"))).abort_handle();
+        let task = task::spawn(driver.run(format!("connection to {address}"))).abort_handle();
         Connection { link, permits, task }
     }
 

@@ -16,13 +16,12 @@ use crate::transport::tcp::envelope::Envelope;
 use crate::transport::tcp::identity::Identity;
 use crate::transport::tcp::traffic::CallKind;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::task::{self, TaskScope};
 use atoll_ports::transport::{RpcHandler, Service, check_message_size};
 use bytes::Bytes;
 use metrics::Counter;
 use std::sync::Arc;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// Serves a connection until it ends. Dropping this future closes it.
 pub(in crate::transport::tcp) async fn serve(
@@ -36,14 +35,13 @@ pub(in crate::transport::tcp) async fn serve(
     let link = Link::new(Role::Server, options.codec());
     let mut acceptor = Acceptor { link: link.clone(), dispatcher, identity: None, target: String::new() };
     let driver = Driver::new(link.clone(), socket, options.keepalive_timeout, move |event| acceptor.handle(event));
-    let runtime = options.event_loop.clone().filter(|_| carries_data).unwrap_or_else(Handle::current);
-    let mut task = JoinSet::new();
-    task.spawn_on(driver.run(name), &runtime);
+    let tasks = options.event_loop.clone().filter(|_| carries_data).map(TaskScope::on).unwrap_or_default();
+    let mut task = tasks.spawn(driver.run(name)).abort_on_drop();
     tokio::select! {
-        _ = task.join_next() => return,
+        _ = &mut task => return,
         _ = stopping.changed() => link.with(Multiplexer::drain),
     }
-    task.join_next().await;
+    let _ = task.await;
 }
 
 /// Accepts or rejects the channels that a client opens.
@@ -84,12 +82,14 @@ impl Acceptor {
         };
         let workers = &self.dispatcher.node.workers;
         match (call, service) {
-            (CallKind::Unary, Service::Timestamps) => drop(tokio::spawn(serve_call(endpoint, handler, from, service))),
-            (CallKind::Unary, _) => drop(workers.spawn(serve_call(endpoint, handler, from, service))),
-            (CallKind::Streaming, Service::Sites | Service::Groups) => {
-                drop(tokio::spawn(serve_stream(endpoint, handler, from)))
+            (CallKind::Unary, Service::Timestamps) => {
+                drop(task::spawn_unboxed(serve_call(endpoint, handler, from, service)))
             }
-            (CallKind::Streaming, _) => drop(workers.spawn(serve_stream(endpoint, handler, from))),
+            (CallKind::Unary, _) => drop(workers.spawn_unboxed(serve_call(endpoint, handler, from, service))),
+            (CallKind::Streaming, Service::Sites | Service::Groups) => {
+                drop(task::spawn_unboxed(serve_stream(endpoint, handler, from)))
+            }
+            (CallKind::Streaming, _) => drop(workers.spawn_unboxed(serve_stream(endpoint, handler, from))),
         }
     }
 }

@@ -11,11 +11,11 @@ use crate::sites::groups::replication::driver::{Driver, DriverState};
 use crate::sites::groups::replication::roster::Roster;
 use crate::sites::groups::replication::setup::DriverSetup;
 use crate::sites::groups::replication::tasks::{rebuild, replicate};
-use atoll_model::{Error, Result, SiteId, invariant};
+use atoll_model::{Result, SiteId, invariant};
+use atoll_ports::task::{TaskError, TaskSet};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Time that a change waits for the joint phase of the previous one, which cannot end if a new member has failed.
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     setups.mark_changed();
     let mut sites = former_members;
     driver.with_state(|state| sites.extend(state.members.keys()));
-    let mut tasks = JoinSet::new();
+    let mut tasks = TaskSet::default();
     for id in &sites {
         tasks.spawn(run_member(group.clone(), driver.clone(), *id));
     }
@@ -41,7 +41,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             Some(ended) = tasks.join_next() => {
-                sites.remove(&ended.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?);
+                sites.remove(&ended.map_err(TaskError::into_error)??);
                 continue;
             }
             // This cannot fail, because `group` owns the sender.

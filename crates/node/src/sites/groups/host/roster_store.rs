@@ -9,8 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use atoll_model::{Error, Result};
+use atoll_model::Result;
 use atoll_ports::join::try_join_all;
+use atoll_ports::task;
 use atoll_protocol::group::{Epoch, Index, MemberRole};
 use tokio::time::timeout;
 
@@ -123,7 +124,7 @@ pub(crate) async fn store(
     let stopped = group.stopped.clone();
     let setup = setup.clone();
     // In its own task, the write outlives its caller, and releases the lock even if the caller is not polled.
-    tokio::spawn(async move {
+    task::spawn(async move {
         let _guard = guard;
         // Once the group has stopped here, the roster may belong to the next host.
         while !stopped.is_cancelled() {
@@ -134,8 +135,8 @@ pub(crate) async fn store(
         }
         Err(unavailable(&setup.group.name, "it has stopped on this node"))
     })
+    .write_result()
     .await
-    .unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
 }
 
 async fn store_once(setup: &DriverSetup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {

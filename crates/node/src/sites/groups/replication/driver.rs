@@ -16,6 +16,7 @@ use super::setup::DriverSetup;
 use crate::sites::groups::errors::{unavailable, unknown_outcome};
 use crate::sites::groups::log::entry::{self, CommitMarker, Entry, LogPin};
 use atoll_model::{Error, Result, SiteId, invariant};
+use atoll_ports::task;
 use atoll_protocol::group::{self, Epoch, Index};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -313,8 +314,8 @@ impl Driver {
     pub(crate) async fn barrier(self: &Arc<Self>) -> Result<Index> {
         let driver = self.clone();
         // Members would not apply the log while the caller is slow to poll.
-        let task = tokio::spawn(async move { driver.log(&driver.stopped, None).await.map(|logged| logged.index) });
-        task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+        let logging = async move { driver.log(&driver.stopped, None).await.map(|logged| logged.index) };
+        task::spawn_unboxed(logging).write_result().await
     }
 
     /// Returns the error for an unavailable group (08006).

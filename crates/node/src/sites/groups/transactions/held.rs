@@ -10,12 +10,12 @@
 
 use super::leader::Leader;
 use crate::metadata::prepared_registry::is_held;
-use crate::sites::groups::completion::run_to_completion;
 use crate::sites::groups::log::entry::{Entry, Extent, Op, TransactionWork, pieces};
 use crate::sites::groups::replication::log_reader;
 use atoll_model::{Result, invariant};
 use atoll_ports::group::{LogHeader, PIECE_BYTES};
 use atoll_ports::site::PreparedName;
+use atoll_ports::task::run_to_completion;
 use atoll_ports::ticks;
 use std::sync::Arc;
 use std::time::Duration;

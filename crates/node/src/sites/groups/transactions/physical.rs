@@ -11,7 +11,6 @@
 
 use super::branch::GROUPS_PER_NODE;
 use super::leader::Leader;
-use crate::sites::groups::completion::run_to_completion;
 use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::node_log::NodeLog;
 use crate::sites::groups::log::entry::{CommitMarker, Entry, Extent, Op, TransactionWork, pieces};
@@ -23,6 +22,7 @@ use atoll_model::memory::BUDGET;
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
 use atoll_ports::site::{Branch, BranchOptions, LockMode};
+use atoll_ports::task::run_to_completion;
 use futures::future::try_join;
 use std::collections::BTreeMap;
 use std::sync::Arc;

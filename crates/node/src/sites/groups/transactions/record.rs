@@ -14,8 +14,9 @@ use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::driver::off_runtime;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use atoll_model::memory::Reservation;
-use atoll_model::{Error, FragmentId, Result, Value, invariant};
+use atoll_model::{FragmentId, Result, Value, invariant};
 use atoll_ports::site::{LockMode, Replica, RowChange};
+use atoll_ports::task;
 use atoll_protocol::group::Index;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -153,8 +154,7 @@ impl Record {
             let bytes = off_runtime(move || entry::encode_into(&part, vec![])).await?;
             leader.log_part(bytes).await
         };
-        let task = tokio::spawn(logging.inspect(move |_| drop(memory)));
-        let index = task.map(|logged| logged.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()))));
+        let index = task::spawn(logging.inspect(move |_| drop(memory))).result();
         self.parts.push((index.boxed().shared(), extent));
         (self.op_bytes, self.lock_bytes) = (0, 0);
         previous

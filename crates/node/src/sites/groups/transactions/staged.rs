@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use atoll_ports::site::PreparedName;
+use atoll_ports::task::TaskScope;
 use tokio_util::sync::DropGuard;
 
 use crate::sites::groups::log::clock::PendingCommit;
@@ -38,12 +39,12 @@ pub(crate) struct StagedCommit {
 
 impl Drop for StagedCommit {
     fn drop(&mut self) {
-        let (Some(name), Ok(runtime)) = (self.prepared_name.take(), tokio::runtime::Handle::try_current()) else {
+        let (Some(name), Some(tasks)) = (self.prepared_name.take(), TaskScope::try_current()) else {
             return;
         };
         self.handle.set_prepared_name_in_use(&name, false);
         let site = self.handle.member.site.clone();
         // If this rollback fails, the periodic sweep for orphaned prepared branches retries it.
-        runtime.spawn(async move { site.finish(&name, false).await });
+        tasks.spawn(async move { site.finish(&name, false).await });
     }
 }

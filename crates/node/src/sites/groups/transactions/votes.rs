@@ -6,7 +6,6 @@
 use super::leader::Leader;
 use super::record::Record;
 use crate::cluster::term::Term;
-use crate::sites::groups::completion::run_to_completion;
 use crate::sites::groups::log::clock::{Awaited, Scope};
 use crate::sites::groups::log::entry::parallel_commit;
 use crate::sites::groups::replication::driver::DriverState;
@@ -14,6 +13,7 @@ use crate::sites::groups::replication::member_handle::BranchGuard;
 use atoll_model::{CommitId, CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, SiteId, VoteStatus};
 use atoll_ports::group::{ResolveRequest, ResolveResponse, Vote, VoteRequest};
 use atoll_ports::site::{BranchOptions, PreparedName};
+use atoll_ports::task::run_to_completion;
 use atoll_protocol::group::Index;
 use atoll_protocol::{Gid, TransactionId};
 use std::sync::Arc;

@@ -14,10 +14,11 @@ use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
 use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::{BatchStream, Canceller};
+use atoll_ports::task::TaskScope;
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
 use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
-use futures::{FutureExt, TryStreamExt};
+use futures::TryStreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,9 +94,10 @@ impl RpcHandler for ExchangeHandler {
         let canceller = Arc::new(Canceller::default());
         let peer = stream.outgoing.clone();
         let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone(), Duration::ZERO));
+        let statements = TaskScope::on(self.registry.links.statements.clone());
         // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
         let outcome = tokio::select! {
-            outcome = self.registry.links.statements.spawn(serving.boxed()) => outcome,
+            outcome = statements.spawn(serving) => outcome,
             () = peer.closed() => Ok(Ok(())),
         };
         canceller.cancel();

@@ -13,12 +13,12 @@ use crate::read::transport::wire::{self, Route, TaskId, TaskProfile};
 use crate::read::{Interrupt, Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::counters::Subject;
+use atoll_ports::task::{TaskError, TaskScope, TaskSet};
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use futures::{FutureExt, TryStreamExt};
 use std::sync::Arc;
-use tokio::task::{JoinError, JoinSet};
 
 /// The logical plan of a task.
 #[allow(clippy::large_enum_variant)]
@@ -32,7 +32,7 @@ pub(in crate::read) enum TaskPlan {
 #[derive(Default)]
 pub(super) struct LocalTasks {
     tasks: Vec<(Registration, Arc<dyn ExecutionPlan>, LogicalPlan)>,
-    running: JoinSet<()>,
+    running: TaskSet<()>,
 }
 
 impl LocalTasks {
@@ -73,7 +73,7 @@ impl LocalTasks {
                 }
                 inputs.close_unread(sources).await;
             };
-            local.running.spawn_on(run.boxed(), &registry.links.statements);
+            local.running.insert(TaskScope::on(registry.links.statements.clone()).spawn(run));
         }
         Ok(local)
     }
@@ -102,9 +102,9 @@ fn input_stages(plan: &LogicalPlan) -> Vec<usize> {
 
 async fn produce(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>, outbox: &Arc<Outbox>) -> Result<()> {
     outbox.wait_for_demand().await;
-    let mut partitions = JoinSet::new();
+    let mut partitions = TaskSet::default();
     for partition in 0..plan.output_partitioning().partition_count() {
-        partitions.spawn(produce_partition(plan.clone(), partition, context.clone(), outbox.clone()).boxed());
+        partitions.spawn(produce_partition(plan.clone(), partition, context.clone(), outbox.clone()));
     }
     while let Some(outcome) = partitions.join_next().await {
         outcome.map_err(join_error)??;
@@ -127,7 +127,7 @@ async fn produce_partition(
     Ok(())
 }
 
-pub(super) fn join_error(error: JoinError) -> Error {
+pub(super) fn join_error(error: TaskError) -> Error {
     if error.is_cancelled() {
         return Error::new(ErrorKind::SiteUnavailable, "a node that runs the query is shutting down");
     }

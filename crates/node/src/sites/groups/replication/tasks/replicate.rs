@@ -16,11 +16,11 @@ use crate::sites::groups::replication::log_reader::read_batches;
 use crate::sites::groups::replication::member::{Member, REQUEST_TIMEOUT, RETRY_BACKOFF};
 use crate::sites::groups::replication::row_limit;
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
+use atoll_ports::task::{TaskError, TaskSet};
 use atoll_ports::ticks;
 use atoll_protocol::group::{Index, MemberResponse, MemberRole, Progress, Request};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Interval between deletions of trimmed batches.
@@ -47,7 +47,7 @@ pub(crate) async fn run(driver: Arc<Driver>, id: SiteId) {
     loop {
         let member = driver.with_state(|state| state.members[&id].member.clone());
         let started_at = Instant::now();
-        let mut background = JoinSet::new();
+        let mut background = TaskSet::default();
         let result = follow(&driver, &member, &mut background).await;
         let has_followed = driver.with_state(|state| state.members[&id].up_since.is_some());
         driver.update_state(|state| stop_following(state, id, result.as_ref().err()));
@@ -67,7 +67,7 @@ pub(crate) async fn run(driver: Arc<Driver>, id: SiteId) {
 }
 
 /// Performs requests until one fails or the member has left the group.
-async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut JoinSet<Error>) -> Result<()> {
+async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut TaskSet<Error>) -> Result<()> {
     let id = member.id();
     loop {
         let next = unless_member_fails(background, next_request(driver, id)).await;
@@ -141,10 +141,10 @@ fn is_spare_follower(driver: &Driver, id: SiteId, request: &Request, response: &
 }
 
 /// Runs `work`, unless a background task first reports that the member has failed.
-async fn unless_member_fails<T>(background: &mut JoinSet<Error>, work: impl Future<Output = Result<T>>) -> Result<T> {
+async fn unless_member_fails<T>(background: &mut TaskSet<Error>, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         result = work => result,
-        Some(failure) = background.join_next() => Err(failure.unwrap_or_else(|panic| Error::internal(panic.to_string()))),
+        Some(failure) = background.join_next() => Err(failure.unwrap_or_else(TaskError::into_error)),
     }
 }
 
