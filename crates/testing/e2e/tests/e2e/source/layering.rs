@@ -4,6 +4,7 @@
 //! The tables below are authoritative, and `ARCHITECTURE.md` gives the reasons. The tests fail for an unlisted
 //! dependency and also for an unused entry, so the tables cannot become stale. Dev-dependencies are not restricted.
 
+mod bare_tasks;
 mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
