@@ -161,6 +161,11 @@ fn value(ty: &SqlType) -> BoxedStrategy<Value> {
     prop_oneof![6 => non_null, 1 => Just(Value::Null)].boxed()
 }
 
+/// Generates a type and a few values of it.
+fn typed_values() -> impl Strategy<Value = (SqlType, Vec<Value>)> {
+    sql_type().prop_flat_map(|ty| (Just(ty.clone()), prop::collection::vec(value(&ty), 1..8)))
+}
+
 fn values_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan()),
@@ -175,16 +180,11 @@ proptest! {
 
     /// A scan, which returns Arrow arrays, yields the same data as point lookups, which return `Value`s.
     #[test]
-    fn scans_agree_with_gets(ty in sql_type(), seed in prop::collection::vec(any::<prop::sample::Index>(), 1..8)) {
-        let mut runner = proptest::test_runner::TestRunner::deterministic();
-        let strategy = value(&ty);
+    fn scans_agree_with_gets((ty, values) in typed_values()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let (_dir, store, space) = store().expect("store");
         let codec = codec(table(vec![column(0, "k", SqlType::Int4, true), column(1, "v", ty.clone(), false)], &[0], vec![]));
         let txn = store.begin(TxnOptions::default());
-        let values: Vec<Value> = seed.iter()
-            .map(|_| strategy.new_tree(&mut runner).expect("value").current())
-            .collect();
         let changes: Vec<_> = values.iter().enumerate()
             .map(|(k, v)| Change::Insert(vec![Value::Int4(k as i32), v.clone()]))
             .collect();
