@@ -202,7 +202,7 @@ async fn prunes_fragments() {
     let hashed = new_fixture(Layout::Hash).await;
     assert!(fragment_lines(&hashed, "SELECT * FROM users WHERE uid = 7").await[0].contains("1 of 3"));
     let both = fragment_lines(&hashed, "SELECT * FROM users u JOIN reads r ON u.uid = r.uid WHERE u.uid = 7").await;
-    assert!(both.iter().all(|l| l.contains("1 of 3")), "{both:?}");
+    assert!(!both.is_empty() && both.iter().all(|l| l.contains("1 of 3")), "{both:?}");
     let range = new_fixture(Layout::Range).await;
     assert!(fragment_lines(&range, "SELECT * FROM users WHERE uid < 10").await[0].contains("1 of 2"));
 }

@@ -156,6 +156,7 @@ pub async fn many_rows(fixture: &Fixture) -> TestResult {
     let branch = fixture.begin(Isolation::ReadCommitted).await?;
     let keys: Vec<_> = all.iter().map(|row| row[..2].to_vec()).collect();
     let locked = branch.lock(&replica, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+    assert_eq!(locked.len(), all.len());
     assert!(locked.iter().zip(&all).all(|(l, row)| l.locked && l.row.as_ref() == Some(row)));
     let changes = (0..5000).map(|i| match i % 5 {
         0 => RowChange::Delete(row(i, 0)),

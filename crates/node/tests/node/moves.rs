@@ -126,7 +126,7 @@ impl Writer {
         if !keys.is_empty() {
             let fragment = FragmentRef { table: t.clone(), position: 0 };
             let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
-            assert!(locked.iter().all(|l| l.row.is_some()), "a row is lost: {keys:?}");
+            assert_eq!(locked.iter().filter(|l| l.row.is_some()).count(), keys.len(), "a row is lost: {keys:?}");
         }
         txn.write(&t, changes).await?;
         txn.commit().await?;

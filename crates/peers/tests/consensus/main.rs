@@ -237,7 +237,8 @@ async fn spare_node_joins_when_invited() -> TestResult {
     let join_task = tokio::spawn(async move { spare.join(&invited.await).await });
     assert_eq!(cluster.node(2).invite(&address(3)).await?, NodeId(3));
     assert_eq!(join_task.await??, CLUSTER);
-    assert!(cluster.node(2).members().iter().all(|member| member.voter));
+    let members = cluster.node(2).members();
+    assert!(members.len() >= 2 && members.iter().all(|member| member.voter));
     Ok(())
 }
 

@@ -335,11 +335,7 @@ mod tests {
         assert!(rows.len() <= MAX_STATEMENTS && rows.len() > MAX_STATEMENTS * 8 / 10, "{}", rows.len());
         let has = |text: String| rows.iter().any(|row| row.normalized_text == text);
         assert!(has(format!("SELECT {MAX_STATEMENTS}")) && !has("SELECT 0".to_owned()));
-        assert!(
-            stats
-                .statements(catalog.roles(), |_| false)
-                .iter()
-                .all(|row| row.normalized_text == "<insufficient privilege>")
-        );
+        let hidden = stats.statements(catalog.roles(), |_| false);
+        assert_eq!(hidden.iter().filter(|row| row.normalized_text == "<insufficient privilege>").count(), rows.len());
     }
 }

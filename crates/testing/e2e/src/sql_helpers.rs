@@ -32,6 +32,17 @@ pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
     reply.rows.iter().map(format_row).collect()
 }
 
+/// Runs a VERIFY statement, and returns the problems that it reports.
+///
+/// # Panics
+/// If it fails, or checks no table.
+pub fn verify_findings(client: &mut Client, sql: &str) -> Vec<String> {
+    let mut report = rows(client, sql);
+    assert!(!report.is_empty(), "{sql} has checked no table");
+    report.retain(|row| !row.contains(",summary,"));
+    report
+}
+
 /// Runs a statement that must fail, and returns the SQLSTATE and message.
 ///
 /// # Panics

@@ -9,7 +9,7 @@ use atoll_e2e::members::Host;
 use atoll_e2e::prerequisite::MOUNTS;
 use atoll_e2e::require;
 use atoll_e2e::server::Server as _;
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run, verify_findings};
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::{Inserter, Registers, Worker, Workload};
 use std::io;
@@ -113,8 +113,7 @@ fn leadership_follows_the_first_member_without_failing_transactions() -> TestRes
     run(&mut client, &format!("REBUILD FRAGMENT {fragment} AT {}", SITES[asked - 1]));
     let (sqlstate, _) = expect_sql_error(&mut client, "REOPEN SITE g3 FROM main");
     assert_eq!(sqlstate, "55000");
-    let findings = rows(&mut client, "VERIFY ALL");
-    assert!(findings.iter().all(|row| row.contains(",summary,")), "{findings:#?}");
+    assert_eq!(verify_findings(&mut client, "VERIFY ALL"), [""; 0]);
     Ok(await_leaders(&cluster, leaders)?)
 }
 
@@ -199,8 +198,7 @@ fn full_disk_moves_the_group_that_its_node_leads() -> TestResult {
     disk.remove_filler()?;
     await_leaders(&cluster, [1, 2, 3])?;
     run(&mut client, "INSERT INTO t3 VALUES (10, 1)");
-    let findings = rows(&mut client, "VERIFY ALL");
-    assert!(findings.iter().all(|row| row.contains(",summary,")), "{findings:#?}");
+    assert_eq!(verify_findings(&mut client, "VERIFY ALL"), [""; 0]);
     Ok(())
 }
 
@@ -269,7 +267,7 @@ fn check_rolling_restart(mut cluster: Cluster) -> TestResult {
     let mut client = connect(&cluster);
     violations.extend(registers.audit(&mut client, &callers));
     violations.extend(Inserter::audit(&mut client, &inserters));
-    violations.extend(rows(&mut client, "VERIFY ALL").into_iter().filter(|row| !row.contains(",summary,")));
+    violations.extend(verify_findings(&mut client, "VERIFY ALL"));
     assert!(violations.is_empty(), "{violations:#?}");
     let sums = [1, 2, 3].map(|n| rows(&mut client, &format!("SELECT sum(n) FROM t{n}")).concat());
     assert!(sums.iter().all(|sum| *sum == sums[0]), "a transaction was torn: {sums:?}");

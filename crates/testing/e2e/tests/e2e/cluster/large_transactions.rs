@@ -3,7 +3,7 @@
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server as _;
-use atoll_e2e::sql_helpers::{rows, run};
+use atoll_e2e::sql_helpers::{rows, run, verify_findings};
 
 #[test]
 fn member_that_was_down_applies_large_transaction() -> TestResult {
@@ -35,10 +35,7 @@ fn member_that_was_down_applies_large_transaction() -> TestResult {
     cluster.eventually("node 3 is ready", |_| Ok(cluster.node(3).get("/ready")?.0 == 200))?;
     let has_parts = format!("SELECT applied >= {last_batch} FROM atoll.group_members WHERE member = 'node3'");
     assert_eq!(rows(&mut observer, &has_parts), ["t"]);
-    let mut verify = || {
-        let findings = rows(&mut observer, "VERIFY ALL");
-        assert!(findings.iter().all(|row| row.contains(",summary,")), "{findings:#?}");
-    };
+    let mut verify = || assert_eq!(verify_findings(&mut observer, "VERIFY ALL"), [""; 0]);
     verify();
 
     // A member that has lost only its log is rebuilt.

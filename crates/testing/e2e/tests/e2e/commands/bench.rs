@@ -49,7 +49,7 @@ fn reports_have_the_results_of_postgres() -> io::Result<()> {
     for heading in ["Reports, scale 0.01: CPU time", "Reports, scale 0.01: elapsed time"] {
         let mut rows = table(&report, heading);
         assert_eq!(rows.pop().map(|means| means[5]), Some("36 of 36 match"), "{report}");
-        assert!(rows.iter().all(|row| row[4] != "0" && row[5] == "as PostgreSQL"), "{report}");
+        assert!(!rows.is_empty() && rows.iter().all(|row| row[4] != "0" && row[5] == "as PostgreSQL"), "{report}");
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql};
-use atoll_e2e::sql_helpers::{connect, rows, run};
+use atoll_e2e::sql_helpers::{connect, rows, run, verify_findings};
 use atoll_e2e::wire::Client;
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -36,8 +36,7 @@ fn rescale(client: &mut Client, table: &str) -> String {
 }
 
 fn assert_verified(client: &mut Client) {
-    let report = rows(client, "VERIFY ALL");
-    assert!(report.iter().all(|line| line.ends_with(", 0 findings")), "{report:#?}");
+    assert_eq!(verify_findings(client, "VERIFY ALL"), [""; 0]);
 }
 
 #[test]

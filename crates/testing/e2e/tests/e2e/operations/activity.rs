@@ -42,9 +42,8 @@ fn cancels_other_backend_and_hides_statement_text_on_atoll() {
     let mut client = server.connect().expect("should connect");
     client.query("CREATE ROLE ann LOGIN").expect("CREATE ROLE should succeed");
     client.query("SET ROLE ann").expect("SET ROLE should succeed");
-    let visible_statements_sql =
-        "SELECT count(*) FROM atoll.statements WHERE user_name = 'atoll' AND query <> '<insufficient privilege>'";
-    assert_eq!(client.query(visible_statements_sql).expect("query should succeed").scalar(), Some("0"));
+    let texts = "SELECT DISTINCT query FROM atoll.statements WHERE user_name = 'atoll'";
+    assert_eq!(rows(&mut client, texts), ["<insufficient privilege>"]);
 }
 
 #[test]

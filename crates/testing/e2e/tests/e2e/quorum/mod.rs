@@ -42,6 +42,7 @@ const UNHEALTHY_MEMBERS_SQL: &str = "SELECT group_name, member, role, lag, probl
 
 /// Runs VERIFY ALL and returns the problems that it reports.
 fn findings(client: &mut Client) -> Vec<String> {
+    // Some cases have no tables, so the report can be empty.
     rows(client, "VERIFY ALL").into_iter().filter(|row| !row.contains(",summary,")).collect()
 }
 

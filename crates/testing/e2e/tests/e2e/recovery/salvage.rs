@@ -4,7 +4,7 @@ use crate::commands::check::{check, flip_bit, largest_file};
 use atoll_e2e::cluster::{Cluster, SHARDED};
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, atoll_command};
-use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -75,7 +75,7 @@ fn the_rows_of_one_of_three_nodes_come_back() -> Result<(), Box<dyn std::error::
     let (_, message) = expect_sql_error(&mut client, &format!("RESTORE FROM '{}'", repository.path().display()));
     assert!(message.contains("salvage"), "{message}");
     run(&mut client, &from_manual("RESTORE", &repository));
-    assert!(rows(&mut client, &from_manual("VERIFY", &repository)).iter().all(|row| row.contains(",summary,")));
+    assert_eq!(verify_findings(&mut client, &from_manual("VERIFY", &repository)), [""; 0]);
     assert_eq!(contents(&mut client), expected);
     assert_eq!(rows(&mut client, "TABLE latest"), ["101,1000"]);
     assert_eq!(rows(&mut client, "SELECT count(*) FROM gone"), ["0"]);

@@ -7,7 +7,7 @@ use atoll_e2e::cluster::Cluster;
 use atoll_e2e::members::Host;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Server;
-use atoll_e2e::sql_helpers::{connect, rows, run};
+use atoll_e2e::sql_helpers::{connect, rows, run, verify_findings};
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::{Worker, Workload};
 
@@ -103,9 +103,7 @@ fn check_conversions(server: &dyn Server, layouts: &[Layout], sample: usize) {
             let [table, twin] = ["t", "twin"].map(|table| format!("SELECT * FROM {table} WHERE {filter} ORDER BY id"));
             assert_eq!(rows(&mut client, &table), rows(&mut client, &twin), "{filter}");
         }
-        let mut findings = rows(&mut client, "VERIFY TABLE t");
-        findings.retain(|row| !row.contains(",summary,"));
-        assert_eq!(findings, [""; 0]);
+        assert_eq!(verify_findings(&mut client, "VERIFY TABLE t"), [""; 0]);
     }
 }
 

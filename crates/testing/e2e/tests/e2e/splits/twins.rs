@@ -4,7 +4,7 @@
 //! Invariant: in any snapshot, a table and its twin have the same rows and return the same results.
 
 use atoll_e2e::rng::Rng;
-use atoll_e2e::sql_helpers::{rows, run};
+use atoll_e2e::sql_helpers::{rows, run, verify_findings};
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::Worker;
 
@@ -107,7 +107,5 @@ pub fn audit(client: &mut Client) {
     for [table_sql, twin] in queries.iter().map(|sql| table_and_twin_sql(sql)) {
         assert_eq!(rows(client, &table_sql), rows(client, &twin), "{table_sql}");
     }
-    let mut findings = rows(client, "VERIFY TABLE items, notes");
-    findings.retain(|row| !row.contains(",summary,"));
-    assert_eq!(findings, [""; 0]);
+    assert_eq!(verify_findings(client, "VERIFY TABLE items, notes"), [""; 0]);
 }

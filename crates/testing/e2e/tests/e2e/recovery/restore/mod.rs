@@ -11,7 +11,7 @@ use atoll_e2e::cluster::Cluster;
 use atoll_e2e::http;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
 use atoll_e2e::wire::Client;
 use tempfile::TempDir;
 
@@ -74,8 +74,7 @@ fn state(client: &mut Client) -> Vec<String> {
 
 /// Checks that rows are in the right fragments, and that replicas agree.
 fn verify(client: &mut Client) {
-    let report = rows(client, "VERIFY");
-    assert!(report.iter().all(|line| line.contains(",summary,")), "{report:#?}");
+    assert_eq!(verify_findings(client, "VERIFY"), [""; 0]);
 }
 
 /// Checks that the restored objects of `objects.sql` work.

@@ -194,7 +194,8 @@ fn session_token_and_virtual_host_url_work() -> TestResult {
     let options = "url_style 'virtual_host', access_key 'temporary', secret_key 'secret', session_token 'token'";
     let (mock, atoll) = start("", &format!("{options}, prefix 'p'"))?;
     round_trip(&atoll, 100)?;
-    assert!(mock.state().objects.keys().all(|key| key.starts_with("p/")));
+    let keys: Vec<String> = mock.state().objects.keys().cloned().collect();
+    assert!(!keys.is_empty() && keys.iter().all(|key| key.starts_with("p/")), "{keys:?}");
     Ok(())
 }
 
