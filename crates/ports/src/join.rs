@@ -3,8 +3,9 @@
 //! The functions of the same names in `futures` compile a queue of tasks for each type of future. These box the futures
 //! and share one queue, at the cost of a few allocations.
 
+use crate::work;
 use atoll_model::Result;
-use futures::future::{self, BoxFuture};
+use futures::future::BoxFuture;
 
 /// Runs the futures concurrently, and returns their results in order.
 pub fn join_all<'a, T, F>(futures: impl IntoIterator<Item = F>) -> BoxFuture<'a, Vec<T>>
@@ -59,19 +60,19 @@ fn try_join_boxed<'a, T: Send + 'a>(futures: Vec<BoxFuture<'a, Result<T>>>) -> B
 }
 
 fn run(tasks: Vec<BoxFuture<'_, ()>>) -> BoxFuture<'_, Vec<()>> {
-    Box::pin(future::join_all(tasks))
+    Box::pin(work::join_all(tasks))
 }
 
 fn try_run(tasks: Vec<BoxFuture<'_, Result<()>>>) -> BoxFuture<'_, Result<Vec<()>>> {
-    Box::pin(future::try_join_all(tasks))
+    Box::pin(work::try_join_all(tasks))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use atoll_model::Error;
-    use futures::FutureExt;
     use futures::channel::oneshot;
+    use futures::{FutureExt, future};
 
     #[test]
     fn results_are_in_the_order_of_the_futures() {
