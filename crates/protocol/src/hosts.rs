@@ -178,6 +178,21 @@ mod tests {
         assert_eq!(next_host(7, &members), incarnation(2, 4));
     }
 
+    #[test]
+    fn removal_changes_the_version_only_if_a_group_was_dropped() {
+        let nodes = Nodes { members: &[incarnation(1, 1)], leaving: &[], last_number: 1 };
+        let dropped = SiteId(10);
+        let mut assignments = Assignments::default();
+        assignments.assign(GROUP, &[], nodes, None);
+        assignments.assign(dropped, &[], nodes, None);
+        let version = assignments.version;
+        for _ in 0..2 {
+            assignments.remove(|group| group == dropped);
+            assert_eq!(assignments.groups.keys().copied().collect::<Vec<_>>(), [GROUP]);
+            assert_eq!(assignments.version, version + 1);
+        }
+    }
+
     /// Nodes restart, releases are delayed and repeated, and the coordinator acts on outdated views.
     #[test]
     fn group_never_has_two_hosts() {

@@ -588,6 +588,29 @@ impl Holder {
 mod tests {
     use super::*;
 
+    #[test]
+    fn only_a_takeover_after_expiry_has_no_grace_period() {
+        let incarnation = |node, number| Incarnation { node: NodeId(node), number };
+        let old = incarnation(1, 1);
+        let restarted = incarnation(1, 2);
+        let new = incarnation(2, 1);
+        let last = Register { epoch: 4, holder: old, renewal: 7, proposed_by: old };
+        let takeover = Register { epoch: 5, holder: new, renewal: 0, proposed_by: new };
+        let wait = Options::default().takeover_wait();
+        let now = Time(0) + wait * 2;
+        for (register, grace_period) in [
+            (takeover, Duration::ZERO),
+            (Register { proposed_by: old, ..takeover }, wait),
+            (Register { holder: restarted, proposed_by: restarted, ..takeover }, wait),
+            (Register { renewal: 1, ..takeover }, wait),
+            (Register { epoch: 6, ..takeover }, wait),
+        ] {
+            let mut observer = Holder::begin(Time(0), Options::default(), incarnation(3, 1), Some(last));
+            observer.step(now, Input::Applied(register));
+            assert_eq!(observer.grace_until(), now + grace_period, "{register:?}");
+        }
+    }
+
     /// A wait measured on the fastest allowed clock ends after a lease measured on the slowest allowed clock.
     #[test]
     fn takeover_wait_exceeds_lease_for_every_accepted_skew() {

@@ -201,3 +201,24 @@ impl fmt::Display for Effect {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reservation_raises_the_limit_before_the_clock_needs_it() {
+        let now = Time(0);
+        let servers = ServerCount::new(1).expect("one server should be valid");
+        let options = Options { lease: 100, max_waiting: 2, retry: Backoff::default() };
+        let (mut server, _) = Server::open(now, servers, ServerId(0), 0, options);
+        server.step(now, Input::Persisted(100));
+
+        server.reserve(100, 500);
+        assert!(server.step(now, Input::Tick).is_empty(), "the limit covers the expected clock");
+        server.reserve(101, 500);
+        assert!(matches!(server.step(now, Input::Tick)[..], [Effect::Persist(500)]));
+        assert!(server.step(now, Input::Persisted(500)).is_empty());
+        assert_eq!(server.clock(), 0);
+    }
+}
