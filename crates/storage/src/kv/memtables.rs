@@ -20,11 +20,16 @@ const MAX_ORDINARY_MEMTABLES: u64 = 4;
 
 /// See [`Store::trim_memory`](super::Store::trim_memory).
 pub(crate) fn trim(shared: &Shared) -> Result<u64> {
+    trim_to(shared, BUDGET.total() as u64 / 16)
+}
+
+/// Starts to flush the largest active memtable if all of them together exceed `max_active_bytes`.
+fn trim_to(shared: &Shared, max_active_bytes: u64) -> Result<u64> {
     let keyspaces = all_keyspaces(shared);
     let bytes = drop_unread(shared, &keyspaces)?;
     let active_bytes = |keyspace: &Keyspace| keyspace.tree.active_memtable().size();
     let active: u64 = keyspaces.iter().map(active_bytes).sum();
-    if active > BUDGET.total() as u64 / 16
+    if active > max_active_bytes
         && let Some(largest) = keyspaces.iter().max_by_key(|keyspace| active_bytes(keyspace))
         && largest.sealed_memtable_count() == 0
     {
@@ -106,4 +111,29 @@ fn drop_unread_versions(keyspace: &Keyspace, snapshots: &Snapshots) -> fjall::Re
     }
     retained.into_iter().skip(1).for_each(|version| history.append_version(version));
     Ok(deletion.map(|()| sizes.into_values().sum())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::trim_to;
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+    use fjall::AbstractTree as _;
+
+    #[tokio::test]
+    async fn only_the_largest_memtable_is_flushed_above_the_limit() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let small = store.space("small")?;
+        let large = store.space("large")?;
+        let txn = store.begin(TxnOptions::default());
+        txn.put(&small, b"key", &[7; 3_000])?;
+        txn.put(&large, b"key", &[7; 9_000])?;
+        txn.commit().await?;
+        for (limit, expected) in [(100_000, [true, true]), (10_000, [true, false])] {
+            trim_to(&store.shared, limit)?;
+            let is_active = [&small, &large].map(|space| space.keyspace.tree.active_memtable().size() > 0);
+            assert_eq!(is_active, expected, "limit {limit}");
+        }
+        Ok(())
+    }
 }

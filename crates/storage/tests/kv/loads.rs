@@ -261,3 +261,18 @@ async fn load_that_is_ingested_early_commits_its_final_writes() -> TestResult {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn spilled_load_cannot_change_what_a_prepared_transaction_has_read() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let reader = store.begin(super::write_context(Isolation::Serializable));
+    // The load has this key only in a file when it commits.
+    assert!(reader.get(&space, &key(5_000))?.is_none());
+    reader.put(&space, b"written", b"")?;
+    reader.prepare("reader").await?;
+    let loader = store.begin(TxnOptions::default());
+    load(&loader, &space, 0..30_000).await?;
+    assert_eq!(loader.commit().await.err().map(|error| error.kind()), Some(ErrorKind::SerializationFailure));
+    Ok(())
+}

@@ -2,7 +2,7 @@
 
 use crate::StoppedStore;
 use crate::kv::journal_file::{JournalFile, journal_path};
-use crate::kv::tree_files::{Manifest, find_damaged_table};
+use crate::kv::tree_files::{Manifest, find_damaged_table, manifest_path};
 use crate::kv::{Space, Store, StoreOptions, TxnOptions};
 use crate::log::{LogChange, LogId, StoredLog};
 use crate::paced_reader::PacedReader;
@@ -306,6 +306,37 @@ async fn salvage_loses_only_the_damaged_block() -> TestResult {
     assert_eq!(stopped.copy_readable(&scratch.path().join("copy"), true)?.fragments, [2..=2]);
     let rows = read_rows(&Store::open(scratch.path().join("copy"), options())?)?.len();
     assert!((3 * 198 - 70..3 * 198).contains(&rows), "{rows} rows");
+    Ok(())
+}
+
+#[tokio::test]
+async fn salvage_finds_the_tables_that_a_damaged_manifest_misnames() -> TestResult {
+    let fixture = Fixture::new(options())?;
+    fixture.load(1, 300).await?;
+    let rows = read_rows(&fixture.store)?;
+    let tree = fixture.space.keyspace.path().strip_prefix(fixture.dir.path())?.to_owned();
+    fixture.store.close()?;
+    let dir = write_files(&fixture.files())?;
+    let tree = dir.path().join(tree);
+    let version = Manifest::read(&tree)?.version;
+    let path = manifest_path(&tree, version);
+    let intact = fs::read(&path)?;
+    let flip = |offset: usize| {
+        let mut contents = intact.clone();
+        contents[offset] ^= 0x80;
+        contents
+    };
+    let misnames_table = |contents: &Vec<u8>| {
+        let manifest = Manifest::parse(&tree, version, contents);
+        manifest.is_some_and(|manifest| manifest.tables.iter().any(|table| !table.path().exists()))
+    };
+    let damaged = (0..intact.len()).map(flip).find(misnames_table).ok_or("the manifest should list a table")?;
+    fs::write(&path, damaged)?;
+
+    let scratch = tempfile::tempdir()?;
+    let copy = scratch.path().join("copy");
+    StoppedStore::verify(dir.path())?.copy_readable(&copy, true)?;
+    assert_eq!(read_rows(&Store::open(copy, options())?)?, rows);
     Ok(())
 }
 
