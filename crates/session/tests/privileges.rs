@@ -165,6 +165,7 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
             .await,
         "42501"
     );
+    assert_eq!(ann.error_sqlstate("ALTER TABLE late ADD FOREIGN KEY (n) REFERENCES p").await, "42501");
     atoll.run("GRANT REFERENCES ON p TO ann").await?;
     ann.run("CREATE TABLE d (id int PRIMARY KEY, x int REFERENCES p) WITH (colocate_with = 'p', colocate_on = 'x')")
         .await?;
@@ -483,6 +484,32 @@ async fn predefined_roles_give_no_further_access() -> TestResult {
     boss.run("CREATE VIEW v AS SELECT * FROM a").await?;
     for owner in ["pg_read_all_data", "pg_database_owner"] {
         assert_eq!(boss.error_sqlstate(&format!("ALTER VIEW v OWNER TO {owner}")).await, "0A000", "{owner}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ownership_errors_name_the_kind_of_object() -> TestResult {
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
+    atoll
+        .run(
+            "CREATE ROLE ann LOGIN; CREATE TABLE t (n int); CREATE INDEX i ON t (n); CREATE VIEW v AS TABLE t;
+             CREATE SEQUENCE s; CREATE TOPIC events (n int);
+             CREATE CONSUMER c ON events AS INSERT INTO t SELECT n FROM events",
+        )
+        .await?;
+    let mut ann = fixture.session("ann").await?;
+    for (sql, object) in [
+        ("ALTER TABLE t ADD COLUMN m int", "table t"),
+        ("DROP INDEX i", "index i"),
+        ("DROP VIEW v", "view v"),
+        ("ALTER SEQUENCE s RESTART", "sequence s"),
+        ("ALTER CONSUMER c RESTART", "consumer c"),
+        ("DROP CONSUMER c", "consumer c"),
+    ] {
+        let message = ann.run(sql).await.map_err(|error| error.message().to_owned());
+        assert_eq!(message, Err(format!("must be owner of {object}")), "{sql}");
     }
     Ok(())
 }

@@ -85,6 +85,23 @@ fn consumer_processes_events_as_they_arrive() {
 }
 
 #[test]
+fn consumer_waits_while_its_owner_cannot_read_the_topic() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TOPIC events (n int)");
+    run(&mut client, "CREATE TABLE log (n int); CREATE ROLE ann");
+    run(&mut client, "GRANT CREATE ON SCHEMA public TO ann; GRANT INSERT ON log TO ann");
+    run(&mut client, "GRANT SELECT, REFERENCES ON events TO ann; SET ROLE ann");
+    run(&mut client, "CREATE CONSUMER log ON events AS INSERT INTO log SELECT n FROM events");
+    run(&mut client, "RESET ROLE; REVOKE SELECT ON events FROM ann");
+    run(&mut client, "INSERT INTO events VALUES (7)");
+    let state_sql = "SELECT waiting, rejected, last_error FROM atoll.consumers";
+    await_query_result(&mut client, state_sql, &["1,0,permission denied for table events"]);
+    run(&mut client, "GRANT SELECT ON events TO ann");
+    await_query_result(&mut client, "SELECT n FROM log", &["7"]);
+}
+
+#[test]
 fn rejects_invalid_topic_and_consumer_statements() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
