@@ -3,6 +3,7 @@
 //! Invariant: the table is locked exclusively and every replica's node is in the term, so no replica accepts writes.
 
 use crate::shared::context::NodeContext;
+use crate::shared::damaged_sites;
 use crate::transaction::locks::Locker;
 use atoll_model::{
     Catalog, CatalogCommand, Error, Fragment, FragmentId, LayoutStep, RepartitionStep, Result, SiteId, Table,
@@ -31,6 +32,9 @@ impl ReplicaSync<'_> {
         let is_unreachable = |fragment: &Fragment| {
             fragment.replicas.iter().all(|site| self.check_site_in_term(previous, *site).is_err())
         };
+        let has_damaged_replica = |fragment: &Fragment| {
+            fragment.written_replicas().any(|site| damaged_sites::is_damaged(self.node, previous, site))
+        };
         for (_, table) in previous.tables().updated_since(next.tables()) {
             if table.leaderless().is_none() {
                 continue;
@@ -49,6 +53,11 @@ impl ReplicaSync<'_> {
                 // All replicas of some fragment are unreachable, so its rows are effectively lost. Allow the table to
                 // be dropped without synchronization. Otherwise the nodes of those replicas could never be removed.
                 CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_unreachable) => {}
+                // A damaged replica may never converge, and its node cannot reset while the table exists.
+                CatalogCommand::DropTable { .. } if table.fragments.iter().any(has_damaged_replica) => {
+                    let mut sites = table.fragments.iter().flat_map(Fragment::written_replicas);
+                    sites.try_for_each(|site| self.check_site_in_term(previous, site))?;
+                }
                 CatalogCommand::PromoteReplica { fragment, .. } => {
                     self.converge_replicas(table, Some(fragment)).await?
                 }
