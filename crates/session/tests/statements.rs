@@ -88,6 +88,9 @@ async fn work_of_the_last_run_decides_whether_a_statement_runs_inline() -> TestR
         ("SELECT spin($1)", 10_000),
         ("SELECT length(repeat('x', $1::bigint::int))", 1_000_000),
         ("SELECT count(*) FROM generate_series(1, $1::bigint)", 100_000),
+        ("SELECT length(to_tsvector('english', repeat('runs ', $1::bigint::int)))", 2_000),
+        ("SELECT regexp_count(repeat('ab ', $1::bigint::int), '[a-z]+')", 20_000),
+        ("SELECT power(7::numeric, $1::bigint::numeric) > 0", 100_000),
     ] {
         let prepared = prepare(&mut *session, sql).await?;
         for (size, is_short) in [(1, true), (large, false)] {

@@ -5,7 +5,7 @@
 use super::recognize::{self, PathState, before};
 use crate::functions::Environment;
 use crate::functions::pattern::interrupt::InterruptTimer;
-use atoll_model::Result;
+use atoll_model::{Result, effort};
 
 macro_rules! kinds {
     ($($kind:ident $alias:literal $description:literal,)*) => {
@@ -67,6 +67,8 @@ pub(super) fn split<'a>(
     environment: &dyn Environment,
     visit: &mut dyn FnMut(Kind, &'a str) -> Result<()>,
 ) -> Result<()> {
+    // Parsing and stemming take about one step for each byte.
+    effort::add_steps(text.len() as u64);
     let mut timer = InterruptTimer::new(environment);
     let mut is_in_script = false;
     while !text.is_empty() {

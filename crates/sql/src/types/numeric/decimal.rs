@@ -2,6 +2,7 @@
 //!
 //! Invariant: a scale is never negative. Callers bound the sizes of operands and rule out division by zero.
 
+use atoll_model::effort;
 use num_bigint::BigInt;
 use num_integer::Integer;
 use num_traits::Signed;
@@ -80,6 +81,13 @@ pub(super) fn power_of_ten(exponent: i32) -> BigInt {
     BigInt::from(10u32).pow(exponent.max(0).unsigned_abs())
 }
 
+/// Counts the steps for multiplying or dividing two integers, which grow faster than their lengths.
+pub(super) fn count_product(a: &BigInt, b: &BigInt) {
+    // A step takes about as long as 64 products of two 64-bit words.
+    const BIT_PAIRS_PER_STEP: u64 = 64 * 64 * 64;
+    effort::add_steps(1 + a.bits().saturating_mul(b.bits()) / BIT_PAIRS_PER_STEP);
+}
+
 /// The number `mantissa / 10^scale`.
 #[derive(Clone, Default)]
 pub(super) struct Decimal {
@@ -127,6 +135,7 @@ impl Decimal {
     }
 
     pub(super) fn mul(&self, other: &Decimal) -> Decimal {
+        count_product(&self.mantissa, &other.mantissa);
         Decimal::new(&self.mantissa * &other.mantissa, self.scale + other.scale)
     }
 
@@ -134,11 +143,13 @@ impl Decimal {
         let shift = scale + other.scale - self.scale;
         let dividend = &self.mantissa * power_of_ten(shift);
         let divisor = &other.mantissa * power_of_ten(-shift);
+        count_product(&dividend, &divisor);
         Decimal::new(divide(&dividend, &divisor, rounding), scale)
     }
 
     pub(super) fn rem(&self, other: &Decimal) -> Decimal {
         let (a, b, scale) = self.aligned(other);
+        count_product(&a, &b);
         Decimal::new(a % b, scale)
     }
 
@@ -159,6 +170,7 @@ impl Decimal {
     pub(super) fn sqrt(&self, scale: i32) -> Decimal {
         // One more truncated digit determines the rounding.
         let square = self.rescale(2 * (scale + 1), Rounding::Truncate);
+        count_product(&square.mantissa, &square.mantissa);
         Decimal::new(square.mantissa.sqrt(), scale + 1).round(scale)
     }
 }

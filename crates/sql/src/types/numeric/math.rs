@@ -3,7 +3,7 @@
 //! Invariant: the scale of a result follows from PostgreSQL's estimate of its magnitude. Series are summed in binary
 //! fixed point with guard bits, and the size of a result is checked before it is computed.
 
-use super::decimal::{Decimal, Rounding, power_of_ten};
+use super::decimal::{Decimal, Rounding, count_product, power_of_ten};
 use super::digits::{MAX_RESULT_SCALE, result_scale};
 use super::{MAX_INTEGER_DIGITS, Numeric, overflow};
 use crate::types::float::{check_logarithm, check_power, check_square_root, division_by_zero};
@@ -170,6 +170,7 @@ fn exponential(x: &Decimal, scale: i32) -> Result<Decimal> {
     while !term.is_zero() {
         sum += &term;
         index += 1;
+        count_product(&term, &reduced);
         term = ((term * &reduced) >> bits) / index;
     }
     for _ in 0..halvings {
@@ -194,7 +195,9 @@ fn logarithm(x: &Decimal, scale: i32) -> Decimal {
     let threshold = &one + (&one >> closeness);
     let mut roots = 0u32;
     while reduced > threshold {
-        reduced = (reduced << bits).sqrt();
+        let radicand = reduced << bits;
+        count_product(&radicand, &radicand);
+        reduced = radicand.sqrt();
         roots += 1;
     }
     // ln(r) = 2 * (z + z^3/3 + z^5/5 + ...), where z = (r - 1) / (r + 1).
@@ -204,6 +207,7 @@ fn logarithm(x: &Decimal, scale: i32) -> Decimal {
     let mut index = 1u32;
     while !odd_power.is_zero() {
         sum += &odd_power / index;
+        count_product(&odd_power, &square);
         odd_power = (odd_power * &square) >> bits;
         index += 2;
     }
