@@ -12,7 +12,6 @@ const MOVED_IN_0_4: Moves = &[
     ("atoll_adapters::site::mysql::site", "atoll_adapters::site::mysql::shared"),
     ("atoll_adapters::transport::grpc", "atoll_adapters::transport::tcp"),
     ("atoll_adapters::transport::grpc::streaming", "atoll_adapters::transport::tcp::envelope"),
-    ("atoll_adapters::transport::tcp::grpc", "atoll_adapters::transport::tcp::framed"),
     ("atoll_node::allocator", "atoll_node::background::allocator"),
     ("atoll_node::catalog", "atoll_node::shared::catalog"),
     ("atoll_node::change_log", "atoll_node::shared::change_log"),
@@ -37,6 +36,7 @@ const MOVED_IN_0_4: Moves = &[
 ];
 
 const MOVED_IN_0_5: Moves = &[
+    ("atoll_adapters::transport::tcp::grpc::server", "atoll_adapters::transport::tcp::server"),
     ("atoll_node::sites::groups::apply", "atoll_node::sites::groups::replication::tasks::apply"),
     ("atoll_node::sites::groups::driver", "atoll_node::sites::groups::replication::driver"),
     ("atoll_node::sites::groups::election", "atoll_node::sites::groups::host::election"),
