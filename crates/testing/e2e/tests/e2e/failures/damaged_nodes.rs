@@ -3,6 +3,8 @@
 //!
 //! With one damaged node, clients see nothing that they would not see in a failover, and the cluster repairs itself.
 //! With two, an answer is right or the statement fails.
+//!
+//! To run a part of the matrix, `ATOLL_DAMAGE_SKIP` omits the first cases and `ATOLL_DAMAGE_CASES` limits their number.
 
 use atoll_e2e::bank::{self, Teller, wait_and_audit};
 use atoll_e2e::cluster::Cluster;
@@ -88,8 +90,13 @@ fn cases(is_running: bool, count: usize, rng: &mut Rng) -> Vec<Case> {
         all.swap(position, rng.below(position + 1));
     }
     let default = if is_thorough() { all.len() } else { count };
-    all.truncate(std::env::var("ATOLL_DAMAGE_CASES").ok().and_then(|count| count.parse().ok()).unwrap_or(default));
-    all
+    let skipped = count_from_environment("ATOLL_DAMAGE_SKIP").unwrap_or(0);
+    let count = count_from_environment("ATOLL_DAMAGE_CASES").unwrap_or(default);
+    all.into_iter().skip(skipped).take(count).collect()
+}
+
+fn count_from_environment(name: &str) -> Option<usize> {
+    std::env::var(name).ok()?.parse().ok()
 }
 
 fn list_files(directory: &Path, kind: FileKind) -> Vec<PathBuf> {
