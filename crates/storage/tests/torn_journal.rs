@@ -348,3 +348,38 @@ async fn rejects_damaged_or_missing_journal_among_several() -> TestResult {
     Store::open(dir.path(), options())?;
     Ok(())
 }
+
+async fn commit_key(store: &Store, key: &[u8]) -> TestResult {
+    let space = store.space("main")?;
+    let txn = store.begin(TxnOptions::default());
+    txn.put(&space, key, b"value")?;
+    txn.commit().await?;
+    Ok(())
+}
+
+/// A store appends to the journal that it has recovered, so the lost commit leaves no gap in the file.
+#[tokio::test]
+async fn rejects_a_journal_that_lost_a_commit_while_the_store_ran() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let first_run = Store::open(dir.path(), options())?;
+    commit_key(&first_run, b"first").await?;
+    let restarted = tempfile::tempdir()?;
+    copy_dir(dir.path(), restarted.path(), |_| false)?;
+    drop(first_run);
+
+    let store = Store::open(restarted.path(), options())?;
+    let journal = restarted.path().join("lsm/0.jnl");
+    commit_key(&store, b"second").await?;
+    let earlier = fs::read(&journal)?;
+    commit_key(&store, b"lost").await?;
+    assert!(store.verify_files(&mut |_| true).is_empty());
+    fs::write(&journal, earlier)?;
+    commit_key(&store, b"last").await?;
+
+    let found: Vec<String> = store.verify_files(&mut |_| true).iter().map(ToString::to_string).collect();
+    assert!(matches!(&found[..], [error] if error.contains("0.jnl")), "{found:?}");
+    let crashed = tempfile::tempdir()?;
+    copy_dir(restarted.path(), crashed.path(), |_| false)?;
+    assert_eq!(Store::open(crashed.path(), options()).err().map(|error| error.kind()), Some(ErrorKind::DataCorrupted));
+    Ok(())
+}

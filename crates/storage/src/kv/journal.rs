@@ -8,7 +8,7 @@
 //! Invariant: once the committer runs, every batch is written through [`Journal::commit`].
 //! Test: `power_loss_is_never_mistaken_for_damage`.
 
-use super::journal_end::{self, BatchRange};
+use super::journal_end::{self, BatchRange, JournalEnd};
 use super::journal_file::{LoadMark, SYNC_MARK_KEY};
 use atoll_model::Result;
 use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
@@ -27,17 +27,20 @@ pub(super) struct Journal {
 }
 
 struct SyncState {
-    /// The last batch that is known to be synced.
-    synced: BatchRange,
+    synced: JournalEnd,
     /// The last batch, unless it is synced.
     unsynced: Option<BatchRange>,
+    /// The number of batches since the store was opened.
+    written: u64,
 }
 
 impl Journal {
     /// The engine has synced the journal up to `last_batch` when it opened.
     pub(super) fn new(db: Database, metadata: Keyspace, last_batch: Option<u64>) -> Journal {
-        let synced = last_batch.map_or(0..0, |last| last..last + 1);
-        Journal { db, metadata, state: Mutex::new(SyncState { synced, unsynced: None }), end: OnceLock::new() }
+        let batch = last_batch.map_or(0..0, |last| last..last + 1);
+        let synced = JournalEnd { batch, count: 0, counted_from: db.seqno() };
+        let state = Mutex::new(SyncState { synced, unsynced: None, written: 0 });
+        Journal { db, metadata, state, end: OnceLock::new() }
     }
 
     pub(super) fn is_synced(&self) -> bool {
@@ -46,7 +49,7 @@ impl Journal {
 
     /// Returns a sequence number below which all batches are synced.
     pub(super) fn synced_before(&self) -> u64 {
-        self.state.lock().synced.end
+        self.state.lock().synced.batch.end
     }
 
     /// Writes a batch. `durable` must be true if, and only if, the batch is set to sync the journal.
@@ -56,12 +59,15 @@ impl Journal {
         }
         let state = self.state.lock();
         if state.unsynced.is_some() {
-            batch.insert(&self.metadata, SYNC_MARK_KEY, Slice::new(&state.synced.start.to_le_bytes()));
+            batch.insert(&self.metadata, SYNC_MARK_KEY, Slice::new(&state.synced.batch.start.to_le_bytes()));
         }
         drop(state);
         let start = self.db.seqno();
         batch.commit()?;
-        self.state.lock().unsynced = Some(start..self.db.seqno());
+        let mut state = self.state.lock();
+        state.unsynced = Some(start..self.db.seqno());
+        state.written += 1;
+        drop(state);
         if durable {
             self.record_sync();
         }
@@ -80,10 +86,11 @@ impl Journal {
     fn record_sync(&self) {
         let mut state = self.state.lock();
         let Some(batch) = state.unsynced.take() else { return };
-        state.synced = batch.clone();
+        let synced = JournalEnd { batch, count: state.written, ..state.synced };
+        state.synced = synced.clone();
         drop(state);
         if let Some(end) = self.end.get() {
-            journal_end::overwrite(end, &batch);
+            journal_end::overwrite(end, &synced);
         }
         metrics::counter!("atoll_storage_flushes_total", "file" => "journal").increment(1);
     }

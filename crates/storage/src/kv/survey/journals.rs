@@ -8,7 +8,7 @@
 
 use crate::error::damage_error;
 use crate::kv::inventory::Inventory;
-use crate::kv::journal_end::BatchRange;
+use crate::kv::journal_end::JournalEnd;
 use crate::kv::journal_file::{Batch, JournalFile, journal_path, list_journals};
 use crate::paced_reader::PacedReader;
 use atoll_model::{Error, Result};
@@ -30,11 +30,14 @@ pub(crate) struct Journals {
     /// The batches that the inventory names, and that were not found.
     absent_batches: BTreeSet<u64>,
     has_synced_batch: bool,
+    /// The number of batches that were found among those that `journal.end` counts.
+    counted_batches: u64,
 }
 
 impl Journals {
-    /// Reads the journals. `synced` is a batch that was synced before this call.
-    pub(super) fn read(lsm: &Path, inventory: &Inventory, synced: &BatchRange, reader: &mut PacedReader<'_>) -> Self {
+    /// Reads the journals. `end` must have been read before this call.
+    pub(super) fn read(lsm: &Path, inventory: &Inventory, end: &JournalEnd, reader: &mut PacedReader<'_>) -> Self {
+        let synced = &end.batch;
         let absent_batches = inventory.trees.values().filter_map(|tree| tree.oldest_unflushed).collect();
         let mut journals = Journals { absent_batches, ..Journals::default() };
         let numbers = match list_journals(lsm) {
@@ -51,7 +54,7 @@ impl Journals {
         for file in files {
             let read = file.and_then(|file| {
                 let sealed_length = inventory.sealed_journals.get(&file.number).copied();
-                journals.read_file(&file, file.number == newest, sealed_length, synced, reader)
+                journals.read_file(&file, file.number == newest, sealed_length, end, reader)
             });
             if let Err(error) = read {
                 journals.errors.push(error);
@@ -69,7 +72,20 @@ impl Journals {
                 .errors
                 .push(damage_error(&path, "lacks commits that were durable, or the next journal is missing"));
         }
+        journals.require_count(lsm, end);
         journals
+    }
+
+    /// Reports the journal that the store has recovered if batches are missing. Once it is deleted, so may they be.
+    fn require_count(&mut self, lsm: &Path, end: &JournalEnd) {
+        let recovered =
+            self.first_batches.iter().rfind(|(_, first)| first.is_some_and(|first| first < end.counted_from));
+        if let Some((number, _)) = recovered
+            && self.errors.is_empty()
+            && self.counted_batches < end.count
+        {
+            self.errors.push(damage_error(&journal_path(lsm, *number), "lacks commits that were durable"));
+        }
     }
 
     fn read_file(
@@ -77,9 +93,10 @@ impl Journals {
         file: &JournalFile,
         is_newest: bool,
         sealed_length: Option<u64>,
-        synced: &BatchRange,
+        end: &JournalEnd,
         reader: &mut PacedReader<'_>,
     ) -> Result<()> {
+        let synced = &end.batch;
         let mut first_batch = None;
         let tail = file.read(reader, |offset, batch| {
             if !batch.follows(self.last_batch) {
@@ -87,6 +104,7 @@ impl Journals {
             }
             first_batch.get_or_insert(batch.number);
             self.has_synced_batch |= synced.contains(&batch.number);
+            self.counted_batches += u64::from((end.counted_from..synced.end).contains(&batch.number));
             self.add(batch);
             Ok(())
         })?;

@@ -134,8 +134,8 @@ impl Survey {
         survey.note(format::check(dir));
         survey.note(check_engine_version(&lsm));
         survey.inventory = survey.note(Inventory::read(dir)).unwrap_or_default();
-        let synced = survey.note(journal_end::read(dir, survey.inventory.is_closed));
-        survey.journals = Journals::read(&lsm, &survey.inventory, &synced, reader);
+        let end = survey.note(journal_end::read(dir, survey.inventory.is_closed));
+        survey.journals = Journals::read(&lsm, &survey.inventory, &end, reader);
         survey.read_trees(&lsm);
         for (id, state) in &survey.inventory.trees {
             let manifest = survey.trees.get(id).and_then(|tree| tree.manifest.as_ref());
