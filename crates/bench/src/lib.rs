@@ -10,6 +10,7 @@ mod args;
 mod backup;
 mod comparison;
 mod copy;
+mod driver;
 mod endpoints;
 mod error;
 mod events;

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tokio_postgres::NoTls;
-
-use crate::error::{BenchError, unexpected};
+use crate::error::BenchError;
 use crate::local_cluster::{check_count, retry_until_ok};
 use crate::servers::Server;
 
@@ -15,17 +13,6 @@ pub(super) const REPLICA_OPTIONS: &str = "sites = 'main, node2, node3'";
 pub(super) const ROWS: i32 = 10_000;
 
 pub(super) const NO_GARAGE: &str = "Garage was not found. Install it, or specify its path with --garage.";
-
-pub(super) async fn connect(node: &Server) -> Result<tokio_postgres::Client, BenchError> {
-    let (client, connection) = tokio_postgres::connect(&node.url("atoll"), NoTls).await.map_err(client_error)?;
-    tokio::spawn(connection);
-    Ok(client)
-}
-
-/// Converts a client error, including the server's message, which its `Display` omits.
-pub(super) fn client_error(error: tokio_postgres::Error) -> BenchError {
-    error.as_db_error().map_or_else(|| unexpected(&error), unexpected)
-}
 
 /// Waits until all replicas of all tables are up to date, so that one measurement does not affect the next. Returns the
 /// time that this took.

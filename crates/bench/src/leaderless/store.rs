@@ -7,7 +7,8 @@ use tokio_postgres::Statement;
 
 use super::garage::Garage;
 use super::k2v;
-use super::setup::{ROWS, client_error, connect, random_text, wait_for_catch_up};
+use super::setup::{ROWS, random_text, wait_for_catch_up};
+use crate::driver::{client_error, connect};
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{query_values, retry_until_ok};
 use crate::servers::Server;
@@ -90,7 +91,7 @@ impl<'a> Store<'a> {
         match self {
             Store::Garage(garage) => garage.connect().await.map(Writer::K2v),
             Store::Table(nodes, table) => {
-                let client = connect(&nodes[0]).await?;
+                let client = connect(&nodes[0].url("atoll")).await?;
                 let insert =
                     client.prepare(&format!("INSERT INTO {table} VALUES ($1, $2)")).await.map_err(client_error)?;
                 let update = format!("UPDATE {table} SET value = $2 WHERE id = $1");

@@ -9,8 +9,9 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 use tokio_postgres::Statement;
 
-use super::setup::{REPLICA_OPTIONS, ROWS, client_error, connect, random_text, wait_for_catch_up};
+use super::setup::{REPLICA_OPTIONS, ROWS, random_text, wait_for_catch_up};
 use crate::comparison::{Comparison, StoppingRule};
+use crate::driver::{client_error, connect};
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{query_values, start_cluster};
 use crate::report::Table;
@@ -87,7 +88,7 @@ struct Session {
 
 impl Session {
     async fn new(node: &Server, table: &str) -> Result<Session, BenchError> {
-        let client = connect(node).await?;
+        let client = connect(&node.url("atoll")).await?;
         let prepare = async |sql: String| client.prepare(&sql).await.map_err(client_error);
         let update = |field| prepare(format!("UPDATE {table} SET field{field} = $2 WHERE id = $1"));
         Ok(Session {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use atoll_cli::term;
 use futures::future::try_join_all;
-use tokio_postgres::{NoTls, Statement};
+use tokio_postgres::Statement;
 
 use super::etcd::{self, Etcd};
 use super::setup::{ROWS, create_group, create_table};
@@ -42,9 +42,7 @@ impl Writer {
         match store {
             Store::Etcd(port) => etcd::Client::connect(port).await.map(Writer::Etcd),
             Store::Table(server, table) => {
-                let (client, connection) =
-                    tokio_postgres::connect(&server.url("atoll"), NoTls).await.map_err(unexpected)?;
-                tokio::spawn(connection);
+                let client = crate::driver::connect(&server.url("atoll")).await?;
                 let update = client.prepare(&format!("UPDATE {table} SET value = $2 WHERE id = $1")).await;
                 Ok(Writer::Sql(client, update.map_err(unexpected)?))
             }
