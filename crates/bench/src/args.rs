@@ -53,6 +53,8 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) outage_seconds: u32,
     #[command(flatten)]
+    pub(crate) statements: StatementsArgs,
+    #[command(flatten)]
     pub(crate) analytics: AnalyticsArgs,
     #[command(flatten)]
     pub(crate) oltp: OltpArgs,
@@ -90,6 +92,8 @@ pub(crate) enum Benchmark {
     Oltp,
     /// Typical web queries that read a few rows of three small tables, on one site and on three
     Everyday,
+    /// 55 kinds of statements that applications send, on tables of medium size
+    Statements,
     /// COPY of the demo's reads
     Copy,
     /// Backup and restore of TPC-H, compared with pg_dump and pg_restore, and pgbench with the change log
@@ -120,6 +124,18 @@ pub(crate) enum Benchmark {
     Leaderless,
     /// pgbench on two equal PostgreSQL servers, which checks the method on this machine
     Control,
+}
+
+/// The options of `statements`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Options of statements")]
+pub struct StatementsArgs {
+    /// The rows in the largest table
+    #[arg(long, default_value_t = 200_000, value_name = "N", value_parser = clap::value_parser!(u32).range(2000..=10_000_000))]
+    pub(crate) orders: u32,
+    /// Send the text of a statement with each run, so that the server plans it again
+    #[arg(long)]
+    pub(crate) unprepared: bool,
 }
 
 /// The options of `tpch`, `tpcds` and `reports`.

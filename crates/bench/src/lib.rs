@@ -32,6 +32,7 @@ mod scale;
 mod servers;
 mod site_setup;
 mod sites;
+mod statements;
 mod tpcb;
 mod tpcds;
 mod tpch;
@@ -135,6 +136,9 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
         let tables = match benchmark {
             Benchmark::Pgbench => pgbench::run(server_pair, &pgbench).await.map(|table| vec![table]),
             Benchmark::Everyday => everyday::run(server_pair, &pgbench).await,
+            Benchmark::Statements => {
+                statements::run(server_pair, &args.statements, pgbench.rule).await.map(|table| vec![table])
+            }
             Benchmark::Copy => copy::run(server_pair, "", args.copy_scale, pgbench.rule).await.map(|table| vec![table]),
             Benchmark::Events => events::run(server_pair, pgbench.rule).await.map(|table| vec![table]),
             Benchmark::Backup => backup::run(&pgbench, args.tpch_scale).await,

@@ -55,6 +55,19 @@ fn reports_have_the_results_of_postgres() -> io::Result<()> {
 }
 
 #[test]
+fn statements_have_the_results_of_postgres() -> io::Result<()> {
+    let bin = require!(postgres_programs(), "PostgreSQL");
+    let output =
+        atoll_command()?.args(["bench", "statements", "--orders=2000", "--rounds=1", "--pg-bin"]).arg(bin).output()?;
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let rows = table(&report, "Application statements");
+    assert_eq!(rows.len(), 56, "{report}");
+    assert!(rows.iter().all(|row| row[3].ends_with('x')), "{report}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long tier: loads and measures five systems"]
 fn measures_every_target() -> io::Result<()> {
     let bin = require!(postgres_programs(), "PostgreSQL").display().to_string();
