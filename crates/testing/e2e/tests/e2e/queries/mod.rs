@@ -4,6 +4,7 @@ mod colocated_joins;
 mod explain;
 mod large_results;
 mod optimizer;
+mod plan_quality;
 mod row_executor;
 mod segments;
 mod small_plans;
