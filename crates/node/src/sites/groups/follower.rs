@@ -21,7 +21,7 @@ impl LocalMember {
         let member = members.find(|member| member.node() == Some(node.me.node))?;
         let group = catalog.sites().get(&group)?;
         let sites = node.sites.upgrade()?;
-        Member::open(node.cluster, group, member, true, |site| sites.open_member(site)).ok().map(LocalMember)
+        Member::open(node.cluster, group, member, |site| sites.open_member(site)).ok().map(LocalMember)
     }
 
     /// Returns the last batch that the member has applied, or `None` if its rows may be incomplete.

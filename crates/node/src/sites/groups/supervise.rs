@@ -184,7 +184,7 @@ async fn start(
         .quorum_config
         .members
         .union(&target_config.members)
-        .map(|member| setup.open_member(*member, roster.uses_node_log))
+        .map(|member| setup.open_member_with_log(*member, roster.uses_node_log))
         .collect::<Result<Vec<_>>>()?;
     let log = group::Driver::new(epoch, roster.quorum_config.clone(), target_config);
     let rollbacks = RollbackDetector::new(&roster, watermarks, survivor);

@@ -82,7 +82,8 @@ async fn begin_change(driver: &Driver, setup: Arc<DriverSetup>, sites: &BTreeSet
         let _ = timeout(JOINT_PHASE_TIMEOUT, driver.wait_until(|state| (!state.log.is_joint()).then_some(()))).await;
     }
     let joining: Vec<SiteId> = target.members.difference(sites).copied().collect();
-    let members = joining.iter().map(|id| setup.open_member(*id, driver.uses_node_log)).collect::<Result<Vec<_>>>()?;
+    let members =
+        joining.iter().map(|id| setup.open_member_with_log(*id, driver.uses_node_log)).collect::<Result<Vec<_>>>()?;
     driver.set_latest_setup(setup);
     driver.update_state(|state: &mut DriverState| {
         let is_rejoining = target.members.intersection(sites).any(|id| state.log.progress(*id).is_none());

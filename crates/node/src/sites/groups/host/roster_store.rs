@@ -44,7 +44,7 @@ pub(crate) async fn load(group: &SupervisedGroup, setup: &Arc<DriverSetup>, epoc
     if let Some(stored) = stored {
         return Ok(stored);
     }
-    let members = setup.members.iter().map(|id| setup.open_member(*id, true)).collect::<Result<Vec<_>>>()?;
+    let members = setup.members.iter().map(|id| setup.open_member(*id)).collect::<Result<Vec<_>>>()?;
     let lengths = try_join_all(members.iter().map(|member| log_length(member))).await?;
     // Create the missing logs only if no member has batches. Batches without a roster mean that the data directory was
     // restored, and a member without a log has then lost it.

@@ -104,7 +104,7 @@ pub(crate) async fn inspect_members(setup: &DriverSetup, members: &BTreeSet<Site
 }
 
 async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
-    let member = setup.open_member(id, true)?;
+    let member = setup.open_member(id)?;
     if member.log().exists().await? { member.log().inspect().await } else { Ok(Inspection::default()) }
 }
 

@@ -69,7 +69,7 @@ impl MemberImage {
         (definition, site): (&Definition, &Arc<dyn Site>),
         is_committed: &(dyn Fn(&PreparedName) -> bool + Sync),
     ) -> Result<MemberImage> {
-        let member = Member::open(cluster, group, definition, true, |_| Ok(site.clone()))?;
+        let member = Member::open(cluster, group, definition, |_| Ok(site.clone()))?;
         let inspection = member.log().inspect().await?;
         if inspection.log.role == MemberRole::Blank {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, "the member is empty or only partly rebuilt"));

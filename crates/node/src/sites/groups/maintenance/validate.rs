@@ -70,7 +70,7 @@ impl GroupDraft<'_> {
         let open = |id: &SiteId| {
             let site =
                 self.catalog.sites().get(id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?;
-            Member::open(self.cluster, self.group, site, true, |site| self.sites.open_member(site))
+            Member::open(self.cluster, self.group, site, |site| self.sites.open_member(site))
         };
         members.iter().map(open).collect()
     }

@@ -118,7 +118,7 @@ impl Driver {
 
     /// Opens dedicated connections to a member.
     pub(crate) fn open_member(&self, member: SiteId) -> Result<Arc<Member>> {
-        self.latest_setup().open_member(member, self.uses_node_log)
+        self.latest_setup().open_member_with_log(member, self.uses_node_log)
     }
 
     /// Adds the state of a joining member.

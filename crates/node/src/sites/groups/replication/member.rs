@@ -57,9 +57,19 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Opens a member. Each call of `open` must return the member's site with its own connections. External databases
-    /// ignore `uses_node_log`.
+    /// Opens a member of a converted group. Each call of `open` must return the member's site with its own connections.
     pub(crate) fn open(
+        cluster: ClusterId,
+        group: &Definition,
+        member: &Definition,
+        open: impl Fn(&Definition) -> Result<Arc<dyn Site>>,
+    ) -> Result<Arc<Member>> {
+        let uses_node_log = true;
+        Member::open_with_log(cluster, group, member, uses_node_log, open)
+    }
+
+    /// Like [`Member::open`], for a group that may still use the log table. External databases always do.
+    pub(crate) fn open_with_log(
         cluster: ClusterId,
         group: &Definition,
         member: &Definition,

@@ -80,12 +80,18 @@ impl DriverSetup {
             && kept.all(|id| self.catalog.sites().get(id) == next.catalog.sites().get(id))
     }
 
-    /// Opens dedicated connections to a member.
-    pub(crate) fn open_member(&self, member: SiteId, uses_node_log: bool) -> Result<Arc<Member>> {
+    /// Opens dedicated connections to a member of a converted group.
+    pub(crate) fn open_member(&self, member: SiteId) -> Result<Arc<Member>> {
+        let uses_node_log = true;
+        self.open_member_with_log(member, uses_node_log)
+    }
+
+    /// Like `open_member`, for a group that may still use the log table.
+    pub(crate) fn open_member_with_log(&self, member: SiteId, uses_node_log: bool) -> Result<Arc<Member>> {
         let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
         let definition = self.catalog.sites().get(&member).ok_or_else(missing_site)?;
         let sites = self.node.sites.upgrade().ok_or_else(missing_site)?;
-        Member::open(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
+        Member::open_with_log(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
             sites.open_member(definition)
         })
     }

@@ -26,7 +26,7 @@ impl NodeLogs {
     /// Starts an empty log after the batch `applied` on each member, in place of that of an earlier attempt.
     pub(super) async fn begin(driver: &Driver, members: &[SiteId], applied: Index) -> Result<NodeLogs> {
         let setup = driver.latest_setup();
-        let members = members.iter().map(|id| setup.open_member(*id, true)).collect::<Result<Vec<_>>>()?;
+        let members = members.iter().map(|id| setup.open_member(*id)).collect::<Result<Vec<_>>>()?;
         let requests: Vec<_> = members.iter().map(|member| call(member, begin_log(driver, member, applied))).collect();
         try_join_all(requests).await?;
         Ok(NodeLogs { members, epoch: driver.epoch, applied, last: applied })

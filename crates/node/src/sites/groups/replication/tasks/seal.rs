@@ -129,7 +129,7 @@ pub(crate) async fn check_not_converted(driver: &Driver, member: &Member) -> Res
     if !driver.is_upgrading() {
         return Ok(());
     }
-    let member = driver.latest_setup().open_member(member.id(), true)?;
+    let member = driver.latest_setup().open_member(member.id())?;
     let Some(log) = &member.node_log else { return Ok(()) };
     if log.is_in_use().await? {
         driver.update_state(|state| (state.has_converted_member, state.pauses) = (true, state.pauses + 1));
