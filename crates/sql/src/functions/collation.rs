@@ -8,20 +8,11 @@ use super::registry::{Registry, scalar_functions};
 use super::{Accumulator, Call};
 use crate::stack;
 use crate::types::extended::lowercase;
-use crate::types::{Array, Datum, Extended, Record, collation};
+use crate::types::{Array, Datum, Extended, Record};
 use atoll_model::{Result, check_value_size};
-use icu_collator::CollatorBorrowed;
-use std::cell::RefCell;
-use std::collections::HashMap;
-use std::rc::Rc;
 
 /// Precedes the string in a deterministic key. It sorts before the hexadecimal digits of ICU's sort key.
 const SEPARATOR: char = '!';
-const MAX_CACHED_COLLATORS: usize = 16;
-
-thread_local! {
-    static COLLATORS: RefCell<HashMap<String, Rc<CollatorBorrowed<'static>>>> = RefCell::default();
-}
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -41,26 +32,10 @@ pub(super) fn register(registry: &mut Registry) {
     registry.aggregate(&["group_value", "any_value"], || Box::new(FirstValue(Datum::Null)));
 }
 
-fn collator(locale: &str) -> Result<Rc<CollatorBorrowed<'static>>> {
-    COLLATORS.with_borrow_mut(|cache| {
-        if let Some(collator) = cache.get(locale) {
-            return Ok(Rc::clone(collator));
-        }
-        if cache.len() == MAX_CACHED_COLLATORS {
-            cache.clear();
-        }
-        let collator = Rc::new(collation::collator(locale)?);
-        cache.insert(locale.to_owned(), Rc::clone(&collator));
-        Ok(collator)
-    })
-}
-
 fn key(value: &Datum, locale: &str, deterministic: bool) -> Result<Datum> {
-    let collator = collator(locale)?;
     map_strings(value, &|text, compared| {
         check_value_size(4 * text.len())?;
-        let mut bytes = Vec::<u8>::with_capacity(2 * compared.len() + 8);
-        let Ok(()) = collator.write_sort_key_to(compared, &mut bytes);
+        let bytes = atoll_collation::sort_key(locale, compared)?;
         check_value_size(2 * bytes.len() + text.len())?;
         let mut key = String::with_capacity(2 * bytes.len() + SEPARATOR.len_utf8() + text.len());
         Datum::write_hex(&bytes, &mut key);

@@ -1,11 +1,8 @@
-//! Collations, and their ICU collators.
+//! Collations.
 //!
 //! Invariant: values carry no collation. The binder makes a plan compare the collation keys of strings instead.
 
 use atoll_model::{CollationRef, DatabaseLocale, Error, ErrorKind, Result};
-use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, MaxVariable, Strength};
-use icu_collator::{Collator, CollatorBorrowed};
-use icu_locale_core::Locale;
 use smol_str::SmolStr;
 
 const DEFAULT: &str = "default";
@@ -89,53 +86,6 @@ impl Collation {
     /// # Errors
     /// 22023 if it is malformed, and 0A000 if it has an unsupported setting.
     pub fn check_locale(locale: &str) -> Result<()> {
-        collator(locale).map(|_| ())
+        atoll_collation::check_locale(locale)
     }
-}
-
-/// Creates the collator for a locale such as `de-u-co-phonebk` or `de@collation=phonebook`.
-pub(crate) fn collator(name: &str) -> Result<CollatorBorrowed<'static>> {
-    let invalid = || Error::invalid_value(format!("invalid ICU locale \"{name}\""));
-    let locale = Locale::try_from_str(&language_tag(name)).map_err(|_| invalid())?;
-    let mut options = CollatorOptions::default();
-    for (key, value) in locale.extensions.unicode.keywords.iter() {
-        match (key.as_str(), value.to_string().as_str()) {
-            ("ks", "level1") => options.strength = Some(Strength::Primary),
-            ("ks", "level2") => options.strength = Some(Strength::Secondary),
-            ("ks", "level3") => options.strength = Some(Strength::Tertiary),
-            ("ks", "level4") => options.strength = Some(Strength::Quaternary),
-            ("ks", "identic") => options.strength = Some(Strength::Identical),
-            ("ka", "shifted") => options.alternate_handling = Some(AlternateHandling::Shifted),
-            ("ka", "noignore") => options.alternate_handling = Some(AlternateHandling::NonIgnorable),
-            ("kc", "" | "true") => options.case_level = Some(CaseLevel::On),
-            ("kv", "space") => options.max_variable = Some(MaxVariable::Space),
-            ("kv", "punct") => options.max_variable = Some(MaxVariable::Punctuation),
-            ("kv", "symbol") => options.max_variable = Some(MaxVariable::Symbol),
-            ("kv", "currency") => options.max_variable = Some(MaxVariable::Currency),
-            // The collator reads the first three from the locale, and always normalizes.
-            ("co" | "kf" | "kn" | "kk", _) | ("kc", "false") => {}
-            (key, _) => return Err(Error::unsupported(format!("ICU collation setting \"{key}\" is not supported"))),
-        }
-    }
-    Collator::try_new((&locale).into(), options).map_err(|_| invalid())
-}
-
-/// Converts ICU's traditional form of a locale to a BCP 47 tag.
-fn language_tag(name: &str) -> String {
-    #[rustfmt::skip]
-    const WORDS: [(&str, &str); 19] = [
-        ("collation", "co"), ("colstrength", "ks"), ("colalternate", "ka"), ("colcaselevel", "kc"),
-        ("colcasefirst", "kf"), ("colnumeric", "kn"), ("colnormalization", "kk"), ("colbackwards", "kb"),
-        ("colreorder", "kr"), ("primary", "level1"), ("secondary", "level2"), ("tertiary", "level3"),
-        ("quaternary", "level4"), ("identical", "identic"), ("non-ignorable", "noignore"), ("phonebook", "phonebk"),
-        ("traditional", "trad"), ("yes", "true"), ("no", "false"),
-    ];
-    let (language, settings) = name.split_once('@').unwrap_or((name, ""));
-    let language = language.split('.').next().filter(|language| !matches!(*language, "" | "root")).unwrap_or("und");
-    let mut tag = language.replace('_', "-") + if settings.is_empty() { "" } else { "-u" };
-    for word in settings.split_terminator([';', '=']) {
-        let short = WORDS.iter().find(|(long, _)| long.eq_ignore_ascii_case(word));
-        tag.extend(["-", short.map_or(word, |(_, short)| *short)]);
-    }
-    tag
 }

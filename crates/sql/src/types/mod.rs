@@ -10,7 +10,7 @@ mod array;
 pub(crate) mod binary_format;
 mod bits;
 mod bytes_key;
-pub(crate) mod collation;
+mod collation;
 #[cfg(test)]
 mod column_tests;
 pub mod datetime;

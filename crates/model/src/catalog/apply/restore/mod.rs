@@ -30,6 +30,7 @@ impl RestorePlan {
         let mut placer = sites::Placer::new(&source, target, mapping)?;
         for table in plan.tables().cloned().collect::<Vec<_>>() {
             let (mut table, allocation) = placer.place(&table, &mut plan.warnings)?;
+            table.remove_orders(|index, _| index.invalid);
             while let Some(name) = table.indexes.iter().find(|index| index.invalid).map(|index| index.name.clone()) {
                 table.take_index(&name);
                 table.partition_members.retain(|member| member.name != name);

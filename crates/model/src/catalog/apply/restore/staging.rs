@@ -59,7 +59,7 @@ fn stored_form(source: &Table, id: RelationId, name: RelationName) -> Table {
         options.sloppy_quorum = false;
     }
     // The indexes of different schemas can have the same name.
-    let indexes = table.indexes.iter_mut().map(|index| &mut index.name);
+    let indexes = table.indexes.iter_mut().filter(|index| index.collated.is_none()).map(|index| &mut index.name);
     for name in indexes.chain(&mut table.primary_key) {
         let number = source.index_names().position(|other| *other == *name).unwrap_or_default();
         *name = format!("{}_{number}", table.name);

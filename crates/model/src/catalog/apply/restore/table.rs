@@ -130,7 +130,8 @@ impl Importer<'_> {
     fn rename_parts(&mut self, table: &mut Table) {
         let mut indexes = BTreeMap::new();
         let mut fragments = BTreeMap::new();
-        for name in table.indexes.iter_mut().map(|index| &mut index.name).chain(&mut table.primary_key) {
+        let named = table.indexes.iter_mut().filter(|index| index.collated.is_none());
+        for name in named.map(|index| &mut index.name).chain(&mut table.primary_key) {
             let new = indexes.entry(name.clone()).or_insert_with(|| self.register(name, NamedObject::Index(table.id)));
             name.clone_from(new);
         }

@@ -85,6 +85,10 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
         }
         TableChange::AdvanceIndex(index) => indexes::advance_index(catalog, &mut table, *index)?,
+        TableChange::SetCollatedOrder { order, concurrently } => {
+            indexes::set_collated_order(&mut table, order, *concurrently)?
+        }
+        TableChange::ReplaceIndex { old, new } => indexes::replace_index(&mut catalog.names, &mut table, *old, *new)?,
         TableChange::AddRowVersion(initial) => add_row_version(&mut table, *initial)?,
         TableChange::DetachFragment(fragment) => {
             return remove::remove_fragment(catalog, &name.sibling(fragment), vec![]);
@@ -168,6 +172,7 @@ fn alter_drop_column(catalog: &mut Catalog, mut table: Table, name: &str, cascad
             Arc::make_mut(child).foreign_keys.retain(|k| k.name != key);
         }
     }
+    table.remove_orders(|_, order| order.columns.iter().any(|(column, _)| *column == id));
     for index in table.indexes.extract_if(.., |i| i.columns.contains(&id)) {
         catalog.names.remove(&table.name.sibling(&index.name));
     }

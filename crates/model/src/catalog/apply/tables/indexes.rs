@@ -6,9 +6,9 @@ use super::columns::check_indexable;
 use crate::catalog::apply::errors::{duplicate_constraint_error, missing_key_column_error};
 use crate::catalog::objects::{limits, names};
 use crate::{
-    Catalog, Collations, Column, ColumnId, Error, ErrorKind, HiddenValue, Index, IndexDefinition, IndexId, KeyEncoding,
-    KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames, Result, SiteEngine, Table, Value,
-    choose_name,
+    Catalog, CollatedOrder, Collations, Column, ColumnId, Error, ErrorKind, HiddenValue, Index, IndexDefinition,
+    IndexId, KeyEncoding, KeySource, NamedObject, NewIndex, RelationId, RelationName, RelationNames, Result,
+    SiteEngine, Table, Value, choose_name,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,11 @@ pub(crate) fn create_index(catalog: &mut Catalog, table: &RelationName, index: &
 
 /// Adds a secondary index, a unique constraint or an exclusion constraint.
 pub(super) fn add_index(names: &mut RelationNames, table: &mut Table, new: &NewIndex) -> Result<()> {
-    limits::check("indexes on a table", table.indexes.len(), limits::MAX_INDEXES)?;
+    limits::check(
+        "indexes on a table",
+        table.indexes.iter().filter(|index| index.collated.is_none()).count(),
+        limits::MAX_INDEXES,
+    )?;
     let declared = new.declared();
     let definition = resolve_columns(table, new, &declared)?;
     if definition.primary {
@@ -63,19 +67,57 @@ pub(super) fn advance_index(catalog: &Catalog, table: &mut Table, id: IndexId) -
         index.hidden.retain(|(column, _)| *column != flag);
         table.columns.retain(|column| column.id != flag);
         index.invalid = false;
-    } else if index.unique || !index.hidden.is_empty() || (index.is_btree() && has_embedded_replica(catalog, table)) {
+    } else if needs_pass_over_rows(catalog, table, &index) {
         add_hidden_column(table, &mut index, HiddenValue::Pending)?;
     } else {
         index.invalid = false;
     }
+    for order in table.indexes.iter_mut().filter(|other| other.is_order_of(Some(id))) {
+        order.invalid = index.invalid;
+    }
     table.indexes[position] = index;
     Ok(())
+}
+
+fn needs_pass_over_rows(catalog: &Catalog, table: &Table, index: &Index) -> bool {
+    let has_entries = index.is_btree() || index.collated.is_some();
+    index.unique || !index.hidden.is_empty() || (has_entries && has_embedded_replica(catalog, table))
 }
 
 fn has_embedded_replica(catalog: &Catalog, table: &Table) -> bool {
     let sites = table.fragments.iter().flat_map(|fragment| fragment.all_replicas());
     let mut sites = sites.flat_map(|site| catalog.sites.storage_sites(site));
     sites.any(|site| catalog.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded))
+}
+
+/// Adds the second B-tree of an index or of the primary key. If a concurrent build of that index is about to start, it
+/// fills both B-trees.
+pub(super) fn set_collated_order(table: &mut Table, order: &CollatedOrder, concurrently: bool) -> Result<()> {
+    let owner = order.owner.map(|id| table.index(id).ok_or_else(dropped_index_error)).transpose()?;
+    let columns = owner.map_or(&table.key, |index| &index.columns);
+    let is_half_built = owner.is_some_and(|index| index.invalid && index.is_ready());
+    if is_half_built || table.leaderless().is_some() || order.columns.iter().map(|(id, _)| id).ne(columns) {
+        return Err(Error::internal(format!("a collated order does not fit table \"{}\"", table.name)));
+    }
+    let invalid = concurrently || owner.is_some_and(|index| index.invalid);
+    table.remove_orders(|_, other| other.owner == order.owner);
+    let id = IndexId(take_number(&mut table.next_index, "index")?);
+    table.indexes.push(Index { invalid, collated: Some(Box::new(order.clone())), ..Index::new(id, "", vec![]) });
+    Ok(())
+}
+
+/// Drops the index `old`, and gives its name to `new`.
+pub(super) fn replace_index(names: &mut RelationNames, table: &mut Table, old: IndexId, new: IndexId) -> Result<()> {
+    let name = table.index(old).ok_or_else(dropped_index_error)?.name.clone();
+    table.take_index(&name);
+    let index = table.indexes.iter_mut().find(|index| index.id == new).ok_or_else(dropped_index_error)?;
+    let temporary_name = std::mem::replace(&mut index.name, name);
+    names.remove(&table.name.sibling(&temporary_name));
+    Ok(())
+}
+
+fn dropped_index_error() -> Error {
+    Error::new(ErrorKind::UndefinedObject, "the index was dropped or rebuilt by another statement")
 }
 
 /// Adds the index that enforces the primary key, if storage does not compare that key's values as SQL does.

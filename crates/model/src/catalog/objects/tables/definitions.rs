@@ -425,6 +425,20 @@ pub enum TableChange {
     DetachFragment(String),
     /// Replaces the properties.
     SetProperties(TableProperties),
+    /// Gives an index or the primary key a collated order, in place of any that it has.
+    SetCollatedOrder {
+        /// The layout.
+        order: crate::CollatedOrder,
+        /// True if the order is invalid until a concurrent build has finished.
+        concurrently: bool,
+    },
+    /// Drops an index that is not unique. Another one takes its name, and with it its comments and its partition.
+    ReplaceIndex {
+        /// The index that is dropped.
+        old: crate::IndexId,
+        /// The index that is renamed.
+        new: crate::IndexId,
+    },
 }
 
 /// The properties of a table that only DDL and the system catalogs use.

@@ -1,7 +1,8 @@
 //! Relates the stored indexes of a table to their declarations.
 
 use crate::{
-    ColumnId, Deferral, HiddenValue, Index, IndexDefinition, IndexKey, KeyEncoding, KeySource, NewIndex, Table, Value,
+    CollatedOrder, ColumnId, Deferral, HiddenValue, Index, IndexDefinition, IndexId, IndexKey, KeyEncoding, KeySource,
+    NewIndex, Table, Value,
 };
 use std::borrow::Cow;
 
@@ -55,6 +56,16 @@ impl Index {
         self.invalid && flag().is_none_or(|position| !row[position].is_null())
     }
 
+    /// Returns true if this is the collated order of an index, or of the primary key if `owner` is `None`.
+    pub fn is_order_of(&self, owner: Option<IndexId>) -> bool {
+        self.collated.as_ref().is_some_and(|order| order.owner == owner)
+    }
+
+    /// Returns false for a collated order whose entries this release cannot compute.
+    pub fn is_maintained(&self) -> bool {
+        self.collated.as_ref().is_none_or(|order| order.is_current())
+    }
+
     fn is_primary(&self) -> bool {
         self.definition.as_ref().is_some_and(|definition| definition.primary)
     }
@@ -82,7 +93,7 @@ impl Table {
     /// Returns the secondary indexes that statements can name. If storage does not compare the values of the primary
     /// key as SQL does, one more index enforces that key, and has its name.
     pub fn declared_indexes(&self) -> impl Iterator<Item = &Index> {
-        self.indexes.iter().filter(|index| self.primary_key.as_ref() != Some(&index.name))
+        self.indexes.iter().filter(|index| index.collated.is_none() && self.primary_key.as_ref() != Some(&index.name))
     }
 
     /// Returns the columns of a unique constraint that has hidden columns only because it is DEFERRABLE INITIALLY
@@ -97,11 +108,40 @@ impl Table {
         definition.keys.iter().map(column).collect()
     }
 
-    /// Removes an index and its hidden columns.
+    /// Returns the collated orders that scans at embedded sites can read.
+    pub fn collated_orders(&self) -> impl Iterator<Item = (&Index, &CollatedOrder)> {
+        let orders = self.valid_indexes().filter_map(|index| Some((index, index.collated.as_deref()?)));
+        orders.filter(|(_, order)| order.is_current())
+    }
+
+    /// Returns the owner of a collated order, and any other index as it is. `None` stands for the primary key.
+    pub fn declared_index_id(&self, index: Option<IndexId>) -> Option<IndexId> {
+        let order = index.and_then(|id| self.index(id)?.collated.as_ref());
+        order.map_or(index, |order| order.owner)
+    }
+
+    /// Returns the name under which users know an index. `None` stands for the primary key.
+    pub fn declared_index_name(&self, index: Option<IndexId>) -> Option<&str> {
+        match self.declared_index_id(index) {
+            Some(id) => self.index(id).map(|index| index.name.as_str()),
+            None => self.primary_key.as_deref(),
+        }
+    }
+
+    /// Removes the collated orders that satisfy a condition, and their hidden columns.
+    pub(crate) fn remove_orders(&mut self, condition: impl Fn(&Index, &CollatedOrder) -> bool) {
+        let is_removed = |index: &Index| index.collated.as_deref().is_some_and(|order| condition(index, order));
+        for index in self.indexes.extract_if(.., |index| is_removed(index)) {
+            self.columns.retain(|column| index.hidden.iter().all(|(id, _)| *id != column.id));
+        }
+    }
+
+    /// Removes an index, its hidden columns and its collated order.
     pub fn take_index(&mut self, name: &str) -> Option<Index> {
         let position = self.indexes.iter().position(|index| index.name == name)?;
         let index = self.indexes.remove(position);
         self.columns.retain(|column| index.hidden.iter().all(|(id, _)| *id != column.id));
+        self.remove_orders(|_, order| order.owner == Some(index.id));
         Some(index)
     }
 

@@ -118,6 +118,9 @@ impl Table {
         let Some(layout) = self.target_layout() else { return table };
         table.fragmentation = layout.fragmentation.clone();
         (table.replication, table.on_replica_down) = (layout.replication.clone(), layout.on_replica_down);
+        if table.leaderless().is_some() {
+            table.remove_orders(|_, _| true);
+        }
         if let Some(repartition) = table.repartitioning.in_progress.take() {
             table.fragments = repartition.targets;
         }

@@ -1,5 +1,6 @@
 //! Tables and their parts.
 
+mod collated_order;
 mod constraint;
 mod definitions;
 mod exclusion;
@@ -15,6 +16,7 @@ mod routing;
 mod subpartitions;
 pub(crate) mod table;
 
+pub use collated_order::{CollatedOrder, SORT_KEY_VERSION};
 pub use constraint::{Check, Deferral, ForeignKey, ForeignKeyOptions, PartitionMember, ReferentialAction};
 pub use definitions::*;
 pub use exclusion::Exclusion;

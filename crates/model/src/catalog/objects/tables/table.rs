@@ -2,9 +2,9 @@
 //! replication.
 
 use crate::{
-    Check, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments, HiddenValue,
-    IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance, RelationId, RelationName,
-    RepartitionState, Replication, SqlType, StoredComparison, Value,
+    Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments,
+    HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance, RelationId,
+    RelationName, RepartitionState, Replication, SqlType, StoredComparison, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -32,7 +32,7 @@ pub struct Table {
     pub key: Vec<ColumnId>,
     /// The name of the primary key constraint, or `None` if the table is keyed by the hidden column.
     pub primary_key: Option<String>,
-    /// Secondary indexes, including those of unique constraints.
+    /// Secondary indexes, including those of unique constraints, and [collated orders](Index::collated).
     pub indexes: Vec<Index>,
     /// CHECK constraints.
     pub checks: Vec<Check>,
@@ -172,13 +172,16 @@ pub struct Index {
     /// True if the entries have the values of the indexed and included columns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub covering: bool,
+    /// Set if this is not a declared index, but the second B-tree of one or of the primary key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collated: Option<Box<CollatedOrder>>,
 }
 
 impl Index {
     /// Creates a non-unique index.
     pub fn new(id: IndexId, name: impl Into<String>, columns: Vec<ColumnId>) -> Self {
-        let (unique, constraint, definition, hidden, invalid, covering) = Default::default();
-        Index { id, name: name.into(), columns, unique, constraint, definition, hidden, invalid, covering }
+        let (unique, constraint, definition, hidden, invalid, covering, collated) = Default::default();
+        Index { id, name: name.into(), columns, unique, constraint, definition, hidden, invalid, covering, collated }
     }
 }
 

@@ -85,11 +85,15 @@ fn begin_repartition(
     let mut tables = vec![];
     while let Some((mut table, layout, mut targets)) = pending.pop() {
         if let Some(index) = table.indexes.iter().find(|index| index.invalid) {
-            return Err(prerequisite_error(format!(
-                "index \"{}\" of table \"{}\" is not valid",
-                index.name, table.name
-            ))
-            .hint("Wait until the index is built, or drop it."));
+            let name = table.declared_index_name(Some(index.id)).unwrap_or_default();
+            let hint = if index.collated.is_some() {
+                "Wait until REINDEX has finished, or run it again."
+            } else {
+                "Wait until the index is built, or drop it."
+            };
+            return Err(
+                prerequisite_error(format!("index \"{name}\" of table \"{}\" is not valid", table.name)).hint(hint)
+            );
         }
         for target in &mut targets {
             target.id = FragmentId(catalog.fresh_id()?);
