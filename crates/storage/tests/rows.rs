@@ -3,14 +3,14 @@
 
 use arrow_array::{Array, RecordBatch};
 use atoll_model::{
-    Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, Index, IndexId, RelationId, Row,
-    SiteId, SqlType, Table, Value,
+    CollatedOrder, Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, Index, IndexId,
+    RelationId, Row, SORT_KEY_VERSION, SiteId, SqlType, Table, Value,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -637,5 +637,81 @@ async fn finds_indexes_that_do_not_match_their_rows() -> TestResult {
         let found = complete.find_damaged_indexes(&txn.view(&space), FRAGMENT, |worked| worked).await?;
         assert_eq!(found.join(" "), damaged);
     }
+    Ok(())
+}
+
+/// Returns a table of an ID, a padding and a name, with an index on the last two, and its collated order as index 2.
+fn collated_table(version: u32) -> Arc<TableCodec> {
+    let columns = vec![
+        column(0, "id", SqlType::Int4, true),
+        column(1, "padding", SqlType::Text, true),
+        column(2, "name", SqlType::Text, false),
+    ];
+    let order = CollatedOrder {
+        owner: Some(IndexId(1)),
+        columns: vec![(ColumnId(1), None), (ColumnId(2), Some("en-US".to_owned()))],
+        version,
+    };
+    let collated = Index { collated: Some(Box::new(order)), ..index(2, "", &[], false) };
+    codec(table(columns, &[0], vec![index(1, "names", &[1, 2], false), collated]))
+}
+
+#[tokio::test]
+async fn collated_scans_agree_with_sorting() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let codec = collated_table(SORT_KEY_VERSION);
+    // The sort key of this name exceeds the limit on keys. The others are in ascending order.
+    let long = |end: &str| Value::Text(format!("b{}{end}", "\u{fdfa}".repeat(2000)));
+    let short = |name: &str| Value::Text(name.to_owned());
+    let names = [short("a"), short("A"), short("ä"), long("a"), long("B"), long("c"), short("Z"), Value::Null];
+    // All entries with the long padding are truncated alike, and are too many to sort at once.
+    let paddings = [short(""), short(&"x".repeat(9000))];
+    let mut ranks: Vec<(usize, usize)> = (0..2 * names.len()).map(|id| (id % 2, id / 2 * 3 % names.len())).collect();
+    ranks.extend((0..600).map(|id| (1, [7, 2, 0, 6, 1][id % 5])));
+    let values = |(padding, name): (usize, usize)| vec![paddings[padding].clone(), names[name].clone()];
+    let row = |id: usize| [vec![Value::Int4(id as i32)], values(ranks[id])].concat();
+    let inserts: Vec<Change> = (0..ranks.len()).map(|id| Change::Insert(row(id))).collect();
+    let txn = store.begin(TxnOptions::default());
+    codec.apply(write_context(&txn, &space), &inserts).await?;
+    txn.commit().await?;
+    let txn = store.begin(TxnOptions::default());
+    codec.apply(write_context(&txn, &space), &[Change::Delete(row(0)), Change::Delete(row(3))]).await?;
+    let view = txn.view(&space);
+    assert_eq!(codec.find_damaged_indexes(&view, FRAGMENT, |_| Duration::ZERO).await?, Vec::<String>::new());
+    for range in [
+        (Bound::Unbounded, Bound::Unbounded),
+        (Bound::Excluded((0, 0)), Bound::Excluded((0, 5))),
+        (Bound::Included((0, 4)), Bound::Included((0, 4))),
+        (Bound::Excluded((0, 3)), Bound::Included((1, 1))),
+        (Bound::Excluded((1, 0)), Bound::Excluded((1, 7))),
+    ] {
+        let mut ids: Vec<usize> = (1..ranks.len()).filter(|id| *id != 3 && range.contains(&ranks[*id])).collect();
+        ids.sort_by_key(|id| ranks[*id]);
+        let mut expected: Vec<Row> = ids.into_iter().map(|id| vec![Value::Int4(id as i32)]).collect();
+        for reverse in [false, true] {
+            let lower = range.0.map(values);
+            let upper = range.1.map(values);
+            let plan = ScanPlan { index: 2, lower, upper, reverse, ..full_scan_plan(1) };
+            let found: Vec<Vec<Row>> = codec.scan_rows(&view, FRAGMENT, &plan)?.collect::<Result<_, _>>()?;
+            assert_eq!(found.concat(), expected, "{range:?}, {reverse}");
+            expected.reverse();
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn sort_keys_of_another_version_disable_only_the_collated_order() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let txn = store.begin(TxnOptions::default());
+    let row = |id| vec![Value::Int4(id), Value::Text(String::new()), Value::Text("a".to_owned())];
+    collated_table(SORT_KEY_VERSION).apply(write_context(&txn, &space), &[Change::Insert(row(1))]).await?;
+    let outdated = collated_table(SORT_KEY_VERSION + 1);
+    outdated.apply(write_context(&txn, &space), &[Change::Insert(row(2))]).await?;
+    let plan = |index| ScanPlan { index, ..full_scan_plan(1) };
+    assert_eq!(int4_column(&scan(&outdated, &txn, &space, &plan(1))?, 0), [Some(1), Some(2)]);
+    assert!(scan(&outdated, &txn, &space, &plan(2)).is_err());
+    assert_eq!(outdated.table().collated_orders().count(), 0);
+    assert!(outdated.find_damaged_indexes(&txn.view(&space), FRAGMENT, |worked| worked).await?.is_empty());
     Ok(())
 }

@@ -19,7 +19,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Payload prefix that indicates that the row key follows in the payload.
-const ROW_KEY_IN_PAYLOAD: [u8; 2] = [0xff; 2];
+pub(super) const ROW_KEY_IN_PAYLOAD: [u8; 2] = [0xff; 2];
 
 /// Encoder and decoder for one table's rows, keys and index entries.
 pub struct TableCodec {
@@ -42,6 +42,8 @@ pub(crate) struct IndexCodec {
     pub(super) invalid: Option<Index>,
     /// The positions of the values in the payload of a covering index. Empty for other indexes.
     pub(crate) covered: Vec<usize>,
+    /// The locale of each column of a collated order. Empty for other indexes.
+    pub(super) locales: Vec<Option<String>>,
 }
 
 impl IndexCodec {
@@ -83,13 +85,29 @@ impl TableCodec {
                 is_inverted: terms.is_some(),
                 invalid: index.invalid.then(|| index.clone()),
                 covered: covered_positions(&table, index),
+                locales: Vec::new(),
                 columns: index.columns.iter().chain(&terms).map(column).collect::<Result<_>>()?,
             })
         };
+        let entries = |own: &Index| -> Result<IndexCodec> {
+            let Some(order) = &own.collated else { return index(own) };
+            let owner = index(order.owner.and_then(|id| table.index(id)).unwrap_or(own))?;
+            Ok(IndexCodec {
+                id: own.id.0,
+                name: table.declared_index_name(order.owner).unwrap_or_default().to_owned(),
+                unique: false,
+                columns: order.columns.iter().map(|(id, _)| column(id)).collect::<Result<_>>()?,
+                locales: order.columns.iter().map(|(_, locale)| locale.clone()).collect(),
+                // A concurrent build of the owner also fills its order.
+                invalid: owner.invalid.clone().or_else(|| own.invalid.then(|| own.clone())),
+                ..owner
+            })
+        };
+        let indexes = table.indexes.iter().filter(|own| own.is_maintained()).map(entries).collect::<Result<_>>()?;
         Ok(TableCodec {
             slots: table.columns.iter().map(|c| (c.id.0, c.ty.clone())).collect(),
             key: table.key.iter().map(column).collect::<Result<_>>()?,
-            indexes: table.indexes.iter().map(index).collect::<Result<_>>()?,
+            indexes,
             table,
         })
     }
@@ -207,7 +225,11 @@ impl TableCodec {
                 (None, packed::items(terms).map(entry).collect::<Result<_>>()?)
             }
             Some(first) if !(index.is_partial && first.is_null()) => {
-                let mut entry = self.index_entry(index, fragment, values(), row_key)?;
+                let mut entry = if index.is_collated() {
+                    self.collated_entry(index, fragment, row, row_key)?
+                } else {
+                    self.index_entry(index, fragment, values(), row_key)?
+                };
                 if !index.covered.is_empty() {
                     entry.payload = self.covered_values(index, row)?;
                 }
@@ -304,7 +326,8 @@ impl TableCodec {
         extend_prefix(key_prefix(fragment, index), types, index != 0, values)
     }
 
-    /// Converts a key range of `index` (0 is the primary key) to a range of storage keys.
+    /// Converts a key range of `index` (0 is the primary key) to a range of storage keys. The bounds of a collated order
+    /// need [`IndexCodec::collated_range`] instead.
     pub(crate) fn range(
         &self,
         fragment: u32,

@@ -9,7 +9,7 @@
 //! Concatenated columns therefore sort like tuples, and all keys with the same leading values form one contiguous byte
 //! range. Keys are never decoded, because rows store all their columns.
 
-use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
+use atoll_model::{CollatedOrder, Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use std::ops::Bound;
 
 /// Marker that precedes a non-NULL value in a nullable column.
@@ -60,6 +60,19 @@ pub fn encode_value(ty: &SqlType, value: &Value, nullable: bool, out: &mut Vec<u
         (SqlType::Exact(exact), Value::Exact(v)) if is_same_kind(exact, v.ty()) => exact.append_key(v.text(), out)?,
         _ => return Err(mismatch(ty, value)),
     }
+    Ok(())
+}
+
+/// Appends the key of an index column in the order of an ICU locale. Strings that the locale does not distinguish sort
+/// bytewise.
+pub(super) fn encode_collated(locale: &str, value: &Value, out: &mut Vec<u8>) -> Result<()> {
+    let Some(text) = CollatedOrder::text_of(value) else {
+        out.push(NULL);
+        return Ok(());
+    };
+    out.push(PRESENT);
+    write_escaped(&atoll_collation::sort_key(locale, &text)?, out);
+    write_escaped(text.as_bytes(), out);
     Ok(())
 }
 
@@ -173,7 +186,16 @@ pub(crate) fn byte_range(
     lower: &Bound<Vec<Value>>,
     upper: &Bound<Vec<Value>>,
 ) -> Result<ByteRange> {
-    let encode = |values: &[Value]| extend_prefix(prefix.to_vec(), types, nullable, values);
+    byte_range_with(prefix, |values| extend_prefix(prefix.to_vec(), types, nullable, values), lower, upper)
+}
+
+/// Like [`byte_range`], with a function that returns `prefix` followed by the keys of some values.
+pub(super) fn byte_range_with(
+    prefix: &[u8],
+    encode: impl Fn(&[Value]) -> Result<Vec<u8>>,
+    lower: &Bound<Vec<Value>>,
+    upper: &Bound<Vec<Value>>,
+) -> Result<ByteRange> {
     // `None` means that no key is greater than the lower bound, so the range is empty.
     let from = match lower {
         Bound::Unbounded => Some(prefix.to_vec()),

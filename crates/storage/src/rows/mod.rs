@@ -7,6 +7,7 @@
 
 mod batch;
 mod codec;
+mod collated;
 mod column;
 mod context;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -5,6 +5,7 @@
 
 use super::batch::{BatchBuilder, FIRST_ROWS, GROWTH, max_bytes};
 use super::codec::TableCodec;
+use super::collated::CollatedScan;
 use super::row::{RowReader, corrupt, encode_row};
 use crate::kv::{KeySpan, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
@@ -45,6 +46,23 @@ impl ScanPlan {
     }
 }
 
+/// The keys and values of a range.
+#[allow(clippy::large_enum_variant, reason = "most scans are bytewise, and need no allocation")]
+enum Entries {
+    Bytewise(Scan),
+    Collated(Box<CollatedScan>),
+}
+
+impl Entries {
+    #[inline]
+    fn next_entry(&mut self) -> Result<Option<(fjall::Slice, StoredValue)>> {
+        match self {
+            Entries::Bytewise(scan) => scan.next().transpose(),
+            Entries::Collated(scan) => scan.next_entry(),
+        }
+    }
+}
+
 /// The encoded rows of a range.
 struct StoredRows {
     codec: Arc<TableCodec>,
@@ -52,7 +70,7 @@ struct StoredRows {
     /// The view in which an index scan looks up rows, and the position of the index.
     rows: Option<(View, usize)>,
     /// `None` if the range is one primary key.
-    scan: Option<Scan>,
+    scan: Option<Entries>,
     /// The row with that key, until it is returned.
     only_row: Option<Result<StoredValue>>,
     remaining: usize,
@@ -143,18 +161,35 @@ impl TableCodec {
             Some(key) if plan.index == 0 && key.len() == self.key.len() => {
                 (None, view.get(&self.row_key(fragment, key)?).transpose())
             }
-            Some(values) => (Some(view.scan_prefix(&self.prefix(fragment, plan.index, values)?, plan.reverse)), None),
-            None => {
-                let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-                let scan = if is_likely_short { View::scan_cached } else { View::scan };
-                (Some(scan(view, as_bytes(&lower), as_bytes(&upper), plan.reverse)), None)
-            }
+            _ => (Some(self.entries(view, fragment, plan, is_likely_short)?), None),
         };
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
         let remaining = plan.limit.unwrap_or(usize::MAX);
         Ok(StoredRows { codec: self.clone(), fragment, rows, scan, only_row, remaining })
+    }
+
+    fn entries(
+        self: &Arc<Self>,
+        view: &View,
+        fragment: u32,
+        plan: &ScanPlan,
+        is_likely_short: bool,
+    ) -> Result<Entries> {
+        if let Some(index) = self.indexes.iter().find(|index| index.id == plan.index && index.is_collated()) {
+            let range = index.collated_range(fragment, &plan.lower, &plan.upper)?;
+            let scan = CollatedScan::new(self, view, fragment, plan.index, range, plan.reverse);
+            return Ok(Entries::Collated(Box::new(scan)));
+        }
+        Ok(Entries::Bytewise(match plan.fixed_values() {
+            Some(values) => view.scan_prefix(&self.prefix(fragment, plan.index, values)?, plan.reverse),
+            None => {
+                let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
+                let scan = if is_likely_short { View::scan_cached } else { View::scan };
+                scan(view, as_bytes(&lower), as_bytes(&upper), plan.reverse)
+            }
+        }))
     }
 
     /// Scans the rows whose storage keys are in `span`, in ascending order.
@@ -167,7 +202,7 @@ impl TableCodec {
         batch_size: usize,
     ) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, columns, batch_size)?;
-        let scan = Some(view.scan_span(span));
+        let scan = Some(Entries::Bytewise(view.scan_span(span)));
         let source =
             StoredRows { codec: self.clone(), fragment, rows: None, scan, only_row: None, remaining: usize::MAX };
         Ok(RowBatches { source, builder })
@@ -205,7 +240,7 @@ impl StoredRows {
             self.remaining = 0;
             return self.only_row.take().transpose();
         };
-        let Some((key, stored)) = scan.next().transpose()? else {
+        let Some((key, stored)) = scan.next_entry()? else {
             self.remaining = 0;
             return Ok(None);
         };

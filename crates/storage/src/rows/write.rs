@@ -13,7 +13,7 @@ use super::context::WriteContext;
 use super::index_build::IndexBuild;
 use super::row::{RowEncoder, corrupt};
 use crate::kv::{Isolation, LockMode, Writer};
-use atoll_model::{Error, ErrorKind, Result, Row, Value};
+use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Value};
 use std::ops::Bound;
 
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
@@ -299,6 +299,9 @@ impl TableCodec {
     /// Returns `UniqueViolation` for a duplicate key, and `OutOfMemory` if the entries exceed the transaction size
     /// limit.
     pub async fn build_index(&self, context: WriteContext<'_>, index: u16) -> Result<()> {
+        if self.table.index(IndexId(index)).is_some_and(|own| !own.is_maintained()) {
+            return Ok(());
+        }
         IndexBuild { codec: self, index: self.index(index)?, context }.run().await
     }
 }

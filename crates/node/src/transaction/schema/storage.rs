@@ -100,7 +100,8 @@ impl StorageChange<'_> {
             let Some(old) = earlier_definition(previous, *id, table).filter(|old| !Arc::ptr_eq(old, table)) else {
                 continue;
             };
-            for index in table.valid_indexes().filter(|i| i.is_btree() && old.index(i.id).is_none()) {
+            let with_entries = table.valid_indexes().filter(|index| index.is_btree() || index.collated.is_some());
+            for index in with_entries.filter(|index| old.index(index.id).is_none()) {
                 for fragment_index in 0..table.fragments.len() {
                     for site in table.fragments[fragment_index].written_replicas() {
                         let replica = route::replica(table, fragment_index, site)?;
