@@ -16,8 +16,10 @@ use atoll_query::schema;
 use atoll_query::system::check_operator_class;
 use atoll_sql::algebra;
 use atoll_sql::bind::RowUsage;
+use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IndexElement, Reindex, ReindexScope, StorageOption};
 use atoll_sql::syntax::{build, parse_expression, parse_type};
+use atoll_sql::types::Type;
 use std::sync::Arc;
 
 const TAG: &str = "CREATE INDEX";
@@ -136,15 +138,24 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
         }
         key.operator_class.take_if(|class| key.options.is_empty() && index_method::is_default_class(class, &values.ty));
         key.encoding = index_method::encoding(&declared, key, &values)?;
-        // Other keys store the strings themselves, so that lookups and writes need no collation keys.
+        // Other keys store the strings themselves, and can get a collated order.
         let names_default = key.collation.as_deref().is_some_and(|name| name.ends_with("\"default\""));
         let only_sorts = declared.method == "btree" && !declared.unique && !declared.is_exclusion();
-        if names_default && only_sorts && values.ty.id.info().collatable && collation::has_icu_default(binder) {
+        let needs_column = values.ty.id.info().collatable && !can_have_collated_order(binder, table, &values.ty);
+        if names_default && only_sorts && needs_column && collation::has_icu_default(binder) {
             key.encoding = KeyEncoding::DefaultOrder;
         }
     }
     *index = NewIndex::declare(index.name.take(), definition, index.constraint);
     Ok(())
+}
+
+/// Returns true if a key of this type can be part of a [collated order](atoll_model::CollatedOrder).
+pub(super) fn can_have_collated_order(binder: &Binder<'_>, table: &Table, ty: &Type) -> bool {
+    binder.all_nodes_upgraded
+        && matches!(ty.id, TypeId::TEXT | TypeId::VARCHAR | TypeId::CITEXT)
+        && table.leaderless().is_none()
+        && schema::is_embedded(binder.catalog, table)
 }
 
 fn bind_key<'t>(
