@@ -63,6 +63,20 @@ pub enum Tag {
     DeclaredType,
     /// This is the oldest catalog format that can represent the table.
     Format(u32),
+    /// The object or one of its parts has a name with this [hash](Tag::name).
+    Name(u64),
+    /// The object has a trigger, a policy or a domain constraint with this object ID.
+    Part(u32),
+}
+
+impl Tag {
+    /// Returns the tag of the objects that have a name, or a fragment, index, constraint or trigger with it. Leading
+    /// underscores are ignored, so the name of an array type also finds the type of its elements.
+    pub fn name(name: &str) -> Tag {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(name.trim_start_matches('_').as_bytes());
+        Tag::Name(hasher.finish())
+    }
 }
 
 /// Returns the tags of the runs of letters and digits in a text, regardless of their ASCII case.

@@ -2,6 +2,7 @@
 
 use crate::catalog::objects::object::comment_keys;
 use crate::{Column, ColumnId, DatabaseId, ObjectId, RelationId, RelationName, SchemaId, Securable, TypeKind, TypeRef};
+use std::collections::BTreeMap;
 
 queries! {
     /// Queries about objects of any kind.
@@ -84,14 +85,17 @@ impl<'a> Objects<'a> {
 
     /// Returns all comments.
     pub fn all_comments(self) -> impl Iterator<Item = (ObjectId, &'a str)> {
-        let on_relations = self.catalog.comments.iter().flat_map(|(id, comments)| {
-            comments.iter().map(|(number, text)| match u16::try_from(*number) {
-                Ok(column @ 1..) => (ObjectId::Column(*id, ColumnId(column)), text.as_str()),
-                _ => (ObjectId::Relation(*id), text.as_str()),
-            })
-        });
+        let on_relations = self.catalog.comments.iter().flat_map(|(id, comments)| relation_comments(*id, comments));
         on_relations
             .chain(self.catalog.annotations.comments.iter().map(|(object, text)| (object.clone(), text.as_str())))
+    }
+
+    /// Returns the comments on a schema, or on a member of a schema and its parts.
+    pub fn comments_of(self, id: RelationId) -> Vec<(ObjectId, &'a str)> {
+        let on_relation = self.catalog.comments.get(&id).into_iter().flat_map(|all| relation_comments(id, all));
+        let is_own = |object: &ObjectId| object.root() == Some(id) || *object == ObjectId::Schema(SchemaId(id.0));
+        let others = self.catalog.annotations.comments.iter().filter(|(object, _)| is_own(object));
+        on_relation.chain(others.map(|(object, text)| (object.clone(), text.as_str()))).collect()
     }
 
     /// Returns the existing object with a key of [`AccessControl`](crate::AccessControl).
@@ -167,4 +171,11 @@ impl<'a> Objects<'a> {
     pub fn needs_sort_key(self, column: &Column) -> bool {
         !column.has_stored_equality() || !self.catalog.collations.is_deterministic(column.collation.as_ref())
     }
+}
+
+fn relation_comments(id: RelationId, comments: &BTreeMap<u32, String>) -> impl Iterator<Item = (ObjectId, &str)> {
+    comments.iter().map(move |(number, text)| match u16::try_from(*number) {
+        Ok(column @ 1..) => (ObjectId::Column(id, ColumnId(column)), text.as_str()),
+        _ => (ObjectId::Relation(id), text.as_str()),
+    })
 }

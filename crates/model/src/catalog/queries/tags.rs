@@ -6,7 +6,7 @@
 use crate::catalog::objects::tag::words;
 use crate::{
     CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, Fragmentation, Generated,
-    Index, RelationId, Replication, SiteId, Table, Tag, TypeRef,
+    Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef,
 };
 use std::collections::BTreeSet;
 
@@ -41,7 +41,30 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
     for text in catalog.texts().of(id).into_iter().flat_map(|(_, texts)| texts) {
         tags.extend(words(text));
     }
+    add_identifiers(catalog, id, &mut tags);
     tags
+}
+
+/// Adds the names of an object and its parts, and those object IDs of its parts that are not derived from its own.
+fn add_identifiers(catalog: &Catalog, id: RelationId, tags: &mut BTreeSet<Tag>) {
+    tags.extend(catalog.relation_name(id).map(|name| Tag::name(name)));
+    tags.extend(catalog.routines.get(&id).map(|routine| Tag::name(&routine.name)));
+    if let Some(table) = catalog.tables.get(&id) {
+        tags.extend(table.fragments.iter().map(|fragment| Tag::name(&fragment.name)));
+        tags.extend(table.index_names().map(|name| Tag::name(name)));
+        tags.extend(table.checks.iter().map(|check| Tag::name(&check.name)));
+        tags.extend(table.foreign_keys.iter().map(|key| Tag::name(&key.name)));
+    }
+    if let Some(ty) = catalog.types.get(&id) {
+        tags.extend(ty.names().map(|(name, _)| Tag::name(name)));
+        if let TypeKind::Domain(domain) = &ty.kind {
+            tags.extend(domain.checks.iter().flat_map(|check| [Tag::name(&check.name), Tag::Part(check.oid)]));
+        }
+    }
+    for trigger in catalog.triggers.of(id) {
+        tags.extend([Tag::name(trigger.declared_name()), Tag::Part(trigger.id.0)]);
+    }
+    tags.extend(catalog.row_security.policies_of(id).iter().map(|policy| Tag::Part(policy.id.0)));
 }
 
 fn add_column(collations: &Collations, column: &Column, tags: &mut BTreeSet<Tag>) {
