@@ -6,7 +6,7 @@
 use super::plan::RowPlan;
 use crate::access::Identity;
 use crate::names;
-use atoll_model::{Catalog, ColumnId, DetailValues, Error, ErrorKind, Privileges, RelationId, Securable, Table};
+use atoll_model::{Catalog, ColumnId, DetailValues, Error, ErrorKind, Privileges, RelationId, Securable, Table, Tag};
 use atoll_ports::cluster::Transaction;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -90,26 +90,22 @@ fn possible_tables<'a>(
     identity: &Identity,
     targets: &[Arc<Table>],
 ) -> Vec<&'a Table> {
-    let all = catalog.tables().values().map(Arc::as_ref);
-    let mut tables: Vec<&Table> =
-        all.filter(|table| catalog.schemas().database_of(table.name.schema()) == identity.database).collect();
-    let mut reached: BTreeSet<RelationId> = match error.detail_values() {
-        DetailValues::Key { table, .. } => BTreeSet::from([*table]),
+    let mut pending: Vec<RelationId> = match error.detail_values() {
+        DetailValues::Key { table, .. } => vec![*table],
         _ => targets.iter().map(|table| table.id).collect(),
     };
-    if !reached.is_empty() {
-        // A change can cascade to the tables that reference its target.
-        let mut count = 0;
-        while count < reached.len() {
-            count = reached.len();
-            for table in &tables {
-                if table.foreign_keys.iter().any(|key| reached.contains(&key.parent)) {
-                    reached.insert(table.id);
-                }
-            }
-        }
-        tables.retain(|table| reached.contains(&table.id));
+    if pending.is_empty() {
+        pending.extend(catalog.tables().keys());
     }
+    // A change can cascade to the tables that reference its target.
+    let mut reached = BTreeSet::new();
+    while let Some(id) = pending.pop() {
+        if reached.insert(id) {
+            pending.extend(catalog.tags().ids(Tag::References(id)));
+        }
+    }
+    let mut tables: Vec<&Table> = reached.iter().filter_map(|id| catalog.tables().get(id)).map(Arc::as_ref).collect();
+    tables.retain(|table| catalog.schemas().database_of(table.name.schema()) == identity.database);
     if let Some(name) = error.table_name() {
         tables.retain(|table| catalog.names().secured_relation(table.name.sibling(name)) == Some(table.id));
     }

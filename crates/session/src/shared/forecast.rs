@@ -4,12 +4,12 @@
 //! counts only if its routine has a privilege on the object, so that no role can lock a table just by naming it.
 
 use atoll_model::{
-    Catalog, CatalogVersion, Deferral, Privileges, ReferentialAction, RelationId, RelationName, Routine, RoutineBody,
-    SchemaId, Securable, SiteId, Table, TriggerFunction,
+    Catalog, CatalogVersion, Deferral, Privileges, ReferentialAction, RelationId, Routine, RoutineBody, SchemaId,
+    Securable, SiteId, Table, Tag, TriggerFunction,
 };
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -100,7 +100,6 @@ struct Search<'a> {
     catalog: &'a Catalog,
     identity: &'a Identity,
     may_write: bool,
-    names: HashMap<&'a str, Vec<(RelationId, SchemaId)>>,
     /// The objects to visit, each with the role that uses it.
     pending: Vec<(RelationId, &'a str)>,
     group: Option<SiteId>,
@@ -108,15 +107,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn new(catalog: &'a Catalog, identity: &'a Identity, may_write: bool) -> Self {
-        let mut names: HashMap<&'a str, Vec<(RelationId, SchemaId)>> = HashMap::new();
-        let mut add = |id: RelationId, name: &'a RelationName| {
-            names.entry(name.as_str()).or_default().push((id, name.schema()));
-        };
-        catalog.tables().iter().for_each(|(id, table)| add(*id, &table.name));
-        catalog.views().iter().for_each(|(id, view)| add(*id, &view.name));
-        catalog.sequences().iter().for_each(|(id, sequence)| add(*id, &sequence.name));
-        catalog.routines().iter().for_each(|(id, routine)| add(*id, &routine.name));
-        Search { catalog, identity, may_write, names, pending: vec![], group: None }
+        Search { catalog, identity, may_write, pending: vec![], group: None }
     }
 
     fn run(mut self) -> Option<Arc<Forecast>> {
@@ -212,8 +203,9 @@ impl<'a> Search<'a> {
             if SESSION_FUNCTIONS.iter().any(|prefix| word.starts_with(*prefix)) {
                 return None;
             }
-            for &(id, schema) in self.names.get(*word).into_iter().flatten() {
-                if is_visible(schema)
+            for id in catalog.tags().ids(Tag::name(word)) {
+                let name = catalog.relation_name(id).or_else(|| Some(&catalog.routines().get(&id)?.name));
+                if name.is_some_and(|name| name.as_str() == *word && is_visible(name.schema()))
                     && catalog.security().privileges_of(role, Securable::Relation(id)) != Privileges::NONE
                 {
                     self.pending.push((id, role));
