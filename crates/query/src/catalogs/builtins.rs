@@ -47,6 +47,7 @@ pub(super) fn schemas<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
     all.extend(
         cx.reader.catalog.schemas().in_database(cx.reader.path.database()).map(|own| (own.name.as_str(), own.id.0)),
     );
+    all.retain(|(_, oid)| cx.scope.has_schema(*oid));
     all.sort_by_key(|(_, oid)| *oid);
     all
 }

@@ -4,8 +4,7 @@ use super::declare::list;
 use super::table::Context;
 use crate::system::members::{IndexEntry, TableEntry};
 use crate::system::{definitions as def, operator_classes};
-use atoll_model::{Catalog, CheckOption, Fragment, RelationId, RelationName, SchemaId, Table, TypeKind};
-use std::collections::HashSet;
+use atoll_model::{Catalog, CheckOption, Fragment, RelationId, RelationName, SchemaId, Table, Tag, TypeKind};
 
 const HEAP_METHOD: u32 = 2;
 
@@ -16,15 +15,13 @@ pub(super) struct Class<'a> {
     pub id: RelationId,
     pub name: RelationName,
     pub kind: char,
-    /// Also true on either side of a foreign key, which PostgreSQL implements with triggers.
-    pub has_triggers: bool,
     pub table: Option<TableEntry<'a>>,
     pub index: Option<IndexEntry<'a>>,
 }
 
 impl<'a> Class<'a> {
     pub fn new(id: RelationId, name: &RelationName, kind: char) -> Self {
-        Class { oid: id.0, id, name: name.clone(), kind, has_triggers: false, table: None, index: None }
+        Class { oid: id.0, id, name: name.clone(), kind, table: None, index: None }
     }
 
     pub fn of_table(entry: TableEntry<'a>) -> Self {
@@ -61,6 +58,14 @@ impl<'a> Class<'a> {
 
     pub fn has_indexes(&self) -> bool {
         self.table.is_some_and(|entry| !entry.indexes().is_empty())
+    }
+
+    /// Also returns true on either side of a foreign key, which PostgreSQL implements with triggers.
+    pub fn has_triggers(&self, catalog: &Catalog) -> bool {
+        let is_related = |entry: TableEntry<'_>| {
+            !entry.table.foreign_keys.is_empty() || catalog.tags().any(Tag::References(self.id))
+        };
+        self.index.is_none() && (catalog.triggers().contains_key(&self.id) || self.table.is_some_and(is_related))
     }
 
     pub fn is_populated(&self, catalog: &Catalog) -> bool {
@@ -110,35 +115,37 @@ impl<'a> Class<'a> {
 
 /// Returns the user-defined relations of the current database.
 pub(super) fn classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
-    let reader = cx.reader;
     let mut all = vec![];
-    for entry in reader.entries() {
+    for entry in cx.entries() {
         all.push(Class::of_table(entry));
         all.extend(entry.indexes().into_iter().map(Class::of_index));
     }
-    all.extend(reader.views().map(|view| Class::new(view.id, &view.name, 'v')));
-    all.extend(reader.sequences().map(|sequence| Class::new(sequence.id, &sequence.name, 'S')));
-    let composites = reader.types().filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
+    all.extend(cx.views().map(|view| Class::new(view.id, &view.name, 'v')));
+    all.extend(cx.sequences().map(|sequence| Class::new(sequence.id, &sequence.name, 'S')));
+    let composites = cx.types().filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
     all.extend(composites.map(|ty| Class::new(ty.id, &ty.name, 'c')));
-    let related = reader.tables().flat_map(|table| table.foreign_keys.iter().flat_map(|key| [table.id, key.parent]));
-    let with_triggers: HashSet<RelationId> = related.chain(cx.catalog.triggers().keys().copied()).collect();
-    for class in &mut all {
-        class.has_triggers = class.index.is_none() && with_triggers.contains(&class.id);
-    }
     all
 }
 
 /// Like [`classes`], with PostgreSQL's system tables. Tools would take the views of the schema `atoll` for the user's.
 pub(super) fn all_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
-    let system = cx.system_tables.values().map(|table| table.definition()).filter_map(|table| {
+    let mut all = classes(cx);
+    all.extend(system_classes(cx).into_iter().filter(|class| class.name.schema().0 != def::ATOLL));
+    all
+}
+
+/// Returns the system tables of all schemas.
+pub(super) fn system_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
+    let tables = cx.system_tables.values().map(|table| table.definition());
+    list(tables.filter(|table| cx.scope.has_built_in(table.oid, &table.name)).filter_map(|table| {
         let (schema, kind) = match table.schema.as_str() {
             super::table::PG_CATALOG => (def::PG_CATALOG, 'r'),
             super::table::INFORMATION_SCHEMA => (def::INFORMATION_SCHEMA, 'v'),
-            _ => return None,
+            _ => (def::ATOLL, 'v'),
         };
-        Some(Class::new(RelationId(table.oid), &RelationName::new(SchemaId(schema), &table.name), kind))
-    });
-    list(classes(cx).into_iter().chain(system))
+        let class = || Class::new(RelationId(table.oid), &RelationName::new(SchemaId(schema), &table.name), kind);
+        cx.scope.has_schema(schema).then(class)
+    }))
 }
 
 /// Returns the relations whose `relkind` is among `kinds`.

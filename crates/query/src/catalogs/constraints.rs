@@ -16,7 +16,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 fn index_table() -> Declaration {
-    declare! { pg_index(cx) for index in cx.reader.entries().flat_map(TableEntry::indexes) =>
+    declare! { pg_index(cx) for index in cx.entries().flat_map(TableEntry::indexes) =>
         indexrelid: oid = index.oid, indrelid: oid = index.owner.oid(), indnatts: int2 = index.column_names().len(),
         indnkeyatts: int2 = index.definition.keys.len(), indisunique: bool = index.definition.unique,
         indnullsnotdistinct: bool = index.definition.nulls_not_distinct, indisprimary: bool = index.is_primary,
@@ -135,11 +135,11 @@ impl<'a> Constraint<'a> {
 
 pub(super) fn constraints<'a>(cx: &Context<'a>) -> Vec<Constraint<'a>> {
     let mut all = vec![];
-    for entry in cx.reader.entries().flat_map(TableEntry::constraints) {
+    for entry in cx.entries().flat_map(TableEntry::constraints) {
         let own = Constraint::new(entry.oid, entry.owner.table.name.sibling(&entry.name), entry.code());
         all.push(Constraint { deferral: entry.deferral(), relation: entry.owner.oid(), entry: Some(entry), ..own });
     }
-    for ty in cx.reader.types() {
+    for ty in cx.types() {
         for check in domain_checks(ty) {
             let own = Constraint::new(check.oid, ty.name.sibling(&check.name), 'c');
             all.push(Constraint { domain: Some((ty.id, check)), ..own });

@@ -67,9 +67,13 @@ pub(super) fn is_local(cx: &Context<'_>, object: &ObjectId) -> bool {
 
 fn comments<'a>(cx: &Context<'a>, includes: impl Fn(&ObjectId) -> bool) -> Vec<(Address, &'a str)> {
     let catalog = cx.reader.catalog;
-    let schemas = catalog.schemas().keys().copied().map(ObjectId::Schema);
-    let mut all = list(catalog.objects().all_comments());
-    for object in schemas.chain(catalog.extensions().keys().copied().map(ObjectId::Extension)) {
+    let schemas = catalog.schemas().keys().copied().filter(|id| cx.scope.has_oid(id.0)).map(ObjectId::Schema);
+    let extensions = cx.scope.select(catalog.extensions()).into_iter().map(|(id, _)| ObjectId::Extension(id));
+    let mut all = match cx.scope.oids() {
+        Some(oids) => list(oids.iter().flat_map(|oid| catalog.objects().comments_of(RelationId(*oid)))),
+        None => list(catalog.objects().all_comments()),
+    };
+    for object in schemas.chain(extensions) {
         if let (None, Some(text)) =
             (catalog.objects().comment_on(&object), addresses::initial_comment(catalog, &object))
         {
@@ -189,7 +193,7 @@ impl Graph<'_> {
                 _ => {}
             }
         }
-        for defined in reader.types() {
+        for defined in self.cx.types() {
             let own = ty(defined.id.0);
             self.on_schema(own, &defined.name);
             defined.components().into_iter().for_each(|component| self.on_type(own, component));
@@ -205,7 +209,7 @@ impl Graph<'_> {
     fn routines_and_rules(&mut self) {
         let reader = self.cx.reader;
         let routine = |id: RelationId| Address::new(class::ROUTINE, id.0);
-        for defined in reader.routines_and_operators() {
+        for defined in self.cx.routines_and_operators() {
             let Some(own) = Address::of(reader.catalog, &ObjectId::Routine(defined.id)) else { continue };
             self.on_schema(own, &defined.name);
             defined.types().for_each(|ty| self.on_type(own, *ty));
@@ -245,7 +249,7 @@ impl Graph<'_> {
     fn texts(&mut self) {
         let cx = self.cx;
         let catalog = self.cx.reader.catalog;
-        for (object, used) in cx.reader.relations.text_dependencies().iter().filter(|(own, _)| is_local(&cx, own)) {
+        for (object, used) in cx.text_dependencies().iter().filter(|(own, _)| is_local(&cx, own)) {
             let own = match (object, Address::of(catalog, object)) {
                 (_, None) => continue,
                 (ObjectId::Relation(id), _) => Address::new(class::RULE, id.0),

@@ -64,7 +64,7 @@ async fn statistics_rows(cx: Context<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     let reads_counters = cx.read.iter().any(|column| *column >= FIRST_COUNTER_COLUMN);
     let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
-    for entry in cx.reader.entries().flat_map(TableEntry::indexes) {
+    for entry in cx.entries().flat_map(TableEntry::indexes) {
         let table = entry.owner.table;
         let sum = index_subject(&entry).and_then(|subject| total(&reports, subject));
         let count = |event: Event| sum.map_or(Value::Null, |sum| number(sum.counts.get(event)));

@@ -13,6 +13,8 @@ pub(super) const CLASS: u32 = 2613;
 /// Maximum number of rows that a statement generates without the contents of pages, and with them.
 const MAX_ROWS: usize = 1 << 22;
 const MAX_PAGES: usize = 1 << 17;
+/// Maximum number of comments that are read one by one.
+const MAX_LOOKUPS: usize = 4;
 const DATA_COLUMN: usize = 2;
 
 pub(super) fn pages() -> Declaration {
@@ -59,7 +61,15 @@ pub(super) async fn access_lists(cx: Context<'_>) -> Result<Vec<(u32, LargeObjec
 
 /// Returns the rows that large objects have in `pg_description`.
 pub(super) async fn comments(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
-    let mut rows = read(cx, "SELECT id::pg_catalog.oid, 0, comment FROM @comments LIMIT $1", MAX_ROWS).await?;
+    let mut rows = Vec::new();
+    if let Some(oids) = cx.scope.oids().filter(|oids| oids.len() <= MAX_LOOKUPS) {
+        for oid in oids {
+            let query = "SELECT id::pg_catalog.oid, 0, comment FROM @comments WHERE id = $1";
+            rows.extend(cx.session.query_large_objects(query, i64::from(*oid)).await?);
+        }
+    } else {
+        rows = read(cx, "SELECT id::pg_catalog.oid, 0, comment FROM @comments LIMIT $1", MAX_ROWS).await?;
+    }
     rows.iter_mut().for_each(|row| row.insert(1, Datum::Oid(CLASS)));
     Ok(rows)
 }

@@ -1,7 +1,7 @@
 //! The system tables of the schemas `pg_catalog`, `information_schema` and `atoll`.
 //!
 //! Invariant: rows are generated from the catalog and the cluster's statistics only when a query reads them, so tables
-//! that a query does not read cost nothing.
+//! that a query does not read cost nothing. A restriction on one of a table's keys limits that work to a [`Scope`].
 
 mod activity;
 mod atoll;
@@ -13,6 +13,7 @@ mod builtins;
 mod change_log;
 mod changefeeds;
 mod class;
+mod conditions;
 mod constraints;
 mod damage;
 mod declare;
@@ -22,6 +23,7 @@ mod groups;
 mod index_usage;
 mod information_schema;
 mod jobs;
+mod keys;
 mod large_objects;
 mod leaderless;
 mod lookup;
@@ -38,6 +40,7 @@ mod roles;
 mod routines;
 mod rows;
 mod rules;
+mod scope;
 mod segments;
 mod sequences;
 mod sessions;
@@ -54,7 +57,9 @@ mod under_replicated;
 mod unsupported;
 mod views;
 
+pub(crate) use conditions::expose_keys;
 pub use lookup::SystemRows;
+pub use scope::Scope;
 pub(crate) use sequences::SEQUENCE;
 pub(crate) use table::ATOLL;
 pub use table::{Context, SystemTable};
@@ -182,6 +187,11 @@ pub(crate) fn by_name(schema: &str, name: &str) -> Option<&'static SystemTable> 
     TABLES.values().find(|table| table.definition().name == name && table.definition().schema == schema)
 }
 
+/// Returns true for a system table whose rows can be found by keys.
+pub(crate) fn has_keys(table: &algebra::Table) -> bool {
+    TABLES.contains_key(&table.oid) && !table.indexes.is_empty()
+}
+
 /// Returns the OID of a system table.
 pub(crate) fn oid_of(schema: &str, name: &str) -> Option<u32> {
     Some(by_name(schema, name)?.definition().oid)
@@ -214,6 +224,13 @@ mod tests {
             for column in &table.columns {
                 assert!(column.ty.is_supported(), "{}.{}", table.name, column.name);
             }
+        }
+    }
+
+    #[test]
+    fn every_table_with_keys_exists() {
+        for (name, _) in keys::KEYS {
+            assert!(by_name(PG_CATALOG, name).or_else(|| by_name(INFORMATION_SCHEMA, name)).is_some(), "{name}");
         }
     }
 

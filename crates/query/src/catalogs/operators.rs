@@ -58,7 +58,7 @@ fn operators<'a>(cx: &Context<'a>) -> Vec<Operator<'a>> {
         result: own.function.result.oid(),
         function: own.function.oid,
     });
-    let defined = cx.reader.routines_and_operators().filter(|own| own.kind == RoutineKind::Operator);
+    let defined = cx.routines_and_operators().filter(|own| own.kind == RoutineKind::Operator);
     list(built_in.chain(defined.map(|own| Operator {
         oid: own.id.0,
         name: own.name.as_str(),

@@ -15,7 +15,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         inhrelid: oid = class.oid, inhparent: oid = class.parent(), inhseqno: int4 = 1, inhdetachpending: bool = false,
     };
     let partitioned = declare! { pg_partitioned_table(cx)
-        for entry in cx.reader.entries().filter(|entry| entry.is_partitioned()) =>
+        for entry in cx.entries().filter(|entry| entry.is_partitioned()) =>
         partrelid: oid = entry.oid(),
         partstrat: char = def::partition_key(entry.table, entry.position()).map(|key| key.to_lowercase()),
         partnatts: int2 = key_numbers(entry).len(),
@@ -71,7 +71,7 @@ fn class_table() -> Declaration {
         relisshared: bool = false, relpersistence: char = class.persistence(cx.catalog), relkind: char = class.kind,
         relnatts: int2 = Attribute::of(cx, &class).len(),
         relchecks: int2 = class.table.into_iter().flat_map(TableEntry::constraints).filter(|c| c.code() == 'c').count(),
-        relhasrules: bool = matches!(class.kind, 'v' | 'm'), relhastriggers: bool = class.has_triggers,
+        relhasrules: bool = matches!(class.kind, 'v' | 'm'), relhastriggers: bool = class.has_triggers(cx.catalog),
         relhassubclass: bool = matches!(class.kind, 'p' | 'I'),
         relrowsecurity: bool = cx.catalog.row_security().get(&RelationId(class.oid)).is_some_and(|own| own.enabled),
         relforcerowsecurity: bool = cx.catalog.row_security().get(&RelationId(class.oid)).is_some_and(|own| own.forced),

@@ -73,7 +73,7 @@ fn procedures() -> Declaration {
 }
 
 fn aggregates() -> Declaration {
-    declare! { pg_aggregate(cx) for (id, own) in cx.reader.routines().filter_map(aggregate) =>
+    declare! { pg_aggregate(cx) for (id, own) in cx.routines().filter_map(aggregate) =>
         aggfnoid: regproc = regproc(cx, id.0), aggkind: char = 'n', aggnumdirectargs: int2 = 0,
         aggtransfn: regproc = regproc(cx, support_oid(own.transition)),
         aggfinalfn: regproc = regproc(cx, own.finish.map_or(0, support_oid)),
@@ -92,9 +92,12 @@ fn aggregates() -> Declaration {
 
 fn routines<'a>(cx: &Context<'a>) -> Vec<Cow<'a, Routine>> {
     let installed = catalog::extensions().iter().flat_map(|extension| extension.functions());
+    let installed = installed.filter(|own| cx.scope.has_built_in(own.oid, own.name));
     let installed = installed.filter_map(|own| Some(signatures::built_in(own, cx.reader.extension_schema(own.oid)?)));
-    let mut all: Vec<Cow<'a, Routine>> = list(BUILT_IN.iter().map(Cow::Borrowed));
-    all.extend(installed.map(Cow::Owned).chain(cx.reader.routines().map(Cow::Borrowed)));
+    let built_in: &[Routine] = if cx.scope.has_schema(def::PG_CATALOG) { &BUILT_IN } else { &[] };
+    let built_in = built_in.iter().filter(|own| cx.scope.has_built_in(own.id.0, &own.name));
+    let mut all: Vec<Cow<'a, Routine>> = list(built_in.map(Cow::Borrowed));
+    all.extend(installed.map(Cow::Owned).chain(cx.routines().map(Cow::Borrowed)));
     all
 }
 

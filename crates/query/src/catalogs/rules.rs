@@ -93,9 +93,9 @@ fn trigger_table() -> Declaration {
 /// Returns the triggers of the current database.
 pub(super) fn triggers<'a>(cx: &Context<'a>) -> Vec<TriggerEntry<'a>> {
     let catalog = cx.reader.catalog;
-    let relations = catalog.triggers().keys().filter_map(|id| Some((*id, catalog.relation_name(*id)?)));
-    let relations = relations.filter(|(_, name)| cx.reader.contains(name));
-    list(relations.flat_map(|(id, _)| TriggerEntry::all(catalog, id)))
+    let relations = cx.scope.select(catalog.triggers()).into_iter().map(|(id, _)| id);
+    let relations = relations.filter(|id| catalog.relation_name(*id).is_some_and(|name| cx.includes(name)));
+    list(relations.flat_map(|id| TriggerEntry::all(catalog, id)).filter(|entry| cx.scope.has_oid(entry.relation)))
 }
 
 fn function_oid(trigger: &Trigger) -> u32 {
@@ -122,8 +122,7 @@ fn type_bits(trigger: &Trigger) -> i16 {
 pub(super) fn policies<'a>(cx: &Context<'a>) -> Vec<(&'a Table, &'a Policy)> {
     let catalog = cx.reader.catalog;
     list(
-        cx.reader
-            .tables()
+        cx.tables()
             .flat_map(|table| catalog.row_security().policies_of(table.id).iter().map(move |own| (table, &**own))),
     )
 }

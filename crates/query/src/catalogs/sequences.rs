@@ -25,7 +25,7 @@ pub(crate) static SEQUENCE: LazyLock<SystemTable> = LazyLock::new(|| {
 });
 
 pub(super) fn tables() -> Vec<Declaration> {
-    let definitions = declare! { pg_sequence(cx) for own in cx.reader.sequences() =>
+    let definitions = declare! { pg_sequence(cx) for own in cx.sequences() =>
         seqrelid: oid = own.id.0, seqtypid: oid = own.data_type().pg_oid(), seqstart: int8 = own.start,
         seqincrement: int8 = own.increment, seqmax: int8 = own.max, seqmin: int8 = own.min,
         seqcache: int8 = own.traits.cache.unwrap_or(1), seqcycle: bool = own.cycle,
@@ -50,7 +50,7 @@ async fn position(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
 }
 
 async fn overview(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
-    let sequences = list(cx.reader.sequences());
+    let sequences = list(cx.sequences());
     let mut rows = vec![];
     for own in sequences {
         let mut last = None;

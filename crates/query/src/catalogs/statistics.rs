@@ -71,12 +71,12 @@ pub(super) fn tables() -> Vec<Declaration> {
 fn relation_views() -> Vec<Declaration> {
     let tables = table("pg_stat_xact_user_tables", TRANSACTION_TABLES, transaction_table_rows);
     let indexes = declare! { pg_statio_user_indexes(cx)
-        for index in cx.reader.entries().flat_map(TableEntry::indexes) =>
+        for index in cx.entries().flat_map(TableEntry::indexes) =>
         relid: oid = index.owner.oid(), indexrelid: oid = index.oid,
         schemaname: name = cx.schema(&index.owner.table.name), relname: name = &index.owner.name(),
         indexrelname: name = &index.name, idx_blks_read: int8, idx_blks_hit: int8,
     };
-    let sequences = declare! { pg_statio_user_sequences(cx) for sequence in cx.reader.sequences() =>
+    let sequences = declare! { pg_statio_user_sequences(cx) for sequence in cx.sequences() =>
         relid: oid = sequence.id.0, schemaname: name = cx.schema(&sequence.name), relname: name = &sequence.name,
         blks_read: int8, blks_hit: int8,
     };
@@ -125,9 +125,7 @@ struct ColumnEstimate<'a> {
 fn column_estimates<'a>(cx: &Context<'a>) -> Vec<ColumnEstimate<'a>> {
     let security = cx.rights.security();
     let mut estimates = Vec::new();
-    let is_shown =
-        |table: &Table| cx.reader.contains(&table.name) && !security.is_row_security_active(table.id, cx.user);
-    for table in cx.catalog.tables().values().filter(|table| is_shown(table)) {
+    for table in cx.tables().filter(|table| !security.is_row_security_active(table.id, cx.user)) {
         let Some(statistics) = cx.cluster.sites().table_statistics(table) else { continue };
         for (position, column) in table.columns.iter().enumerate().filter(|(_, column)| !column.hidden) {
             if security.privileges_of(cx.user, Securable::Column(table.id, column.id)).contains(Privileges::SELECT)
@@ -190,7 +188,7 @@ async fn table_rows(cx: Context<'_>) -> Vec<Row> {
     let columns = read_columns(&cx, TABLES);
     let reads_counters = columns.iter().flatten().any(|name| event_named(name).is_some() || name.starts_with("last_"));
     let reports = if reads_counters { monitor.counters().await } else { NodeReports::new() };
-    list(cx.reader.tables().map(|table| {
+    list(cx.tables().map(|table| {
         let sum = total(&reports, Subject::Table(table.id));
         list(columns.iter().map(|column| match *column {
             Some("n_live_tup") => Value::Int8(table_size(&cx, table).0),
@@ -205,7 +203,7 @@ async fn table_rows(cx: Context<'_>) -> Vec<Row> {
 fn transaction_table_rows(cx: &Context<'_>) -> Vec<Row> {
     let columns = read_columns(cx, TRANSACTION_TABLES);
     let counts = |subject: Subject| Some(cx.session.counters().get(subject).unwrap_or_default());
-    list(cx.reader.tables().map(|table| list(columns.iter().map(|column| table_value(cx, table, *column, counts)))))
+    list(cx.tables().map(|table| list(columns.iter().map(|column| table_value(cx, table, *column, counts)))))
 }
 
 fn table_value(
@@ -236,14 +234,14 @@ fn table_value(
 async fn function_rows(cx: Context<'_>) -> Vec<Row> {
     let monitor = cx.cluster.monitor();
     let reports = monitor.counters().await;
-    let called = cx.reader.routines().filter(|routine| has_entry(&reports, Subject::Function(routine.id)));
+    let called = cx.routines().filter(|routine| has_entry(&reports, Subject::Function(routine.id)));
     list(called.map(|routine| {
         function_row(&cx, routine, total(&reports, Subject::Function(routine.id)).map(|sum| sum.counts))
     }))
 }
 
 fn transaction_function_rows(cx: &Context<'_>) -> Vec<Row> {
-    list(cx.reader.routines().filter_map(|routine| {
+    list(cx.routines().filter_map(|routine| {
         let counts = cx.session.counters().get(Subject::Function(routine.id))?;
         Some(function_row(cx, routine, Some(counts)))
     }))

@@ -5,25 +5,41 @@
 //!
 //! Invariant: [`SystemTable::rows`] returns values of the declared types.
 
+use super::keys::{self, KEYS, Key};
 use super::rows::Rows;
+use super::scope::Scope;
 use crate::access::SessionAccess;
 use crate::datums;
 use crate::system::lookup::{self, regproc};
-use crate::system::{Reader, acl, definitions};
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, RelationName, Result, Row, Securable, SqlType, Value, Zone};
+use crate::system::members::TableEntry;
+use crate::system::{Reader, TextDependencies, acl, definitions};
+use atoll_model::{
+    Catalog, DatabaseId, Error, ErrorKind, PersistentMap, RelationId, RelationName, Result, Routine, Row, Securable,
+    Sequence, SqlType, Table, UserType, Value, View, Zone,
+};
 use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra;
-use atoll_sql::catalog::{TypeId, type_named};
+use atoll_sql::catalog::{TypeId, functions, type_named};
+use atoll_sql::eval::ScanRequest;
 use atoll_sql::types::{Array, Datum, Settings, Type};
 use futures::future::BoxFuture;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 
 pub(crate) const ATOLL: &str = "atoll";
 
 pub(crate) const PG_CATALOG: &str = "pg_catalog";
+
+/// The estimated rows of a table without keys, and the least for one with keys.
+const DEFAULT_ROWS: usize = 100;
+const MIN_KEYED_ROWS: usize = 1000;
+/// The cost of starting a lookup, in generated rows: with local state, and if it may have to query a site.
+const LOOKUP_ROWS: usize = 16;
+const WAITING_LOOKUP_ROWS: usize = 256;
 
 /// The inputs from which a system table's rows are generated.
 #[derive(Clone, Copy)]
@@ -44,6 +60,8 @@ pub struct Context<'a> {
     pub user: &'a str,
     /// The indexes of the columns that the statement reads. The other columns have arbitrary values.
     pub read: &'a [usize],
+    /// The objects whose rows are needed. A generator may return further rows.
+    pub scope: &'a Scope,
     /// All system tables, by OID.
     pub system_tables: &'a BTreeMap<u32, SystemTable>,
 }
@@ -52,6 +70,62 @@ impl<'a> Context<'a> {
     /// Finds a table of `pg_catalog` by name.
     pub(super) fn catalog_table(&self, name: &str) -> Option<&'a SystemTable> {
         self.system_tables.values().find(|table| table.definition.name == name && table.definition.schema == PG_CATALOG)
+    }
+
+    /// Returns true if a user-defined object is in the current database, and in a schema of the scope.
+    pub(super) fn includes(&self, name: &RelationName) -> bool {
+        self.scope.has_schema(name.schema().0) && self.reader.contains(name)
+    }
+
+    /// Returns those objects of a collection that are in the scope.
+    fn objects<T>(&self, all: &'a PersistentMap<RelationId, Arc<T>>, name: fn(&T) -> &RelationName) -> IntoIter<&'a T> {
+        let mut objects: Vec<&'a T> = self.scope.select(all).into_iter().map(|(_, object)| &**object).collect();
+        objects.retain(|object| self.includes(name(object)));
+        objects.into_iter()
+    }
+
+    pub(super) fn tables(&self) -> IntoIter<&'a Table> {
+        self.objects::<Table>(self.reader.catalog.tables(), |table| &table.name)
+    }
+
+    /// Returns the tables, each followed by its partitions.
+    pub(super) fn entries(&self) -> IntoIter<TableEntry<'a>> {
+        let catalog = self.reader.catalog;
+        let all = self.tables().flat_map(|table| TableEntry::of(catalog, table).with_partitions());
+        Vec::from_iter(all.filter(|entry| self.scope.has_oid(entry.oid()))).into_iter()
+    }
+
+    pub(super) fn views(&self) -> IntoIter<&'a View> {
+        self.objects::<View>(self.reader.catalog.views(), |view| &view.name)
+    }
+
+    pub(super) fn sequences(&self) -> IntoIter<&'a Sequence> {
+        self.objects::<Sequence>(self.reader.catalog.sequences(), |sequence| &sequence.name)
+    }
+
+    pub(super) fn types(&self) -> IntoIter<&'a UserType> {
+        self.objects::<UserType>(self.reader.catalog.types(), |ty| &ty.name)
+    }
+
+    pub(super) fn routines(&self) -> IntoIter<&'a Routine> {
+        Vec::from_iter(self.routines_and_operators().filter(|routine| routine.kind.is_callable())).into_iter()
+    }
+
+    /// Returns the routines together with the operators and casts.
+    pub(super) fn routines_and_operators(&self) -> IntoIter<&'a Routine> {
+        self.objects::<Routine>(self.reader.catalog.routines(), |routine| &routine.name)
+    }
+
+    /// Returns the dependencies of the objects' stored texts, in any database.
+    pub(super) fn text_dependencies(&self) -> Cow<'a, [TextDependencies]> {
+        let relations = self.reader.relations;
+        let Some(oids) = self.scope.oids() else { return Cow::Borrowed(relations.text_dependencies()) };
+        let mut all = Vec::new();
+        for (object, texts) in oids.iter().flat_map(|oid| self.reader.catalog.texts().of(RelationId(*oid))) {
+            let used = crate::system::texts::dependencies(relations, &object, &texts);
+            all.push((object, used));
+        }
+        Cow::Owned(all)
     }
 
     /// Returns the name of the current database.
@@ -136,6 +210,8 @@ pub(super) fn empty(name: &'static str, columns: &'static str) -> Declaration {
 pub struct SystemTable {
     definition: Arc<algebra::Table>,
     rows: RowGenerator,
+    /// The keys, each with the index of its column.
+    keys: Vec<(usize, Key)>,
 }
 
 impl SystemTable {
@@ -147,7 +223,11 @@ impl SystemTable {
     ) -> Self {
         let columns = columns.split_whitespace().map(parse_column).collect::<Option<Vec<_>>>();
         let columns = columns.expect("every declared column has a built-in type");
-        let (unique_keys, indexes, computed, checks) = Default::default();
+        let position = |name: &str| columns.iter().position(|column| column.name == name).expect("a key is a column");
+        let declared = KEYS.iter().filter(|(table, _)| *table == name && schema != ATOLL).flat_map(|(_, keys)| *keys);
+        let keys: Vec<(usize, Key)> = declared.map(|(column, key)| (position(column), *key)).collect();
+        let indexes = keys.iter().filter(|(_, key)| *key != Key::Schema).map(|(column, _)| vec![*column]).collect();
+        let (unique_keys, computed, checks) = Default::default();
         let schema = schema.into();
         let name = name.into();
         let definition = algebra::Table {
@@ -162,12 +242,38 @@ impl SystemTable {
             checks,
             view: None,
         };
-        SystemTable { definition: Arc::new(definition), rows }
+        SystemTable { definition: Arc::new(definition), rows, keys }
     }
 
     /// Returns the table as the binder sees it.
     pub fn definition(&self) -> &Arc<algebra::Table> {
         &self.definition
+    }
+
+    /// Returns roughly how many objects are visited to generate all rows. It takes constant time.
+    pub fn estimated_rows(&self, catalog: &Catalog) -> usize {
+        let objects = match self.definition.name.as_str() {
+            _ if self.definition.indexes.is_empty() => return DEFAULT_ROWS,
+            "pg_proc" => functions().len() + catalog.routines().len(),
+            "parameters" | "role_routine_grants" | "routine_privileges" | "routines" => catalog.routines().len(),
+            "domains" | "pg_enum" | "pg_range" => catalog.types().len(),
+            "pg_trigger" | "triggers" => catalog.triggers().len(),
+            _ => catalog.names().len() + catalog.types().len(),
+        };
+        objects.max(MIN_KEYED_ROWS)
+    }
+
+    /// Returns the objects that can have the rows of a request, and the cost of generating their rows in the unit of
+    /// [`SystemTable::estimated_rows`]. Returns `None` if the request restricts no key.
+    pub fn scope(&self, catalog: &Catalog, database: DatabaseId, request: &ScanRequest<'_>) -> Option<(Scope, usize)> {
+        let scope = keys::scope(catalog, database, &self.keys, &request.restrictions, &request.alternatives);
+        let start = if matches!(self.rows, RowGenerator::Columns(_)) { LOOKUP_ROWS } else { WAITING_LOOKUP_ROWS };
+        let cost = match (&scope.objects, &scope.schemas) {
+            (Some(_), _) => start + scope.visited,
+            (None, Some(_)) => self.estimated_rows(catalog),
+            (None, None) => return None,
+        };
+        Some((scope, cost))
     }
 
     /// Generates the rows, each with a value for every column.
@@ -264,7 +370,7 @@ pub(super) fn optional_node(node: Option<atoll_model::NodeId>) -> Value {
 }
 
 /// Builds the name of a database, or NULL if it has been dropped.
-pub(super) fn database_name(catalog: &Catalog, database: atoll_model::DatabaseId) -> Value {
+pub(super) fn database_name(catalog: &Catalog, database: DatabaseId) -> Value {
     catalog.databases().get(&database).map_or(Value::Null, |database| t(&database.name))
 }
 

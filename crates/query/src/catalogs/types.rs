@@ -27,7 +27,7 @@ const RANGES: [(u32, u32, u32); 6] = [
 ];
 
 pub(super) fn tables() -> Vec<Declaration> {
-    let enums = declare! { pg_enum(cx) for (ty, label) in cx.reader.types().flat_map(labels) =>
+    let enums = declare! { pg_enum(cx) for (ty, label) in cx.types().flat_map(labels) =>
         oid: oid = label.oid, enumtypid: oid = ty, enumsortorder: float4 = label.order, enumlabel: name = &label.label,
     };
     let ranges = declare! { pg_range(cx) for (range, subtype, multirange) in ranges(cx) =>
@@ -96,9 +96,10 @@ impl Entry<'_> {
 pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
     let installed = catalog::extensions().iter().flat_map(|extension| extension.types());
     let installed = installed.filter_map(|info| Some(built_in(info, cx.reader.extension_schema(info.id.oid())?.0)));
-    let listed = catalog::types().iter().filter(|info| is_listed(info.id));
+    let listed =
+        catalog::types().iter().filter(|info| cx.scope.has_built_in(info.id.oid(), info.name) && is_listed(info.id));
     let mut all: Vec<Entry<'a>> = listed.map(|info| built_in(info, def::PG_CATALOG)).chain(installed).collect();
-    for ty in cx.reader.types() {
+    for ty in cx.types() {
         for (name, oid) in ty.names() {
             let (kind, domain) = match &ty.kind {
                 TypeKind::Enum(_) => ('e', None),
@@ -110,8 +111,8 @@ pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
             all.extend([Entry { domain, ..own }, array]);
         }
     }
-    let tables = cx.reader.tables().map(|table| (table.id, &table.name));
-    let relations = tables.chain(cx.reader.views().map(|view| (view.id, &view.name)));
+    let tables = cx.tables().map(|table| (table.id, &table.name));
+    let relations = tables.chain(cx.views().map(|view| (view.id, &view.name)));
     all.extend(relations.flat_map(|(id, name)| defined(id.0, name, 'c', TypeId::RECORD.info())));
     rename_conflicting_arrays(&mut all);
     all
@@ -177,7 +178,7 @@ fn labels(ty: &UserType) -> Vec<(u32, &EnumLabel)> {
 }
 
 fn ranges(cx: &Context<'_>) -> Vec<(u32, u32, u32)> {
-    let defined = cx.reader.types().filter_map(|ty| match &ty.kind {
+    let defined = cx.types().filter_map(|ty| match &ty.kind {
         TypeKind::Range { subtype, .. } => Some((ty.id.0, type_oid(*subtype), atoll_model::multirange_oid(ty.id.0))),
         _ => None,
     });

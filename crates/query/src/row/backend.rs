@@ -286,11 +286,7 @@ impl Backend for TransactionBackend<'_> {
         let cx = self.cx.reader_of(self.plan, request.table)?;
         let table = match plan.source(request.table)? {
             Source::Table(_) | Source::Fragment(..) => plan.table(request.table)?,
-            Source::System(table) => {
-                // Its rows are generated whole, so a routine that reads it is not short.
-                effort::add_steps(effort::MILLISECOND);
-                return Ok(self.system_tables.scan(table, request, plan, cx));
-            }
+            Source::System(table) => return Ok(self.system_tables.scan(table, request, plan, cx)),
             Source::Broker(_) => return virtual_tables::scan_broker(&request, plan, cx),
             Source::Input => return virtual_tables::scan_input(&request, cx),
         };

@@ -174,6 +174,9 @@ impl RowPlan {
         let literals = options.literals.and_then(|literals| literals.needed_for(schema.literal_dependency()));
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         let row_ids = algebra.return_row_ids(options.row_ids);
+        if algebra.accesses.iter().any(|access| catalogs::has_keys(&access.table)) {
+            catalogs::expose_keys(&mut algebra.root);
+        }
         algebra.optimize();
         check_system_time_tables(&algebra, definitions)?;
         let mut sources = Sources::default();

@@ -1,14 +1,14 @@
 //! Scans of the tables that no site stores: system tables, topics at a broker, and a statement's input.
 //!
-//! Invariant: a system table is generated once for each set of columns that a statement reads, however often it is
-//! scanned.
+//! Invariant: for each set of columns that a statement reads, a system table is generated whole at most once. The
+//! lookups by key before that cost about as much at most.
 
 use super::context::RunContext;
 use super::plan::RowPlan;
-use crate::catalogs::{self, SystemRows, SystemTable};
+use crate::catalogs::{self, Scope, SystemRows, SystemTable};
 use crate::{broker, datums};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, SqlType};
+use atoll_model::{Error, Result, SqlType, effort};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
 use atoll_sql::types::Datum;
 use futures::future::{BoxFuture, Shared};
@@ -19,11 +19,19 @@ use std::sync::Arc;
 
 type GeneratedRows = Shared<BoxFuture<'static, Result<Arc<SystemRows>>>>;
 
-/// The rows of the system tables that a statement has scanned, by object ID and columns.
+/// The scans of system tables in one statement, by object ID and columns.
 #[derive(Default)]
-pub(super) struct SystemTables(BTreeMap<(u32, Vec<usize>), GeneratedRows>);
+pub(super) struct SystemTables(BTreeMap<(u32, Vec<usize>), Scans>);
+
+#[derive(Default)]
+struct Scans {
+    /// The cost of the lookups so far, in generated rows.
+    lookup_cost: usize,
+    all_rows: Option<GeneratedRows>,
+}
 
 impl SystemTables {
+    /// Returns at least the rows that satisfy a request.
     pub(super) fn scan(
         &mut self,
         table: &'static SystemTable,
@@ -31,15 +39,39 @@ impl SystemTables {
         plan: &RowPlan,
         cx: &RunContext,
     ) -> Box<dyn TableRows> {
+        let oid = request.table.oid;
         let columns = request.columns.to_vec();
-        let restrictions = request.restrictions;
-        let entry = self.0.entry((request.table.oid, columns.clone()));
-        let rows = entry.or_insert_with(|| generate(table, request.table.oid, columns.clone(), plan, cx)).clone();
+        let scans = self.0.entry((oid, columns.clone())).or_default();
+        // A row's ID is its position among all rows.
+        let may_look_up = scans.all_rows.is_none()
+            && !request.identifies_rows
+            && scans.lookup_cost < table.estimated_rows(&plan.catalog);
+        let rows = match may_look_up.then(|| table.scope(&plan.catalog, plan.identity.database, &request)).flatten() {
+            Some((scope, cost)) => {
+                scans.lookup_cost += cost;
+                generate(table, oid, columns.clone(), scope, plan, cx)
+            }
+            None => {
+                let generate_all = || generate(table, oid, columns.clone(), Scope::default(), plan, cx);
+                scans.all_rows.get_or_insert_with(generate_all).clone()
+            }
+        };
+        let mut restrictions = request.restrictions;
+        restrictions.retain(|(column, _)| columns.contains(column));
         Box::new(Streamed(stream::once(async move { rows.await?.select(&columns, &restrictions) }).boxed()))
     }
 }
 
-fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowPlan, cx: &RunContext) -> GeneratedRows {
+fn generate(
+    table: &'static SystemTable,
+    oid: u32,
+    read: Vec<usize>,
+    scope: Scope,
+    plan: &RowPlan,
+    cx: &RunContext,
+) -> GeneratedRows {
+    // The work depends on the catalog or on other nodes, so a routine that reads a system table is not short.
+    effort::add_steps(effort::MILLISECOND);
     let rights = cx.session.latest_catalog();
     let visible = plan.definitions.visible_part(&plan.identity, || rights.clone());
     let definitions = visible.unwrap_or_else(|| plan.definitions.clone());
@@ -57,9 +89,16 @@ fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowP
             oid,
             user: &user,
             read: &read,
+            scope: &scope,
             system_tables: &catalogs::TABLES,
         };
-        table.rows(&context).await.map(|rows| Arc::new(SystemRows::new(rows)))
+        let rows = table.rows(&context).await;
+        if let Ok(rows) = &rows
+            && catalogs::has_keys(table.definition())
+        {
+            effort::add_rows_read(rows.len() as u64);
+        }
+        rows.map(|rows| Arc::new(SystemRows::new(rows)))
     };
     rows.boxed().shared()
 }

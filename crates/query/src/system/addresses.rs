@@ -5,8 +5,8 @@
 use super::definitions::{column_number, role_by_oid, role_oid};
 use super::members::{ConstraintEntry, IndexEntry, TableEntry};
 use atoll_model::{
-    Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId, Trigger, TypeKind,
-    UserType,
+    Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId, Tag, Trigger,
+    TypeKind, UserType,
 };
 
 /// The OIDs of the system tables that list objects.
@@ -54,6 +54,12 @@ impl Address {
     /// The inverse of [`Address::default_of`].
     pub fn column_of_default(self) -> Self {
         Address::column((self.oid & !0xC000_0000) >> 11, (self.oid & 0x7FF) as i16)
+    }
+
+    /// Returns the relations whose defaults may have an OID. It keeps only the low bits of a relation's ID.
+    pub fn relations_of_default(catalog: &Catalog, oid: u32) -> impl Iterator<Item = u32> {
+        let lowest = Address::new(class::DEFAULT, oid).column_of_default().oid;
+        (lowest..catalog.next_id()).step_by(1 << 19).filter(move |_| oid >= 0xC000_0000)
     }
 
     /// Returns `None` for the objects that PostgreSQL's catalogs do not list.
@@ -129,8 +135,9 @@ impl Address {
             class::TRIGGER => {
                 find_trigger(catalog, oid).map(|(table, own)| ObjectId::Trigger(table, own.name.clone()))?
             }
-            class::POLICY => catalog.row_security().iter().find_map(|(table, security)| {
-                Some(ObjectId::Policy(*table, security.policies.iter().find(|own| own.id == id)?.name.clone()))
+            class::POLICY => catalog.tags().ids(Tag::Part(oid)).into_iter().find_map(|table| {
+                let policy = catalog.row_security().policies_of(table).iter().find(|own| own.id == id)?;
+                Some(ObjectId::Policy(table, policy.name.clone()))
             })?,
             class::TYPE => ObjectId::Type(id),
             class::ROUTINE | class::OPERATOR | class::CAST => ObjectId::Routine(id),
@@ -146,11 +153,13 @@ pub(crate) fn domain_checks(ty: &UserType) -> &[DomainCheck] {
 }
 
 pub(crate) fn find_domain_check(catalog: &Catalog, oid: u32) -> Option<(RelationId, &DomainCheck)> {
-    catalog.types().values().find_map(|ty| Some((ty.id, domain_checks(ty).iter().find(|check| check.oid == oid)?)))
+    let ty = catalog.types().get(catalog.tags().ids(Tag::Part(oid)).first()?)?;
+    Some((ty.id, domain_checks(ty).iter().find(|check| check.oid == oid)?))
 }
 
 pub(crate) fn find_trigger(catalog: &Catalog, oid: u32) -> Option<(RelationId, &Trigger)> {
-    catalog.triggers().iter().find_map(|(id, all)| Some((*id, &**all.iter().find(|trigger| trigger.id.0 == oid)?)))
+    let id = *catalog.tags().ids(Tag::Part(oid)).first()?;
+    Some((id, &**catalog.triggers().of(id).iter().find(|trigger| trigger.id.0 == oid)?))
 }
 
 /// Returns the comment that an object has until COMMENT ON replaces it.

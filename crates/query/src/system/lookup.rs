@@ -4,7 +4,7 @@
 
 use super::definitions::{self, SCHEMAS};
 use super::identifiers::{self, simple_name};
-use super::members::TableEntry;
+use super::members::{TableEntry, may_name_index_copy};
 use super::reader::{Reader, type_oid, type_ref};
 use super::with_context;
 use atoll_model::{
@@ -143,7 +143,8 @@ fn relation_oid(catalog: &Catalog, name: &RelationName) -> Option<u32> {
 fn unlisted_relation_oid(reader: &Reader<'_>, name: &RelationName) -> Option<u32> {
     let composite = reader.catalog.types().named(name).filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
     composite.map(|ty| ty.id.0).or_else(|| {
-        let partitions = reader.entries().filter(|own| own.partition.is_some() && own.name().schema() == name.schema());
+        let entries = may_name_index_copy(name).then(|| reader.entries())?;
+        let partitions = entries.filter(|own| own.partition.is_some() && own.name().schema() == name.schema());
         partitions.flat_map(TableEntry::indexes).find(|index| index.name == name.as_str()).map(|index| index.oid)
     })
 }

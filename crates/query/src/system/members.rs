@@ -7,7 +7,7 @@
 use super::definitions::has_declared_fragments;
 use atoll_model::{
     Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, IndexDefinition, KeySource, ObjectId, RelationId,
-    RelationName, Table, TableProperties, Trigger, choose_name,
+    RelationName, Table, TableProperties, Tag, Trigger, choose_name,
 };
 use std::borrow::Cow;
 
@@ -28,6 +28,17 @@ fn owners(catalog: &Catalog, first: u32, oid: u32) -> impl Iterator<Item = Table
     let lowest = oid.checked_sub(first).map(|offset| offset / OIDS_PER_RELATION).filter(|id| *id < RELATIONS);
     let ids = (lowest.unwrap_or(u32::MAX)..catalog.next_id()).step_by(RELATIONS as usize);
     ids.filter_map(move |id| TableEntry::find(catalog, id))
+}
+
+/// Returns the tables and partitions that may have an index, a constraint or a copy of a trigger with this OID.
+pub(crate) fn possible_owners(catalog: &Catalog, oid: u32) -> impl Iterator<Item = TableEntry<'_>> {
+    [FIRST_INDEX, FIRST_CONSTRAINT, FIRST_TRIGGER].into_iter().flat_map(move |first| owners(catalog, first, oid))
+}
+
+/// Returns true if a name has the form that a partition's copy of an index gets. It starts with the partition's name.
+pub(crate) fn may_name_index_copy(name: &str) -> bool {
+    let unnumbered = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    ["_pkey", "_key", "_idx"].iter().any(|label| unnumbered.ends_with(label))
 }
 
 /// Returns the OID of the table or partition for which an index was declared, and the OID of the index.
@@ -341,8 +352,7 @@ impl<'a> TriggerEntry<'a> {
     }
 
     pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
-        let declaring = catalog.triggers().iter().find(|(_, all)| all.iter().any(|trigger| trigger.id.0 == oid));
-        let declared = declaring.into_iter().flat_map(|(id, _)| TriggerEntry::all(catalog, *id));
+        let declared = catalog.tags().ids(Tag::Part(oid)).into_iter().flat_map(|id| TriggerEntry::all(catalog, id));
         declared.chain(owners(catalog, FIRST_TRIGGER, oid).flat_map(TriggerEntry::of)).find(|own| own.oid == oid)
     }
 

@@ -59,10 +59,6 @@ impl<'a> Reader<'a> {
         self.catalog.types().values().map(Arc::as_ref).filter(|ty| self.contains(&ty.name))
     }
 
-    pub(crate) fn routines(&self) -> impl Iterator<Item = &'a Routine> {
-        self.routines_and_operators().filter(|routine| routine.kind.is_callable())
-    }
-
     /// Returns the routines together with the operators and casts.
     pub fn routines_and_operators(&self) -> impl Iterator<Item = &'a Routine> {
         self.catalog.routines().values().map(Arc::as_ref).filter(|routine| self.contains(&routine.name))

@@ -179,7 +179,7 @@ fn descriptors(cx: &Context<'_>) -> Vec<Descriptor> {
     for (own, domain, _) in domains(cx) {
         all.push(Descriptor::new(&own.name, "DOMAIN", 1, domain.base));
     }
-    for routine in cx.reader.routines() {
+    for routine in cx.routines() {
         let name = routine.name.sibling(&specific_name(routine));
         let result = (routine.kind != RoutineKind::Procedure).then_some((0, routine.result));
         let types = (1..).zip(routine.parameters.iter().map(|parameter| parameter.ty)).chain(result);
@@ -193,7 +193,7 @@ fn as_domain(ty: &UserType) -> Option<&DomainType> {
 }
 
 fn domains<'a>(cx: &Context<'a>) -> Vec<(&'a UserType, &'a DomainType, DataType<'a>)> {
-    list(cx.reader.types().filter_map(|ty| as_domain(ty).map(|domain| (ty, domain, DataType::new(cx, domain.base)))))
+    list(cx.types().filter_map(|ty| as_domain(ty).map(|domain| (ty, domain, DataType::new(cx, domain.base)))))
 }
 
 fn domain<'a>(cx: &Context<'a>, column: &Attribute<'_>) -> Option<(&'a RelationName, &'a DomainType)> {

@@ -27,7 +27,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         },
     };
     let of_domains = declare! { domain_constraints(cx)
-        for (ty, check) in cx.reader.types().flat_map(|ty| domain_checks(ty).iter().map(move |check| (ty, check))) =>
+        for (ty, check) in cx.types().flat_map(|ty| domain_checks(ty).iter().map(move |check| (ty, check))) =>
         constraint_catalog: text = cx.database(), constraint_schema: text = cx.schema(&ty.name),
         constraint_name: text = &check.name, domain_catalog: text = cx.database(),
         domain_schema: text = cx.schema(&ty.name), domain_name: text = &ty.name, is_deferrable: text = false,
@@ -79,7 +79,7 @@ fn usage() -> [Declaration; 3] {
 
 /// Returns the constraints whose `contype` is among `kinds`.
 fn of_kinds<'a>(cx: &Context<'a>, kinds: &str) -> Vec<ConstraintEntry<'a>> {
-    list(cx.reader.entries().flat_map(TableEntry::constraints).filter(|own| kinds.contains(own.code())))
+    list(cx.entries().flat_map(TableEntry::constraints).filter(|own| kinds.contains(own.code())))
 }
 
 fn with_columns<'c, 'a>(

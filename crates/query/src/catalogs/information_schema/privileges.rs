@@ -29,7 +29,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         privilege_type: text = own.privilege, is_grantable: text = own.is_grantable,
     };
     let routines = declare! { routine_privileges(cx)
-        for own in grants(cx, list(cx.reader.routines().map(|routine| (routine.id, &routine.name)))) =>
+        for own in grants(cx, list(cx.routines().map(|routine| (routine.id, &routine.name)))) =>
         grantor: text = own.grantor, grantee: text = own.grantee, specific_catalog: text = cx.database(),
         specific_schema: text = cx.schema(own.object), specific_name: text = format!("{}_{}", own.object, own.id.0),
         routine_catalog: text = cx.database(), routine_schema: text = cx.schema(own.object),
@@ -47,8 +47,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 fn relations<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName)> {
-    let tables = cx.reader.tables().filter(|table| !cx.catalog.materialized().contains_key(&table.id));
-    list(tables.map(|table| (table.id, &table.name)).chain(cx.reader.views().map(|view| (view.id, &view.name))))
+    let tables = cx.tables().filter(|table| !cx.catalog.materialized().contains_key(&table.id));
+    list(tables.map(|table| (table.id, &table.name)).chain(cx.views().map(|view| (view.id, &view.name))))
 }
 
 fn grants<'a>(cx: &Context<'_>, objects: Vec<(RelationId, &'a RelationName)>) -> Vec<Grant<'a>> {
@@ -142,7 +142,7 @@ fn implicit_usage<'a>(cx: &Context<'_>, id: RelationId, object: &'a RelationName
 
 /// Returns the privileges on composite types, which include the row types of tables and views.
 fn composite_grants<'a>(cx: &Context<'a>) -> Vec<Grant<'a>> {
-    let composites = cx.reader.types().filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
+    let composites = cx.types().filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
     let mut all = grants(cx, list(composites.map(|ty| (ty.id, &ty.name))));
     all.extend(relations(cx).into_iter().flat_map(|(id, name)| implicit_usage(cx, id, name, true)));
     all
@@ -151,11 +151,11 @@ fn composite_grants<'a>(cx: &Context<'a>) -> Vec<Grant<'a>> {
 /// Returns the USAGE of user-defined collations, domains and sequences, each with the kind of its object.
 fn usage_grants<'a>(cx: &Context<'a>) -> Vec<(&'static str, Grant<'a>)> {
     let collations = cx.reader.catalog.collations().values().filter(|own| cx.reader.contains(&own.name));
-    let domains = cx.reader.types().filter(|ty| matches!(ty.kind, TypeKind::Domain(_)));
+    let domains = cx.types().filter(|ty| matches!(ty.kind, TypeKind::Domain(_)));
     let kinds = [
         ("COLLATION", list(collations.flat_map(|own| implicit_usage(cx, own.id, &own.name, false)))),
         ("DOMAIN", grants(cx, list(domains.map(|ty| (ty.id, &ty.name))))),
-        ("SEQUENCE", grants(cx, list(cx.reader.sequences().map(|own| (own.id, &own.name))))),
+        ("SEQUENCE", grants(cx, list(cx.sequences().map(|own| (own.id, &own.name))))),
     ];
     let all = kinds.into_iter().flat_map(|(kind, grants)| grants.into_iter().map(move |grant| (kind, grant)));
     list(all.filter(|(_, grant)| grant.privilege == "USAGE"))

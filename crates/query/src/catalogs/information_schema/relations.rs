@@ -2,12 +2,12 @@
 
 use super::data_type::DataType;
 use crate::catalogs::builtins::schemas;
-use crate::catalogs::class::{Class, classes_of};
+use crate::catalogs::class::{Class, classes_of, system_classes};
 use crate::catalogs::declare::{declare, list};
 use crate::catalogs::dependencies::is_identity_sequence;
-use crate::catalogs::table::{ATOLL, Context, Declaration, SystemTable};
+use crate::catalogs::table::{Context, Declaration};
 use crate::system::{definitions as def, print, with_context};
-use atoll_model::{CheckOption, ObjectId, RelationId, RelationName, SchemaId, TriggerEvent, TriggerTiming, TypeRef};
+use atoll_model::{CheckOption, ObjectId, RelationId, RelationName, TriggerEvent, TriggerTiming, TypeRef};
 
 pub(super) fn tables() -> Vec<Declaration> {
     let catalog = declare! { information_schema_catalog_name(cx) for name in [cx.database()].iter() =>
@@ -36,7 +36,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         is_typed: text = class.row_definition().is_some(), commit_action: text,
     };
     let sequences = declare! { sequences(cx)
-        for own in cx.reader.sequences().filter(|own| !is_identity_sequence(cx, own.id)) =>
+        for own in cx.sequences().filter(|own| !is_identity_sequence(cx, own.id)) =>
         sequence_catalog: text = cx.database(), sequence_schema: text = cx.schema(&own.name),
         sequence_name: text = &own.name, data_type: text = own.data_type().to_string(),
         numeric_precision: int4 = DataType::new(cx, TypeRef::new(own.data_type().pg_oid())).measures.precision(),
@@ -78,9 +78,7 @@ pub(super) fn relations<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let own = cx.reader.path.temporary_schema();
     let mut all = classes_of(cx, "rpv");
     all.retain(|class| !cx.catalog.schemas().is_temporary(class.name.schema()) || own == Some(class.name.schema()));
-    for view in cx.system_tables.values().map(SystemTable::definition).filter(|table| table.schema == ATOLL) {
-        all.push(Class::new(RelationId(view.oid), &RelationName::new(SchemaId(def::ATOLL), &view.name), 'v'));
-    }
+    all.extend(system_classes(cx).into_iter().filter(|class| class.name.schema().0 == def::ATOLL));
     all
 }
 
@@ -105,8 +103,8 @@ fn has_trigger(cx: &Context<'_>, view: RelationId, event: TriggerEvent) -> bool 
 /// Returns each view with the tables or the columns that it reads.
 fn usage<'a>(cx: &Context<'a>, of_columns: bool) -> Vec<(&'a RelationName, &'a RelationName, Option<&'a str>)> {
     let catalog = cx.reader.catalog;
-    let edges =
-        cx.reader.relations.text_dependencies().iter().flat_map(|(own, all)| all.iter().map(move |used| (own, used)));
+    let dependencies = cx.text_dependencies();
+    let edges = dependencies.iter().flat_map(|(own, all)| all.iter().map(move |used| (own, used)));
     list(edges.filter_map(|edge| {
         let (view, table, column) = match edge {
             (ObjectId::Relation(view), ObjectId::Relation(table)) if !of_columns => (view, table, None),

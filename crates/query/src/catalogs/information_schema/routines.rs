@@ -10,7 +10,7 @@ use atoll_model::{Routine, RoutineKind, RoutineVolatility, TriggerEvent};
 use std::collections::BTreeMap;
 
 pub(super) fn tables() -> Vec<Declaration> {
-    let routines = declare! { routines(cx) for own in cx.reader.routines() =>
+    let routines = declare! { routines(cx) for own in cx.routines() =>
         specific_catalog: text = cx.database(), specific_schema: text = cx.schema(&own.name),
         specific_name: text = specific_name(own), routine_catalog: text = cx.database(),
         routine_schema: text = cx.schema(&own.name), routine_name: text = &own.name,
@@ -44,7 +44,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         result_cast_maximum_cardinality: int4, result_cast_dtd_identifier: text,
     };
     let parameters = declare! { parameters(cx) for (routine, (position, own))
-        in cx.reader.routines().flat_map(|all| all.parameters.iter().enumerate().map(move |own| (all, own))) =>
+        in cx.routines().flat_map(|all| all.parameters.iter().enumerate().map(move |own| (all, own))) =>
         specific_catalog: text = cx.database(), specific_schema: text = cx.schema(&routine.name),
         specific_name: text = specific_name(routine), ordinal_position: int4 = position + 1,
         parameter_mode: text =

@@ -206,7 +206,7 @@ fn serial_sequence(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let Some((column, _)) = cx.catalog.objects().columns_of(id).into_iter().find(|(_, own)| *own == name) else {
         return Ok(Datum::Null);
     };
-    let sequence = cx.catalog.sequences().values().find(|sequence| sequence.owned_by == Some((id, column)));
+    let sequence = cx.catalog.tags().owned_sequences(id).find(|sequence| sequence.owned_by == Some((id, column)));
     Ok(sequence.map(|sequence| reader(cx).qualified(&sequence.name).to_string()).into())
 }
 

@@ -1,0 +1,117 @@
+//! Rewrites the conditions with which clients search the catalogs as equalities of columns, which [keys](super::keys)
+//! serve.
+//!
+//! Invariant: every expression keeps its value.
+
+use atoll_sql::algebra::{Conversion, Expr, ExprKind, FunctionCall, Relation};
+use atoll_sql::catalog::{TypeId, functions_named};
+use atoll_sql::stack;
+
+/// Rewrites the expressions of a relation, also in its subqueries.
+pub(crate) fn expose_keys(relation: &mut Relation) {
+    relation.walk_exprs_mut(&mut |root| {
+        root.walk_mut(&mut |expr| match &mut expr.kind {
+            ExprKind::Subquery(subquery) => stack::grow(|| expose_keys(&mut subquery.relation)),
+            ExprKind::Call(call) => {
+                compare_with_literal(call);
+                remove_casts(call);
+            }
+            ExprKind::Any(call) => remove_casts(call),
+            _ => {}
+        });
+    });
+}
+
+/// Replaces a pattern that matches only one name, such as the `^(t)$` that psql sends for `\d t`.
+fn compare_with_literal(call: &mut FunctionCall) {
+    let [_, pattern] = call.arguments.as_slice() else { return };
+    let Some(pattern) = pattern.as_constant().and_then(|pattern| pattern.get::<&str>().ok()) else { return };
+    let literal = match call.function.implementation {
+        "nameregexeq" => regex_literal(pattern).map(str::to_owned),
+        "namelike" => like_literal(pattern),
+        _ => None,
+    };
+    if let Some(literal) = literal {
+        call.arguments[1] = Expr::constant(literal, TypeId::TEXT);
+        use_equality(call, "nameeqtext", [TypeId::NAME, TypeId::TEXT]);
+    }
+}
+
+fn regex_literal(pattern: &str) -> Option<&str> {
+    let inner = pattern.strip_prefix('^')?.strip_suffix('$')?;
+    let inner = inner.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).unwrap_or(inner);
+    inner.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | ' ')).then_some(inner)
+}
+
+fn like_literal(pattern: &str) -> Option<String> {
+    let mut literal = String::new();
+    let mut characters = pattern.chars();
+    while let Some(character) = characters.next() {
+        literal.push(match character {
+            '%' | '_' => return None,
+            '\\' => characters.next()?,
+            other => other,
+        });
+    }
+    Some(literal)
+}
+
+/// Removes the casts of columns from `name` to `text`, and from `oid` to one of its aliases, within an equality.
+fn remove_casts(call: &mut FunctionCall) {
+    let (Some("="), &[left, right]) = (call.comparison(), call.argument_types.as_slice()) else { return };
+    let mut types = [left, right];
+    for (argument, ty) in call.arguments.iter_mut().zip(&mut types) {
+        if let Some(column) = name_column(argument).or_else(|| oid_column(argument)).cloned() {
+            *ty = column.ty.id;
+            *argument = column;
+        }
+    }
+    match types {
+        _ if types == [left, right] => {}
+        [TypeId::NAME, TypeId::NAME] => use_equality(call, "nameeq", types),
+        [TypeId::NAME, _] => use_equality(call, "nameeqtext", types),
+        _ => use_equality(call, "texteqname", types),
+    }
+}
+
+fn use_equality(call: &mut FunctionCall, function: &str, types: [TypeId; 2]) {
+    let function = *functions_named(function).first().expect("the comparisons of names are built in");
+    let arguments = std::mem::take(&mut call.arguments);
+    *call = FunctionCall { argument_types: types.to_vec(), ..FunctionCall::new(function, arguments) };
+}
+
+/// Returns the column in `column::text`, if it is a `name`.
+fn name_column(expr: &Expr) -> Option<&Expr> {
+    let ExprKind::Call(cast) = &expr.kind else { return None };
+    let is_cast = cast.function.implementation == "name_text" && expr.ty.id == TypeId::TEXT;
+    cast.arguments.first().filter(|column| is_cast && column.as_column().is_some())
+}
+
+/// Returns the column in `column::regclass::oid` and the like, if it is an `oid`.
+fn oid_column(expr: &Expr) -> Option<&Expr> {
+    let ExprKind::Convert(Conversion::Relabel, alias) = &expr.kind else { return None };
+    let ExprKind::Call(input) = &alias.kind else { return None };
+    let ExprKind::Convert(Conversion::ViaText, column) = &input.arguments.first()?.kind else { return None };
+    let is_input = input.routine.is_none()
+        && matches!(
+            input.function.name,
+            "regclassin" | "regnamespacein" | "regprocedurein" | "regprocin" | "regtypein"
+        );
+    let keeps_type = expr.ty.id == TypeId::OID && column.ty.id == TypeId::OID;
+    (is_input && keeps_type && column.as_column().is_some()).then_some(&**column)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_patterns_with_one_match_are_literals() {
+        assert_eq!(["^(a_1)$", "^é b$", "^()$"].map(regex_literal), [Some("a_1"), Some("é b"), Some("")]);
+        for pattern in ["^(a.*)$", "^(a|b)$", "^(a)(b)$", "^(a$", "a$", "^a", "^a\\$", "^(?i)a$"] {
+            assert_eq!(regex_literal(pattern), None, "{pattern}");
+        }
+        assert_eq!(like_literal("a\\_b\\\\").as_deref(), Some("a_b\\"));
+        assert_eq!(["a_b", "a%", "a\\"].map(like_literal), [None, None, None]);
+    }
+}

@@ -1,0 +1,52 @@
+//! The objects for which the rows of a system table are generated.
+//!
+//! Invariant: a scope that has a partition also has its table. Objects are listed in the same order in every scope.
+
+use atoll_model::{PersistentMap, RelationId};
+use std::collections::BTreeSet;
+
+/// A set of objects. The default has all of them.
+#[derive(Default)]
+pub struct Scope {
+    pub(super) objects: Option<Objects>,
+    /// The OIDs of the schemas, unless all are included.
+    pub(super) schemas: Option<BTreeSet<u32>>,
+    /// The number of objects that were visited to find the scope.
+    pub(super) visited: usize,
+}
+
+/// Tables, partitions, views, sequences, types and routines, each with its columns, indexes and other parts.
+#[derive(Default)]
+pub(super) struct Objects {
+    /// An OID need not have an object.
+    pub oids: BTreeSet<u32>,
+    /// The names of further built-in objects.
+    pub names: BTreeSet<String>,
+}
+
+impl Scope {
+    /// Returns the OIDs of the objects, unless all are included.
+    pub(super) fn oids(&self) -> Option<&BTreeSet<u32>> {
+        self.objects.as_ref().map(|objects| &objects.oids)
+    }
+
+    pub(super) fn has_oid(&self, oid: u32) -> bool {
+        self.oids().is_none_or(|oids| oids.contains(&oid))
+    }
+
+    pub(super) fn has_built_in(&self, oid: u32, name: &str) -> bool {
+        self.objects.as_ref().is_none_or(|objects| objects.oids.contains(&oid) || objects.names.contains(name))
+    }
+
+    pub(super) fn has_schema(&self, oid: u32) -> bool {
+        self.schemas.as_ref().is_none_or(|schemas| schemas.contains(&oid))
+    }
+
+    /// Returns the entries of a map that belong to the objects, whatever their schemas are.
+    pub(super) fn select<'a, T>(&self, all: &'a PersistentMap<RelationId, T>) -> Vec<(RelationId, &'a T)> {
+        match self.oids() {
+            Some(oids) => oids.iter().map(|oid| RelationId(*oid)).filter_map(|id| Some((id, all.get(&id)?))).collect(),
+            None => all.iter().map(|(id, entry)| (*id, entry)).collect(),
+        }
+    }
+}
