@@ -112,6 +112,19 @@ pub enum BackupView {
     Jobs,
 }
 
+/// An index or primary key that is only recorded, or that REINDEX would upgrade.
+#[derive(Clone, Debug)]
+pub struct OutdatedIndex {
+    /// Its table.
+    pub table: RelationId,
+    /// Its name.
+    pub name: String,
+    /// What it lacks.
+    pub reason: &'static str,
+    /// True if REINDEX would upgrade it.
+    pub is_upgradable: bool,
+}
+
 /// The interface through which functions and system views access the current session.
 pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns the addresses of the connection, if the session has a wire protocol client.
@@ -202,6 +215,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn endpoint_stats(&self, endpoint: RelationId) -> Totals;
     /// Returns the numbers of statements on this node that have read and written a replica.
     fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2];
+    /// Returns the rows of `atoll.outdated_indexes`.
+    fn outdated_indexes(&self) -> Vec<OutdatedIndex>;
     /// Returns the rows of `atoll.cached_answers`.
     fn cached_results(&self) -> Vec<Row>;
     /// Implements `atoll.locate(…)`: returns the name of the fragment for a key whose values are in text format.

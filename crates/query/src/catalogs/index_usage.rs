@@ -1,8 +1,9 @@
-//! Views of the scans of each index, summed over all nodes.
+//! Views of the indexes that queries cannot fully use, and of the scans of each index, summed over all nodes.
 //!
 //! Invariant: a count is NULL unless every node has contributed to it, so an index never looks unused by mistake.
 
-use super::table::{Context, Declaration, async_table, b, o, optional_text, t, time};
+use super::table::{Context, Declaration, async_table, b, o, optional_text, t, table, time};
+use crate::access::OutdatedIndex;
 use crate::rows::number;
 use crate::system::counters::{index_subject, total};
 use crate::system::members::TableEntry;
@@ -18,6 +19,17 @@ const FIRST_COUNTER_COLUMN: usize = 5;
 pub(super) fn atoll_views() -> Vec<Declaration> {
     let columns = "table_name:text name:text scans:int8 since:timestamptz is_unused:bool problem:text";
     vec![async_table("index_usage", columns, |cx| usage_rows(cx).boxed())]
+}
+
+/// Returns `atoll.outdated_indexes`.
+pub(super) fn outdated_indexes() -> Declaration {
+    table("outdated_indexes", "table_name:text name:text reason:text is_upgradable:bool", |cx| {
+        let row = |index: OutdatedIndex| {
+            let table_name = cx.catalog.display_name(&cx.catalog.tables().get(&index.table)?.name);
+            Some(vec![t(table_name), t(index.name), t(index.reason), b(index.is_upgradable)])
+        };
+        cx.session.outdated_indexes().into_iter().filter_map(row).collect()
+    })
 }
 
 /// Returns `pg_stat_user_indexes`.

@@ -160,6 +160,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, subscriptions::atoll_views()),
         (PG_CATALOG, progress::tables()),
         (ATOLL, damage::tables()),
+        (ATOLL, vec![index_usage::outdated_indexes()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

@@ -3,13 +3,11 @@
 //! Invariant: the expressions run with the privileges of the table's owner, as in PostgreSQL.
 
 use super::index_progress;
-use crate::ddl;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table, TableChange};
-use atoll_ports::progress::{IndexCommand, Progress};
-use atoll_ports::session::Execution;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table};
+use atoll_ports::progress::Progress;
 use atoll_query::row::IndexBuild;
-use atoll_sql::syntax::tree::{Name, QualifiedName, Reindex};
+use atoll_sql::syntax::tree::{Name, QualifiedName};
 use std::sync::Arc;
 
 /// Builds the index that a command has just added to the catalog `before`.
@@ -26,42 +24,8 @@ pub(super) async fn backfill(
     build(cx, &table, index, progress).await
 }
 
-/// Evaluates the expressions of indexes again. Entries need no other maintenance.
-pub(super) async fn reindex(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
-    let mut targets = loop {
-        let targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
-        let tables: Vec<_> = targets.iter().map(|(table, _)| table.id).collect();
-        if !super::locks::lock_relations(cx, &tables).await? {
-            break targets;
-        }
-    };
-    // Replacing an index changes its table's definition.
-    targets.sort_by_key(|(_, index)| index.invalid);
-    for (table, index) in targets {
-        let progress = index_progress::start(cx, IndexCommand::Reindex, Some(&*table));
-        index_progress::set_index(&progress, &cx.catalog(), &table, &index);
-        if index.invalid {
-            replace(cx, &table, &index, &progress).await?;
-        } else {
-            build(cx, &table, &index, &progress).await?;
-        }
-    }
-    Ok(Execution::Done { tag: "REINDEX", rows: None })
-}
-
-/// Drops an index and creates it again.
-async fn replace(cx: &StatementContext, table: &Table, index: &Index, progress: &Progress) -> Result<()> {
-    cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
-    let create = CatalogCommand::CreateIndex { table: table.name.clone(), index: table.new_index(index) };
-    let before = cx.catalog();
-    cx.txn.apply(create.clone()).await?;
-    if let Some(change) = table.partition_member(&index.name).cloned().map(TableChange::AddPartitionMember) {
-        cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await?;
-    }
-    backfill(cx, &before, &create, progress).await
-}
-
-async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Index, progress: &Progress) -> Result<()> {
+/// Computes the hidden columns of a valid index.
+pub(super) async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Index, progress: &Progress) -> Result<()> {
     if index.hidden.is_empty() || index.invalid {
         return Ok(());
     }

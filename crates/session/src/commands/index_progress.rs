@@ -3,7 +3,7 @@
 //! Invariant: the counts of rows are those of the latest pass over the table.
 
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Index, Table};
+use atoll_model::{Catalog, CatalogCommand, Table};
 use atoll_ports::progress::{Command, IndexCommand, IndexPhase, Progress};
 use atoll_query::system::index_oids;
 
@@ -17,8 +17,8 @@ pub(super) fn start_step(cx: &StatementContext, command: &CatalogCommand) -> Pro
     start(cx, IndexCommand::Create, cx.catalog().table(table).map(|table| &**table))
 }
 
-pub(super) fn set_index(progress: &Progress, catalog: &Catalog, table: &Table, index: &Index) {
-    if let Some(oids) = index_oids(catalog, table.id, &index.name) {
+pub(super) fn set_index(progress: &Progress, catalog: &Catalog, table: &Table, name: &str) {
+    if let Some(oids) = index_oids(catalog, table.id, name) {
         progress.update(|state| (state.relation, state.index) = oids);
     }
 }

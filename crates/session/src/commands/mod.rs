@@ -22,6 +22,7 @@ mod namespaces;
 mod object_ids;
 mod outcome;
 mod ownership;
+mod reindex;
 pub(crate) mod row_versions;
 mod steps;
 pub(crate) mod subscription;
@@ -70,7 +71,7 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
         Statement::Notify { channel, payload } => {
             return channels::notify(&cx.view, channel, payload.as_deref().unwrap_or("")).map(|()| done("NOTIFY"));
         }
-        Statement::Reindex(reindex) => return computed::reindex(cx, reindex).await,
+        Statement::Reindex(statement) => return Box::pin(reindex::run(cx, statement)).await,
         Statement::ImportForeignSchema(import) => bind_import(cx, import, text).await?,
         _ => {
             check_consumer(cx, statement).await?;

@@ -4,12 +4,12 @@
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
 use super::{
-    computed, data_steps, deferred, index_progress, large_objects, locks, object_ids, ownership, unreplicated,
+    computed, data_steps, deferred, index_progress, large_objects, locks, object_ids, ownership, reindex, unreplicated,
 };
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Result};
+use atoll_model::{Catalog, CatalogCommand, ObjectCommand, RelationName, Result};
 use atoll_ports::session::Notice;
 
 /// Binds a statement and locks its footprint. Binds it again if other DDL has committed in the meantime.
@@ -106,10 +106,20 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     if steps.iter().any(|step| matches!(step, DdlStep::Copy { .. })) {
         Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }
+    Box::pin(reindex::order_new_indexes(cx, &initial_catalog, &rebuilt_tables(&steps))).await?;
     for message in cx.catalog().routes().newly_disabled(&initial_catalog) {
         cx.notice(Notice::new("WARNING", "01000", message));
     }
     Ok(())
+}
+
+fn rebuilt_tables(steps: &[DdlStep]) -> Vec<&RelationName> {
+    let commands = steps.iter().filter_map(DdlStep::command);
+    let tables = commands.filter_map(|command| match command {
+        CatalogCommand::Object(ObjectCommand::FinishRebuild { table, .. }) => Some(table),
+        _ => None,
+    });
+    tables.collect()
 }
 
 /// Rechecks privileges if the catalog has changed since `checked`.

@@ -6,6 +6,7 @@ use super::large_objects::LargeObjectStore;
 use super::locate::locate;
 use super::view::SessionView;
 use super::{StatementContext, current_row};
+use crate::ddl::{self, Binder};
 use crate::privileges::AuthorizationContext;
 use crate::{batch_plan, privileges, settings};
 use atoll_model::{
@@ -19,8 +20,8 @@ use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
-    AdvisoryCall, CursorMark, InlineFunction, RandomGenerator, SessionAccess, SettingDescription, StatementTotals,
-    Totals, TriggerCall,
+    AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
+    StatementTotals, Totals, TriggerCall,
 };
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -229,6 +230,13 @@ impl SessionAccess for SessionView {
 
     fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
         self.shared().statement_stats.replica_totals(fragment, site)
+    }
+
+    fn outdated_indexes(&self) -> Vec<OutdatedIndex> {
+        let definitions = self.shared().definitions(&self.txn.catalog());
+        // During a rolling upgrade, the view shows what is left to do afterwards.
+        let binder = Binder { all_nodes_upgraded: true, ..Binder::new(&definitions, self.settings.identity(), "") };
+        ddl::outdated_indexes(&binder)
     }
 
     fn cached_results(&self) -> Vec<Row> {

@@ -360,6 +360,20 @@ impl Expr {
         }
     }
 
+    /// Returns the string and the ICU locale, if the expression is the key by which a deterministic collation sorts.
+    pub fn as_collation_key(&self) -> Option<(&Expr, &str)> {
+        let ExprKind::Call(call) = &self.kind else { return None };
+        let ("collation_key", [string, locale, deterministic]) =
+            (call.function.implementation, call.arguments.as_slice())
+        else {
+            return None;
+        };
+        match (locale.as_constant()?, deterministic.as_constant()?) {
+            (Datum::Text(locale), Datum::Bool(true)) => Some((string, locale.as_str())),
+            _ => None,
+        }
+    }
+
     /// Returns true if the expression or one of its subqueries calls a volatile function.
     pub fn is_volatile(&self) -> bool {
         self.any(&mut |expr| match &expr.kind {

@@ -229,7 +229,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
             ObjectCommand::BeginRebuild { .. }
                 | ObjectCommand::FinishRebuild { .. }
                 | ObjectCommand::Rename { object: ObjectId::Constraint(..) | ObjectId::Index(..), .. }
-        )
+        ) | CatalogCommand::AlterTable { change: TableChange::ReplaceIndex { .. }, .. }
     )
 }
 

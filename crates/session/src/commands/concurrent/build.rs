@@ -35,7 +35,7 @@ impl Target {
     pub(super) async fn complete(self, cx: &StatementContext, progress: &Progress) -> Result<()> {
         let enter = |phase: IndexPhase| progress.update(|state| state.phase = phase);
         let (table, index) = self.resolve(&cx.shared.cluster.catalog())?;
-        index_progress::set_index(progress, &cx.shared.cluster.catalog(), &table, &index);
+        index_progress::set_index(progress, &cx.shared.cluster.catalog(), &table, &index.name);
         if !index.is_ready() {
             let build = |cx: StatementContext| async move {
                 let (table, index) = self.resolve(&cx.catalog())?;

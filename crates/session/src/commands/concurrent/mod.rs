@@ -7,12 +7,14 @@ mod build;
 mod phase;
 
 use super::outcome::{done, with_table_schema};
-use super::{data_steps, index_progress, locks, steps};
-use crate::ddl::{self, Binder, BoundDdl, DdlStep};
+use super::{data_steps, index_progress, locks, reindex, steps};
+use crate::ddl::{self, Binder, BoundDdl, DdlStep, Upgrade};
 use crate::privileges;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Error, RelationName, Result, SiteEngine, Table};
-use atoll_ports::progress::{IndexCommand, IndexPhase};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, NewIndex, RelationId, RelationName, Result, SiteEngine, Table, TableChange,
+};
+use atoll_ports::progress::{IndexCommand, IndexPhase, Progress};
 use atoll_ports::session::{Execution, Notice};
 use atoll_sql::syntax::tree::{Reindex, Statement, TableAction};
 use build::Target;
@@ -50,7 +52,7 @@ pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str
     let bind =
         |binder: &Binder<'_>| ddl::bind(statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"));
     let result = match statement {
-        Statement::Reindex(statement) => reindex(cx, statement).await.map(|()| done("REINDEX")),
+        Statement::Reindex(statement) => reindex_all(cx, statement).await.map(|()| done("REINDEX")),
         Statement::CreateIndex(_) => create_index(cx, statement, text, &bind).await.map(|()| done("CREATE INDEX")),
         _ => validate(cx, text, &bind).await.map(|()| done("ALTER TABLE")),
     };
@@ -88,7 +90,7 @@ async fn create_index(cx: &StatementContext, statement: &Statement, text: &str, 
         }
         Box::pin(steps::execute(&cx, bound)).await?;
         let table = indexed.and_then(|name| cx.catalog().table(name).cloned());
-        Ok(table.and_then(|table| Some(Target { table: table.id, index: table.indexes.last()?.id })))
+        Ok(table.and_then(|table| Some(Target { table: table.id, index: table.declared_indexes().last()?.id })))
     };
     let Some(target) = phase::exclusive(cx, declare).await? else { return Ok(()) };
     target.complete(cx, progress).await.map_err(|error| match error.hint_text() {
@@ -121,18 +123,56 @@ fn has_external_member(catalog: &Catalog, table: &Table) -> bool {
     members.any(|site| catalog.sites().get(&site).is_some_and(|site| site.engine != SiteEngine::Embedded))
 }
 
-async fn reindex(cx: &StatementContext, statement: &Reindex) -> Result<()> {
-    for (table, index) in cx.with_binder(|binder| ddl::reindex_targets(binder, statement))? {
-        let target = Target { table: table.id, index: index.id };
+async fn reindex_all(cx: &StatementContext, statement: &Reindex) -> Result<()> {
+    for (id, name) in cx.with_binder(|binder| ddl::reindex_targets(binder, statement))? {
+        let table = reindex::current_table(&cx.catalog(), id)?;
         let progress = index_progress::start(cx, IndexCommand::ReindexConcurrently, Some(&*table));
-        index_progress::set_index(&progress, &cx.catalog(), &table, &index);
-        if index.invalid {
-            target.complete(cx, &progress).await?;
-        } else if !index.hidden.is_empty() {
-            target.update_rows(cx, &progress).await?;
+        index_progress::set_index(&progress, &cx.catalog(), &table, &name);
+        if let Some(index) = table.indexes.iter().find(|index| index.name == name) {
+            let target = Target { table: id, index: index.id };
+            if index.invalid {
+                target.complete(cx, &progress).await?;
+            } else if !index.hidden.is_empty() {
+                target.update_rows(cx, &progress).await?;
+            }
+        }
+        if reindex::find_upgrade(cx, id, &name)?.is_some() {
+            Box::pin(upgrade(cx, id, &name, &progress)).await?;
         }
     }
     Ok(())
+}
+
+/// Builds the new part of an outdated index. Queries use the old one meanwhile.
+async fn upgrade(cx: &StatementContext, table: RelationId, name: &str, progress: &Progress) -> Result<()> {
+    let declare = |cx: StatementContext| async move {
+        cx.txn.wait_for_writers(table).await?;
+        locks::lock_relations(&cx, &[table]).await?;
+        let Some(upgrade) = reindex::find_upgrade(&cx, table, name)? else { return Ok(None) };
+        let definition = reindex::current_table(&cx.catalog(), table)?;
+        let is_constraint = matches!(&upgrade, Upgrade::Layout(_, new) if new.constraint);
+        if is_constraint {
+            warn(&cx, "on an exclusion constraint");
+        }
+        if is_constraint || !can_build_concurrently(&cx, &definition.name) {
+            return reindex::upgrade_at_once(&cx, table, upgrade, progress).await.map(|()| None);
+        }
+        Ok(Some(match upgrade {
+            Upgrade::Order(order) => (None, reindex::set_order(&cx, table, order, true).await?),
+            Upgrade::Layout(old, new) => {
+                (Some(old), reindex::create(&cx, table, NewIndex { concurrently: true, ..new }, progress).await?)
+            }
+        }))
+    };
+    let Some((old, new)) = phase::exclusive(cx, declare).await? else { return Ok(()) };
+    Target { table, index: new }.complete(cx, progress).await?;
+    let Some(old) = old else { return Ok(()) };
+    let replace = |cx: StatementContext| async move {
+        cx.txn.wait_for_writers(table).await?;
+        locks::lock_relations(&cx, &[table]).await?;
+        reindex::alter(&cx, table, TableChange::ReplaceIndex { old, new }).await
+    };
+    phase::exclusive(cx, replace).await
 }
 
 async fn validate(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<()> {

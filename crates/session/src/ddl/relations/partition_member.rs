@@ -73,7 +73,8 @@ pub(super) fn add_index(
 
 /// Returns an index with this definition that a fragment inherits.
 fn inherited_index<'t>(table: &'t Table, fragment: &str, definition: &IndexDefinition<String>) -> Option<&'t String> {
-    let mut names = table.primary_key.iter().chain(table.valid_indexes().map(|index| &index.name));
+    let mut names =
+        table.primary_key.iter().chain(table.declared_indexes().filter(|own| !own.invalid).map(|own| &own.name));
     names.find(|name| inherits(table, fragment, name) && definition_of(table, name) == *definition)
 }
 

@@ -9,7 +9,7 @@ use crate::ddl::clauses::{collation, generated, validation};
 use crate::ddl::names::wrong_kind;
 use crate::ddl::{Binder, BoundDdl, undefined_table};
 use atoll_model::{
-    CatalogCommand, Deferral, Error, ErrorKind, Index, IndexDefinition, IndexKey, KeyEncoding, KeySource, NamedObject,
+    CatalogCommand, Deferral, Error, ErrorKind, IndexDefinition, IndexKey, KeyEncoding, KeySource, NamedObject,
     NewIndex, NewTable, RelationId, Result, Table,
 };
 use atoll_query::schema;
@@ -206,8 +206,8 @@ pub(crate) fn key_column(key: &IndexElement, usage: &str) -> Result<String> {
     }
 }
 
-/// Returns the indexes that REINDEX names. The role must own their tables.
-pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<Vec<(Arc<Table>, Index)>> {
+/// Returns the tables and the names of the indexes and primary keys that REINDEX names. The role must own the tables.
+pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<Vec<(RelationId, String)>> {
     let catalog = binder.catalog;
     let name = reindex.name.name.as_str();
     let database = binder.identity.database;
@@ -244,8 +244,8 @@ pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<
         if !catalog.security().may_maintain(&binder.identity.current_user, table.id) {
             binder.check_owner(table.id, "table", &table.name)?;
         }
-        let indexes = table.indexes.iter().filter(|index| reindex.scope != ReindexScope::Index || index.name == name);
-        targets.extend(indexes.map(|index| (table.clone(), index.clone())));
+        let indexes = table.index_names().filter(|index| reindex.scope != ReindexScope::Index || *index == name);
+        targets.extend(indexes.map(|index| (table.id, index.clone())));
     }
     Ok(targets)
 }

@@ -6,6 +6,7 @@ pub(super) mod fragment;
 pub(super) mod index;
 pub(super) mod index_constraint;
 mod index_method;
+pub(super) mod index_upgrade;
 pub(super) mod like;
 pub(super) mod partition_key;
 pub(super) mod placement;

@@ -1,0 +1,135 @@
+//! REINDEX within a transaction, and the catalog changes that give an index its current layout.
+//!
+//! Invariant: the caller has locked the table's definition, so an index keeps its name between the steps.
+
+use super::{computed, index_progress, locks};
+use crate::ddl::{self, Binder, Upgrade};
+use crate::statement::StatementContext;
+use atoll_model::{
+    Catalog, CatalogCommand, CollatedOrder, Error, ErrorKind, Index, IndexId, NewIndex, RelationId, RelationName,
+    Result, Table, TableChange,
+};
+use atoll_ports::progress::{IndexCommand, Progress};
+use atoll_ports::session::Execution;
+use atoll_sql::syntax::tree::Reindex;
+use std::sync::Arc;
+
+/// Evaluates the expressions of indexes again, and upgrades those that are outdated.
+pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
+    let targets = loop {
+        let targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
+        let tables: Vec<_> = targets.iter().map(|(table, _)| *table).collect();
+        if !locks::lock_relations(cx, &tables).await? {
+            break targets;
+        }
+    };
+    for (id, name) in targets {
+        let table = current_table(&cx.catalog(), id)?;
+        let progress = index_progress::start(cx, IndexCommand::Reindex, Some(&*table));
+        index_progress::set_index(&progress, &cx.catalog(), &table, &name);
+        match table.indexes.iter().find(|index| index.name == name) {
+            Some(index) if index.invalid => recreate(cx, &table, index, &progress).await?,
+            Some(index) => computed::build(cx, &table, index, &progress).await?,
+            None => {}
+        }
+        if let Some(upgrade) = find_upgrade(cx, id, &name)? {
+            upgrade_at_once(cx, id, upgrade, &progress).await?;
+        }
+    }
+    Ok(Execution::Done { tag: "REINDEX", rows: None })
+}
+
+/// Gives their collated orders to the indexes that the catalog `before` lacks, and to the primary keys of the tables
+/// that are new or `rebuilt`.
+pub(super) async fn order_new_indexes(
+    cx: &StatementContext,
+    before: &Catalog,
+    rebuilt: &[&RelationName],
+) -> Result<()> {
+    let catalog = cx.catalog();
+    for (id, table) in catalog.tables().updated_since(before.tables()) {
+        let old = before.tables().get(id).filter(|_| !rebuilt.contains(&&table.name));
+        for name in new_index_names(old.map(Arc::as_ref), table) {
+            if let Some(order) = with_binder(cx, |binder| ddl::missing_order(binder, table, name)) {
+                set_order(cx, *id, order, false).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn new_index_names<'t>(old: Option<&Table>, table: &'t Table) -> Vec<&'t String> {
+    let Some(old) = old else { return table.index_names().collect() };
+    table.declared_indexes().filter(|index| index.id.0 >= old.next_index).map(|index| &index.name).collect()
+}
+
+/// Returns the upgrade that an index needs in the transaction's catalog.
+pub(super) fn find_upgrade(cx: &StatementContext, id: RelationId, name: &str) -> Result<Option<Upgrade>> {
+    let table = current_table(&cx.catalog(), id)?;
+    Ok(with_binder(cx, |binder| ddl::upgrade(binder, &table, name)))
+}
+
+pub(super) async fn upgrade_at_once(
+    cx: &StatementContext,
+    id: RelationId,
+    upgrade: Upgrade,
+    progress: &Progress,
+) -> Result<()> {
+    match upgrade {
+        Upgrade::Order(order) => set_order(cx, id, order, false).await.map(drop),
+        Upgrade::Layout(old, new) => {
+            let new = create(cx, id, new, progress).await?;
+            alter(cx, id, TableChange::ReplaceIndex { old, new }).await
+        }
+    }
+}
+
+/// Adds a collated order, and returns its ID.
+pub(super) async fn set_order(
+    cx: &StatementContext,
+    id: RelationId,
+    order: CollatedOrder,
+    concurrently: bool,
+) -> Result<IndexId> {
+    let new = IndexId(current_table(&cx.catalog(), id)?.next_index);
+    alter(cx, id, TableChange::SetCollatedOrder { order, concurrently }).await.map(|()| new)
+}
+
+/// Creates an index with its hidden values and its collated order, and returns its ID.
+pub(super) async fn create(
+    cx: &StatementContext,
+    id: RelationId,
+    index: NewIndex,
+    progress: &Progress,
+) -> Result<IndexId> {
+    let before = cx.catalog();
+    let table = current_table(&before, id)?;
+    let command = CatalogCommand::CreateIndex { table: table.name.clone(), index };
+    cx.txn.apply(command.clone()).await?;
+    computed::backfill(cx, &before, &command, progress).await?;
+    order_new_indexes(cx, &before, &[]).await.map(|()| IndexId(table.next_index))
+}
+
+/// Drops an index and creates it again.
+async fn recreate(cx: &StatementContext, table: &Table, index: &Index, progress: &Progress) -> Result<()> {
+    cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
+    create(cx, table.id, table.new_index(index), progress).await?;
+    match table.partition_member(&index.name) {
+        Some(member) => alter(cx, table.id, TableChange::AddPartitionMember(member.clone())).await,
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn alter(cx: &StatementContext, id: RelationId, change: TableChange) -> Result<()> {
+    let table = current_table(&cx.catalog(), id)?.name.clone();
+    cx.txn.apply(CatalogCommand::AlterTable { table, change }).await
+}
+
+pub(super) fn current_table(catalog: &Catalog, id: RelationId) -> Result<Arc<Table>> {
+    let dropped = || Error::new(ErrorKind::UndefinedTable, "the table was dropped by another statement");
+    catalog.tables().get(&id).cloned().ok_or_else(dropped)
+}
+
+fn with_binder<T>(cx: &StatementContext, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
+    cx.with_binder(|binder| bind(&Binder { all_nodes_upgraded: cx.all_nodes_upgraded(), ..*binder }))
+}
