@@ -38,6 +38,11 @@ async fn update_store(store: Weak<Store>, directory: PathBuf, open_transactions:
     describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Disk space used by the embedded sites");
     describe_gauge!("atoll_storage_undo_bytes", "Size of the old row versions that are kept for snapshots");
     describe_counter!("atoll_storage_flushes_total", "Flushes of the journal, node log and disk probe, by file");
+    describe_counter!("atoll_storage_skipped_entries_total", "Deleted keys and other versions that scans have passed");
+    describe_counter!(
+        "atoll_storage_cleanups_total",
+        "Compactions that were started because scans skipped many entries"
+    );
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
     describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");
     describe_gauge!("atoll_transactions_open", "Number of open transactions");

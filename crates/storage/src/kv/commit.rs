@@ -31,6 +31,7 @@ use super::shared::Shared;
 use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
 use super::stamped::finalize_key;
 use super::tracking::CLOCK_COPY_KEY;
+use super::tree_version::TreeVersions;
 use super::undo::{Recorder, RecorderContext};
 use super::value::stamped;
 use super::versioning::Timing;
@@ -80,6 +81,8 @@ pub(crate) struct Committer {
     prepared: PreparedSet,
     loads: DeferredLoads,
     oversized: OversizedCommits,
+    /// The versions of the trees in the last published snapshot.
+    trees: TreeVersions,
     /// The time of the oldest commit that waits for the periodic sync.
     unsynced_since: Option<Instant>,
     space_checked: Option<Instant>,
@@ -99,6 +102,7 @@ impl Committer {
             prepared: PreparedSet::default(),
             loads: DeferredLoads::default(),
             oversized: OversizedCommits::default(),
+            trees: TreeVersions::default(),
             unsynced_since: None,
             space_checked: None,
             space_left: u64::MAX,
@@ -215,6 +219,7 @@ impl Committer {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
             shared.sizes.apply(request.writes.deltas(), *timestamp);
             self.oversized.record(shared, &request.writes);
+            fill_gaps(&request.writes, *timestamp);
             if bulk::is_large(shared, &request.writes) {
                 shared.snapshots.clear_caches(*timestamp);
             } else {
@@ -255,7 +260,7 @@ impl Committer {
     }
 
     /// Makes a written round visible.
-    fn publish(&self, shared: &Shared, round: &Round) {
+    fn publish(&mut self, shared: &Shared, round: &Round) {
         invariant!(shared.write_error.get().is_none(), "nothing is published after a failed write");
         invariant!(self.clock <= self.lease, "published timestamps stay within the stored clock lease");
         let mut previous = shared.published.load().timestamp;
@@ -266,7 +271,21 @@ impl Committer {
             invariant!(is_asynchronous || is_synced, "a commit is durable before it is visible");
             previous = *timestamp;
         }
-        shared.published.store(shared.snapshots.take(&shared.db, self.clock));
+        self.refresh_trees(shared, round);
+        shared.published.store(shared.snapshots.take(&shared.db, self.clock, self.trees.clone()));
+    }
+
+    /// Refreshes the versions of the trees that a round has written, or on request of all.
+    fn refresh_trees(&mut self, shared: &Shared, round: &Round) {
+        if shared.must_refresh_trees.swap(false, Ordering::SeqCst) {
+            shared.spaces.read().iter().for_each(|space| self.trees.refresh(space));
+        }
+        let mut refreshed = None;
+        for part in round.accepted.iter().flat_map(|(_, request)| request.writes.parts()) {
+            if refreshed.replace(part.space.index) != Some(part.space.index) {
+                self.trees.refresh(&part.space);
+            }
+        }
     }
 
     /// Validates a request and orders it after those already in the round. Returns false if it must first wait for its
@@ -569,6 +588,15 @@ impl Committer {
         if let Err(error) = shared.journal.commit(batch, true) {
             reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
+    }
+}
+
+/// Removes the keys that a commit puts from the gaps of their spaces.
+fn fill_gaps(writes: &WriteSet, timestamp: u64) {
+    for part in writes.parts() {
+        let puts = part.map.iter().filter(|(_, payload)| payload.is_some());
+        let keys = puts.map(|(key, _)| finalize_key(key, timestamp));
+        part.space.gaps.fill(keys, part.bulk_load.bounds(), timestamp);
     }
 }
 

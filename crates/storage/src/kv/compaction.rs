@@ -5,14 +5,15 @@
 //! Invariant: a compaction pauses only while nothing is about to wait for it: its tree has few runs in level 0, a
 //! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
+use super::keys::KeyBounds;
 use super::priority::{ENTRIES_PER_CHECK, Priority, Yielder};
 use atoll_model::clock;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
-use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
+use fjall::{AbstractTree as _, AnyTree, Keyspace};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::ops::{Bound, RangeBounds as _};
+use std::ops::RangeBounds as _;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -24,10 +25,17 @@ const STEP: Duration = Duration::from_millis(10);
 /// The number of level-0 runs above which compactions run at full speed. Loads wait only at a higher number.
 const MAX_PACED_L0_RUNS: usize = 6;
 
+/// The largest tree that is compacted as a whole.
+const MAX_WHOLE_ENTRIES: usize = 8_000_000;
+const MAX_WHOLE_BYTES: u64 = 1 << 30;
+
 type PauseFn = Box<dyn FnMut(Duration) -> Duration + Send>;
 type FactoryFn = Arc<dyn Fn(&str) -> Option<Arc<dyn Factory>> + Send + Sync>;
 
-pub(super) type KeyBounds = (Bound<Slice>, Bound<Slice>);
+/// Returns true if a tree may be compacted as a whole. Its other compactions wait meanwhile.
+pub(super) fn can_compact_whole(keyspace: &Keyspace) -> bool {
+    keyspace.approximate_len() <= MAX_WHOLE_ENTRIES && keyspace.disk_space() <= MAX_WHOLE_BYTES
+}
 
 /// Keys that compactions discard while this exists. Nothing may write values to them meanwhile.
 pub(super) struct PurgedRange {
@@ -194,6 +202,7 @@ mod tests {
     use crate::kv::StoreOptions;
     use crate::kv::store::Store;
     use fjall::{Database, KeyspaceCreateOptions};
+    use std::ops::Bound;
     use std::sync::mpsc;
 
     type TestResult = Result<(), Box<dyn std::error::Error>>;

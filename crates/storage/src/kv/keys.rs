@@ -7,6 +7,9 @@ use fjall::Slice;
 /// The LSM engine's maximum key length.
 pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 
+/// The lower and the upper bound of a range.
+pub(super) type KeyBounds = (Bound<Slice>, Bound<Slice>);
+
 /// The keys from `lower`, inclusive, to `upper`, exclusive.
 #[derive(Clone, Debug)]
 pub(crate) struct KeySpan {
@@ -25,6 +28,31 @@ impl KeySpan {
 
     pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         (Bound::Included(&*self.lower), Bound::Excluded(&*self.upper))
+    }
+}
+
+/// Returns the least byte string above a key. It may be longer than [`MAX_KEY`].
+pub(super) fn successor(key: &[u8]) -> Slice {
+    Slice::from([key, &[0_u8][..]].concat())
+}
+
+/// Returns true if a lower bound excludes a key.
+#[inline]
+pub(super) fn is_below(key: &[u8], lower: &Bound<Slice>) -> bool {
+    match lower {
+        Bound::Included(bound) => *key < bound[..],
+        Bound::Excluded(bound) => *key <= bound[..],
+        Bound::Unbounded => false,
+    }
+}
+
+/// Returns true if an upper bound excludes a key.
+#[inline]
+pub(super) fn is_above(key: &[u8], upper: &Bound<Slice>) -> bool {
+    match upper {
+        Bound::Included(bound) => *key > bound[..],
+        Bound::Excluded(bound) => *key >= bound[..],
+        Bound::Unbounded => false,
     }
 }
 

@@ -6,13 +6,16 @@
 //! Reads at an earlier time, or at a time of the whole cluster, use the undo log instead ([`PastView`]).
 
 mod bulk;
+mod cleanup;
 mod commit;
 mod compaction;
+mod cursor;
 mod damage;
 mod error;
 mod export;
 mod format;
 mod free_space;
+mod gaps;
 mod ingest;
 mod inventory;
 mod journal;
@@ -50,6 +53,7 @@ mod survey;
 mod tracking;
 mod tree_files;
 mod tree_options;
+mod tree_version;
 mod txn;
 mod undo;
 mod unsorted;

@@ -10,8 +10,9 @@
 //! - Compactions discard only keys that were written before the purge ended.
 //!   Test: `keys_in_shared_files_are_purged_by_compaction`.
 
-use super::compaction::KeyBounds;
+use super::compaction::can_compact_whole;
 use super::error::lsm_error;
+use super::keys::KeyBounds;
 use super::priority::{Priority, Yielder};
 use super::shared::Shared;
 use super::space::Space;
@@ -37,10 +38,6 @@ const DELETE_COST: usize = 6;
 
 /// The fewest keys for which a purge compacts a tree.
 const MIN_COMPACTED_KEYS: usize = 5_000;
-
-/// The largest tree that a purge compacts. Its other compactions wait meanwhile.
-const MAX_COMPACTED_ENTRIES: usize = 8_000_000;
-const MAX_COMPACTED_BYTES: u64 = 1 << 30;
 
 /// How long an urgent purge waits for flushes and compactions before it gives up dropping SSTables.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -124,7 +121,11 @@ impl Store {
         let deleted = purge.finish().await?;
         if is_large {
             // A compaction may have discarded keys after the files were dropped, also for an earlier, cancelled purge.
-            self.shared.snapshots.clear_caches(self.timestamp());
+            // Scans would find them in the published SSTables, which a round replaces.
+            let shared = self.shared.clone();
+            let round = tokio::task::spawn_blocking(move || shared.await_round()).await;
+            let timestamp = round.map_err(|error| Error::internal(format!("could not publish a purge: {error}")))??;
+            self.shared.snapshots.clear_caches(timestamp);
         }
         Ok(deleted)
     }
@@ -284,10 +285,10 @@ impl FilePurge {
     }
 
     fn is_worth_compacting(&self) -> bool {
-        let entries = self.keyspace.approximate_len();
-        if !self.has_free_space || entries > MAX_COMPACTED_ENTRIES || self.keyspace.disk_space() > MAX_COMPACTED_BYTES {
+        if !self.has_free_space || !can_compact_whole(&self.keyspace) {
             return false;
         }
+        let entries = self.keyspace.approximate_len();
         let published = self.shared.published.load_full();
         let mut yielder = Yielder::start();
         let remaining = published.snapshot.range(&self.keyspace, self.keys.clone());

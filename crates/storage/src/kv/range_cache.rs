@@ -1,5 +1,5 @@
 //! Caches the latest entries of the key ranges that short scans have read. Even if its blocks are in memory, a scan of
-//! the LSM tree costs over 20,000 instructions to open, and must pass old versions and tombstones.
+//! the LSM tree must search each of its levels, and pass some old versions and tombstones.
 //!
 //! Invariants:
 //! - A cached range has all entries within its bounds in all published snapshots from `valid_from` on. The committer
@@ -9,6 +9,7 @@
 //!   Test: `cached_ranges_match_each_snapshot`.
 //! - The ranges stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_ranges`.
 
+use super::keys::successor;
 use super::stamped::finalize_key;
 use super::value::stamped;
 use super::writes::WriteSet;
@@ -321,7 +322,7 @@ impl Recording {
             _ if has_ended => {}
             None => return,
             Some((last, _)) if is_reversed => keys.start = last.clone(),
-            Some((last, _)) => keys.end = Slice::from([&last[..], &[0_u8][..]].concat()),
+            Some((last, _)) => keys.end = successor(last),
         }
         if is_reversed {
             entries.reverse();

@@ -3,6 +3,7 @@
 //! Invariant: for equal keys the transaction's own write wins, and its own delete hides the committed value. A scan
 //! owns its sources, so it can outlive the transaction and move to another thread. Test: `model::behaves_as_a_map`.
 
+use super::cursor::{self, Entries};
 use super::keys::is_empty;
 use super::load::Merge;
 use super::range_cache::{self, CachedEntries, Recording};
@@ -12,7 +13,7 @@ use super::space::Space;
 use super::undo::{Overlay, Past};
 use super::value::StoredValue;
 use atoll_model::Result;
-use fjall::{Readable, Slice};
+use fjall::Slice;
 use std::cmp::Ordering;
 use std::iter::Peekable;
 use std::ops::{Bound, Range};
@@ -34,7 +35,7 @@ pub struct Scan {
 /// The remaining entries of the snapshot.
 enum Base {
     /// The recording is present while the range may fit in the range cache.
-    Tree(fjall::Iter, Option<Box<Recording>>),
+    Tree(Entries, Option<Box<Recording>>),
     /// Entries from the range cache, and the keys that remain to be read after them.
     Cached(CachedEntries, Range<Slice>, Arc<Published>),
     Ended,
@@ -67,7 +68,7 @@ impl Scan {
             {
                 Base::Cached(CachedEntries::default(), start..end, snapshot.clone())
             }
-            bounds => Base::Tree(snapshot.snapshot.range(&space.keyspace, bounds), None),
+            bounds => Base::Tree(cursor::open(space, snapshot, bounds, reverse), None),
         };
         Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None }
     }
@@ -99,8 +100,7 @@ impl Scan {
                 Base::Ended => return None,
             }
         };
-        let entry = if self.reverse { entries.next_back() } else { entries.next() };
-        match entry.map(fjall::Guard::into_inner) {
+        match entries.next() {
             None => {
                 if let Some(recording) = recording.take() {
                     recording.finish(self.reverse, true);
@@ -116,7 +116,7 @@ impl Scan {
             }
             Some(Err(e)) => {
                 self.base = Base::Ended;
-                Some(Err(self.space.read_error(&e)))
+                Some(Err(e))
             }
         }
     }
@@ -133,7 +133,8 @@ impl Scan {
             *entries = next;
         } else {
             let recording = Recording::start(cache, space, keys.clone(), timestamp);
-            self.base = Base::Tree(snapshot.snapshot.range(&self.space.keyspace, keys.clone()), recording);
+            let bounds = (Bound::Included(keys.start.clone()), Bound::Excluded(keys.end.clone()));
+            self.base = Base::Tree(cursor::open(&self.space, snapshot, bounds, self.reverse), recording);
         }
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::compaction::Compactions;
 use super::damage::Damage;
 use super::error::lsm_error;
+use super::gaps::Gaps;
 use super::inventory::InventoryWriter;
 use super::journal::Journal;
 use super::locks::LockTable;
@@ -23,12 +24,13 @@ use super::options::StoreOptions;
 use super::prepared::PreparedSummary;
 use super::request::{Durability, Queue, Request, Task, shutdown};
 use super::snapshots::{Published, Snapshots};
-use super::space::{Space, keyspace_name, size_prefix};
+use super::space::{SkipCounts, Space, keyspace_name, size_prefix};
 use super::stats::{FragmentSize, Sizes};
 use super::tracking::Tracker;
 use super::tree_options;
+use super::tree_version::TreeVersions;
 use super::undo::UndoLog;
-use super::writes::WriteLimits;
+use super::writes::{WriteLimits, WriteSet};
 
 /// The state shared by transactions, the committer and the store's handle.
 pub(crate) struct Shared {
@@ -46,6 +48,11 @@ pub(crate) struct Shared {
     pub(crate) write_limits: WriteLimits,
     pub(crate) published: ArcSwap<Published>,
     pub(crate) snapshots: Snapshots,
+    /// True if the next round must refresh the versions of all trees, and not only of those that it writes.
+    pub(super) must_refresh_trees: AtomicBool,
+    /// The versions that a requested refresh replaces. They are kept for a while, so that the committer does not have to
+    /// free their memtables and files.
+    pub(super) outdated_trees: Mutex<Option<TreeVersions>>,
     pub(crate) locks: Arc<LockTable>,
     pub(crate) sizes: Sizes,
     pub(crate) tracker: Arc<Tracker>,
@@ -83,8 +90,14 @@ impl Shared {
             .keyspace(&keyspace_name(name), || tree_options::for_new_tree(options.memtable_bytes))
             .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
         self.compactions.register(&keyspace);
-        let damage = self.damage.clone();
-        let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace, damage });
+        let space = Arc::new(Space {
+            index: spaces.len() as u32,
+            name: name.to_string(),
+            keyspace,
+            damage: self.damage.clone(),
+            gaps: Gaps::default(),
+            skips: SkipCounts::default(),
+        });
         self.load_sizes(&space)?;
         spaces.push(space.clone());
         Ok(space)
@@ -144,8 +157,31 @@ impl Shared {
     /// See [`Store::await_round`](super::Store::await_round).
     pub(crate) fn await_round(&self) -> Result<u64> {
         let (reply, receiver) = oneshot::channel();
+        self.must_refresh_trees.store(true, Ordering::SeqCst);
         self.submit(self.no_op(reply));
         receiver.blocking_recv().unwrap_or_else(|_| Err(shutdown()))
+    }
+
+    /// Commits writes that need no locks. Blocks the calling thread.
+    pub(super) fn await_commit(&self, writes: WriteSet) -> Result<()> {
+        let (reply, receiver) = oneshot::channel();
+        self.submit(Request { task: Task::Commit, writes, uses_reserve: true, ..self.no_op(reply) });
+        receiver.blocking_recv().unwrap_or_else(|_| Err(shutdown())).map(drop)
+    }
+
+    /// Causes a round that refreshes the versions of the trees, if the LSM engine has changed any of them.
+    pub(super) fn request_tree_refresh(&self) {
+        let trees = self.published.load().trees.clone();
+        let spaces = self.spaces.read().clone();
+        let is_outdated = spaces.iter().any(|space| !trees.is_current(space));
+        *self.outdated_trees.lock() = is_outdated.then_some(trees);
+        if is_outdated {
+            let mut request = self.no_op(oneshot::channel().0);
+            request.durability = Durability::Deferred;
+            request.writes.is_periodic = true;
+            self.must_refresh_trees.store(true, Ordering::SeqCst);
+            self.submit(request);
+        }
     }
 
     /// Causes a commit round without waiting for it.

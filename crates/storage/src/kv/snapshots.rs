@@ -10,11 +10,26 @@ use super::keys::MAX_KEY;
 use super::range_cache::{self, RangeCache};
 use super::row_cache::{self, RowCache};
 use super::space::Space;
+use super::tree_version::TreeVersions;
+
+/// A snapshot that may be in use.
+struct Taken {
+    /// Its sequence number in the LSM engine.
+    seqno: u64,
+    timestamp: u64,
+    published: Weak<Published>,
+}
+
+impl Taken {
+    fn is_in_use(&self) -> bool {
+        self.published.strong_count() > 0
+    }
+}
 
 /// The source of a store's snapshots.
 pub(crate) struct Snapshots {
-    /// The snapshots that may be in use, oldest first, each with its sequence number in the LSM engine.
-    taken: Mutex<Vec<(u64, Weak<Published>)>>,
+    /// Oldest first.
+    taken: Arc<Mutex<Vec<Taken>>>,
     pub(super) row_cache: Arc<RowCache>,
     pub(super) range_cache: Arc<RangeCache>,
 }
@@ -22,7 +37,7 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     pub(super) fn new(cache_bytes: u64) -> Self {
         Snapshots {
-            taken: Mutex::default(),
+            taken: Arc::default(),
             row_cache: Arc::new(RowCache::new(row_cache::capacity(cache_bytes))),
             range_cache: Arc::new(RangeCache::new(range_cache::capacity(cache_bytes))),
         }
@@ -35,23 +50,28 @@ impl Snapshots {
     }
 
     /// Takes a snapshot that contains the commits up to `timestamp`.
-    pub(crate) fn take(&self, db: &Database, timestamp: u64) -> Arc<Published> {
+    pub(crate) fn take(&self, db: &Database, timestamp: u64, trees: TreeVersions) -> Arc<Published> {
         let mut all = self.taken.lock();
         if all.len() == all.capacity() {
-            all.retain(|(_, published)| published.strong_count() > 0);
+            all.retain(Taken::is_in_use);
             let in_use = all.len();
             all.reserve(in_use);
         }
-        let row_cache = self.row_cache.clone();
-        let range_cache = self.range_cache.clone();
-        let published = Arc::new(Published { timestamp, snapshot: db.snapshot(), row_cache, range_cache });
-        all.push((published.snapshot.seqno(), Arc::downgrade(&published)));
+        let published = Arc::new(Published {
+            timestamp,
+            snapshot: db.snapshot(),
+            trees,
+            row_cache: self.row_cache.clone(),
+            range_cache: self.range_cache.clone(),
+            taken: self.taken.clone(),
+        });
+        all.push(Taken { seqno: published.snapshot.seqno(), timestamp, published: Arc::downgrade(&published) });
         published
     }
 
+    /// Returns the sequence numbers of the snapshots in use, oldest first.
     pub(super) fn in_use(&self) -> Vec<u64> {
-        let all = self.taken.lock();
-        all.iter().filter(|(_, published)| published.strong_count() > 0).map(|(seqno, _)| *seqno).collect()
+        self.taken.lock().iter().filter(|taken| taken.is_in_use()).map(|taken| taken.seqno).collect()
     }
 }
 
@@ -59,11 +79,18 @@ impl Snapshots {
 pub(crate) struct Published {
     pub(crate) timestamp: u64,
     pub(crate) snapshot: Snapshot,
+    pub(super) trees: TreeVersions,
     pub(super) row_cache: Arc<RowCache>,
     pub(super) range_cache: Arc<RangeCache>,
+    taken: Arc<Mutex<Vec<Taken>>>,
 }
 
 impl Published {
+    /// Returns the timestamps of all of the store's snapshots that are in use.
+    pub(super) fn timestamps_in_use(&self) -> Vec<u64> {
+        self.taken.lock().iter().filter(|taken| taken.is_in_use()).map(|taken| taken.timestamp).collect()
+    }
+
     /// Reads the stored value of a key, including its timestamp prefix. An oversized key is reported as absent, because
     /// the LSM engine would panic on it.
     pub(crate) fn read(&self, space: &Space, key: &[u8]) -> Result<Option<Slice>> {

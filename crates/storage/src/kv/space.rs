@@ -2,9 +2,11 @@
 
 use super::damage::Damage;
 use super::error::lsm_error;
+use super::gaps::Gaps;
 use atoll_model::Error;
 use fjall::Keyspace;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The metadata key of the clock lease, an upper bound on the timestamps that have been issued.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
@@ -25,6 +27,8 @@ pub struct Space {
     pub(crate) name: String,
     pub(crate) keyspace: Keyspace,
     pub(crate) damage: Arc<Damage>,
+    pub(super) gaps: Gaps,
+    pub(super) skips: SkipCounts,
 }
 
 impl Space {
@@ -42,6 +46,37 @@ impl Space {
 impl std::fmt::Debug for Space {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Space({})", self.name)
+    }
+}
+
+/// Counts the tombstones and other versions that the scans of a space have passed.
+#[derive(Default)]
+pub(super) struct SkipCounts {
+    #[cfg(test)]
+    total: AtomicU64,
+    /// Those since the last [cleanup](super::cleanup) that have made their scans much slower.
+    excess: AtomicU64,
+}
+
+impl SkipCounts {
+    pub(super) fn add(&self, skipped: u64, excess: u64) {
+        metrics::counter!("atoll_storage_skipped_entries_total").increment(skipped);
+        #[cfg(test)]
+        self.total.fetch_add(skipped, Ordering::Relaxed);
+        self.excess.fetch_add(excess, Ordering::Relaxed);
+    }
+
+    #[cfg(test)]
+    pub(super) fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn excess(&self) -> u64 {
+        self.excess.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn clear_excess(&self) {
+        self.excess.store(0, Ordering::Relaxed);
     }
 }
 

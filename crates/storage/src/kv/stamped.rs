@@ -11,6 +11,9 @@ use std::borrow::Cow;
 
 const PLACEHOLDER_PREFIX: [u8; 6] = [0xff; 6];
 
+/// A key that never has a value, and is too short for a placeholder.
+pub(super) const RESERVED_KEY: &[u8] = &PLACEHOLDER_PREFIX;
+
 /// Returns the placeholder for a key that becomes `[head][timestamp: 8 bytes, big endian][tail]` at commit. The writing
 /// transaction cannot read it under its final key.
 pub fn stamped_key<const HEAD: usize>(head: [u8; HEAD], tail: &[u8]) -> Vec<u8> {

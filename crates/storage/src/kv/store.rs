@@ -16,6 +16,7 @@
 //!   Checked in `commit::publish`.
 
 use super::bulk;
+use super::cleanup::Cleaner;
 use super::commit::Committer;
 use super::compaction::Compactions;
 use super::error::{lsm_error, panic_text};
@@ -40,6 +41,7 @@ use super::survey::Survey;
 use super::tracking::{self, Tracker};
 use super::tree_files::LSM_DIRECTORY;
 use super::tree_options;
+use super::tree_version::TreeVersions;
 use super::txn::{Txn, TxnOptions};
 use super::undo::{self, UndoLog};
 use super::view::View;
@@ -56,7 +58,7 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -73,6 +75,7 @@ pub struct Store {
     committer: Mutex<Option<JoinHandle<()>>>,
     shrink_cache: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
     pub(super) purge_locks: PurgeLocks,
+    cleaner: Cleaner,
     log: NodeLog,
     free_space: FreeSpace,
 }
@@ -110,8 +113,10 @@ impl Store {
         let mut committer = Committer::new(clock, epoch);
         let snapshots = Snapshots::new(options.cache_bytes);
         let shared = Arc::new(Shared {
-            published: ArcSwap::new(snapshots.take(&db, committer.now())),
+            published: ArcSwap::new(snapshots.take(&db, committer.now(), TreeVersions::default())),
             snapshots,
+            must_refresh_trees: AtomicBool::new(true),
+            outdated_trees: Mutex::default(),
             compactions,
             db,
             metadata,
@@ -165,6 +170,7 @@ impl Store {
             committer: Mutex::new(Some(thread)),
             shrink_cache: OnceLock::new(),
             purge_locks: PurgeLocks::default(),
+            cleaner: Cleaner::default(),
             free_space: FreeSpace::default(),
             log,
         })
@@ -345,8 +351,8 @@ impl Store {
         memtables::measure(&self.shared)
     }
 
-    /// Like [`Store::measure_memory`], but also starts flushes, and deletes the files that the undo log has discarded.
-    /// It may wait for commits. Call it several times a second.
+    /// Like [`Store::measure_memory`], but also starts flushes and compactions, and deletes the files that the undo log
+    /// has discarded. It may wait for commits. Call it several times a second.
     ///
     /// # Errors
     /// `Io`, or the error with which the store rejects writes.
@@ -360,6 +366,8 @@ impl Store {
             // Publish a snapshot without the files.
             self.shared.await_round()?;
         }
+        self.shared.request_tree_refresh();
+        self.cleaner.poll(&self.shared);
         memtables::trim(&self.shared)
     }
 
@@ -411,6 +419,7 @@ impl Store {
     /// # Errors
     /// The error that had made the store stop accepting writes, if any.
     pub fn close(&self) -> Result<()> {
+        self.cleaner.stop(&self.shared);
         self.log.close();
         self.shared.queue.lock().closing = true;
         self.shared.wake.notify_all();

@@ -10,6 +10,7 @@ use super::UndoLog;
 use super::generations::{Additions, Event, Extent, RECENT_KEYS, RecentKey, ReplicaId};
 use super::saved::{self, SavedEvent};
 use super::{format, fragment_of};
+use crate::kv::cursor;
 use crate::kv::ingest::{Ingestion, wait_for_flushes};
 use crate::kv::keys::MAX_KEY;
 use crate::kv::options::StoreOptions;
@@ -20,7 +21,8 @@ use crate::kv::value::stamped;
 use crate::kv::versioning::{ImportedWrite, Versioning};
 use crate::kv::writes::WriteSet;
 use atoll_model::CommitTime;
-use fjall::{Database, Keyspace, OwnedWriteBatch, Readable as _, Slice};
+use fjall::{Database, Keyspace, OwnedWriteBatch, Slice};
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The size of the records that are written ahead at a time.
@@ -42,7 +44,7 @@ const MAX_RECENT_KEY_BYTES: usize = 1024;
 /// The origin of some writes.
 #[derive(Clone, Copy)]
 struct Source<'a> {
-    space: &'a Space,
+    space: &'a Arc<Space>,
     fragment: u32,
     time: CommitTime,
     stamp: u64,
@@ -138,7 +140,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         time: CommitTime,
         stamp: u64,
     ) -> fjall::Result<()> {
-        let space = &*part.space;
+        let space = &part.space;
         let is_ingested = part.is_large(self.context.options) || !part.bulk_load.is_empty();
         if is_ingested || (part.fresh && part.map.len() >= MIN_LOAD_KEYS * writes.deltas().len()) {
             let load = writes.ingestion.get().filter(|_| is_ingested).map_or(stamp, Ingestion::stamp);
@@ -172,10 +174,10 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         let mut are_absent = false;
         // A large commit often writes adjacent keys, which a scan reads much faster than lookups do.
         if keys.len() == SCAN_KEYS && self.skipped != Some((source.replica(), source.time)) {
-            let range = Slice::new(keys[0])..=Slice::new(keys[SCAN_KEYS - 1]);
-            let mut entries = self.before.snapshot.range(&source.space.keyspace, range);
+            let range = (Bound::Included(Slice::new(keys[0])), Bound::Included(Slice::new(keys[SCAN_KEYS - 1])));
+            let mut entries = cursor::open(source.space, &self.before, range, false);
             for _ in 0..SCAN_ENTRIES {
-                let entry = entries.next().map(fjall::Guard::into_inner);
+                let entry = entries.next();
                 are_absent = entry.is_none();
                 let Some(Ok((found, value))) = entry else { break };
                 while let Some(key) = remaining.next_if(|key| **key <= found[..]) {

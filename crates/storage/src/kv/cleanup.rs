@@ -1,0 +1,135 @@
+//! Flushes and compacts a site's tree when scans spend much of their time on its tombstones and old versions.
+//!
+//! The LSM engine compacts only when levels grow, and cannot compact a range on request. The whole tree is therefore
+//! compacted, provided that it is [small enough](can_compact_whole).
+//!
+//! Invariant: scans have skipped [`SKIPS_PER_ENTRY`] entries in vain for each entry that such a compaction rewrites,
+//! which bounds the write amplification. Test: `scattered_deletes_are_compacted_once_scans_have_paid_for_it`.
+
+use super::compaction::can_compact_whole;
+use super::error::lsm_error;
+use super::shared::Shared;
+use super::space::Space;
+use super::stamped::RESERVED_KEY;
+use super::writes::{KeyState, WriteSet};
+use atoll_model::Result;
+use fjall::{AnyTree, Keyspace};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// The number of skipped entries that take as long as the compaction of one.
+const SKIPS_PER_ENTRY: u64 = 2;
+
+/// The number of bytes that take as long to compact as one entry.
+const BYTES_PER_ENTRY: u64 = 256;
+
+/// The number of skipped entries that take as long as the syncs of a flush and a compaction.
+const MIN_SKIPS: u64 = 100_000;
+
+/// How often, and at what interval, a cleanup checks whether the engine's own flushes and compactions have ended.
+const SETTLE_ATTEMPTS: usize = 500;
+const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Runs one cleanup at a time, on a thread of its own.
+#[derive(Default)]
+pub(super) struct Cleaner(Mutex<CleanerState>);
+
+#[derive(Default)]
+struct CleanerState {
+    thread: Option<JoinHandle<()>>,
+    /// The engine's sequence number at the start of the last cleanup of each space.
+    started_at: BTreeMap<u32, u64>,
+    is_stopped: bool,
+}
+
+impl Cleaner {
+    /// Starts a cleanup if one is due and none is running.
+    pub(super) fn poll(&self, shared: &Arc<Shared>) {
+        let spaces = shared.spaces.read().clone();
+        let mut state = self.0.lock();
+        if state.is_stopped || state.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return;
+        }
+        let Some(space) = spaces.into_iter().find(|space| state.is_due(shared, space)) else { return };
+        space.skips.clear_excess();
+        state.started_at.insert(space.index, shared.db.visible_seqno());
+        let shared = shared.clone();
+        let run = move || {
+            if let Err(error) = clean(&shared, &space) {
+                tracing::warn!(site = space.name(), %error, "could not compact deleted rows");
+            }
+        };
+        // If no thread can be started, further scans cause another attempt.
+        state.thread = thread::Builder::new().name("atoll-cleanup".into()).spawn(run).ok();
+    }
+
+    /// Lets a running cleanup finish at full speed, and starts no more. Blocks the calling thread.
+    pub(super) fn stop(&self, shared: &Shared) {
+        let mut state = self.0.lock();
+        state.is_stopped = true;
+        if let Some(thread) = state.thread.take() {
+            shared.compactions.pacer.lock().take();
+            // A panic has already been logged.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl CleanerState {
+    fn is_due(&self, shared: &Shared, space: &Space) -> bool {
+        let excess = space.skips.excess();
+        let keyspace = &space.keyspace;
+        if excess < MIN_SKIPS || !can_compact_whole(keyspace) {
+            return false;
+        }
+        let bytes = keyspace.disk_space();
+        let cost = keyspace.approximate_len() as u64 + bytes / BYTES_PER_ENTRY;
+        // A compaction keeps every version that is newer than the oldest snapshot, so repeating it would be futile.
+        let has_old_snapshot = |started_at: &u64| shared.snapshots.in_use().iter().any(|seqno| seqno < started_at);
+        let needed_bytes = shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
+        excess >= SKIPS_PER_ENTRY * cost
+            && !self.started_at.get(&space.index).is_some_and(has_old_snapshot)
+            && fs4::available_space(&shared.dir).is_ok_and(|free| free >= needed_bytes)
+    }
+}
+
+fn clean(shared: &Shared, space: &Arc<Space>) -> Result<()> {
+    let keyspace = &space.keyspace;
+    let failed = |error: fjall::Error| shared.damage.report(lsm_error("compacting", keyspace.path(), &error));
+    // The engine finds out which versions it may drop only when it seals a memtable, which must not be empty.
+    write_tombstone(shared, space)?;
+    keyspace.rotate_memtable().map_err(failed)?;
+    if !wait_until_settled(keyspace) {
+        return Ok(());
+    }
+    keyspace.major_compact().map_err(failed)?;
+    // The tree's latest writes may have been dropped, and the engine keeps its journals until it can flush a later one.
+    // This also publishes the compacted tree.
+    write_tombstone(shared, space)?;
+    space.skips.clear_excess();
+    metrics::counter!("atoll_storage_cleanups_total").increment(1);
+    Ok(())
+}
+
+/// Commits a write to a space that changes nothing.
+fn write_tombstone(shared: &Shared, space: &Arc<Space>) -> Result<()> {
+    let mut writes = WriteSet::default();
+    writes.is_periodic = true;
+    writes.set(&shared.write_limits, space, RESERVED_KEY, None, KeyState::Unknown, usize::MAX)?;
+    shared.await_commit(writes)
+}
+
+/// Returns false if the tree stays busy. The engine would wait for a compaction itself, but block its workers meanwhile.
+fn wait_until_settled(keyspace: &Keyspace) -> bool {
+    for _ in 0..SETTLE_ATTEMPTS {
+        let is_compacting = matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting());
+        if keyspace.sealed_memtable_count() == 0 && !is_compacting {
+            return true;
+        }
+        thread::sleep(SETTLE_INTERVAL);
+    }
+    false
+}
