@@ -7,7 +7,8 @@ use super::batch::{BatchBuilder, FIRST_ROWS, GROWTH, max_bytes};
 use super::codec::TableCodec;
 use super::collated::CollatedScan;
 use super::row::{RowReader, corrupt, encode_row};
-use crate::kv::{KeySpan, Scan, Space, StoredValue, Txn, View};
+use super::write::KEY_PREFIX_LEN;
+use crate::kv::{KeySpan, Lookups, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
 use atoll_model::{Column, Error, Result, Row, Value, effort};
 use std::ops::Bound;
@@ -67,8 +68,8 @@ impl Entries {
 struct StoredRows {
     codec: Arc<TableCodec>,
     fragment: u32,
-    /// The view in which an index scan looks up rows, and the position of the index.
-    rows: Option<(View, usize)>,
+    /// The lookups of the rows behind index entries, and the position of the index.
+    rows: Option<(Lookups, usize)>,
     /// `None` if the range is one primary key.
     scan: Option<Entries>,
     /// The row with that key, until it is returned.
@@ -165,7 +166,7 @@ impl TableCodec {
         };
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
-        let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
+        let rows = index.filter(needs_rows).map(|index| (Lookups::new(view.clone(), KEY_PREFIX_LEN), index));
         let remaining = plan.limit.unwrap_or(usize::MAX);
         Ok(StoredRows { codec: self.clone(), fragment, rows, scan, only_row, remaining })
     }
@@ -245,10 +246,10 @@ impl StoredRows {
             return Ok(None);
         };
         self.remaining -= 1;
-        let Some((rows, index)) = &self.rows else { return Ok(Some(stored)) };
+        let Some((rows, index)) = &mut self.rows else { return Ok(Some(stored)) };
         let index = &self.codec.indexes[*index];
         let row_key = self.codec.row_key_of_entry(index, self.fragment, &key, stored.payload())?;
-        rows.get(&row_key)?.ok_or_else(|| corrupt("index entry without row")).map(Some)
+        rows.get(row_key)?.ok_or_else(|| corrupt("index entry without row")).map(Some)
     }
 
     /// Ends the scan, and adds the table's name to its error.
