@@ -1,6 +1,7 @@
 //! Tests of query planning and execution.
 
 mod colocated_joins;
+mod deleted_rows;
 mod explain;
 mod large_results;
 mod optimizer;
