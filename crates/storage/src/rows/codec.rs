@@ -84,7 +84,7 @@ impl TableCodec {
                 is_partial: index.hidden_column(HiddenValue::Member).is_some(),
                 is_inverted: terms.is_some(),
                 invalid: index.invalid.then(|| index.clone()),
-                covered: covered_positions(&table, index),
+                covered: table.payload_positions(index),
                 locales: Vec::new(),
                 columns: index.columns.iter().chain(&terms).map(column).collect::<Result<_>>()?,
             })
@@ -283,13 +283,7 @@ impl TableCodec {
         if !index.covered.is_empty() {
             return self.key_of(fragment, &self.decode(payload)?);
         }
-        let corrupt_entry = || self.with_table_name(corrupt("index entry"));
-        let (head, inline_key) = payload.split_at_checked(2).ok_or_else(corrupt_entry)?;
-        let tail = if head == ROW_KEY_IN_PAYLOAD {
-            inline_key
-        } else {
-            key.get(usize::from(u16::from_le_bytes([head[0], head[1]]))..).ok_or_else(corrupt_entry)?
-        };
+        let tail = row_key_in_entry(key, payload).map_err(|error| self.with_table_name(error))?;
         let mut row_key = key_prefix(fragment, 0);
         row_key.extend_from_slice(tail);
         Ok(row_key)
@@ -355,10 +349,11 @@ impl TableCodec {
     }
 }
 
-fn covered_positions(table: &Table, index: &Index) -> Vec<usize> {
-    // Merging the versions of a leaderless row maintains only the keys of entries.
-    let Some(definition) = index.definition.as_ref().filter(|_| index.covering && table.leaderless().is_none()) else {
-        return Vec::new();
-    };
-    definition.columns().chain(&index.columns).chain(&table.key).filter_map(|id| table.position(*id)).collect()
+/// Returns the row key, without its prefix, in an entry of an index that is not covering.
+pub(super) fn row_key_in_entry<'e>(key: &'e [u8], payload: &'e [u8]) -> Result<&'e [u8]> {
+    let row_key = payload.split_first_chunk::<2>().and_then(|(head, rest)| match *head {
+        ROW_KEY_IN_PAYLOAD => Some(rest),
+        offset => key.get(usize::from(u16::from_le_bytes(offset))..),
+    });
+    row_key.ok_or_else(|| corrupt("index entry"))
 }

@@ -7,7 +7,7 @@
 //! - No encoding is a proper prefix of another.
 //!
 //! Concatenated columns therefore sort like tuples, and all keys with the same leading values form one contiguous byte
-//! range. Keys are never decoded, because rows store all their columns.
+//! range.
 
 use atoll_model::{CollatedOrder, Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use std::ops::Bound;
@@ -15,7 +15,7 @@ use std::ops::Bound;
 /// Marker that precedes a non-NULL value in a nullable column.
 const PRESENT: u8 = 1;
 /// Marker for NULL. Sorts after all values.
-const NULL: u8 = 2;
+pub(super) const NULL: u8 = 2;
 /// Array terminator. Sorts before all elements.
 const END: u8 = 0;
 

@@ -10,6 +10,7 @@ mod codec;
 mod collated;
 mod column;
 mod context;
+mod entry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod index_build;

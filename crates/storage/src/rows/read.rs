@@ -6,6 +6,7 @@
 use super::batch::{BatchBuilder, FIRST_ROWS, GROWTH, max_bytes};
 use super::codec::TableCodec;
 use super::collated::CollatedScan;
+use super::entry::EntryDecoder;
 use super::row::{RowReader, corrupt, encode_row};
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{KeySpan, Lookups, Scan, Space, StoredValue, Txn, View};
@@ -88,6 +89,8 @@ pub struct DecodedRows {
     source: StoredRows,
     /// The position of each column, and its value in the rows that predate it.
     columns: Vec<(usize, Value)>,
+    /// Present if the keys of the index have all these columns. The rows are then not looked up.
+    entries: Option<EntryDecoder>,
     /// The row limits of the next list and of all lists.
     row_limit: usize,
     max_rows: usize,
@@ -148,7 +151,8 @@ impl TableCodec {
         }
         let source = self.stored_rows(view, fragment, plan, true)?;
         let max_rows = plan.max_batch_rows();
-        Ok(DecodedRows { source, columns, row_limit: max_rows.min(FIRST_ROWS), max_rows })
+        let entries = source.rows.as_ref().and_then(|(_, index)| EntryDecoder::new(self, *index, &plan.columns));
+        Ok(DecodedRows { source, columns, entries, row_limit: max_rows.min(FIRST_ROWS), max_rows })
     }
 
     fn stored_rows(
@@ -234,22 +238,24 @@ impl StoredRows {
     /// Returns the next row. If the scan has no columns, the result may be an index entry, which must not be decoded.
     #[inline]
     fn next_row(&mut self) -> Result<Option<StoredValue>> {
-        if self.remaining == 0 {
-            return Ok(None);
-        }
-        let Some(scan) = &mut self.scan else {
+        if self.scan.is_none() && self.remaining > 0 {
             self.remaining = 0;
             return self.only_row.take().transpose();
-        };
-        let Some((key, stored)) = scan.next_entry()? else {
-            self.remaining = 0;
-            return Ok(None);
-        };
-        self.remaining -= 1;
+        }
+        let Some((key, stored)) = self.next_entry()? else { return Ok(None) };
         let Some((rows, index)) = &mut self.rows else { return Ok(Some(stored)) };
         let index = &self.codec.indexes[*index];
         let row_key = self.codec.row_key_of_entry(index, self.fragment, &key, stored.payload())?;
         rows.get(row_key)?.ok_or_else(|| corrupt("index entry without row")).map(Some)
+    }
+
+    /// Returns the next key of the range, with its value.
+    #[inline]
+    fn next_entry(&mut self) -> Result<Option<(fjall::Slice, StoredValue)>> {
+        let Some(scan) = self.scan.as_mut().filter(|_| self.remaining > 0) else { return Ok(None) };
+        let entry = scan.next_entry()?;
+        self.remaining = if entry.is_some() { self.remaining - 1 } else { 0 };
+        Ok(entry)
     }
 
     /// Ends the scan, and adds the table's name to its error.
@@ -300,14 +306,28 @@ impl DecodedRows {
         let byte_limit = max_bytes();
         while rows.len() < self.row_limit
             && bytes < byte_limit
-            && let Some(stored) = self.source.next_row()?
+            && let Some((row, size)) = self.next_row()?
         {
-            count_row(&stored);
-            bytes += stored.payload().len();
-            rows.push(if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? });
+            bytes += size;
+            rows.push(row);
         }
         self.row_limit = (self.row_limit * GROWTH).min(self.max_rows);
         Ok(rows)
+    }
+
+    /// Returns the next row, with the number of bytes that it was decoded from.
+    #[inline]
+    fn next_row(&mut self) -> Result<Option<(Row, usize)>> {
+        if let Some(decoder) = &self.entries {
+            let Some((key, stored)) = self.source.next_entry()? else { return Ok(None) };
+            count_row(&stored);
+            let row = decoder.decode(&self.source.codec, &key, stored.payload())?;
+            return Ok(Some((row, key.len() + stored.payload().len())));
+        }
+        let Some(stored) = self.source.next_row()? else { return Ok(None) };
+        count_row(&stored);
+        let row = if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? };
+        Ok(Some((row, stored.payload().len())))
     }
 
     fn decode(&self, payload: &[u8]) -> Result<Row> {
