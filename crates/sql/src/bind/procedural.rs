@@ -99,8 +99,18 @@ pub fn part_assignment(context: Context<'_>, part: &tree::Expr, value: &tree::Qu
     single_value(context, |b| {
         let base = clause::bind_in(b, Clause::Update, base)?;
         let value = clause::bind_in(b, Clause::Update, &value)?;
+        let value = selected_expression(&value).cloned().unwrap_or(value);
         clause::within(b, Clause::Update, |b| replace(b, base, path, value))
     })
+}
+
+/// Returns the expression of a subquery that only selects it. Without the subquery, the plan needs no operators.
+fn selected_expression(value: &Expr) -> Option<&Expr> {
+    let ExprKind::Subquery(subquery) = &value.kind else { return None };
+    let Relation::Project(input, _) = &*subquery.relation else { return None };
+    let Relation::Map(source, computed) = &**input else { return None };
+    let (Relation::Unit, [(_, expr)]) = (&**source, computed.as_slice()) else { return None };
+    (!expr.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))).then_some(expr)
 }
 
 /// Returns `base` with `value` in place of the part at `path`.

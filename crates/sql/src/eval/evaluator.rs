@@ -3,8 +3,8 @@
 //! Invariant: a column is NULL until the caller sets it.
 
 use super::backend::Backend;
-use super::detached::Detached;
 use super::machine::Machine;
+use super::values::Parameters;
 use super::{expression, modify, scalar};
 use crate::algebra::{ColumnId, Expr, Modify, Plan};
 use crate::functions::Environment;
@@ -62,7 +62,17 @@ impl<'a> Evaluator<'a> {
 /// # Errors
 /// Those of the expression.
 pub fn evaluate_constant(expr: &Expr, parameters: &[Datum], environment: &dyn Environment) -> Result<Datum> {
-    let mut backend = Detached;
-    let mut m = Machine::new(0, parameters, &mut backend, environment);
-    scalar::evaluate(&mut m, expr)
+    evaluate_in_place(expr, &|index| &parameters[index], environment)
+}
+
+/// Like [`evaluate_constant`], but reads each parameter where the caller keeps it.
+///
+/// # Errors
+/// Those of the expression.
+pub fn evaluate_in_place<'v>(
+    expr: &Expr,
+    parameter: &dyn Fn(usize) -> &'v Datum,
+    environment: &dyn Environment,
+) -> Result<Datum> {
+    scalar::evaluate(&mut Parameters::new(parameter, environment), expr)
 }

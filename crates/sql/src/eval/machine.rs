@@ -20,7 +20,7 @@ pub const INTERRUPT_INTERVAL: usize = 1024;
 /// The number of operands of AND or OR that count as one step.
 const OPERANDS_PER_STEP: usize = 16;
 /// The size of the values that operations read or produce between two checks for an interrupt.
-const INTERRUPT_BYTES: usize = 1 << 20;
+pub(super) const INTERRUPT_BYTES: usize = 1 << 20;
 /// The memory below which an operator never spills.
 const MIN_SPILL_BYTES: usize = 64 << 10;
 
@@ -148,13 +148,7 @@ impl<'a> Machine<'a> {
     /// and use much memory, so this checks for an interrupt at once, and makes the next step yield.
     #[inline]
     pub fn count_value(&mut self, value: &Datum) -> Result<()> {
-        let bytes = match value {
-            Datum::Text(text) | Datum::Bpchar(text) | Datum::Json(text) => text.len(),
-            Datum::Bytea(bytes) => bytes.len(),
-            Datum::Array(array) => size_of_val(array.elements()),
-            Datum::Bits(_) | Datum::Numeric(_) => value.memory_size(),
-            _ => return Ok(()),
-        };
+        let Some(bytes) = processed_bytes(value) else { return Ok(()) };
         effort::add_bytes(bytes);
         self.processed_bytes += bytes;
         if self.processed_bytes < INTERRUPT_BYTES {
@@ -179,5 +173,17 @@ impl<'a> Machine<'a> {
         self.steps = 0;
         self.backend.yield_now().await;
         self.environment.check_interrupt()
+    }
+}
+
+/// Returns the size of a value, if the work of an operation grows with it.
+#[inline]
+pub(super) fn processed_bytes(value: &Datum) -> Option<usize> {
+    match value {
+        Datum::Text(text) | Datum::Bpchar(text) | Datum::Json(text) => Some(text.len()),
+        Datum::Bytea(bytes) => Some(bytes.len()),
+        Datum::Array(array) => Some(size_of_val(array.elements())),
+        Datum::Bits(_) | Datum::Numeric(_) => Some(value.memory_size()),
+        _ => None,
     }
 }

@@ -47,6 +47,7 @@ mod spool;
 mod subquery;
 mod subscript;
 mod temporary_index;
+mod values;
 mod window;
 
 pub use backend::{
@@ -54,7 +55,7 @@ pub use backend::{
     StoredRow, TableRows, TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
-pub use evaluator::{Evaluator, evaluate_constant};
+pub use evaluator::{Evaluator, evaluate_constant, evaluate_in_place};
 pub use fold::{Constants, SessionCall};
 pub use jsonb_kernel::{JsonbKernel, JsonbResult};
 pub use machine::INTERRUPT_INTERVAL;

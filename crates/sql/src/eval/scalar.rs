@@ -4,7 +4,7 @@
 //! result requires.
 
 use super::buffer::ValueSet;
-use super::machine::Machine;
+use super::values::Values;
 use super::{source, subscript};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Test};
 use crate::catalog::TypeId;
@@ -15,16 +15,16 @@ use atoll_model::{Error, Result};
 use std::cmp::Ordering;
 
 #[inline]
-pub(super) fn evaluate(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
+pub(super) fn evaluate(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
     match &expr.kind {
         ExprKind::Constant(value) => Ok(value.clone()),
-        ExprKind::Column(column) => Ok(m.get(*column).clone()),
-        ExprKind::Parameter(index) => Ok(m.parameters[*index].clone()),
+        ExprKind::Column(column) => Ok(m.column(*column).clone()),
+        ExprKind::Parameter(index) => Ok(m.parameter(*index).clone()),
         _ => operation(m, expr),
     }
 }
 
-fn operation(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
+fn operation(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
     if let ExprKind::Call(call) = &expr.kind
         && let Some(result) = compare_integers(m, call)
     {
@@ -36,12 +36,12 @@ fn operation(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
 }
 
 /// Evaluates the most common condition without copying its operands. Returns `None` for any other call, and for NULL.
-fn compare_integers(m: &Machine<'_>, call: &FunctionCall) -> Option<bool> {
+fn compare_integers(m: &impl Values, call: &FunctionCall) -> Option<bool> {
     let integer = |operand: &Expr| {
         let value = match &operand.kind {
             ExprKind::Constant(value) => value,
-            ExprKind::Column(column) => m.get(*column),
-            ExprKind::Parameter(index) => &m.parameters[*index],
+            ExprKind::Column(column) => m.column(*column),
+            ExprKind::Parameter(index) => m.parameter(*index),
             _ => return None,
         };
         match value {
@@ -65,7 +65,7 @@ fn compare_integers(m: &Machine<'_>, call: &FunctionCall) -> Option<bool> {
     }
 }
 
-fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
+fn compound(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
     match &expr.kind {
         ExprKind::Let(value, body) => {
             let value = evaluate(m, value)?;
@@ -121,10 +121,10 @@ fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
 }
 
 /// Computes an operation that needs all its operands, from their values in the order of [`Expr::operands`].
-pub(super) fn combine(m: &Machine<'_>, expr: &Expr, values: &[Datum]) -> Result<Datum> {
+pub(super) fn combine(m: &impl Values, expr: &Expr, values: &[Datum]) -> Result<Datum> {
     let ty = &expr.ty;
     match (&expr.kind, values) {
-        (ExprKind::Operand, _) => m.operands.last().cloned().ok_or_else(|| Error::internal("no operand is in scope")),
+        (ExprKind::Operand, _) => m.operand().cloned().ok_or_else(|| Error::internal("no operand is in scope")),
         (ExprKind::Call(call), _) => invoke(m, call, values, ty),
         (ExprKind::Convert(conversion, _), [value]) => convert(m, *conversion, value.clone(), ty),
         (ExprKind::Not(_), [value]) => Ok(value.get::<Option<bool>>()?.map(|value| !value).into()),
@@ -159,37 +159,41 @@ pub(super) fn combine(m: &Machine<'_>, expr: &Expr, values: &[Datum]) -> Result<
     }
 }
 
-fn with_operand(m: &mut Machine<'_>, operand: Datum, body: &Expr) -> Result<Datum> {
-    m.operands.push(operand);
+fn with_operand(m: &mut impl Values, operand: Datum, body: &Expr) -> Result<Datum> {
+    m.operands_mut().push(operand);
     let result = evaluate(m, body);
-    m.operands.pop();
+    m.operands_mut().pop();
     result
 }
 
 /// Evaluates `value = ANY (array)` for the operands of a call with a hash table. Returns `None` unless the call has the
 /// given operator and the same array for all rows.
-fn in_constant_list(m: &mut Machine<'_>, call: &FunctionCall, operator: &str) -> Result<Option<Datum>> {
+fn in_constant_list(m: &mut impl Values, call: &FunctionCall, operator: &str) -> Result<Option<Datum>> {
     let (address, [value, array]) = (std::ptr::from_ref(call).addr(), call.arguments.as_slice()) else {
         return Ok(None);
     };
-    if !m.value_sets.contains_key(&address) {
+    let Some(sets) = m.value_sets() else { return Ok(None) };
+    let known = sets.get(&address).map(Option::is_some);
+    let is_hashed = if let Some(is_hashed) = known {
+        is_hashed
+    } else {
         let is_hashable = call.function.implementation == operator && call.has_comparable_keys();
         let set = match (is_hashable && array.is_constant()).then(|| evaluate(m, array)) {
             Some(Ok(Datum::Array(array))) => Some(ValueSet::new(array.elements())?),
             _ => None,
         };
-        m.value_sets.insert(address, set);
-    }
-    if m.value_sets[&address].is_none() {
+        m.value_sets().is_some_and(|sets| sets.entry(address).or_insert(set).is_some())
+    };
+    if !is_hashed {
         return Ok(None);
     }
     let value = evaluate(m, value)?;
-    m.value_sets[&address].as_ref().map(|set| set.test(&value)).transpose()
+    m.value_sets().and_then(|sets| sets[&address].as_ref()).map(|set| set.test(&value)).transpose()
 }
 
 /// Returns what the code of `call` receives.
 pub(super) fn invocation<'c>(
-    m: &'c Machine<'_>,
+    m: &'c impl Values,
     call: &'c FunctionCall,
     arguments: &'c [Datum],
     result_type: &'c Type,
@@ -200,11 +204,11 @@ pub(super) fn invocation<'c>(
         argument_types: &call.argument_types,
         result_type,
         variadic: call.variadic,
-        environment: m.environment,
+        environment: m.environment(),
     }
 }
 
-pub(super) fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], result_type: &Type) -> Result<Datum> {
+pub(super) fn invoke(m: &impl Values, call: &FunctionCall, arguments: &[Datum], result_type: &Type) -> Result<Datum> {
     match call.code {
         _ if call.function.strict && arguments.iter().any(Datum::is_null) => Ok(Datum::Null),
         Some(Implementation::Scalar(code)) => code(&invocation(m, call, arguments, result_type)),
@@ -213,12 +217,12 @@ pub(super) fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], 
     }
 }
 
-fn predicate(m: &Machine<'_>, call: &FunctionCall, operands: &[Datum]) -> Result<Datum> {
+fn predicate(m: &impl Values, call: &FunctionCall, operands: &[Datum]) -> Result<Datum> {
     invoke(m, call, operands, &TypeId::BOOL.into())
 }
 
-pub(super) fn convert(m: &Machine<'_>, conversion: Conversion, value: Datum, target: &Type) -> Result<Datum> {
-    let settings = m.environment.settings();
+pub(super) fn convert(m: &impl Values, conversion: Conversion, value: Datum, target: &Type) -> Result<Datum> {
+    let settings = m.environment().settings();
     match conversion {
         Conversion::Violation(check) => Err(Domain::violation(target, check)),
         _ if value.is_null() => Ok(value),
@@ -277,7 +281,7 @@ fn test(test: Test, value: &Datum) -> bool {
     }
 }
 
-fn compare_rows(m: &Machine<'_>, calls: &[FunctionCall], values: &[Datum]) -> Result<Datum> {
+fn compare_rows(m: &impl Values, calls: &[FunctionCall], values: &[Datum]) -> Result<Datum> {
     let mut result = Datum::Null;
     for (call, operands) in calls.iter().zip(values.chunks_exact(2)) {
         result = predicate(m, call, operands)?;
