@@ -4,7 +4,7 @@
 
 use atoll_model::{Fragment, RelationId, Trigger, TriggerEvent};
 use atoll_sql::algebra::Table;
-use atoll_sql::types::Datum;
+use atoll_sql::types::{Datum, Type};
 use std::sync::Arc;
 
 /// One call of a trigger function.
@@ -17,6 +17,8 @@ pub struct TriggerCall<'a> {
     pub event: TriggerEvent,
     /// The trigger's table or view.
     pub table: &'a Arc<Table>,
+    /// The type of its rows.
+    pub row_type: &'a Type,
     /// The partition for which the trigger fires, unless the trigger belongs to the whole table.
     pub partition: Option<&'a Fragment>,
     /// The row before an update or delete.

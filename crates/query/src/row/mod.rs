@@ -93,7 +93,7 @@ pub use output::tag;
 pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
 pub use query::query_rows;
-pub use scalar::{evaluate_scalar, inline_scalar};
+pub use scalar::{ScalarEvaluator, evaluate_scalar, inline_scalar};
 pub use shipping::ShippedPlans;
 pub use system_time::resolve_system_time;
 pub use tracking::{RowTracker, RowTrackers};

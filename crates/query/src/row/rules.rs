@@ -13,12 +13,14 @@ use atoll_sql::bind::Context;
 use atoll_sql::eval::RowEvent;
 use atoll_sql::syntax::tree::{self, Name};
 use atoll_sql::syntax::{build, parse_expression};
+use atoll_sql::types::Type;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 pub(super) struct TableRules {
     pub table: Arc<algebra::Table>,
+    pub(super) row_type: Type,
     /// The enabled triggers.
     pub(super) triggers: Vec<BoundTrigger>,
     /// Present if a partition has triggers of its own.
@@ -127,8 +129,10 @@ impl TableRules {
         let RuleCache { definitions, identity, .. } = cache;
         let missing = || Error::internal("the target of a change is not in the catalog");
         let name = cache.catalog().relation_name(relation).ok_or_else(missing)?;
+        let table = definitions.relation(name)?.ok_or_else(missing)?;
         let mut rules = TableRules {
-            table: definitions.relation(name)?.ok_or_else(missing)?,
+            row_type: table.row_type(),
+            table,
             triggers: Vec::new(),
             router: None,
             definitions: definitions.clone(),

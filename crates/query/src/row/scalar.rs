@@ -20,6 +20,21 @@ pub fn evaluate_scalar(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) ->
     only_expression(plan).map(|expr| eval::evaluate_constant(expr, parameters, &StatementEnvironment::new(plan, cx)))
 }
 
+/// Like [`evaluate_scalar`], for many evaluations of plans that have the same identity.
+pub struct ScalarEvaluator(StatementEnvironment);
+
+impl ScalarEvaluator {
+    /// Creates the evaluator for a plan, and for the others with its identity.
+    pub fn new(plan: &RowPlan, cx: &RunContext) -> Self {
+        ScalarEvaluator(StatementEnvironment::new(plan, cx))
+    }
+
+    /// Returns the value of a query, or `None` if it is more than one expression that does not wait.
+    pub fn evaluate<'v>(&self, plan: &RowPlan, parameter: &dyn Fn(usize) -> &'v Datum) -> Option<Result<Datum>> {
+        only_expression(plan).map(|expr| eval::evaluate_in_place(expr, parameter, &self.0))
+    }
+}
+
 /// Like [`evaluate_scalar`], but returns a function of the routine's variables.
 pub fn inline_scalar(plan: &RowPlan, cx: &RunContext) -> Option<InlineFunction> {
     let expr = Expr::clone(only_expression(plan)?);
@@ -27,8 +42,7 @@ pub fn inline_scalar(plan: &RowPlan, cx: &RunContext) -> Option<InlineFunction> 
     let indexes = indexes.collect::<Option<Vec<usize>>>()?;
     let environment = StatementEnvironment::new(plan, cx);
     Some(Box::new(move |variables: &[Datum]| {
-        let parameters: Vec<Datum> = indexes.iter().map(|index| variables[*index].clone()).collect();
-        eval::evaluate_constant(&expr, &parameters, &environment)
+        eval::evaluate_in_place(&expr, &|parameter| &variables[indexes[parameter]], &environment)
     }))
 }
 

@@ -37,6 +37,15 @@ impl Typed {
         record.check_limits().map(|()| Typed::new(record, TypeId::RECORD))
     }
 
+    /// Like [`Typed::field`], without the type.
+    pub fn field_value(&self, index: usize) -> &Datum {
+        static NULL: Datum = Datum::Null;
+        match &self.value {
+            Datum::Record(record) => record.values().get(index).unwrap_or(&NULL),
+            _ => &NULL,
+        }
+    }
+
     /// Returns a field of a row value, or NULL if there is none.
     pub fn field(&self, index: usize) -> Typed {
         match &self.value {
@@ -49,7 +58,7 @@ impl Typed {
 }
 
 /// Converts a value as for an assignment in PL/pgSQL.
-pub(super) async fn to(frame: &Frame<'_>, source: Typed, target: &Type) -> Result<Datum> {
+pub(super) async fn to(frame: &mut Frame<'_>, source: Typed, target: &Type) -> Result<Datum> {
     let is_plain = target.modifier == NO_MODIFIER && target.row.is_none();
     if source.ty == *target
         || (is_plain && source.ty.is_same(target))
@@ -57,10 +66,23 @@ pub(super) async fn to(frame: &Frame<'_>, source: Typed, target: &Type) -> Resul
     {
         return Ok(source.value);
     }
-    change_type(frame, source, target).await
+    match try_convert(frame, &source, target) {
+        Some(result) => result,
+        None => change_type(frame, source, target).await,
+    }
 }
 
-fn change_type<'a>(frame: &'a Frame<'a>, mut source: Typed, target: &'a Type) -> Recursion<'a, Result<Datum>> {
+/// Returns `None` unless the routine has already made the same conversion, and that does not wait.
+fn try_convert(frame: &mut Frame<'_>, source: &Typed, target: &Type) -> Option<Result<Datum>> {
+    if source.value.is_null() || source.ty.id == TypeId::RECORD {
+        return None;
+    }
+    frame.revalidate();
+    let plan = frame.valid_plans.conversion(&source.ty, target)?;
+    frame.valid_plans.evaluate(plan, &frame.run, &|_| &source.value)
+}
+
+fn change_type<'a>(frame: &'a mut Frame<'_>, mut source: Typed, target: &'a Type) -> Recursion<'a, Result<Datum>> {
     Recursion::new(async move {
         if source.value.is_null() {
             source.ty = target.base().clone();
@@ -75,7 +97,9 @@ fn change_type<'a>(frame: &'a Frame<'a>, mut source: Typed, target: &'a Type) ->
                 return Ok(source.value);
             }
         }
+        frame.revalidate();
         let plan = conversion(frame, &source.ty, target)?;
+        frame.valid_plans.add_conversion(&source.ty, target, &plan);
         let result = frame.run_plan(&plan, &[source.value], None).await?;
         Ok(result.rows.into_iter().flatten().next().unwrap_or_default())
     })

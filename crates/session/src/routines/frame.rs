@@ -2,9 +2,10 @@
 //!
 //! Invariant: a setting that a routine changes applies from its next statement on, and then to its callers.
 
+use super::valid_plans::ValidPlans;
 use crate::settings::Settings;
 use crate::statement::{PendingSettings, SessionView, StatementContext};
-use atoll_model::{Error, ErrorKind, Result, Routine};
+use atoll_model::{Error, ErrorKind, Result, Routine, effort};
 use atoll_query::row::{self, NestedOptions, NestedResult, RowPlan, RunContext};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -13,6 +14,9 @@ use std::time::Duration;
 
 /// Maximum number of routines that run within each other.
 const MAX_DEPTH: usize = 1000;
+
+/// The [effort] between two checks for an interrupt, while a routine does not wait.
+const STEPS_PER_CHECK: u64 = 32;
 
 /// The session's side of COMMIT and ROLLBACK in a procedure or a DO block.
 pub(crate) trait TransactionControl: Sync {
@@ -30,6 +34,12 @@ pub(super) struct Frame<'a> {
     pub is_volatile: bool,
     /// Present if the routine may end the transaction.
     pub control: Option<&'a dyn TransactionControl>,
+    /// Call [`Frame::revalidate`] before each use.
+    pub valid_plans: ValidPlans,
+    /// True if the catalog or the settings may have changed since `valid_plans` was checked.
+    may_be_stale: bool,
+    /// The thread's effort at the last check for an interrupt, unless the routine may have waited since.
+    checked_at: Option<u64>,
 }
 
 /// The state at the start of a block with exception handlers.
@@ -48,7 +58,15 @@ impl<'a> Frame<'a> {
                 .detail(format!("Routines can be nested at most {MAX_DEPTH} levels deep.")));
         }
         let cx = StatementContext::new(SessionView { routine_depth, ..SessionView::clone(&caller.view) });
-        let mut frame = Frame { run: cx.run_context(), cx, is_volatile: true, control };
+        let mut frame = Frame {
+            run: cx.run_context(),
+            cx,
+            is_volatile: true,
+            control,
+            valid_plans: ValidPlans::default(),
+            may_be_stale: true,
+            checked_at: None,
+        };
         frame.apply_pending_settings();
         Ok(frame)
     }
@@ -60,6 +78,24 @@ impl<'a> Frame<'a> {
         self.cx = StatementContext::new(view);
         let transition_tables = std::mem::take(&mut self.run.transition_tables);
         self.run = RunContext { transition_tables, interrupt: self.run.interrupt.clone(), ..self.cx.run_context() };
+        self.valid_plans = ValidPlans::default();
+        self.note_wait();
+    }
+
+    /// Records a step that may take long, or change the catalog or the settings.
+    pub fn note_wait(&mut self) {
+        self.may_be_stale = true;
+        self.checked_at = None;
+    }
+
+    /// Brings the settings and the valid plans up to date, if the routine may have waited.
+    #[inline]
+    pub fn revalidate(&mut self) {
+        if self.may_be_stale {
+            self.apply_pending_settings();
+            self.valid_plans.keep_for(self.cx.catalog());
+            self.may_be_stale = false;
+        }
     }
 
     fn view(&self) -> SessionView {
@@ -98,14 +134,20 @@ impl<'a> Frame<'a> {
     }
 
     /// Occasionally lets other tasks run, and fails if the statement was cancelled or has timed out.
-    pub async fn step(&self) -> Result<()> {
+    pub async fn step(&mut self) -> Result<()> {
+        effort::add_steps(1);
+        if self.checked_at.is_some_and(|steps| effort::steps().wrapping_sub(steps) < STEPS_PER_CHECK) {
+            return Ok(());
+        }
         tokio::task::coop::consume_budget().await;
-        self.run.interrupt.check()
+        self.run.interrupt.check()?;
+        self.checked_at = Some(effort::steps());
+        Ok(())
     }
 
     /// Runs a plan whose privileges have been checked.
     pub async fn run_plan(
-        &self,
+        &mut self,
         plan: &RowPlan,
         parameters: &[Datum],
         max_rows: Option<usize>,
@@ -113,6 +155,7 @@ impl<'a> Frame<'a> {
         if let Some(value) = row::evaluate_scalar(plan, &self.run, parameters) {
             return Ok(NestedResult { count: 1, rows: vec![vec![value?]] });
         }
+        self.note_wait();
         if plan.needs_own_node() {
             self.cx.txn.require_own_node()?;
         }

@@ -14,6 +14,7 @@ mod sql_function;
 mod statements;
 mod timer;
 mod trigger;
+mod valid_plans;
 
 pub(crate) use frame::TransactionControl;
 pub(crate) use results::{client_columns, client_rows};
@@ -84,7 +85,7 @@ impl RoutineRunner for Routines {
     fn trigger<'a>(&self, view: SessionView, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
         let cx = StatementContext::new(view);
         Box::pin(async move {
-            let routine = routines::signature(&cx.definitions(), &*definition(&cx, call.function)?)?;
+            let routine = trigger_signature(&cx, call.function)?;
             let result = invoke(cx, &routine, Vec::new(), Caller::Trigger(&call)).await?;
             trigger::returned_row(&call, result.first())
         })
@@ -136,6 +137,16 @@ pub(crate) fn run_block<'a>(
 fn definition(cx: &StatementContext, id: RelationId) -> Result<Arc<atoll_model::Routine>> {
     let missing = || Error::new(ErrorKind::UndefinedFunction, format!("function with OID {} does not exist", id.0));
     cx.catalog().routines().get(&id).cloned().or_else(|| built_in::definition(id.0)).ok_or_else(missing)
+}
+
+fn trigger_signature(cx: &StatementContext, id: RelationId) -> Result<Arc<Routine>> {
+    let mut cache = cx.view.session.routine_cache.lock();
+    if let Some(signature) = cache.for_catalog(&cx.catalog()).signatures.get(&id) {
+        return Ok(signature.clone());
+    }
+    let signature = routines::signature(&cx.definitions(), &*definition(cx, id)?)?;
+    cache.signatures.insert(id, signature.clone());
+    Ok(signature)
 }
 
 /// Runs a routine of the catalog, and returns one value for each row of its result.

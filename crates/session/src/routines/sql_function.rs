@@ -93,7 +93,7 @@ pub(super) async fn run(
         if !has_fields && value.ty.id == TypeId::RECORD && value.ty.row.is_some() {
             routines::returns_fields(routine, value.ty.row.as_deref())?;
         }
-        results.push(convert::to(&frame, value, &routine.result).await?);
+        results.push(convert::to(&mut frame, value, &routine.result).await?);
     }
     Ok(results)
 }

@@ -9,11 +9,11 @@ use crate::commands::utility;
 use crate::ddl;
 use crate::settings::Settings;
 use crate::statement::routines::{CachedPlan, PlanSlot};
-use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_model::{Error, ErrorKind, Result, Value, effort};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::access::SessionAccess;
-use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
+use atoll_query::row::{BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
@@ -48,6 +48,18 @@ pub(super) struct Source<'a> {
     pub collations: &'a [Option<Collation>],
     /// The table rows to track, if the statement is the query of a cursor.
     pub row_ids: RowIds,
+}
+
+impl<'a> Source<'a> {
+    /// Returns true if the variables that a plan reads still have the types with which it was bound.
+    fn has_types_of(&self, plan: &RowPlan) -> bool {
+        plan.algebra.variables.iter().all(|variable| self.values[variable.index].ty == variable.ty)
+    }
+
+    fn value(&self, variable: &VariableUse) -> &'a Datum {
+        let whole = &self.values[variable.index];
+        variable.field.map_or(&whole.value, |index| whole.field_value(index))
+    }
 }
 
 impl Variables for Source<'_> {
@@ -94,6 +106,7 @@ impl Output {
 /// Runs a statement. A query may stop after `max_rows` rows.
 pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Option<usize>) -> Result<Output> {
     frame.apply_pending_settings();
+    frame.note_wait();
     if !matches!(source.statement, Statement::Dml(_)) {
         let other: BoxFuture<'_, _> = Box::pin(run_utility(frame, source));
         return other.await;
@@ -113,8 +126,9 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
             Box::pin(crate::commands::row_versions::add_in_routine(&frame.cx, &table, frame.is_volatile)).await?;
             continue;
         }
+        let result = frame.run_plan(plan, &parameters, max_rows).await;
         let can_restart = || frame.is_volatile && frame.cx.txn.options().isolation == Isolation::ReadCommitted;
-        match frame.run_plan(plan, &parameters, max_rows).await {
+        match result {
             Ok(NestedResult { count, mut rows }) => {
                 let tracker = frame.run.nesting.trackers.track(plan, &mut rows)?;
                 return Ok(Output { columns: cached.columns.clone(), rows, count, procedure: None, tracker });
@@ -125,16 +139,25 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
     }
 }
 
-/// Like [`run`] for a query of one expression that does not wait. Returns `None` for other statements.
-pub(super) fn try_evaluate(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Option<Typed>> {
-    if !matches!(source.statement, Statement::Dml(Dml::Query(_))) {
-        return Ok(None);
+/// Like [`run`] for a query of one expression that does not wait, which reads the variables in place. Returns `None`
+/// for other statements. `id` is the number of the expression in its program.
+#[inline]
+pub(super) fn try_evaluate(frame: &mut Frame<'_>, id: usize, source: &Source<'_>) -> Result<Option<Typed>> {
+    effort::add_steps(1);
+    frame.revalidate();
+    if !frame.valid_plans.expression(id).is_some_and(|cached| source.has_types_of(&cached.plan)) {
+        if !matches!(source.statement, Statement::Dml(Dml::Query(_))) {
+            return Ok(None);
+        }
+        let cached = cached_plan(frame, source)?;
+        frame.valid_plans.add_expression(id, cached);
     }
-    frame.apply_pending_settings();
-    let (cached, parameters) = prepare(frame, source)?;
-    let Some([column]) = cached.columns.as_ref().map(|columns| columns.fields.as_slice()) else { return Ok(None) };
-    let value = row::evaluate_scalar(&cached.plan, &frame.run, &parameters).transpose()?;
-    Ok(value.map(|value| Typed::new(value, column.ty.clone())))
+    // Privileges are checked for each run, even on a table whose scan the plan has lost.
+    let cached = frame.valid_plans.expression(id).filter(|cached| cached.plan.accesses().is_empty());
+    let Some(CachedPlan { plan, columns: Some(columns), .. }) = cached else { return Ok(None) };
+    let [column] = columns.fields.as_slice() else { return Ok(None) };
+    let value = frame.valid_plans.evaluate(plan, &frame.run, &|index| source.value(&plan.algebra.variables[index]));
+    Ok(value.transpose()?.map(|value| Typed::new(value, column.ty.clone())))
 }
 
 fn non_volatile(command: &str) -> Error {
@@ -148,25 +171,24 @@ fn top_level_only(command: &str) -> Error {
 /// Returns the authorized plan of a statement, and the values of its parameters.
 pub(super) fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
     let cx = &frame.cx;
-    let identity = frame.cx.identity();
-    let is_valid = |plan: &RowPlan| {
-        plan.is_valid_for(&cx.catalog(), identity)
-            && plan.algebra.variables.iter().all(|variable| source.values[variable.index].ty == variable.ty)
-    };
+    let cached = cached_plan(frame, source)?;
+    if !cached.plan.accesses().is_empty() {
+        let role = &cx.identity().current_user;
+        cached.privilege_check.check(&cx.authorization(), role, || cx.authorize(&cached.plan))?;
+    }
+    let parameters = cached.plan.algebra.variables.iter().map(|variable| source.value(variable).clone()).collect();
+    Ok((cached, parameters))
+}
+
+/// Returns the plan of a statement, which it binds unless the last one is still valid.
+fn cached_plan(frame: &Frame<'_>, source: &Source<'_>) -> Result<Arc<CachedPlan>> {
+    let cx = &frame.cx;
+    let is_valid = |plan: &RowPlan| plan.is_valid_for(&cx.catalog(), cx.identity()) && source.has_types_of(plan);
     let mut slot = source.slot.lock();
-    let cached = match &*slot {
+    Ok(match &*slot {
         Some(cached) if is_valid(&cached.plan) => cached.clone(),
         _ => slot.insert(Arc::new(CachedPlan::new(bind(frame, source)?))).clone(),
-    };
-    if !cached.plan.accesses().is_empty() {
-        cached.privilege_check.check(&cx.authorization(), &identity.current_user, || cx.authorize(&cached.plan))?;
-    }
-    let value = |variable: &VariableUse| {
-        let whole = &source.values[variable.index];
-        variable.field.map_or_else(|| whole.value.clone(), |index| whole.field(index).value)
-    };
-    let parameters = cached.plan.algebra.variables.iter().map(value).collect();
-    Ok((cached, parameters))
+    })
 }
 
 fn bind(frame: &Frame<'_>, source: &Source<'_>) -> Result<RowPlan> {

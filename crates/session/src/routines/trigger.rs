@@ -7,13 +7,12 @@ use atoll_model::{Result, TriggerTiming};
 use atoll_query::access::TriggerCall;
 use atoll_query::routines::TRIGGER_VARIABLES;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Array, Datum, Dimension, Record};
+use atoll_sql::types::{Array, Datum, Dimension, Record, Type};
 
 /// Returns the values of the [`TRIGGER_VARIABLES`].
 pub(super) fn variables(call: &TriggerCall<'_>) -> Result<Vec<Typed>> {
-    let TriggerCall { trigger, table, .. } = call;
+    let TriggerCall { trigger, table, row_type, .. } = call;
     let (oid, name) = call.partition.map_or((table.oid, table.name.as_str()), |own| (own.oid(), own.name.as_str()));
-    let row_type = table.row_type();
     let row = |values: Option<&[Datum]>| Some(Record::new(row_type.row.clone()?, values?.to_vec()));
     let arguments: Vec<Datum> = trigger.arguments.iter().map(|argument| argument.as_str().into()).collect();
     let length = i32::try_from(arguments.len()).unwrap_or(i32::MAX);
@@ -32,7 +31,7 @@ pub(super) fn variables(call: &TriggerCall<'_>) -> Result<Vec<Typed>> {
         length.into(),
         arguments.transpose()?.into(),
     ];
-    let types = TRIGGER_VARIABLES.map(|(_, ty)| if ty == TypeId::RECORD { row_type.clone() } else { ty.into() });
+    let types = TRIGGER_VARIABLES.map(|(_, ty)| if ty == TypeId::RECORD { Type::clone(row_type) } else { ty.into() });
     Ok(values.into_iter().zip(types).map(|(value, ty)| Typed { value, ty }).collect())
 }
 

@@ -7,12 +7,13 @@ use crate::privileges::PrivilegeCheckCache;
 use atoll_model::{Catalog, DatabaseId, RelationId};
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
+use atoll_sql::algebra::Routine;
 use atoll_sql::types::RowType;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Maximum number of routines, and of conversions, that a session caches.
+/// Maximum number of routines, of signatures and of conversions, that a session caches.
 const MAX_ENTRIES: usize = 512;
 
 /// The plan of one statement of a routine.
@@ -54,6 +55,8 @@ pub(crate) struct RoutineKey {
 pub(crate) struct RoutineCache {
     catalog: Option<Arc<Catalog>>,
     pub(crate) routines: HashMap<RoutineKey, Arc<Compiled>>,
+    /// The signatures of the trigger functions.
+    pub(crate) signatures: HashMap<RelationId, Arc<Routine>>,
     /// The key has the OIDs of the source and target types, and the target's modifier.
     pub(crate) conversions: HashMap<(u32, u32, i32), Arc<RowPlan>>,
     /// The plans of the fixed statements on large objects.
@@ -63,7 +66,7 @@ pub(crate) struct RoutineCache {
 impl RoutineCache {
     /// Empties the cache if it is full or belongs to another catalog.
     pub(crate) fn for_catalog(&mut self, catalog: &Arc<Catalog>) -> &mut Self {
-        let is_full = self.routines.len().max(self.conversions.len()) >= MAX_ENTRIES;
+        let is_full = self.routines.len().max(self.signatures.len()).max(self.conversions.len()) >= MAX_ENTRIES;
         if is_full || !self.catalog.as_ref().is_some_and(|own| Arc::ptr_eq(own, catalog)) {
             *self = RoutineCache { catalog: Some(catalog.clone()), ..RoutineCache::default() };
         }

@@ -115,13 +115,13 @@ impl TableRules {
             }
         }
         let table = &self.table;
+        let row_type = &self.row_type;
         let old = row.old;
         let new = row.new;
         let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
-        cx.session
-            .call_trigger(TriggerCall { function, trigger, event, table, partition, old, new, transition_tables })
-            .await
+        let call = TriggerCall { function, trigger, event, table, row_type, partition, old, new, transition_tables };
+        cx.session.call_trigger(call).await
     }
 }
 

@@ -181,6 +181,8 @@ pub(super) async fn fetch(i: &mut Interpreter<'_>, fetch: &Fetch) -> Result<()> 
             direction(i.integer(count, "relative or absolute cursor position is null").await?)
         }
     };
+    // The query of a client's cursor runs while its rows are fetched.
+    i.frame.note_wait();
     let mut cursor = i.frame.cx.view.session.cursor(opened_name(i, fetch.variable)?)?;
     if fetch.targets.is_empty() {
         i.row_count = Box::pin(cursor.skip(direction)).await?;

@@ -8,102 +8,137 @@ use crate::routines::convert::Typed;
 use atoll_model::{Error, Result};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::stack::Recursion;
-use atoll_sql::syntax::plpgsql::{Block, Branch, Exceptions, Statement, StatementKind};
+use atoll_sql::syntax::plpgsql::{Block, Branch, Exceptions, Loop, Statement, StatementKind};
 use atoll_sql::types::Datum;
 
-pub(super) fn statements<'f>(i: &'f mut Interpreter<'_>, list: &'f [Statement]) -> Recursion<'f, Result<Flow>> {
-    Recursion::new(async move {
-        i.frame.step().await?;
-        let outer = i.place;
-        let mut flow = Flow::Next;
-        for Statement { kind, line } in list {
-            i.place = Place::Statement(*line, kind.name());
-            flow = statement(i, kind).await?;
-            if !matches!(flow, Flow::Next) {
-                break;
-            }
-        }
-        i.place = outer;
-        Ok(flow)
-    })
+/// The statements that follow the conditionals whose branches are running, with the innermost last.
+pub(super) type Pending<'s> = Vec<&'s [Statement]>;
+
+/// What follows a statement.
+enum Next<'s> {
+    Flow(Flow),
+    /// The branch that a conditional has chosen.
+    Branch(&'s [Statement]),
 }
 
-async fn statement(i: &mut Interpreter<'_>, kind: &StatementKind) -> Result<Flow> {
+pub(super) async fn statements(i: &mut Interpreter<'_>, list: &[Statement]) -> Result<Flow> {
+    statements_with(i, list, &mut Pending::new()).await
+}
+
+/// Like [`statements`], with a buffer that the iterations of a loop share.
+pub(super) async fn statements_with<'s>(
+    i: &mut Interpreter<'_>,
+    mut list: &'s [Statement],
+    pending: &mut Pending<'s>,
+) -> Result<Flow> {
+    i.frame.step().await?;
+    let outer = i.place;
+    pending.clear();
+    let flow = loop {
+        let Some((Statement { kind, line }, rest)) = list.split_first() else {
+            let Some(after_branch) = pending.pop() else { break Flow::Next };
+            list = after_branch;
+            continue;
+        };
+        i.place = Place::Statement(*line, kind.name());
+        list = match statement(i, kind).await? {
+            Next::Flow(Flow::Next) => rest,
+            Next::Flow(flow) => break flow,
+            Next::Branch(branch) => {
+                pending.push(rest);
+                branch
+            }
+        };
+    };
+    i.place = outer;
+    Ok(flow)
+}
+
+/// Runs one statement. Those with large futures are boxed, so that assignments and conditionals stay cheap.
+async fn statement<'s>(i: &mut Interpreter<'_>, kind: &'s StatementKind) -> Result<Next<'s>> {
     use StatementKind as K;
     match kind {
-        K::Block(inner) => return block(i, inner).await,
-        K::Loop(repeated) => return loops::run(i, repeated).await,
-        K::If(branches, otherwise) => return first_branch(i, branches, Some(otherwise)).await,
+        K::Block(inner) => return block(i, inner).await.map(Next::Flow),
+        K::Loop(repeated) => return repeat(i, repeated).await.map(Next::Flow),
+        K::If(branches, otherwise) => return first_branch(i, branches, Some(otherwise)).await.map(Next::Branch),
         K::Case { operand, branches, otherwise } => {
             if let Some((variable, value)) = operand {
                 i.variables[*variable] = i.evaluate(value).await?;
             }
-            return first_branch(i, branches, otherwise.as_deref()).await;
+            return first_branch(i, branches, otherwise.as_deref()).await.map(Next::Branch);
         }
         K::Exit { label, continues, condition } => {
             if i.holds(condition.as_ref()).await? {
-                return Ok(if *continues { Flow::Continue(*label) } else { Flow::Exit(*label) });
+                return Ok(Next::Flow(if *continues { Flow::Continue(*label) } else { Flow::Exit(*label) }));
             }
         }
-        K::Return(None) => return Ok(Flow::Return(None)),
-        K::Return(Some(value)) => return Ok(Flow::Return(Some(i.evaluate(value).await?))),
+        K::Return(None) => return Ok(Next::Flow(Flow::Return(None))),
+        K::Return(Some(value)) => return Ok(Next::Flow(Flow::Return(Some(i.evaluate(value).await?)))),
         K::ReturnNext(value) => returns::next(i, value.as_ref()).await?,
-        K::ReturnQuery(query) => returns::query(i, query).await?,
+        K::ReturnQuery(query) => Box::pin(returns::query(i, query)).await?,
         K::Assign(target, value) => {
             let value = i.evaluate(value).await?;
             i.assign(target, value).await?;
         }
-        K::Raise(raise) => messages::raise(i, raise).await?,
+        K::Raise(raise) => Box::pin(messages::raise(i, raise)).await?,
         K::RaiseAgain => return Err(messages::raise_again(i)),
         K::Assert(condition, message) => messages::assert(i, condition, message.as_ref()).await?,
-        K::GetDiagnostics(items) => messages::get_diagnostics(i, items).await?,
-        K::Run(command, into) => commands::run_into(i, command, into.as_ref()).await?,
+        K::GetDiagnostics(items) => Box::pin(messages::get_diagnostics(i, items)).await?,
+        K::Run(command, into) => Box::pin(commands::run_into(i, command, into.as_ref())).await?,
         K::RunAtCursor(current, command, into) => {
             current_row::locate(i, current)?;
-            commands::run_into(i, command, into.as_ref()).await?;
+            Box::pin(commands::run_into(i, command, into.as_ref())).await?;
         }
         K::Perform(query) => {
-            i.row_count = i.run(query, None).await?.count;
+            i.row_count = Box::pin(i.run(query, None)).await?.count;
             i.set_found(i.row_count > 0);
         }
-        K::Open(open) => commands::open(i, open).await?,
-        K::Fetch(fetch) => commands::fetch(i, fetch).await?,
+        K::Open(open) => Box::pin(commands::open(i, open)).await?,
+        K::Fetch(fetch) => Box::pin(commands::fetch(i, fetch)).await?,
         K::Close(variable) => commands::close(i, *variable)?,
-        K::EndTransaction { commit, chain } => i.frame.end_transaction(*commit, *chain).await?,
+        K::EndTransaction { commit, chain } => Box::pin(i.frame.end_transaction(*commit, *chain)).await?,
     }
-    Ok(Flow::Next)
+    Ok(Next::Flow(Flow::Next))
 }
 
-async fn first_branch(i: &mut Interpreter<'_>, branches: &[Branch], otherwise: Option<&[Statement]>) -> Result<Flow> {
+/// Returns the statements of the first branch whose condition is true.
+async fn first_branch<'s>(
+    i: &mut Interpreter<'_>,
+    branches: &'s [Branch],
+    otherwise: Option<&'s [Statement]>,
+) -> Result<&'s [Statement]> {
     for Branch { condition, body } in branches {
         if i.holds(Some(condition)).await? {
-            return statements(i, body).await;
+            return Ok(body.as_slice());
         }
     }
-    match otherwise {
-        Some([]) => Ok(Flow::Next),
-        Some(body) => statements(i, body).await,
-        None => Err(Error::with_sqlstate("20000", "case not found").hint("CASE statement is missing ELSE part.")),
-    }
+    otherwise
+        .ok_or_else(|| Error::with_sqlstate("20000", "case not found").hint("CASE statement is missing ELSE part."))
 }
 
-async fn block(i: &mut Interpreter<'_>, block: &Block) -> Result<Flow> {
-    let program = i.body.program;
-    for id in &block.variables {
-        let variable = &program.variables[*id];
-        i.place = Place::Declaration(variable.line);
-        let value = match &variable.default {
-            Some(default) => i.evaluate(default).await?,
-            None if variable.cursor.is_some() => Typed::new(variable.name.clone(), TypeId::REFCURSOR),
-            None => Typed::new(Datum::Null, TypeId::TEXT),
+fn repeat<'f>(i: &'f mut Interpreter<'_>, repeated: &'f Loop) -> Recursion<'f, Result<Flow>> {
+    Recursion::new(loops::run(i, repeated))
+}
+
+fn block<'f>(i: &'f mut Interpreter<'_>, block: &'f Block) -> Recursion<'f, Result<Flow>> {
+    Recursion::new(async move {
+        let program = i.body.program;
+        for id in &block.variables {
+            let variable = &program.variables[*id];
+            i.place = Place::Declaration(variable.line);
+            let value = match &variable.default {
+                Some(default) => i.evaluate(default).await?,
+                None if variable.cursor.is_some() => Typed::new(variable.name.clone(), TypeId::REFCURSOR),
+                None => Typed::new(Datum::Null, TypeId::TEXT),
+            };
+            i.assign(&(*id).into(), value).await?;
+        }
+        let flow = match &block.exceptions {
+            Some(exceptions) => Box::pin(with_handlers(i, &block.body, exceptions)).await?,
+            None => statements(i, &block.body).await?,
         };
-        i.assign(&(*id).into(), value).await?;
-    }
-    let flow = match &block.exceptions {
-        Some(exceptions) => with_handlers(i, &block.body, exceptions).await?,
-        None => statements(i, &block.body).await?,
-    };
-    Ok(if matches!(flow, Flow::Exit(label) if label == block.label) { Flow::Next } else { flow })
+        Ok(if matches!(flow, Flow::Exit(label) if label == block.label) { Flow::Next } else { flow })
+    })
 }
 
 async fn with_handlers(i: &mut Interpreter<'_>, body: &[Statement], exceptions: &Exceptions) -> Result<Flow> {

@@ -131,7 +131,7 @@ impl<'a> Interpreter<'a> {
     pub async fn evaluate(&mut self, sql: &Sql) -> Result<Typed> {
         if sql.is_expression {
             let source = source_of(&self.body, sql, &self.variables, RowIds::None);
-            if let Some(value) = statements::try_evaluate(&mut self.frame, &source)? {
+            if let Some(value) = statements::try_evaluate(&mut self.frame, sql.id, &source)? {
                 return Ok(value);
             }
         }
@@ -146,7 +146,7 @@ impl<'a> Interpreter<'a> {
 
     async fn evaluate_as(&mut self, sql: &Sql, ty: TypeId) -> Result<Datum> {
         let value = self.evaluate(sql).await?;
-        convert::to(&self.frame, value, &ty.into()).await
+        convert::to(&mut self.frame, value, &ty.into()).await
     }
 
     /// Returns true if the condition is absent or true.
@@ -177,13 +177,13 @@ impl<'a> Interpreter<'a> {
                 Datum::Record(record) => record.values().to_vec(),
                 _ => vec![Datum::Null; row.fields.len()],
             };
-            values[index] = convert::to(&self.frame, value, ty).await?;
+            values[index] = convert::to(&mut self.frame, value, ty).await?;
             value = Typed { value: Typed::row(&row, values)?.value, ty: current.ty.base().clone() };
         }
         if declared.id != TypeId::RECORD || declared.row.is_some() {
-            value = Typed { value: convert::to(&self.frame, value, declared).await?, ty: declared.clone() };
+            value = Typed { value: convert::to(&mut self.frame, value, declared).await?, ty: declared.clone() };
         } else if value.ty.id != TypeId::RECORD {
-            value = Typed::new(convert::to(&self.frame, value, declared).await?, declared.clone());
+            value = Typed::new(convert::to(&mut self.frame, value, declared).await?, declared.clone());
         }
         if variable.not_null && value.value.is_null() {
             let name = &variable.name;

@@ -2,8 +2,9 @@
 //!
 //! Invariant: a loop over a query reads all rows first, so its body can write, run DDL and end the transaction.
 
+use super::commands;
+use super::control::{self, Pending};
 use super::interpreter::{Flow, Interpreter, null_error};
-use super::{commands, control};
 use crate::routines::convert::Typed;
 use crate::statement::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
@@ -23,11 +24,12 @@ const PREFETCH_ROWS: usize = 50;
 type Items = Box<dyn Iterator<Item = Result<Typed>> + Send>;
 
 pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow> {
+    let mut pending = Pending::new();
     let counter;
     let (targets, items, are_rows) = match &repeated.kind {
         LoopKind::While(condition) => {
             while i.holds(condition.as_ref()).await? {
-                if let Some(flow) = iterate(i, repeated).await? {
+                if let Some(flow) = iterate(i, repeated, &mut pending).await? {
                     return Ok(flow);
                 }
             }
@@ -59,7 +61,7 @@ pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow
         } else {
             i.assign(&targets[0], item?).await?;
         }
-        flow = iterate(i, repeated).await?;
+        flow = iterate(i, repeated, &mut pending).await?;
         if flow.is_some() {
             break;
         }
@@ -70,6 +72,7 @@ pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow
 
 async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, open: &OpenCursor) -> Result<Flow> {
     let (columns, rows, tracker) = commands::cursor_rows(i, open).await?;
+    let mut pending = Pending::new();
     let found = !rows.is_empty();
     let mut flow = None;
     for (index, row) in rows.into_iter().enumerate() {
@@ -78,7 +81,7 @@ async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, 
         }
         i.assign(target, Typed::row(&columns, row)?).await?;
         i.loop_rows.push((open.variable, CurrentRow { tracker: tracker.clone(), index }));
-        let result = iterate(i, repeated).await;
+        let result = iterate(i, repeated, &mut pending).await;
         i.loop_rows.pop();
         flow = result?;
         if flow.is_some() {
@@ -90,8 +93,8 @@ async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, 
 }
 
 /// Runs the body once. Returns how execution continues if the loop ends.
-async fn iterate(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Option<Flow>> {
-    Ok(match control::statements(i, &repeated.body).await? {
+async fn iterate<'s>(i: &mut Interpreter<'_>, repeated: &'s Loop, pending: &mut Pending<'s>) -> Result<Option<Flow>> {
+    Ok(match control::statements_with(i, &repeated.body, pending).await? {
         Flow::Next => None,
         Flow::Continue(label) if label == repeated.label => None,
         Flow::Exit(label) if label == repeated.label => Some(Flow::Next),

@@ -47,7 +47,7 @@ fn check_fields(i: &Interpreter<'_>, actual: &RowType, message: &'static str) ->
     convert::check_structure(actual, expected.fields.iter().map(|field| &field.ty), message)
 }
 
-async fn result(i: &Interpreter<'_>, value: Typed, mismatch: &'static str) -> Result<Datum> {
+async fn result(i: &mut Interpreter<'_>, value: Typed, mismatch: &'static str) -> Result<Datum> {
     match (i.routine.result.id, &value.value) {
         (TypeId::TRIGGER, Datum::Record(_)) => return Ok(value.value),
         (TypeId::RECORD, Datum::Record(record)) => check_fields(i, record.row_type(), mismatch)?,
@@ -57,7 +57,7 @@ async fn result(i: &Interpreter<'_>, value: Typed, mismatch: &'static str) -> Re
         }
         _ => {}
     }
-    convert::to(&i.frame, value, &i.routine.result).await
+    convert::to(&mut i.frame, value, &i.routine.result).await
 }
 
 fn push(i: &mut Interpreter<'_>, value: Datum) -> Result<()> {
@@ -95,7 +95,7 @@ pub(super) async fn query(i: &mut Interpreter<'_>, query: &Command) -> Result<()
     i.set_found(!rows.is_empty());
     for mut row in rows {
         let value = match ty.id {
-            TypeId::RECORD => convert::to(&i.frame, Typed::row(&columns, row)?, ty).await?,
+            TypeId::RECORD => convert::to(&mut i.frame, Typed::row(&columns, row)?, ty).await?,
             _ => row.pop().unwrap_or_default(),
         };
         push(i, value)?;
