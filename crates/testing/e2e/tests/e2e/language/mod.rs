@@ -1,6 +1,7 @@
 //! Tests of the SQL language, its types and its objects. Most compare Atoll with PostgreSQL.
 
 mod catalog;
+mod catalog_keys;
 mod default_collation;
 mod differential;
 mod exact_columns;
