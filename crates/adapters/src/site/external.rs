@@ -88,9 +88,8 @@ macro_rules! estimation_methods {
 
         fn sample<'a>(&'a self, replica: &'a Replica, effort: SampleEffort) -> BoxFuture<'a, Result<ReplicaSample>> {
             Box::pin(async move {
-                let sample = sampling::by_scan(self, replica, effort).await;
                 self.shared.fetch_statistics(replica.fragment).await?;
-                Ok(sampling::with_size(sample?, self, replica))
+                sampling::by_scan(self, replica, effort).await
             })
         }
 

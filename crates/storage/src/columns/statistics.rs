@@ -13,7 +13,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const REGISTER_BITS: u32 = 11;
 /// The number of registers in a sketch. The standard error of an estimate is 2.3%.
 pub const SKETCH_REGISTERS: usize = 1 << REGISTER_BITS;
-const SAMPLE_ROWS: usize = 1024;
+const SAMPLE_ROWS: usize = 4096;
+/// A segment stores a smaller sample, because it is not compressed as well as the columns.
+const STORED_SAMPLE_ROWS: usize = 1024;
 const SAMPLE_BYTES: usize = 1 << 20;
 /// Larger rows are not sampled, because one of them would displace most others.
 const MAX_SAMPLED_ROW_BYTES: usize = SAMPLE_BYTES / 8;
@@ -97,6 +99,13 @@ impl Statistics {
     /// Returns the largest number of slots in a row.
     pub(super) fn slots(&self) -> usize {
         self.registers.len() / SKETCH_REGISTERS
+    }
+
+    /// Reduces the sample to the size that a segment stores.
+    pub(super) fn shrink(&mut self) {
+        if let Some(threshold) = self.sample.keys().nth(STORED_SAMPLE_ROWS).copied() {
+            self.lower_threshold(threshold);
+        }
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>> {

@@ -112,6 +112,7 @@ impl SegmentWriter {
         if !self.spans.is_empty() {
             self.write_block()?;
         }
+        self.statistics.shrink();
         self.footer.slots = self.statistics.slots();
         self.footer.statistics = self.output.append(&self.statistics.encode()?, TEXT_COMPRESSION_PERCENT)?;
         let (tail, checksum) = self.footer.encode()?;

@@ -6,16 +6,25 @@ use super::directory::{Directory, Piece};
 use super::merge::BlockReader;
 use super::replica::Replica;
 use super::segment::TrackedSegment;
+use super::strata;
 use crate::columns::Statistics;
-use crate::kv::{KeySpan, Slice, View};
+use crate::kv::{FragmentSize, KeySpan, Slice, View};
 use atoll_model::{Error, ErrorKind, Result, Value};
 
-/// The maximum number of rows outside segments that are read for statistics, and their size in bytes.
-const STATISTICS_ROWS: usize = 30_000;
-const STATISTICS_BYTES: usize = 32 << 20;
+/// The maximum size of the rows that are read for statistics.
+const STATISTICS_BYTES: u64 = 32 << 20;
 
 /// The number of consecutive blocks that are tried as a split point.
 const SPLIT_ATTEMPTS: usize = 8;
+
+/// How much a summary may read.
+#[derive(Clone, Copy, Debug)]
+pub struct SummaryLimit {
+    /// The number of rows beyond which only a sample of them is read.
+    pub rows: u64,
+    /// True if a replica within the limit is read even if it has segments, which lack its latest changes.
+    pub prefers_rows: bool,
+}
 
 /// See [`Segments::split_keys`](super::Segments::split_keys).
 pub(super) fn split_keys(
@@ -43,11 +52,23 @@ pub(super) fn split_keys(
 }
 
 /// See [`Segments::summary`](super::Segments::summary).
-pub(super) fn summary(directory: &Directory, replica: &Replica, view: &View) -> Result<Statistics> {
+pub(super) fn summary(
+    directory: &Directory,
+    replica: &Replica,
+    view: &View,
+    size: FragmentSize,
+    limit: SummaryLimit,
+) -> Result<Statistics> {
+    let row_bytes = size.bytes / size.rows.max(1);
+    let can_read = |rows: u64| rows <= limit.rows && rows.saturating_mul(row_bytes) <= STATISTICS_BYTES;
+    if !can_read(size.rows.saturating_sub(directory.covered_rows(replica.key()))) {
+        return strata::sample(view, &replica.span(), size.rows);
+    }
+    let uses_segments = !limit.prefers_rows || !can_read(size.rows);
     let mut total = Statistics::default();
     let mut gaps = Vec::new();
     for Piece { span, segment } in directory.pieces(replica.key(), &replica.span()) {
-        let stored = segment.and_then(|segment| {
+        let stored = segment.filter(|_| uses_segments).and_then(|segment| {
             segment.file.statistics().inspect_err(|error| directory.discard_damaged(&segment.range, error)).ok()
         });
         match stored {
@@ -56,11 +77,12 @@ pub(super) fn summary(directory: &Directory, replica: &Replica, view: &View) -> 
         }
     }
     let mut bytes = 0;
-    for row in gaps.iter().flat_map(|span| view.scan_span(span)).take(STATISTICS_ROWS) {
+    // The size is only an estimate.
+    for row in gaps.iter().flat_map(|span| view.scan_span(span)).take(limit.rows as usize) {
         let (key, value) = row?;
         total.push(&key, value.payload())?;
-        bytes += value.payload().len();
-        if bytes >= STATISTICS_BYTES {
+        bytes += value.payload().len() as u64;
+        if bytes >= 2 * STATISTICS_BYTES {
             break;
         }
     }

@@ -14,8 +14,10 @@ mod replica;
 mod scan;
 mod schedule;
 mod segment;
+mod strata;
 
 pub(crate) use directory::verify_saved;
+pub use inspect::SummaryLimit;
 pub use replica::ReplicaRef;
 pub use scan::MergedScan;
 
@@ -142,12 +144,14 @@ impl Segments {
         self.directory.covered_rows((space.index, fragment))
     }
 
-    /// Returns the statistics of a replica's segments and of a limited number of its other rows. Blocks the thread.
+    /// Returns the statistics of a replica's segments and its other rows. If those exceed the limit, it returns the
+    /// statistics of a few rows from all over the replica. Blocks the thread.
     ///
     /// # Errors
     /// `DataCorrupted` or `Io` if rows cannot be read.
-    pub fn summary(&self, replica: ReplicaRef<'_>) -> Result<Statistics> {
-        inspect::summary(&self.directory, &replica.into(), &self.newest_view(replica.space))
+    pub fn summary(&self, replica: ReplicaRef<'_>, limit: SummaryLimit) -> Result<Statistics> {
+        let size = self.store.fragment_size(replica.space, replica.fragment);
+        inspect::summary(&self.directory, &replica.into(), &self.newest_view(replica.space), size, limit)
     }
 
     /// Compares a replica's segments with its rows. Discards those that differ or are damaged, and returns their number.

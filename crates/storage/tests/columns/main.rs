@@ -4,6 +4,7 @@ mod builds;
 mod model;
 mod past;
 mod recovery;
+mod sampling;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;

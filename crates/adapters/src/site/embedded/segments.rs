@@ -11,13 +11,17 @@ use atoll_ports::site::{Condition, Drift, KeyRange, Replica, ScanAdvisor, ScanFi
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::columns::Filter;
 use atoll_storage::rows::{ScanPlan, TableCodec};
-use atoll_storage::segments::{ReplicaRef, Segments};
+use atoll_storage::segments::{ReplicaRef, Segments, SummaryLimit};
 use atoll_storage::{Space, Txn, TxnOptions, View};
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// What a sample reads completely, without ANALYZE and with it.
+const QUICK_LIMIT: SummaryLimit = SummaryLimit { rows: 1 << 16, prefers_rows: false };
+const THOROUGH_LIMIT: SummaryLimit = SummaryLimit { rows: 1 << 18, prefers_rows: true };
 
 /// The segments of one replica.
 #[derive(Clone)]
@@ -69,9 +73,10 @@ impl ReplicaSegments {
         if effort == SampleEffort::Thorough {
             self.storage.segments.analyze(self.replica()).await?;
         }
+        let limit = if effort == SampleEffort::Thorough { THOROUGH_LIMIT } else { QUICK_LIMIT };
         run_blocking(move || {
             let rows = self.storage.store.fragment_size(&self.space, self.fragment).rows;
-            sampling::from_statistics(&self.storage.segments.summary(self.replica())?, &self.codec, rows)
+            sampling::from_statistics(&self.storage.segments.summary(self.replica(), limit)?, &self.codec, rows)
         })
         .await
     }
