@@ -13,8 +13,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-/// The number of recent keys. Searching them costs about as much as one seek in the tree.
-pub(super) const RECENT_KEYS: usize = 1024;
+/// The memory limit for the recent keys.
+const MAX_RECENT_BYTES: usize = 4 << 20;
+
+/// The number of recent keys that any read may search. That costs about as much as one seek in the tree.
+const SEARCHED_KEYS: usize = 1024;
 
 /// The size of a generation. Larger ones need more compaction, and smaller ones more seeks for an old time.
 const MAX_GENERATION_BYTES: u64 = 64 << 20;
@@ -85,6 +88,12 @@ pub(super) struct RecentKey {
     pub(super) stamp: u64,
 }
 
+impl RecentKey {
+    fn bytes(&self) -> usize {
+        size_of::<(CommitTime, RecentKey)>() + self.key.len()
+    }
+}
+
 /// What a commit round adds to a generation.
 #[derive(Default)]
 pub(super) struct Additions {
@@ -127,6 +136,7 @@ pub(super) struct Generations {
     pub(super) disk_limit: Option<u64>,
     /// The keys of the latest records, each with an upper bound of its time and of all times before it.
     recent: VecDeque<(CommitTime, RecentKey)>,
+    recent_bytes: usize,
     /// An upper bound of the times of the records that are missing from `recent`.
     pub(super) unlisted: CommitTime,
 }
@@ -189,9 +199,11 @@ impl Generations {
         self.latest = self.latest.max(latest);
         self.unlisted = self.unlisted.max(unlisted);
         for key in keys {
-            if self.recent.len() == RECENT_KEYS
+            self.recent_bytes += key.bytes();
+            while self.recent_bytes > MAX_RECENT_BYTES
                 && let Some((_, evicted)) = self.recent.pop_front()
             {
+                self.recent_bytes -= evicted.bytes();
                 self.unlisted = self.unlisted.max(evicted.time);
             }
             self.recent.push_back((self.latest, key));
@@ -248,8 +260,8 @@ impl Generations {
         if changes.generations.is_empty() && changes.loads.is_empty() {
             return Ok(None);
         }
-        if self.unlisted <= at {
-            let (keys, first_stamp) = self.recent_keys(replica, at);
+        let are_few = self.recent.iter().nth_back(SEARCHED_KEYS).is_none_or(|(bound, _)| *bound <= at);
+        if are_few && let Some((keys, first_stamp)) = self.recent_keys(replica, at, |_| true, usize::MAX) {
             (changes.keys, changes.first_stamp) = (Some(keys), first_stamp);
         }
         changes.loads.sort_unstable();
@@ -257,19 +269,32 @@ impl Generations {
         Ok(Some(changes))
     }
 
-    /// Returns the sorted keys of the recent records after `at`, and their lowest stamp.
-    fn recent_keys(&self, replica: ReplicaId, at: CommitTime) -> (Vec<Slice>, u64) {
+    /// Returns the sorted keys of the wanted records after `at`, and their lowest stamp. Returns `None` if they are not
+    /// all known, or if there are more than `limit`.
+    pub(super) fn recent_keys(
+        &self,
+        replica: ReplicaId,
+        at: CommitTime,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        limit: usize,
+    ) -> Option<(Vec<Slice>, u64)> {
+        if self.unlisted > at {
+            return None;
+        }
         let mut keys = Vec::new();
         let mut first_stamp = u64::MAX;
         for (_, recent) in self.recent.iter().rev().take_while(|(bound, _)| *bound > at) {
-            if recent.replica == replica && recent.time > at {
+            if recent.replica == replica && recent.time > at && is_wanted(&recent.key) {
+                if keys.len() == limit {
+                    return None;
+                }
                 keys.push(recent.key.clone());
                 first_stamp = recent.stamp;
             }
         }
         keys.sort_unstable();
         keys.dedup();
-        (keys, first_stamp)
+        Some((keys, first_stamp))
     }
 }
 

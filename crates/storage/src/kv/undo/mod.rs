@@ -38,6 +38,7 @@ use super::options::StoreOptions;
 use atoll_model::{CommitTime, Result};
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
 use parking_lot::RwLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Returns the fragment to which a key belongs.
@@ -48,7 +49,7 @@ pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
 pub(crate) struct UndoLog {
     pub(super) keyspace: Keyspace,
     pub(super) clock: Clock,
-    generations: RwLock<Generations>,
+    generations: Arc<RwLock<Generations>>,
     /// The generation before which files can be dropped, or 0 if that has been done.
     obsolete_before: AtomicU64,
 }

@@ -19,6 +19,9 @@ use std::sync::Arc;
 /// The number of records of one key after which seeking is faster than stepping.
 const MAX_STEPS: usize = 32;
 
+/// The number of keys without a later record after which a scan first tries to get a list of the others.
+const MIN_UNCHANGED_KEYS: usize = 128;
+
 /// A key and its stored value.
 type Entry = (Slice, Slice);
 
@@ -35,17 +38,53 @@ fn scan_order(a: &[u8], b: &[u8], reverse: bool) -> Ordering {
 /// Returns the keys with records in a range, in scan order.
 pub(super) fn records(past: &Arc<Past>, range: &Range, reverse: bool) -> Records {
     if let Some(keys) = &past.changes.keys {
-        let mut keys: Vec<Slice> = keys.iter().filter(|key| contains(range, key)).cloned().collect();
-        if reverse {
-            keys.reverse();
-        }
-        let past = past.clone();
-        return Box::new(keys.into_iter().map(move |key| past.record(&key).map(|record| (key, record))));
+        return look_up(past, keys.iter().filter(|key| contains(range, key)).cloned().collect(), reverse);
     }
     let cursor = |generation: &u64| Cursor::new(past.clone(), *generation, range.clone(), reverse);
     let cursors: Vec<Cursor> = past.changes.generations.iter().map(cursor).collect();
-    let mut merge = Merge { needs_advance: (0..cursors.len()).collect(), cursors, heads: Vec::new(), reverse };
-    Box::new(iter::from_fn(move || merge.next_key().transpose()))
+    let merge = Merge { needs_advance: (0..cursors.len()).collect(), cursors, heads: Vec::new(), reverse };
+    let mut walk = Walk { past: past.clone(), range: range.clone(), merge, unchanged_keys: 0, rest: None };
+    Box::new(iter::from_fn(move || walk.next_key().transpose()))
+}
+
+/// Searches for the record of each of these ascending keys.
+fn look_up(past: &Arc<Past>, mut keys: Vec<Slice>, reverse: bool) -> Records {
+    if reverse {
+        keys.reverse();
+    }
+    let past = past.clone();
+    Box::new(keys.into_iter().map(move |key| past.record(&key).map(|record| (key, record))))
+}
+
+/// Reads all records of a range, until it is cheaper to look up only the recent ones. The head of a queue has earlier
+/// records for each job that a generation has seen.
+struct Walk {
+    past: Arc<Past>,
+    range: Range,
+    merge: Merge,
+    /// The number of keys so far that have only earlier records.
+    unchanged_keys: usize,
+    /// Replaces the merge.
+    rest: Option<Records>,
+}
+
+impl Walk {
+    fn next_key(&mut self) -> Result<Option<Undone>> {
+        if let Some(rest) = &mut self.rest {
+            return rest.next().transpose();
+        }
+        let undone = self.merge.next_key()?;
+        let Some((key, None)) = &undone else { return Ok(undone) };
+        self.unchanged_keys += 1;
+        if self.unchanged_keys >= MIN_UNCHANGED_KEYS && self.unchanged_keys.is_power_of_two() {
+            let reverse = self.merge.reverse;
+            let start = if reverse { &mut self.range.1 } else { &mut self.range.0 };
+            *start = Bound::Excluded(key.clone());
+            let keys = self.past.changed_keys(&self.range, self.unchanged_keys);
+            self.rest = keys.map(|keys| look_up(&self.past, keys, reverse));
+        }
+        Ok(undone)
+    }
 }
 
 /// Reads the records of one generation.
@@ -186,5 +225,44 @@ impl Overlay {
                 return Ok(entry);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Store, StoreOptions, Timing, TxnOptions};
+
+    #[tokio::test]
+    async fn scan_looks_up_recent_records_instead_of_passing_many_earlier_ones() -> Result<()> {
+        const FRAGMENT: u32 = 7;
+        let dir = tempfile::tempdir().expect("should create a directory");
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("s")?;
+        let key = |row: u32| Slice::from([FRAGMENT.to_be_bytes(), row.to_be_bytes()].concat());
+        // The last commit has too many keys for the list that each read gets.
+        for (time, mut rows) in [(1, 0..6000), (3, 3000..3100), (4, 10_000..12_000)] {
+            let txn = store.begin(TxnOptions::default());
+            txn.record_size_change(&space, FRAGMENT, 0, 0);
+            rows.try_for_each(|row| txn.put(&space, &key(row), b"job"))?;
+            txn.set_timing(Timing::At(CommitTime::at(time)));
+            txn.commit().await?;
+        }
+        let snapshot = store.shared.published.load_full();
+        let past = Past::find(&store.shared.undo, &snapshot, &space, FRAGMENT, CommitTime::at(2))?;
+        let past = Arc::new(past.expect("the fragment has changed"));
+        assert!(past.changes.keys.is_none());
+        let range = (Bound::Included(key(0)), Bound::Excluded(key(6000)));
+        for reverse in [false, true] {
+            let undone = records(&past, &range, reverse).collect::<Result<Vec<Undone>>>()?;
+            assert_eq!(undone.len(), MIN_UNCHANGED_KEYS + 100);
+            let mut changed: Vec<Slice> =
+                undone.into_iter().filter_map(|(key, record)| record.and(Some(key))).collect();
+            if reverse {
+                changed.reverse();
+            }
+            assert_eq!(changed, (3000..3100).map(key).collect::<Vec<_>>());
+        }
+        Ok(())
     }
 }

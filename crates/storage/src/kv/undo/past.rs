@@ -3,14 +3,16 @@
 //! Invariant: current values and undo records come from one snapshot, so neither later commits nor a rising horizon
 //! affect an open view. Test: `disk_limit_discards_the_oldest_versions`.
 
-use super::generations::Changes;
+use super::generations::{Changes, Generations};
 use super::{UndoLog, format};
 use crate::kv::error::lsm_error;
 use crate::kv::keys::MAX_KEY;
+use crate::kv::reads::{Range, contains};
 use crate::kv::snapshots::Published;
 use crate::kv::space::Space;
 use atoll_model::{CommitTime, Error, Result};
 use fjall::{Keyspace, Readable as _, Slice};
+use parking_lot::RwLock;
 use std::sync::Arc;
 
 /// The difference between a fragment in a snapshot and at an earlier time.
@@ -20,6 +22,8 @@ pub(crate) struct Past {
     pub(super) space: Arc<Space>,
     pub(super) at: CommitTime,
     pub(super) changes: Changes,
+    fragment: u32,
+    generations: Arc<RwLock<Generations>>,
 }
 
 fn stamp_of(stored: &[u8]) -> Option<u64> {
@@ -42,6 +46,8 @@ impl Past {
             space: space.clone(),
             at,
             changes,
+            fragment,
+            generations: undo.generations.clone(),
         }))
     }
 
@@ -77,6 +83,14 @@ impl Past {
     /// Returns true if the keys with records are known, and this is not one of them.
     pub(super) fn is_unlisted(&self, key: &[u8]) -> bool {
         self.changes.keys.as_ref().is_some_and(|keys| keys.binary_search_by(|listed| listed[..].cmp(key)).is_err())
+    }
+
+    /// Returns sorted keys that include all in a range with records after the time, if at most `limit` are needed and
+    /// the log still lists them.
+    pub(super) fn changed_keys(&self, range: &Range, limit: usize) -> Option<Vec<Slice>> {
+        let replica = (self.space.index, self.fragment);
+        let listed = self.generations.read().recent_keys(replica, self.at, |key| contains(range, key), limit);
+        listed.map(|(keys, _)| keys)
     }
 
     /// Returns the value of a key's oldest record after the time.

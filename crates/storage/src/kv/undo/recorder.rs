@@ -7,7 +7,7 @@
 //! Test: `oversized_change_fails_only_earlier_reads_of_its_fragment`.
 
 use super::UndoLog;
-use super::generations::{Additions, Event, Extent, RECENT_KEYS, RecentKey, ReplicaId};
+use super::generations::{Additions, Event, Extent, RecentKey, ReplicaId};
 use super::saved::{self, SavedEvent};
 use super::{format, fragment_of};
 use crate::kv::cursor;
@@ -40,6 +40,9 @@ const SCAN_ENTRIES: usize = 4 * SCAN_KEYS;
 
 /// The length of the longest key that is listed in memory.
 const MAX_RECENT_KEY_BYTES: usize = 1024;
+
+/// The most keys that a round lists in memory. More would only evict each other.
+const MAX_ROUND_KEYS: usize = 1 << 16;
 
 /// The origin of some writes.
 #[derive(Clone, Copy)]
@@ -209,7 +212,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         if additions.records.last().is_none_or(|(last, extent)| (*last, extent.latest) != (replica, time)) {
             additions.records.push((replica, Extent { latest: time, first_stamp: stamp }));
         }
-        if additions.keys.len() < RECENT_KEYS && key.len() <= MAX_RECENT_KEY_BYTES {
+        if additions.keys.len() < MAX_ROUND_KEYS && key.len() <= MAX_RECENT_KEY_BYTES {
             additions.keys.push(RecentKey { replica, key: Slice::new(key), time, stamp });
         } else {
             additions.unlisted = additions.unlisted.max(time);
