@@ -8,6 +8,8 @@ use std::cell::Cell;
 pub const MILLISECOND: u64 = 8192;
 /// The steps for parsing and binding a statement.
 pub const BINDING: u64 = 1024;
+/// The steps for planning a statement.
+pub const PLANNING: u64 = 256;
 /// The steps for a function that has worked long enough to check for an interrupt.
 pub const INTERRUPT_CHECK: u64 = 256;
 /// The steps for inserting, updating or deleting a row.

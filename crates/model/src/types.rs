@@ -133,6 +133,12 @@ impl SqlType {
         }
     }
 
+    /// Returns true if the embedded store can restore a value from its key. The key of -0 or of 1.50 stands for several.
+    pub fn has_decodable_keys(&self) -> bool {
+        use SqlType::{Array, Exact, Float4, Float8, Interval};
+        !matches!(self, Float4 | Float8 | Interval | Array(_) | Exact(_))
+    }
+
     /// Returns true if values of this type are represented as [`Value::Text`](crate::Value::Text).
     pub fn has_text_values(&self) -> bool {
         matches!(

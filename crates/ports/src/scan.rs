@@ -44,7 +44,8 @@ pub struct ScanRequest {
     pub columns: Vec<usize>,
     /// The index to scan, or `None` for the primary key.
     pub index: Option<IndexId>,
-    /// The range to scan, in terms of the key's or the index's columns. NULLs sort last in an index.
+    /// The range to scan, in terms of the key's or the index's columns. NULLs sort last in an index. For an index with
+    /// terms, the lower bound can be a [search](atoll_model::term_search) instead.
     pub range: KeyRange,
     /// True to scan in descending order.
     pub reverse: bool,

@@ -3,19 +3,26 @@
 //! Invariant: statistics affect only the choice of a plan. They ignore privileges and row-level security, so the
 //! sampled values must never reach a client, and the summary of a column only a role that may read all of it.
 
-use atoll_model::{FragmentId, Row, Value};
+use atoll_model::{FragmentId, Row, Value, estimate_distinct};
 use serde::{Deserialize, Serialize};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 /// The limits on the sample of a table.
-const MAX_SAMPLE_ROWS: u64 = 1024;
-const MAX_SAMPLE_BYTES: usize = 4 << 20;
+const MAX_SAMPLE_ROWS: f64 = 4096.0;
+const MAX_SAMPLE_BYTES: f64 = 4_194_304.0;
+/// The size below which a sample is not reduced for a fragment that has given too few rows.
+const MIN_COMBINED_ROWS: f64 = 1024.0;
+/// The size below which a sample is not reduced to save memory.
+const MIN_HALVED_ROWS: usize = 64;
 /// The share of distinct values above which their number is assumed to grow with the table, as in PostgreSQL.
 const GROWING_DISTINCT_SHARE: f64 = 0.1;
 
 /// The effort that a site spends on a sample.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SampleEffort {
-    /// Uses the existing column segments and reads few rows, because a query is waiting.
+    /// Uses the existing column segments and reads few rows, because it runs beside the statements.
     Quick,
     /// Builds the missing segments first, for ANALYZE.
     Thorough,
@@ -34,40 +41,73 @@ pub struct ReplicaSample {
     pub sample: Vec<Row>,
 }
 
+/// What is known about a table at this moment.
+#[derive(Clone, Debug)]
+pub struct TableEstimate {
+    /// The number of committed rows. It lags for fragments on other nodes and in external databases.
+    pub rows: u64,
+    /// The statistics, which can date from a time when the table had another size.
+    pub statistics: Option<Arc<TableStatistics>>,
+    /// A number that changes with each new sample, or 0 if there is none.
+    pub generation: u64,
+}
+
 /// Estimates for a whole table.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct TableStatistics {
     /// The number of rows.
     pub rows: u64,
+    /// The number of rows from which the sample was drawn. It lacks those that column segments do not have yet.
+    pub described_rows: u64,
     /// The number of distinct values other than NULL in each column, by position. At least 1.
     pub distinct: Vec<u64>,
-    /// Randomly chosen rows, or all rows of a small table.
-    pub sample: Vec<Row>,
+    /// Randomly chosen rows in random order, or all rows of a small table.
+    pub sample: Arc<[Row]>,
+    /// True if most rows of a fragment were not examined. Better statistics may soon be available.
+    pub is_partial: bool,
+    /// What the planner has derived from the sample.
+    pub derived: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl TableStatistics {
     /// Combines the samples of some of a table's `fragments`. The others are assumed to be similar.
-    pub fn combine(samples: Vec<ReplicaSample>, fragments: usize, columns: usize) -> Self {
-        let known_rows: u64 = samples.iter().map(|part| part.rows).sum();
-        let rows = known_rows.saturating_mul(fragments as u64) / samples.len().max(1) as u64;
+    pub fn combine(mut samples: Vec<ReplicaSample>, fragments: usize, columns: usize) -> Self {
+        let extrapolate = |known: u64| known.saturating_mul(fragments as u64) / samples.len().max(1) as u64;
+        let is_partial = |part: &ReplicaSample| part.examined_rows < part.rows / 2;
+        let described =
+            |part: &ReplicaSample| if is_partial(part) { part.rows } else { part.rows.min(part.examined_rows) };
+        let rows = extrapolate(samples.iter().map(|part| part.rows).sum());
+        let described_rows = extrapolate(samples.iter().map(described).sum());
+        let sample = interleave(&mut samples);
         let examined = samples.iter().map(|part| part.examined_rows).sum::<u64>().max(1) as f64;
+        // The sketches of scattered rows say little about the rows between them.
+        let is_scattered = samples.iter().any(|part| is_partial(part) && part.examined_rows as f64 <= MAX_SAMPLE_ROWS);
         let distinct = (0..columns).map(|column| {
             let seen = count_distinct(samples.iter().filter_map(|part| part.sketches.get(column)));
-            let growth = if seen > GROWING_DISTINCT_SHARE * examined { rows as f64 / examined } else { 1.0 };
-            ((seen * growth.max(1.0)).round() as u64).min(rows).max(1)
+            let estimate = if is_scattered {
+                seen.max(distinct_in_sample(&sample, column, rows))
+            } else if seen > GROWING_DISTINCT_SHARE * examined {
+                seen * (rows as f64 / examined).max(1.0)
+            } else {
+                seen
+            };
+            (estimate.round() as u64).min(rows).max(1)
         });
-        let distinct = distinct.collect();
-        let mut sample = vec![];
-        for part in samples {
-            let share = part.rows as f64 / known_rows.max(1) as f64;
-            let quota = (share * MAX_SAMPLE_ROWS as f64).round() as usize;
-            let mut bytes = 0;
-            sample.extend(part.sample.into_iter().take(quota).take_while(|row| {
-                bytes += row_bytes(row);
-                bytes as f64 <= share * MAX_SAMPLE_BYTES as f64
-            }));
+        TableStatistics {
+            rows,
+            described_rows,
+            distinct: distinct.collect(),
+            sample: sample.into(),
+            is_partial: samples.iter().any(is_partial),
+            derived: OnceLock::new(),
         }
-        TableStatistics { rows, distinct, sample }
+    }
+
+    /// Returns the statistics with half of the sample, unless that would be too small.
+    pub fn halved(&self) -> Option<Self> {
+        let half = Some(self.sample.len() / 2).filter(|half| *half >= MIN_HALVED_ROWS)?;
+        let distinct = self.distinct.clone();
+        Some(TableStatistics { distinct, sample: self.sample[..half].into(), derived: OnceLock::new(), ..*self })
     }
 
     /// Returns `null_frac` and `n_distinct` of `pg_stats` for a column, or `None` if no row was sampled.
@@ -84,6 +124,40 @@ impl TableStatistics {
     pub fn bytes(&self) -> usize {
         self.sample.iter().map(|row| row_bytes(row)).sum()
     }
+}
+
+/// Takes rows from the samples of fragments in proportion to their sizes, so that each prefix is a sample of all.
+fn interleave(samples: &mut [ReplicaSample]) -> Vec<Row> {
+    let known_rows = samples.iter().map(|part| part.rows).sum::<u64>().max(1) as f64;
+    let incomplete = samples.iter().filter(|part| (part.sample.len() as u64) < part.rows);
+    let supported = incomplete.map(|part| part.sample.len() as f64 * known_rows / part.rows as f64);
+    let size = supported.fold(MAX_SAMPLE_ROWS, f64::min).max(MIN_COMBINED_ROWS);
+    let mut placed = Vec::new();
+    for part in samples {
+        let share = part.rows as f64 / known_rows;
+        let mut bytes = 0;
+        for (nth, row) in std::mem::take(&mut part.sample).into_iter().enumerate() {
+            let place = (nth as f64 + 0.5) / share;
+            bytes += row_bytes(&row);
+            if place > size || bytes as f64 > share * MAX_SAMPLE_BYTES {
+                break;
+            }
+            placed.push((place, row));
+        }
+    }
+    placed.sort_by(|a, b| a.0.total_cmp(&b.0));
+    placed.into_iter().map(|(_, row)| row).collect()
+}
+
+/// Estimates the number of distinct values in a column of a table from the repetitions in its sample.
+fn distinct_in_sample(sample: &[Row], position: usize, rows: u64) -> f64 {
+    let mut counts = BTreeMap::<Vec<u8>, usize>::new();
+    for value in sample.iter().filter_map(|row| row.get(position)).filter(|value| !value.is_null()) {
+        *counts.entry(postcard::to_extend(value, Vec::new()).unwrap_or_default()).or_default() += 1;
+    }
+    let counts: Vec<usize> = counts.into_values().collect();
+    let present_share = counts.iter().sum::<usize>() as f64 / sample.len().max(1) as f64;
+    estimate_distinct(&counts, rows as f64 * present_share)
 }
 
 fn row_bytes(row: &[Value]) -> usize {
@@ -152,8 +226,19 @@ mod tests {
         let table = TableStatistics::combine(vec![fragment(0..10_000), fragment(10_000..40_000)], 2, 3);
         assert!((36_000..=40_000).contains(&table.distinct[0]), "{:?}", table.distinct);
         assert_eq!((table.rows, table.distinct[1], table.distinct[2]), (40_000, 7, 1));
-        let from_first = table.sample.iter().filter(|row| row[0] == Value::Bool(true)).count();
-        assert_eq!((from_first, table.sample.len()), (256, 1024));
+        let from_first = |rows: &[Row]| rows.iter().filter(|row| row[0] == Value::Bool(true)).count();
+        assert_eq!((from_first(&table.sample), table.sample.len()), (341, 1365));
+        assert_eq!(from_first(&table.sample[..100]), 25);
+    }
+
+    #[test]
+    fn distinct_values_of_unread_rows_are_estimated_from_repetitions() {
+        let sample = (0..1000).map(|n| vec![Value::Int8(n), Value::Int8(n % 200)]).collect();
+        let sketches = vec![sketch(0..1000), sketch(0..200)];
+        let part = ReplicaSample { rows: 1_000_000, examined_rows: 1000, sketches, sample };
+        let table = TableStatistics::combine(vec![part], 1, 2);
+        assert_eq!(table.distinct[0], 1_000_000);
+        assert!(table.is_partial && (200..220).contains(&table.distinct[1]), "{:?}", table.distinct);
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub mod row;
 mod row_address;
 mod row_id;
 pub mod rows;
+mod sample;
 pub mod schema;
 mod signatures;
 pub mod subscriptions;

@@ -1,5 +1,5 @@
-//! Query engine metrics: statements by the number of fragments that they accessed, executions of small plans (the fast
-//! path for queries over few rows), query memory, spilled bytes, and the tasks of distributed queries.
+//! Query engine metrics: statements by the number of fragments that they accessed, queries that the planner has left to
+//! the row executor, query memory, spilled bytes, and the tasks of distributed queries.
 
 use ::metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use std::sync::OnceLock;
@@ -61,18 +61,15 @@ pub(crate) fn record_exchange_bytes(bytes: usize) {
     counter.increment(bytes as u64);
 }
 
-/// Counts an execution of a small plan.
-pub(crate) fn record_small_plan(completed: bool) {
+/// Counts a query that the planner has left to the row executor, although the batch executor could have run it.
+pub(crate) fn record_small_plan(is_as_estimated: bool) {
     const NAME: &str = "atoll_small_plans_total";
     static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
     let counters = COUNTERS.get_or_init(|| {
-        describe_counter!(
-            NAME,
-            "Queries started on the fast path that bypasses the planner, by whether they completed on it"
-        );
+        describe_counter!(NAME, "Queries for which the planner chose the row executor, by whether their estimate held");
         ["gave_up", "answered"].map(|outcome| counter!(NAME, "outcome" => outcome))
     });
-    counters[usize::from(completed)].increment(1);
+    counters[usize::from(is_as_estimated)].increment(1);
 }
 
 /// Counts a statement that was sent to the host of its replica group.

@@ -6,16 +6,18 @@
 //!   system table or an input table is never a [`RelationId`].
 
 mod computed;
+mod indexes;
 mod rules;
 mod tables;
 mod visibility;
 
 pub use crate::system::definitions::is_embedded;
 pub(crate) use computed::is_searchable;
+pub(crate) use indexes::has_stored_order;
 pub use rules::applicable_policies;
 pub(crate) use rules::transition_table;
+pub(crate) use tables::is_exact_composite;
 pub use tables::{input_table, row_of};
-pub(crate) use tables::{is_exact_composite, needs_embedded_index};
 pub use visibility::sees_database;
 
 use crate::access::{Identity, TransitionTable};
@@ -314,9 +316,10 @@ impl<'a> CatalogSchema<'a> {
         Ok(Some(Translation { table, view_depth: 0 }))
     }
 
-    /// Adds the generated columns and computed indexes to the translation of a table.
+    /// Adds the generated columns and the indexes to the translation of a table.
     fn with_computed(&self, table: &Table, mut translated: algebra::Table) -> Arc<algebra::Table> {
         let catalog = self.catalog();
+        indexes::add_indexes(catalog, table, &mut translated);
         if self.definitions.binds_computed && table.has_computed_columns() {
             let plain = Definitions { binds_computed: false, ..Definitions::new(catalog.clone()) };
             let schema = CatalogSchema::stored(&plain, catalog.schemas().database_of(table.name.schema()));

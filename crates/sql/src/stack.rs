@@ -16,7 +16,7 @@ pub fn grow<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// A box for the child of a tree node. It can be cloned and dropped at any depth.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Child<T: Default>(Box<T>);
 
 impl<T: Default> From<T> for Child<T> {

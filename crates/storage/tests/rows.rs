@@ -2,9 +2,10 @@
 //! the encodings are in `src/rows/fuzzing.rs`.
 
 use arrow_array::{Array, RecordBatch};
+use atoll_model::term_search::{TermClause, TermSearch, TermSet};
 use atoll_model::{
-    CollatedOrder, Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, Index, IndexId,
-    RelationId, Row, SORT_KEY_VERSION, SiteId, SqlType, Table, Value,
+    CollatedOrder, Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, HiddenValue, Index,
+    IndexId, RelationId, Row, SORT_KEY_VERSION, SiteId, SqlType, Table, Value, packed,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -636,6 +637,72 @@ async fn finds_indexes_that_do_not_match_their_rows() -> TestResult {
         with_indexes(maintained).apply(write_context(&txn, &space), &[change]).await?;
         let found = complete.find_damaged_indexes(&txn.view(&space), FRAGMENT, |worked| worked).await?;
         assert_eq!(found.join(" "), damaged);
+    }
+    Ok(())
+}
+
+/// Returns a row whose terms are its remainders of 2, 7 and 31 and its low byte, each after its own first byte.
+fn row_with_terms(id: i32, number: i32) -> Row {
+    let terms = [[0, number % 2], [1, number % 7], [2, number % 31], [3, number % 256]];
+    vec![Value::Int4(id), Value::Bool(true), packed::pack(terms.map(|term| term.map(|byte| byte as u8)))]
+}
+
+#[tokio::test]
+async fn term_searches_return_each_matching_row_once() -> TestResult {
+    const ROWS: i32 = 1000;
+    let (_dir, store, space) = store()?;
+    let columns = vec![
+        column(0, "id", SqlType::Int4, true),
+        column(1, "member", SqlType::Bool, false),
+        column(2, "terms", SqlType::Bytea, false),
+    ];
+    let with_terms = |index: Index| Index { hidden: vec![(ColumnId(2), HiddenValue::Terms)], ..index };
+    let indexes = [index(1, "inverted", &[], false), index(2, "with_btree", &[1], false)];
+    let codec = codec(table(columns, &[0], indexes.map(with_terms).to_vec()));
+    let txn = store.begin(TxnOptions::default());
+    let inserts: Vec<Change> = (0..ROWS).map(|id| Change::Insert(row_with_terms(id, id))).collect();
+    codec.apply(write_context(&txn, &space), &inserts).await?;
+    txn.commit().await?;
+    // These changes stay uncommitted.
+    let txn = store.begin(TxnOptions::default());
+    let current = |id: i32| row_with_terms(id, if id % 10 == 0 { id + 1 } else { id });
+    let update = |id: i32| Change::Update { old: row_with_terms(id, id), new: current(id) };
+    let updates: Vec<Change> = (0..ROWS).step_by(10).map(update).collect();
+    codec.apply(write_context(&txn, &space), &updates).await?;
+    let view = txn.view(&space);
+    assert_eq!(codec.find_damaged_indexes(&view, FRAGMENT, |worked| worked).await?, [""; 0]);
+
+    let one = |first: u8, second: u8| TermSet::One(vec![first, second]);
+    let range = |start: [u8; 2], end: [u8; 2]| TermSet::Range(start.to_vec(), end.to_vec());
+    let region = |low: u8, high: u8| TermSet::Region { low: vec![3, low], high: vec![3, high], axes: 2 };
+    let any = |sets: Vec<TermSet>| TermClause { sets, minimum: 1 };
+    // Each search, and whether it is cheap enough to apply all its clauses.
+    let cases = [
+        (vec![any(vec![one(0, 0)])], true),
+        (vec![any(vec![])], true),
+        (vec![any(vec![one(1, 9)]), any(vec![one(0, 1)])], true),
+        (vec![any(vec![one(0, 1)]), any(vec![one(1, 0), one(1, 3)]), any(vec![one(2, 30)])], true),
+        (vec![TermClause { sets: vec![one(0, 0), one(1, 0), one(2, 0), one(3, 0)], minimum: 3 }], true),
+        (vec![any((0..20).flat_map(|second| [one(2, second), one(3, second)]).collect())], true),
+        (vec![any(vec![range([1, 5], [2, 3]), range([1, 6], [1, 7]), one(3, 255)])], true),
+        (vec![any(vec![region(0x0f, 0xc0), region(0x15, 0x3f)])], true),
+        (vec![any(vec![range([2, 0], [2, 4])]), any(vec![one(1, 2)]), any(vec![region(0, 0x7f)])], false),
+        (vec![any(vec![range([2, 0], [2, 4])]), any(vec![one(1, 2)])], true),
+        (vec![any(vec![range([0, 0], [1, 3])]), any(vec![one(3, 5)])], false),
+        (vec![any(vec![one(0, 0), one(0, 1)]), any(vec![one(3, 1), one(3, 128)]), any(vec![one(1, 1)])], false),
+    ];
+    for (clauses, is_exact) in cases {
+        let search = TermSearch(clauses);
+        let expected: Vec<i32> = (0..ROWS).filter(|id| search.is_satisfied_by(&current(*id)[2])).collect();
+        for index in [1, 2] {
+            let plan = ScanPlan { index, lower: search.to_bound(), ..full_scan_plan(1) };
+            let mut found: Vec<i32> =
+                int4_column(&scan(&codec, &txn, &space, &plan)?, 0).into_iter().flatten().collect();
+            found.sort_unstable();
+            assert!(found.len() < ROWS as usize, "{search:?}");
+            found.retain(|id| is_exact || expected.contains(id));
+            assert_eq!(found, expected, "{search:?}");
+        }
     }
     Ok(())
 }

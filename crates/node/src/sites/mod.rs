@@ -7,5 +7,6 @@ pub(crate) mod leaderless;
 pub(crate) mod ownership;
 pub(crate) mod registry;
 pub(crate) mod route;
+mod sampling;
 mod statistics;
 mod write_metrics;

@@ -3,7 +3,8 @@
 use super::groups::MemberSites;
 use super::hosts::{GroupHosts, HostSites};
 use super::ownership::Ownership;
-use super::statistics::{FragmentSites, StatisticsCache};
+use super::sampling::FragmentSites;
+use super::statistics::{StatisticsCache, TableSites};
 use super::write_metrics::WriteMetrics;
 use crate::cluster::minority::MinorityState;
 use crate::cluster::term::Links;
@@ -19,7 +20,7 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, Capacity, FenceTarget, FragmentStatistics, ParticipantId, Replica, ScanAdvisor, Site, SiteTable,
 };
-use atoll_ports::statistics::{SegmentUsage, TableStatistics};
+use atoll_ports::statistics::{SegmentUsage, TableEstimate, TableStatistics};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -452,15 +453,6 @@ impl Sites {
         if reachable.is_empty() { candidates.to_vec() } else { reachable }
     }
 
-    fn fragment_sites(&self, table: &Table) -> FragmentSites {
-        let reachable = |id: &SiteId| Some(self.get(*id).ok()?.site).filter(|site| !site.is_down());
-        table.fragments.iter().map(|fragment| fragment.replicas.iter().filter_map(reachable).collect()).collect()
-    }
-
-    fn estimated_rows(&self, table: &Table) -> u64 {
-        table.fragments.iter().map(|fragment| self.statistics(table, fragment.id).rows).sum()
-    }
-
     /// Returns the candidate with the lowest round-trip time. Sites with an unknown time come last.
     pub(crate) fn nearest(&self, candidates: &[SiteId]) -> Option<SiteId> {
         let open = self.open.read();
@@ -479,6 +471,22 @@ impl Sites {
 async fn fence_site(site: &dyn Site, target: FenceTarget) -> Result<()> {
     let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the site did not respond"));
     tokio::time::timeout(FENCE_TIMEOUT, site.fence_incarnations(target)).await.unwrap_or_else(timed_out)
+}
+
+impl TableSites for Sites {
+    fn table_size(&self, table: &Table) -> FragmentStatistics {
+        let sizes = table.fragments.iter().map(|fragment| self.statistics(table, fragment.id));
+        sizes.fold(FragmentStatistics::default(), |sum, size| FragmentStatistics {
+            rows: sum.rows.saturating_add(size.rows),
+            bytes: sum.bytes.saturating_add(size.bytes),
+            change_version: sum.change_version.wrapping_add(size.change_version),
+        })
+    }
+
+    fn fragment_sites(&self, table: &Table) -> FragmentSites {
+        let reachable = |id: &SiteId| Some(self.get(*id).ok()?.site).filter(|site| !site.is_down());
+        table.fragments.iter().map(|fragment| fragment.replicas.iter().filter_map(reachable).collect()).collect()
+    }
 }
 
 impl HostSites for Sites {
@@ -546,12 +554,16 @@ impl SiteInfo for Sites {
         self.statistics.get(table)
     }
 
+    fn table_estimate(&self, table: &Arc<Table>) -> TableEstimate {
+        self.statistics.estimate(table, self)
+    }
+
     async fn load_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>> {
-        self.statistics.load(table, self.estimated_rows(table), || self.fragment_sites(table)).await
+        self.statistics.load(table, self).await
     }
 
     async fn analyze(&self, table: &Arc<Table>) -> Result<()> {
-        self.statistics.analyze(table, self.estimated_rows(table), self.fragment_sites(table)).await
+        self.statistics.analyze(table, self).await
     }
 
     fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {

@@ -20,7 +20,7 @@ use crate::scan::ScanAdvisor;
 use crate::scrub::{Damage, ScrubInfo};
 use crate::site::SiteTable;
 use crate::splits::Splitter;
-use crate::statistics::{SegmentUsage, TableStatistics};
+use crate::statistics::{SegmentUsage, TableEstimate, TableStatistics};
 use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
@@ -100,6 +100,10 @@ pub trait SiteInfo: Send + Sync {
 
     /// Returns this node's cached statistics about the values of a table.
     fn table_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>>;
+
+    /// Returns the size and the cached statistics of a table, cheaply enough for each run of a statement. Starts to
+    /// collect statistics in the background if they are missing or outdated.
+    fn table_estimate(&self, table: &Arc<Table>) -> TableEstimate;
 
     /// Like [`SiteInfo::table_statistics`], but collects missing or outdated statistics, and waits briefly for them.
     async fn load_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>>;

@@ -19,6 +19,8 @@ pub struct Totals {
     pub fragments: u64,
     /// The number of sites accessed, summed over all calls.
     pub sites: u64,
+    /// The number of scans that have switched from lookups to a hash table, because they ran more often than planned.
+    pub hash_switches: u64,
     /// The total duration in milliseconds.
     pub total_ms: f64,
     /// The longest duration in milliseconds.

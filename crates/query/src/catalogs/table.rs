@@ -226,7 +226,11 @@ impl SystemTable {
         let position = |name: &str| columns.iter().position(|column| column.name == name).expect("a key is a column");
         let declared = KEYS.iter().filter(|(table, _)| *table == name && schema != ATOLL).flat_map(|(_, keys)| *keys);
         let keys: Vec<(usize, Key)> = declared.map(|(column, key)| (position(column), *key)).collect();
-        let indexes = keys.iter().filter(|(_, key)| *key != Key::Schema).map(|(column, _)| vec![*column]).collect();
+        let indexes = keys
+            .iter()
+            .filter(|(_, key)| *key != Key::Schema)
+            .map(|(column, _)| algebra::Index::plain([*column]))
+            .collect();
         let (unique_keys, computed, checks) = Default::default();
         let schema = schema.into();
         let name = name.into();
@@ -238,6 +242,7 @@ impl SystemTable {
             columns,
             unique_keys,
             indexes,
+            fragment_key: algebra::FragmentKey::default(),
             computed,
             checks,
             view: None,

@@ -2,11 +2,12 @@
 //!
 //! Invariant: without ANALYZE, COSTS and SUMMARY the text has no estimates or times, so tests can compare it.
 
-use super::cost::{Cost, CostModel};
+use super::cost;
 use super::property::Layout;
 use super::{Actual, ExplainOptions, Input, Kind, Node, Property, Reads, Role, Tree, conjunction, work_fields};
 use atoll_model::Catalog;
 use atoll_ports::work::WorkCounts;
+use atoll_sql::algebra::Cost;
 use atoll_sql::stack;
 use atoll_sql::syntax::quote_identifier;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub(crate) struct Explanation {
 impl Explanation {
     /// Returns the rows of the result. One row holds a whole JSON document, as in PostgreSQL.
     pub(crate) fn lines(&self, options: &ExplainOptions, catalog: &Catalog) -> Vec<String> {
-        let writer = Writer { tree: &self.tree, costs: CostModel::SHOWN.costs(&self.tree), options };
+        let writer = Writer { tree: &self.tree, costs: cost::costs(&self.tree), options };
         let root = self.tree.nodes.len() - 1;
         let mut counts = Vec::new();
         let mut times = Vec::new();

@@ -9,13 +9,13 @@ mod options;
 mod property;
 mod reads;
 
-pub(crate) use cost::CostModel;
 pub(crate) use expr::{Printer, abbreviated, column_name, conjunction, literal, sort_key, without_alias};
 pub(crate) use format::Explanation;
 pub use options::ExplainOptions;
 pub(crate) use property::Property;
 pub(crate) use reads::{Reads, SiteReads, TableFragments, work_fields};
 
+use atoll_sql::algebra::Cost;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -92,6 +92,9 @@ pub(crate) struct Node {
     pub rows: f64,
     /// For a scan, the estimated rows before its filter.
     pub read_rows: f64,
+    /// The planner's cost of one loop, if it has one for this node.
+    #[serde(skip)]
+    pub cost: Option<Cost>,
     /// The estimated bytes of a row.
     pub width: usize,
     /// For the batch executor, the number of the logical operator that has the node's estimates.
@@ -106,8 +109,6 @@ pub(crate) struct Input {
     /// The position in the tree.
     pub node: usize,
     pub role: Role,
-    /// The estimated number of times that the input runs to its end.
-    pub loops: f64,
 }
 
 /// How a node uses an input.
@@ -183,7 +184,7 @@ impl Tree {
     /// Adds a finished node, and returns a link to it.
     pub(crate) fn push(&mut self, node: Node) -> Input {
         self.nodes.push(node);
-        Input { node: self.nodes.len() - 1, role: Role::Rows, loops: 1.0 }
+        Input { node: self.nodes.len() - 1, role: Role::Rows }
     }
 
     /// Adds finished nodes, and returns a node above them.

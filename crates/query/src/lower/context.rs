@@ -30,8 +30,6 @@ pub(crate) struct Inputs<'a> {
     pub(crate) session: &'a SessionCall<'a>,
     /// True if work can be pushed down to the site of one of the query's tables.
     pub(crate) reads_remote_site: bool,
-    /// The correlated scans that are better run once for all rows, by their [`algebra::Scan::row_id`].
-    pub(crate) repeated_scans: HashSet<ColumnId>,
     pub(crate) computed_tables: ComputedTables,
 }
 
@@ -113,12 +111,6 @@ impl<'a> Context<'a> {
     /// Returns a common table and the number of references to it.
     pub fn common_table(&self, id: CommonTableId) -> Option<(&'a CommonTable, usize)> {
         Some((self.common_tables.get(&id)?, *self.references.get(&id)?))
-    }
-
-    /// Returns true if a correlated relation is better computed once for all rows of its enclosing query.
-    pub fn is_run_often(&self, relation: &Relation) -> bool {
-        let scans = algebra::scans(relation);
-        !scans.is_empty() && scans.iter().all(|(scan, _)| self.inputs.repeated_scans.contains(&scan.row_id))
     }
 
     /// Returns a copy of an expression in which the constant parts are values.

@@ -1,7 +1,9 @@
 //! Lowering: translates the algebra of a query into DataFusion plans, for the batch executor.
 //!
 //! A query is lowered for each execution, so its parameters and `now()` are constants that can prune fragments. Each
-//! largest subtree that has a translation becomes a [`Part`]. The row evaluator runs the operators above the parts.
+//! largest subtree that the planner has marked and that has a translation becomes a [`Part`]. The row evaluator runs
+//! the operators above the parts.
+//!
 //! Throughout this module, `None` means that something has no translation.
 //!
 //! Invariant: a part returns the rows that the row evaluator would return, or fails. It uses an operation of
@@ -17,7 +19,6 @@ mod context;
 mod decimal;
 mod expr;
 mod function;
-mod index_use;
 mod jsonb;
 mod jsonb_split;
 mod node;
@@ -39,11 +40,9 @@ pub(crate) use context::{ComputedTables, Inputs};
 pub(crate) use row_aggregate::ignores_order;
 pub use wire::LoweredFunctions;
 
-use atoll_sql::algebra::{self, ColumnId, Relation};
-use atoll_sql::eval::ScanPreview;
+use atoll_sql::algebra::{self, ColumnId, Executor, Relation, Subplan};
 use context::Context;
-use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
-use index_use::uses_index;
+use datafusion::logical_expr::LogicalPlan;
 
 /// A subtree of a query as a plan that has not been optimized yet.
 pub(crate) struct Part<'a> {
@@ -64,72 +63,40 @@ pub(crate) struct PartColumn {
     pub(crate) arrays: Vec<usize>,
 }
 
-/// Lowers as much of a query as possible. A subtree that runs once for each row of another is not lowered. A scan
-/// is a part by itself only if it is one of `large_scans`.
-pub(crate) fn parts<'a>(plan: &'a algebra::Plan, large_scans: &[&algebra::Scan], inputs: Inputs<'_>) -> Vec<Part<'a>> {
+/// Lowers the subtrees of a physical plan that are marked for the batch executor. `root` is the mark of the whole plan.
+/// A subtree that runs once for each row of another is not lowered by itself.
+pub(crate) fn parts<'a>(plan: &'a algebra::Plan, root: Executor, inputs: Inputs<'_>) -> Vec<Part<'a>> {
     let mut cx = Context::new(plan, inputs);
     let mut found = Vec::new();
-    let mut pending = vec![&plan.root];
+    let mut pending = vec![(&plan.root, root)];
     let all_scans = algebra::scans(&plan.root).len();
-    let mut common_tables = Vec::new();
-    while let Some(relation) = pending.pop().filter(|_| cx.has_budget()) {
-        let is_worthwhile = match relation {
-            Relation::Scan(scan) => large_scans.iter().any(|large| std::ptr::eq(*large, &**scan)),
-            _ => !source::is_streaming(relation),
-        };
+    let mut common_tables = Vec::<&algebra::CommonTable>::new();
+    while let Some((relation, executor)) = pending.pop().filter(|_| cx.has_budget()) {
+        let is_worthwhile = executor == Executor::Batch && !source::is_streaming(relation);
         if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation)).flatten() {
             found.push(Part { has_all_scans: algebra::scans(relation).len() == all_scans, ..part });
             continue;
         }
-        relation.for_each_subquery(&mut |query| pending.extend((!query.correlated).then_some(&*query.relation)));
+        relation.for_each_subquery(&mut |query| pending.extend((!query.correlated).then(|| marked(&query.relation))));
         match relation {
-            Relation::Filter(..) if uses_index(relation) => {}
-            Relation::Join(join) if join.lateral || join.lookup => pending.push(&join.left),
-            Relation::Recursion(recursion) => pending.push(&recursion.initial),
+            Relation::Join(join) if join.lateral || join.lookup => pending.push(marked(&join.left)),
+            Relation::Recursion(recursion) => pending.push(marked(&recursion.initial)),
             Relation::With(input, tables) => {
                 common_tables.extend(tables);
-                pending.push(input);
+                pending.push(marked(input));
             }
             Relation::CommonTableScan { id, correlated: false, .. } => {
-                pending.extend(common_tables.extract_if(.., |table| table.id == *id).map(|table| &table.relation));
+                let tables = common_tables.extract_if(.., |table| table.id == *id);
+                pending.extend(tables.map(|table| marked(&table.relation)));
             }
-            _ => relation.for_each_input(&mut |input| pending.push(input)),
+            _ => relation.for_each_subplan(&mut |input| pending.push(marked(input))),
         }
     }
     found
 }
 
-/// A scan and its conditions, from which their rows can be estimated.
-pub(crate) struct FilteredScan {
-    pub(crate) scan: TableScan,
-    /// One entry for each condition. A condition has no translation if it reads another table or a subquery.
-    pub(crate) conditions: Vec<Option<Expr>>,
-}
-
-/// Lowers scans that the row evaluator runs, each by itself.
-pub(crate) fn filtered_scans(
-    plan: &algebra::Plan,
-    inputs: Inputs<'_>,
-    previews: &[ScanPreview<'_>],
-) -> Vec<Option<FilteredScan>> {
-    let mut cx = Context::new(plan, inputs);
-    previews.iter().map(|preview| filtered_scan(&mut cx, preview)).collect()
-}
-
-fn filtered_scan(cx: &mut Context<'_>, preview: &ScanPreview<'_>) -> Option<FilteredScan> {
-    if preview.scan.table.has_row_version() {
-        return None;
-    }
-    cx.begin_part();
-    let node = source::scan(cx, preview.scan)?;
-    let mut conditions = Vec::new();
-    for condition in &preview.conditions {
-        conditions.push(node.scope(cx).condition(&cx.fold(condition)));
-    }
-    // A projection above the scan computes the IDs of its rows.
-    let leaf: &LogicalPlan = &node.plan;
-    let LogicalPlan::TableScan(scan) = leaf.inputs().pop().unwrap_or(leaf) else { return None };
-    Some(FilteredScan { scan: scan.clone(), conditions })
+fn marked(subplan: &Subplan) -> (&Relation, Executor) {
+    (&**subplan, subplan.estimate().executor)
 }
 
 fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {

@@ -32,7 +32,6 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
     match relation {
         Relation::Scan(scan) => source::scan(cx, scan),
         Relation::Project(input, _) | Relation::With(input, _) => lower(cx, input),
-        Relation::Filter(..) if super::index_use::needs_computed_index(relation, &cx.inputs.parameters) => None,
         Relation::Filter(input, condition) => lower(cx, input).and_then(|node| filter(cx, node, &cx.fold(condition))),
         Relation::Map(input, columns) => {
             let mut node = lower(cx, input)?;
@@ -160,7 +159,7 @@ fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
     filter(cx, node, &algebra::Expr::conjunction(rest))
 }
 
-fn limit(cx: &mut Context<'_>, input: &Relation, limit: &algebra::Limit) -> Option<Node> {
+fn limit(cx: &mut Context<'_>, input: &algebra::Subplan, limit: &algebra::Limit) -> Option<Node> {
     let [skip, fetch] = [&limit.offset, &limit.count].map(|expr| match expr.as_ref().map(|expr| cx.fold(expr)) {
         Some(expr) if expr.as_constant() != Some(&Datum::Null) => cx.count(&expr).map(Some),
         _ => Some(None),
@@ -169,7 +168,7 @@ fn limit(cx: &mut Context<'_>, input: &Relation, limit: &algebra::Limit) -> Opti
     let fetch = fetch?;
     let mut node = lower(cx, input)?;
     if !node.correlation.is_empty() {
-        (limit.ties.is_empty() && cx.is_run_often(input)).then_some(())?;
+        (limit.ties.is_empty() && subquery::is_run_often(input)).then_some(())?;
         return window::correlated_limit(cx, node, skip.unwrap_or(0) as u64, fetch? as u64);
     }
     if (skip, fetch) == (Some(0), None) && node.order.is_empty() {

@@ -10,7 +10,9 @@ use super::node::{self, Node};
 use super::primitive::Primitive;
 use super::value::{Value, case};
 use super::{aggregate, relation};
-use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, JoinKind, Relation, Subquery, SubqueryKind, Test};
+use atoll_sql::algebra::{
+    self, AggregateCall, ColumnId, Executor, ExprKind, JoinKind, Relation, Subplan, Subquery, SubqueryKind, Test,
+};
 use datafusion::common::JoinType;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator, lit};
 use std::sync::Arc;
@@ -243,6 +245,16 @@ pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<
     Some(keys)
 }
 
+/// Returns true if the planner would rather read each table of a correlated relation once than look its rows up.
+pub(super) fn is_run_often(relation: &Subplan) -> bool {
+    let mut subplans = vec![relation];
+    for operator in relation.operators() {
+        operator.for_each_subplan(&mut |input| subplans.push(input));
+    }
+    subplans.retain(|subplan| matches!(***subplan, Relation::Scan(_)));
+    !subplans.is_empty() && subplans.iter().all(|scan| scan.estimate().executor == Executor::Batch)
+}
+
 /// Lowers a lateral join whose right input is one row of aggregates.
 pub(super) fn lateral_aggregate(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
     let mut relation = &*join.right;
@@ -255,7 +267,7 @@ pub(super) fn lateral_aggregate(cx: &mut Context<'_>, join: &algebra::Join) -> O
     let always_matches =
         join.condition.conjuncts().is_empty() && !above.iter().any(|own| matches!(own, Relation::Filter(..)));
     (join.kind == JoinKind::Inner || (join.kind == JoinKind::Left && always_matches)).then_some(())?;
-    (join.lateral && aggregate.sets == [[0; 0]] && cx.is_run_often(input) && !join.right.is_volatile()).then_some(())?;
+    (join.lateral && aggregate.sets == [[0; 0]] && is_run_often(input) && !join.right.is_volatile()).then_some(())?;
     let rows = relation::lower(cx, input)?;
     let mut node = relation::lower(cx, &join.left)?;
     join_groups(cx, &mut node, rows, &aggregate.calls, Vec::new())?;

@@ -1,4 +1,4 @@
-//! Access path selection: the index (or primary key) and the key ranges that a fragment scan uses.
+//! Chooses the index (or primary key) and the key ranges of a fragment scan in the batch executor.
 //!
 //! Invariant: the ranges cover every row that satisfies the column domains. They are ascending and disjoint, so
 //! scanning them in sequence returns each row once, in index order.
@@ -43,18 +43,13 @@ impl AccessPath {
     /// primary key. An index with only a range condition is used only if the range is bounded on both sides, because
     /// each index entry costs a row lookup.
     pub(crate) fn choose(table: &Table, domains: &Domains, rows: u64) -> Self {
-        Self::choose_within(table, domains, rows, MAX_RANGES)
-    }
-
-    /// Like [`AccessPath::choose`], with at most `max_ranges` key ranges.
-    pub(crate) fn choose_within(table: &Table, domains: &Domains, rows: u64, max_ranges: usize) -> Self {
-        let mut best = Self::for_key_within(&table.key, None, domains, max_ranges).unwrap_or_else(Self::full_scan);
+        let mut best = Self::for_key(&table.key, None, domains).unwrap_or_else(Self::full_scan);
         if best.equality_columns == table.key.len() {
             return AccessPath { unique: true, ..best };
         }
         let mut most_equalities = best.equality_columns;
         for index in table.valid_indexes() {
-            let Some(access) = Self::for_key_within(&index.columns, Some(index.id), domains, max_ranges) else {
+            let Some(access) = Self::for_key(&index.columns, Some(index.id), domains) else {
                 continue;
             };
             let is_unique_match = index.unique && access.equality_columns == index.columns.len();
@@ -107,7 +102,8 @@ impl AccessPath {
         Self::for_key_within(columns, index, domains, MAX_RANGES)
     }
 
-    fn for_key_within(
+    /// Like [`AccessPath::for_key`], with at most `max_ranges` key ranges.
+    pub(crate) fn for_key_within(
         columns: &[ColumnId],
         index: Option<IndexId>,
         domains: &Domains,

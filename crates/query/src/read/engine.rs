@@ -8,7 +8,7 @@ use super::exchange::runtime::Execution;
 use super::exchange::{DistributionMode, Distributor, Policy};
 use super::interrupt::{self, Interrupt};
 use super::localize::{self, LocalizedPlan};
-use super::optimizer::{self, OperatorEstimates, SampleUse, ScanSize, Tables};
+use super::optimizer::{self, OperatorEstimates, SampleUse, Tables};
 use super::workspace::Workspace;
 use super::{guards, operators, row_spill, rules, speculation};
 use atoll_model::Result;
@@ -17,7 +17,7 @@ use atoll_ports::counters::Subject;
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::{MemoryPool, SpillFile};
-use datafusion::logical_expr::{LogicalPlan, TableScan};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::{FutureExt, StreamExt, stream};
@@ -88,13 +88,6 @@ impl Engine {
     pub(crate) async fn add_estimates(&self, plan: &mut PhysicalPlan, sample_use: SampleUse) {
         let tables = self.statistics(plan.localized.without_pushdown(), sample_use).await;
         plan.estimates = OperatorEstimates::new(&plan.localized.plan, &plan.operators, tables);
-    }
-
-    /// Estimates the rows of a scan that satisfy its filters, for EXPLAIN.
-    pub(crate) async fn estimate_scan(&self, scan: TableScan, sample_use: SampleUse) -> ScanSize {
-        let plan = LogicalPlan::TableScan(scan.clone());
-        let tables = self.statistics(&plan, sample_use).await;
-        tables.scan_size(&scan)
     }
 
     /// Loads the statistics of all scans of a plan, other than lookups by unique key.

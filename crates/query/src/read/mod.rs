@@ -65,11 +65,11 @@ pub use interrupt::Interrupt;
 pub(crate) use kernels::{MAX, MIN, RowOrder, SUM, checked_arithmetic, numbers, numeric, words};
 
 pub(crate) use operators::DistinctRows;
-pub(crate) use optimizer::{SampleUse, ScanSize};
+pub(crate) use optimizer::SampleUse;
 pub use partials::PartialAggregateCache;
 pub(crate) use partials::Refresh;
 pub(crate) use planned_part::{DescribeOptions, PlannedPart};
-pub(crate) use predicate::narrow as narrow_domain;
+pub(crate) use predicate::{intersect_domains, narrow as narrow_domain};
 pub use resident_memory::resident_bytes;
 pub(crate) use speculation::is_speculative;
 pub(crate) use table::AtollTable;

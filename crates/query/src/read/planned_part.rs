@@ -126,9 +126,8 @@ impl Assembler<'_> {
         }
         for (nodes, tree) in groups {
             let mut root = self.add(tree);
-            let loops = nodes.len() as f64;
             root.extend(Property::Nodes, nodes);
-            exchange.inputs.push(Input { loops, ..self.tree.push(root) });
+            exchange.inputs.push(self.tree.push(root));
         }
     }
 

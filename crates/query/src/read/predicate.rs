@@ -308,7 +308,8 @@ pub(crate) fn narrow(domains: &mut Domains, column: ColumnId, domain: Domain) {
     }
 }
 
-fn intersect_domains(a: &Domain, b: &Domain) -> Domain {
+/// Returns the values that are in both domains.
+pub(crate) fn intersect_domains(a: &Domain, b: &Domain) -> Domain {
     match (a, b) {
         (Domain::Values(vs), other) | (other, Domain::Values(vs)) => {
             Domain::Values(vs.iter().filter(|v| other.contains(v)).cloned().collect())

@@ -27,7 +27,7 @@ use futures::{StreamExt, TryStreamExt};
 use std::collections::HashMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A plan with a LIMIT of at most this many rows uses smaller batches, unless it must read all its input anyway.
 /// Filters fill a whole batch before emitting it, and rows read beyond the limit are wasted.
@@ -144,7 +144,7 @@ impl Workspace {
 
     /// Returns a share of the pool for the operators of the row evaluator.
     pub(super) fn reserve_memory(&self) -> Box<dyn MemoryPool> {
-        Box::new(Reservation(MemoryConsumer::new("row evaluator").register(&self.runtime.memory_pool)))
+        Box::new(Reservation { runtime: self.runtime.clone(), registered: OnceLock::new() })
     }
 
     /// Creates the physical plan for an optimized plan.
@@ -220,11 +220,16 @@ impl Workspace {
     }
 }
 
-struct Reservation(MemoryReservation);
+/// A share of the pool. Most statements never need one, so it is registered on its first use.
+struct Reservation {
+    runtime: Arc<RuntimeEnv>,
+    registered: OnceLock<MemoryReservation>,
+}
 
 impl MemoryPool for Reservation {
     fn resize(&self, bytes: usize) -> Result<()> {
-        self.0.try_resize(bytes).map_err(map_error)
+        let register = || MemoryConsumer::new("row evaluator").register(&self.runtime.memory_pool);
+        self.registered.get_or_init(register).try_resize(bytes).map_err(map_error)
     }
 }
 

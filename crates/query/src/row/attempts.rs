@@ -6,16 +6,20 @@ use super::backend::TransactionBackend;
 use super::batch::{self, Parts, better_error};
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::history;
 use super::nested::Frame;
 use super::plan::{RowPlan, WriteTiming};
+use super::program::Program;
 use super::restarts::Restarts;
 use super::usage::Usage;
 use atoll_model::{Error, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
 use atoll_sql::eval;
+use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// The result of a statement that has run to its end.
@@ -93,7 +97,7 @@ async fn repeat(
 ) -> Result<(Outcome, Option<Arc<Frame>>)> {
     let environment = StatementEnvironment::new(plan, cx);
     // The batch executor would not keep the order of the rows.
-    let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
+    let may_use_batches = plan.write_timing != WriteTiming::AfterEachRow;
     let mut batch_error = None;
     let mut restarts = Restarts::default();
     let mut matched_rows = None;
@@ -105,13 +109,21 @@ async fn repeat(
         let mut uses_batches = false;
         let mut may_have_had_effects = false;
         let attempt = async {
-            let is_shipped = backend.ship(parameters, max_rows).await?;
-            uses_batches = !is_shipped && may_use_batches && batch_error.is_none();
-            if uses_batches {
-                backend.set_parts(Box::pin(Parts::prepare(plan, cx, parameters)).await?);
-            }
+            let program = match backend.ship(parameters, max_rows).await? {
+                Some(program) => program,
+                None => {
+                    let executors =
+                        if may_use_batches && batch_error.is_none() { plan.executors(cx) } else { Executors::Rows };
+                    let program = plan.program(cx, parameters, Target { executors, max_rows });
+                    uses_batches = program.uses_batches;
+                    if executors != Executors::Rows {
+                        backend.set_parts(Box::pin(Parts::prepare(plan, &program, cx, parameters)).await?);
+                    }
+                    program
+                }
+            };
             may_have_had_effects = plan.has_effects;
-            evaluate(plan, parameters, &mut backend, &environment, max_rows).await
+            evaluate(&program, parameters, &mut backend, &environment, max_rows).await
         };
         let attempt = attempt.await;
         let result = match attempt {
@@ -143,24 +155,29 @@ async fn repeat(
     }
 }
 
-/// Runs the operators of a plan once.
+/// Runs the operators of a program once.
 pub(super) async fn evaluate(
-    plan: &RowPlan,
+    program: &Program,
     parameters: &[Datum],
     backend: &mut TransactionBackend<'_>,
     environment: &StatementEnvironment,
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
-    let mut execution = eval::Execution::new(&plan.algebra, parameters, backend, environment)?;
-    let mut count = 0;
-    let mut rows = Vec::new();
-    let mut usage = Usage::default();
-    while max_rows.is_none_or(|limit| rows.len() < limit) && execution.advance().await? {
-        count += 1;
-        if plan.returns_rows() {
-            usage.add_bytes(execution.values().map(Datum::memory_size).sum())?;
-            rows.push(execution.values().cloned().collect());
+    let evaluation = pin!(async {
+        let mut execution = eval::Execution::new(&program.algebra, parameters, backend, environment)?;
+        let mut count = 0;
+        let mut rows = Vec::new();
+        let mut usage = Usage::default();
+        while max_rows.is_none_or(|limit| rows.len() < limit) && execution.advance().await? {
+            count += 1;
+            if program.algebra.output.is_some() {
+                usage.add_bytes(execution.values().map(Datum::memory_size).sum())?;
+                rows.push(execution.values().cloned().collect());
+            }
         }
-    }
-    Ok(Outcome { count, rows })
+        Ok::<_, Error>(Outcome { count, rows })
+    });
+    let (result, steps) = history::measure(evaluation).await;
+    program.check_estimate(steps);
+    result
 }

@@ -12,13 +12,15 @@ use super::lookup::{KeyLookup, LookupTables};
 use super::nested::{Frame, LockedRows};
 use super::nesting::WaitingStatement;
 use super::plan::{RowPlan, WriteTiming};
+use super::program::Program;
 use super::recheck::MatchedRows;
 use super::scalar::InlinedCalls;
 use super::scan::{self, TableScan};
-use super::shipping::{self, Shipped, ShippedRows, Shipper};
+use super::shipping::{Shipped, ShippedRows, Shipper};
 use super::usage::Usage;
 use super::virtual_tables::{self, SystemTables};
 use super::{block_range, flush};
+use crate::node_address::address;
 use crate::schema::Source;
 use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
@@ -34,6 +36,7 @@ use atoll_sql::eval::{
 };
 use atoll_sql::types::Datum;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The cost of a round trip to another server, in rows that are read sequentially.
 const ROWS_PER_ROUND_TRIP: u64 = 256;
@@ -57,7 +60,7 @@ pub(super) struct TransactionBackend<'a> {
     fragments_read: usize,
     lookups: LookupTables,
     is_abandoned: bool,
-    /// Present for a large query.
+    /// Present for a statement that may be large.
     parts: Option<Parts>,
     /// The result of the part that has run on another node, until the evaluator reads it.
     shipped: Option<Box<ShippedRows>>,
@@ -69,8 +72,6 @@ pub(super) struct TransactionBackend<'a> {
     pub(super) matched_rows: Option<MatchedRows>,
     /// True if the statement has written changes before its end.
     pub(super) has_flushed: bool,
-    /// The number of further scans of stored tables that may start, or `None` if one has been refused.
-    pub(super) remaining_scans: Option<usize>,
 }
 
 impl<'a> TransactionBackend<'a> {
@@ -98,7 +99,6 @@ impl<'a> TransactionBackend<'a> {
             has_stale_snapshot: false,
             matched_rows: None,
             has_flushed: false,
-            remaining_scans: Some(usize::MAX),
         }
     }
 
@@ -116,17 +116,18 @@ impl<'a> TransactionBackend<'a> {
         self.parts = Some(parts);
     }
 
-    /// Runs a part of the statement on the node that has its tables, if possible, and returns true if so.
-    pub(super) async fn ship(&mut self, parameters: &[Datum], max_rows: Option<usize>) -> Result<bool> {
-        let Some(shipper) = Shipper::new(self.plan, self.cx, parameters) else { return Ok(false) };
-        match Box::pin(shipper.run(max_rows)).await? {
+    /// Runs a part of the statement on the node that has its tables, if possible, and returns its program.
+    pub(super) async fn ship(&mut self, parameters: &[Datum], max_rows: Option<usize>) -> Result<Option<Arc<Program>>> {
+        let Some(shipper) = Shipper::new(self.plan, self.cx, parameters, max_rows) else { return Ok(None) };
+        let program = shipper.program.clone();
+        match Box::pin(shipper.run()).await? {
             Shipped::Rows(rows) => {
                 self.fragments_read += rows.fragments;
                 self.shipped = Some(Box::new(rows));
-                Ok(true)
+                Ok(Some(program))
             }
             Shipped::StaleSnapshot => Err(self.stale_snapshot()),
-            Shipped::Declined => Ok(false),
+            Shipped::Declined => Ok(None),
         }
     }
 
@@ -256,8 +257,11 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn lookup_cost(&self, table: &algebra::Table) -> LookupCost {
-        let Ok(Source::Table(table) | Source::Fragment(table, _)) = self.plan.source(table) else {
-            return LookupCost::LOCAL;
+        let table = match self.plan.source(table) {
+            Ok(Source::Table(table) | Source::Fragment(table, _)) => table,
+            // A system table with keys decides itself when to generate all its rows.
+            Ok(Source::System(_)) => return LookupCost { min_lookups: u64::MAX, ..LookupCost::LOCAL },
+            _ => return LookupCost::LOCAL,
         };
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
         if !sites.any(|site| self.cx.cluster.sites().supports_query_pushdown(*site)) {
@@ -271,6 +275,10 @@ impl Backend for TransactionBackend<'_> {
         LookupCost { rows, min_lookups, is_remote: true }
     }
 
+    fn record_switch_to_hash(&mut self) {
+        self.plan.hash_switches.fetch_add(1, Ordering::Relaxed);
+    }
+
     fn batches_lookups(&self, table: &algebra::Table) -> bool {
         let plan = self.plan;
         let Ok(Source::Table(table)) = plan.source(table) else { return false };
@@ -281,7 +289,7 @@ impl Backend for TransactionBackend<'_> {
             && crate::schema::is_embedded(&plan.catalog, table)
     }
 
-    fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
+    fn scan(&mut self, mut request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
         let plan = self.plan;
         let cx = self.cx.reader_of(self.plan, request.table)?;
         let table = match plan.source(request.table)? {
@@ -292,12 +300,12 @@ impl Backend for TransactionBackend<'_> {
         };
         let earlier = table.earlier_layout(&*cx.txn);
         let table = earlier.as_ref().unwrap_or(table);
+        // The paths may count on what only embedded sites can do.
+        if earlier.is_some() && !crate::schema::is_embedded(&cx.txn.catalog(), &table.table) {
+            request.paths = &[];
+        }
         if request.identifies_rows {
             block_range::reject_hidden_ranges(plan, cx)?;
-        }
-        self.remaining_scans = self.remaining_scans.and_then(|scans| scans.checked_sub(1));
-        if self.remaining_scans.is_none() {
-            return Err(Error::internal("the query has exceeded the scans of a small query"));
         }
         if plan.algebra.system_time_of(request.table).is_none()
             && let Some(originals) = cx
@@ -320,19 +328,11 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn meter(&mut self, relation: &Relation) -> Option<Box<dyn Meter>> {
-        let observer = self.cx.observer_of(self.plan)?;
-        // An attempt with parts or with shipped rows has already begun its record.
-        if std::ptr::eq(relation, &self.plan.algebra.root)
-            && self.shipped.is_none()
-            && self.parts.as_ref().is_none_or(Parts::is_empty)
-        {
-            observer.record_restart();
-        }
-        Some(observer.meter(relation))
+        Some(self.cx.observer_of(self.plan)?.meter(relation))
     }
 
     fn compute(&mut self, relation: &Relation) -> Option<(Vec<algebra::ColumnId>, Box<dyn TableRows>)> {
-        if let Some(mut rows) = self.shipped.take_if(|_| shipping::is_shipped_part(self.plan, relation)) {
+        if let Some(mut rows) = self.shipped.take_if(|rows| rows.relation == address(relation)) {
             let columns = std::mem::take(&mut rows.columns);
             return Some((columns, self.registered(rows, false)));
         }

@@ -8,7 +8,8 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::observer::PartSummary;
 use super::plan::RowPlan;
-use super::{large_scans, output, recursions, repeated_scans};
+use super::program::Program;
+use super::{output, recursions};
 use crate::lower::{self, ComputedTables, PartColumn};
 use crate::node_address::address;
 use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
@@ -49,18 +50,23 @@ struct Part {
 
 impl Parts {
     /// Plans the parts, and runs those ahead whose errors could otherwise come too late for a restart.
-    pub(super) async fn prepare(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
-        if let Some(observer) = cx.observer_of(plan) {
-            observer.record_restart();
+    pub(super) async fn prepare(
+        plan: &RowPlan,
+        program: &Program,
+        cx: &RunContext,
+        parameters: &[Datum],
+    ) -> Result<Parts> {
+        if !program.uses_batches {
+            return Ok(Parts::default());
         }
-        let computed_tables = recursions::compute(plan, cx, parameters).await?;
+        let computed_tables = recursions::compute(plan, program, cx, parameters).await?;
         plan.declare_reads(&*cx.txn, false);
         let observed_since = cx.observer.is_some().then(Instant::now);
-        let mut parts = Parts::plan(plan, cx, parameters, computed_tables).await?;
+        let mut parts = Parts::plan(plan, program, cx, parameters, computed_tables).await?;
         if let Some((observer, started_at)) = cx.observer_of(plan).zip(observed_since) {
             observer.record_parts(parts.summaries(), started_at.elapsed());
         }
-        let root = &plan.algebra.root;
+        let root = &program.algebra.root;
         let exposed = if plan.has_effects { root.operators() } else { streamed_operators(root) };
         for relation in exposed {
             if let Some(part) = parts.parts.get_mut(&address(relation))
@@ -74,17 +80,20 @@ impl Parts {
 
     pub(super) async fn plan(
         plan: &RowPlan,
+        program: &Program,
         cx: &RunContext,
         parameters: &[Datum],
         computed_tables: ComputedTables,
     ) -> Result<Parts> {
         // Planning changes no rows, so the row evaluator can still run a statement on which DataFusion has panicked.
-        let planned = AssertUnwindSafe(Parts::lower(plan, cx, parameters, computed_tables)).catch_unwind().await;
+        let planned =
+            AssertUnwindSafe(Parts::lower(plan, program, cx, parameters, computed_tables)).catch_unwind().await;
         planned.unwrap_or_else(|_| Err(Error::internal("the batch executor could not plan the statement")))
     }
 
     async fn lower(
         plan: &RowPlan,
+        program: &Program,
         cx: &RunContext,
         parameters: &[Datum],
         computed_tables: ComputedTables,
@@ -95,12 +104,11 @@ impl Parts {
         let environment = StatementEnvironment::new(plan, cx);
         let settings = environment.settings.clone();
         let lowered = lower::parts(
-            &plan.algebra,
-            &large_scans::find(plan, &*cx.cluster, parameters),
+            &program.algebra,
+            program.estimate.executor,
             lower::Inputs {
                 definitions: &plan.definitions,
                 computed_tables,
-                repeated_scans: repeated_scans::find(plan, &*cx.cluster, parameters),
                 parameters: parameters.into(),
                 environment: Arc::new(environment),
                 session: &|function, values| {
@@ -173,8 +181,8 @@ impl Parts {
     }
 
     /// Starts a query that is a single part, if its batches can go to the client without becoming rows.
-    pub(super) fn start_result(&mut self, plan: &RowPlan, cx: &RunContext) -> Option<BatchStream> {
-        let root = address(&plan.algebra.root);
+    pub(super) fn start_result(&mut self, plan: &RowPlan, program: &Program, cx: &RunContext) -> Option<BatchStream> {
+        let root = address(&program.algebra.root);
         let is_columnar = |(own, result): (&PartColumn, &ResultColumn)| {
             own.codec.is_result_form(&result.ty) || output::is_always_text(&result.ty)
         };

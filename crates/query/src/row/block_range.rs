@@ -304,7 +304,7 @@ impl RangeEnd {
         let ends = on_address().filter_map(|restriction| match restriction {
             Restriction::Below(address, is_inclusive) => RangeEnd::below(address, *is_inclusive, first_block),
             Restriction::OneOf(addresses) => lists_pages(addresses).then(|| RangeEnd::after(0, MAX_HEAP_OFFSET)),
-            Restriction::Above(..) | Restriction::Terms(..) => None,
+            _ => None,
         });
         ends.min_by_key(|end| end.slot)
     }

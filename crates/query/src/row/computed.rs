@@ -7,16 +7,16 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::index_keys::{columns_of, read_columns, sort_key};
 use super::plan::RowPlan;
-use super::terms;
 use crate::datums;
 use crate::partition_keys::PartitionKeys;
 use crate::schema::DEFINITION_SETTINGS;
 use atoll_model::datetime::XmlInput;
-use atoll_model::{Error, HiddenValue, Index, KeyEncoding, KeySource, Result, Row, Table, Value, packed, text};
+use atoll_model::{Error, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
 use atoll_ports::cluster::RowRules;
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
 use atoll_sql::eval::Evaluator;
+use atoll_sql::functions::index_terms;
 use atoll_sql::types::{Datum, interval_bounds};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -210,7 +210,7 @@ impl<'a> Computer<'a> {
             self.load(evaluator, &read, row)?;
             let keys = member_keys(evaluator, bound).await?;
             for (id, content) in &index.hidden {
-                let value = keys.as_ref().map_or(Ok(Value::Null), |keys| hidden_value(index, *content, keys))?;
+                let value = keys.as_ref().map_or(Ok(Value::Null), |keys| hidden_value(index, bound, *content, keys))?;
                 row[self.table.position(*id).ok_or_else(|| unbound(self.table))?] = value;
             }
         }
@@ -242,15 +242,13 @@ async fn member_keys<'e>(evaluator: &mut Evaluator<'e>, index: &'e ComputedIndex
     Ok(Some(keys))
 }
 
-fn hidden_value(index: &Index, content: HiddenValue, keys: &[Datum]) -> Result<Value> {
+fn hidden_value(index: &Index, bound: &ComputedIndex, content: HiddenValue, keys: &[Datum]) -> Result<Value> {
     let definition = index.declared();
     Ok(match content {
         HiddenValue::Member => Value::Bool(true),
         HiddenValue::SortKey(nth) if definition.nulls_not_distinct || !keys[nth].is_null() => sort_key(&keys[nth])?,
         HiddenValue::SortKey(_) | HiddenValue::Guard | HiddenValue::Pending => Value::Null,
-        HiddenValue::Terms => {
-            terms::pack(keys.iter().enumerate().filter(|(nth, _)| definition.keys[*nth].encoding == KeyEncoding::Terms))
-        }
+        HiddenValue::Terms => index_terms::pack(&bound.term_kinds(), keys)?,
         HiddenValue::Intervals(nth) => {
             Some(interval_bounds(&keys[nth])?).filter(|bounds| !bounds.is_empty()).map_or(Value::Null, packed::pack)
         }

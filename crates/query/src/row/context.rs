@@ -11,6 +11,7 @@ use crate::system::functions::CallContext;
 use atoll_model::{IndexId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::FragmentStatistics;
+use atoll_sql::planner::Switches;
 use atoll_sql::types::Settings;
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::Handle;
@@ -40,6 +41,8 @@ pub struct RunContext {
     pub allows_batches: bool,
     /// False if a query that may be large goes straight to the batch executor.
     pub small_plans: bool,
+    /// The access paths and methods that the session lets the planner choose.
+    pub switches: Switches,
     /// When the batch executor runs a query on several nodes.
     pub distribution: DistributionMode,
     /// True if results have the default text formats, which mean the same in any session. Expressions, such as casts
@@ -51,7 +54,7 @@ pub struct RunContext {
     pub transition_tables: Vec<TransitionTable>,
     /// The session's statements that wait for this one.
     pub nesting: Arc<Nesting>,
-    /// The threads to which a query moves if it has started on a connection's thread and proves large.
+    /// The threads to which a query moves if it has started on a connection's thread and needs the batch executor.
     pub workers: Option<Handle>,
     /// The cache with which `query_rows` aggregates only the fragments that have changed.
     pub partials: Option<Arc<PartialAggregateCache>>,

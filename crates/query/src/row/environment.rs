@@ -4,11 +4,10 @@ use super::context::RunContext;
 use super::plan::RowPlan;
 use crate::access::SessionAccess;
 use crate::read::{Interrupt, check_time_slice};
-use atoll_model::{Error, Result, clock, effort};
+use atoll_model::{Result, clock, effort};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 pub(super) struct StatementEnvironment {
@@ -17,8 +16,6 @@ pub(super) struct StatementEnvironment {
     /// `None` outside a session, as is `session`.
     interrupt: Option<Interrupt>,
     session: Option<Arc<dyn SessionAccess>>,
-    /// The number of checks for an interrupt after which the statement is stopped.
-    budget: Option<AtomicI64>,
 }
 
 impl StatementEnvironment {
@@ -27,21 +24,13 @@ impl StatementEnvironment {
         let started_at = TimestampTz::from_unix_micros(cx.started_at);
         let interrupt = Some(cx.interrupt.clone());
         let session = Some(cx.session.clone());
-        StatementEnvironment { settings, started_at, interrupt, session, budget: None }
+        StatementEnvironment { settings, started_at, interrupt, session }
     }
 
     /// Creates the environment of expressions that need no session. They cannot be cancelled.
     pub(super) fn detached(settings: Settings, statement_start: i64) -> Self {
         let started_at = TimestampTz::from_unix_micros(statement_start);
-        StatementEnvironment { settings, started_at, interrupt: None, session: None, budget: None }
-    }
-
-    pub(super) fn with_budget(self, checks: u32) -> Self {
-        StatementEnvironment { budget: Some(AtomicI64::new(checks.into())), ..self }
-    }
-
-    pub(super) fn is_over_budget(&self) -> bool {
-        self.budget.as_ref().is_some_and(|budget| budget.load(Ordering::Relaxed) < 0)
+        StatementEnvironment { settings, started_at, interrupt: None, session: None }
     }
 }
 
@@ -78,9 +67,6 @@ impl Environment for StatementEnvironment {
 
     fn check_interrupt(&self) -> Result<()> {
         effort::add_steps(effort::INTERRUPT_CHECK);
-        if self.budget.as_ref().is_some_and(|budget| budget.fetch_sub(1, Ordering::Relaxed) <= 0) {
-            return Err(Error::internal("the query has exceeded the budget of a small query"));
-        }
         self.interrupt.as_ref().map_or_else(|| check_time_slice(Instant::now()), Interrupt::check)
     }
 }

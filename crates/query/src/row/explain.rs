@@ -4,12 +4,14 @@
 use super::batch::Parts;
 use super::context::RunContext;
 use super::plan::RowPlan;
+use super::program::Program;
 use super::query;
 use super::recursions;
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::Result;
 use atoll_ports::work::Chain;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
+use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
@@ -61,27 +63,28 @@ async fn internal_report<'a>(
     let uses_batches = cx.allows_batches
         && plan.allows_batches()
         && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
+    let program = plan.program(&cx, parameters, if uses_batches { Executors::Batches } else { Executors::Rows });
     let mut parts = if uses_batches {
         let tables = if options.analyze {
-            recursions::compute(plan, &cx, parameters).await?
+            recursions::compute(plan, &program, &cx, parameters).await?
         } else {
-            recursions::placeholders(plan, &cx)
+            recursions::placeholders(plan, &program, &cx)
         };
-        Parts::plan(plan, &cx, parameters, tables).await?
+        Parts::plan(plan, &program, &cx, parameters, tables).await?
     } else {
         Parts::default()
     };
     if options.costs {
         parts.add_estimates(plan, &cx).await;
     }
-    let steps = steps(plan, &parts, parameters);
+    let steps = steps(&program, &parts, parameters);
     let planning = started_at.elapsed();
     let mut report = Report::new(options, &plan.catalog, steps, planning);
     if options.analyze {
         let rows = if plan.writes_or_locks() {
             super::run_to_completion(plan, &cx, parameters).await?.0 as usize
         } else {
-            let batches = query::start(plan, &cx, parameters, parts);
+            let batches = query::start(plan, program, &cx, parameters, parts);
             batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?
         };
         report.execution = Some((started_at.elapsed() - planning, rows));
@@ -89,16 +92,16 @@ async fn internal_report<'a>(
     Ok(report)
 }
 
-fn steps(plan: &RowPlan, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, Step)> {
-    if let Some(whole) = parts.get(&plan.algebra.root) {
+fn steps(program: &Program, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, Step)> {
+    if let Some(whole) = parts.get(&program.algebra.root) {
         return vec![(0, Step::Batches(whole.clone()))];
     }
-    let scans = algebra::scans(&plan.algebra.root).into_iter().map(|(scan, conditions)| {
+    let scans = algebra::scans(&program.algebra.root).into_iter().map(|(scan, conditions)| {
         (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::index_bounds(scan, &conditions, parameters)))
     });
     let reaches: HashMap<*const Scan, Reach> = scans.collect();
     let mut lines = vec![(0, Step::Rows("Row executor".to_owned()))];
-    let mut pending = vec![(&plan.algebra.root, 1, "")];
+    let mut pending = vec![(&program.algebra.root, 1, "")];
     while let Some((relation, depth, role)) = pending.pop() {
         if let Some(part) = parts.get(relation) {
             lines.push((depth.min(MAX_INDENT), Step::Batches(part.clone())));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// A run with fewer steps does not noticeably delay other connections on its thread.
 const SHORT_RUN_STEPS: u64 = effort::MILLISECOND;
-/// The number of runs that go straight to the batch executor after a query has proved large.
+/// The number of runs that go straight to the batch executor after a host has declined a shipped query.
 const LARGE_RUNS: u32 = 16;
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl History {
         self.remaining_large_runs.store(LARGE_RUNS, Ordering::Relaxed);
     }
 
-    /// Counts a run, and returns true if it should try to finish as a small query.
+    /// Counts a run, and returns false if it is one of those that follow a large one.
     pub(super) fn begin_run(&self) -> bool {
         self.remaining_large_runs
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1))

@@ -13,6 +13,7 @@ use super::{RowPlan, RowTracker};
 use atoll_model::{Result, Row, Value};
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval;
+use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -121,10 +122,11 @@ async fn produce(
     sink: ChunkSink,
 ) -> Result<Chunk> {
     let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
+    let program = plan.program(&cx, &parameters, Executors::Rows);
     let environment = StatementEnvironment::new(&plan, &cx);
     let mut backend = TransactionBackend::new(&plan, &cx, true);
     backend.lock_filter = Some(LockFilter { tracker, sink: Some(sink.clone()) });
-    let mut execution = eval::Execution::new(&plan.algebra, &parameters, &mut backend, &environment)?;
+    let mut execution = eval::Execution::new(&program.algebra, &parameters, &mut backend, &environment)?;
     while let Some(values) = execution.next_row().await? {
         let mut row = output::row(&plan, &values, &environment.settings)?;
         for id in &values[plan.columns.len()..] {

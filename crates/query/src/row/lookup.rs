@@ -1,4 +1,4 @@
-//! A scan that is restricted to one primary key, as on the inner side of most joins. It needs no access path.
+//! A scan that is restricted to one primary key, as on the inner side of most joins. It needs no key ranges.
 //!
 //! Invariant: a lookup returns the same row as a [`TableScan`](super::scan::TableScan) would.
 
@@ -9,6 +9,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Result, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
+use atoll_sql::algebra::{Access, IndexKind};
 use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,18 +57,21 @@ pub(super) struct KeyLookup {
     /// `None` once the row has been read.
     key: Option<Vec<Value>>,
     columns: Vec<usize>,
+    exact_path: Option<usize>,
 }
 
 impl KeyLookup {
-    /// Starts a lookup, if the request determines a key and its fragment.
+    /// Starts a lookup, if the first path searches the primary key, and the request determines a key and its fragment.
     pub(super) fn start(
         cx: &dyn ScanContext,
         table: &Arc<StoredTable>,
         request: &ScanRequest<'_>,
         tables: &mut LookupTables,
     ) -> Option<Self> {
+        let Access::Index(read) = request.paths.first()?.access else { return None };
+        let is_by_key = request.table.indexes[read.index].kind == IndexKind::Rows && read.equalities == table.key.len();
         // A lock reports a concurrent change only for a row that was scanned.
-        if request.identifies_rows || !table.is_placed_by_key() {
+        if !is_by_key || request.identifies_rows || !table.is_placed_by_key() {
             return None;
         }
         let value_at = |position: &usize| {
@@ -83,7 +87,17 @@ impl KeyLookup {
         let fragment = table.fragment(table.fragments_of(&key).next()?);
         cx.announce(&fragment);
         let columns = request.columns.to_vec();
-        Some(KeyLookup { source: cx.source(), table: tables.get(cx, table), fragment, key: Some(key), columns })
+        let is_on_key =
+            |(index, _): &&(usize, Restriction)| table.visible.get(*index).is_some_and(|own| table.key.contains(own));
+        let exact_path = (request.restrictions.iter().filter(is_on_key).count() == key.len()).then_some(0);
+        Some(KeyLookup {
+            source: cx.source(),
+            table: tables.get(cx, table),
+            fragment,
+            key: Some(key),
+            columns,
+            exact_path,
+        })
     }
 }
 
@@ -91,6 +105,10 @@ impl KeyLookup {
 impl TableRows for KeyLookup {
     fn sorted_prefix(&self) -> usize {
         usize::MAX
+    }
+
+    fn exact_path(&self) -> Option<usize> {
+        self.exact_path
     }
 
     fn is_finished(&self) -> bool {

@@ -14,11 +14,6 @@ use std::ops::Bound;
 /// The offset of a value in a row, and its order.
 pub(super) type SortKey = (usize, Order);
 
-/// Returns true if a scan in this direction provides an order.
-pub(super) fn follows(order: Order, reverse: bool) -> bool {
-    order.descending == reverse && order.nulls_first == reverse
-}
-
 pub(super) fn compare(keys: &[SortKey], a: &Row, b: &Row) -> Ordering {
     let compare = |(at, order): &SortKey| {
         let a = &a[*at];
@@ -46,7 +41,7 @@ impl Run {
 
     /// Returns true if a scan returns the run's rows in order.
     pub(super) fn is_sorted(&self, keys: &[SortKey]) -> bool {
-        keys.iter().skip(self.key + 1).all(|(_, order)| follows(*order, self.is_reversed(keys)))
+        keys.iter().skip(self.key + 1).all(|(_, order)| order.follows(self.is_reversed(keys)))
     }
 
     /// Returns the part with the given value in the next column.
@@ -66,11 +61,15 @@ impl Runs {
         Runs(vec![Run { prefix: values(&range.lower)[..fixed].to_vec(), range, key }])
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Takes the next run. Its first key has no NULL that a scan would misplace.
     pub(super) fn next(&mut self, keys: &[SortKey]) -> Option<Run> {
         loop {
             let mut run = self.0.pop()?;
-            let order = keys.get(run.key).map(|(_, order)| *order).filter(|own| !follows(*own, own.descending));
+            let order = keys.get(run.key).map(|(_, order)| *order).filter(|own| !own.follows(own.descending));
             let Some(order) = order.filter(|_| values(&run.range.upper).len() <= run.prefix.len()) else {
                 return Some(run);
             };

@@ -1,5 +1,5 @@
-//! The row executor: binds a statement with `atoll_sql`, and evaluates it row by row in a transaction. The batch
-//! executor computes the parts that read many rows.
+//! The row executor: binds and plans a statement with `atoll_sql`, and evaluates it row by row in a transaction. The
+//! batch executor computes the parts that the planner has chosen for it.
 //!
 //! The entry points return boxed futures. The body of an `async fn` is compiled in each crate that awaits it, so
 //! `session` would otherwise have its own copy of both executors.
@@ -10,7 +10,6 @@
 //! - In READ COMMITTED, a statement whose target row has changed since its snapshot runs again on a newer one. It keeps
 //!   its locks, unless the writes of its routines must be undone.
 
-mod access_plan;
 mod admission;
 mod attempts;
 mod backend;
@@ -27,12 +26,10 @@ mod describe;
 mod environment;
 mod explain;
 mod flush;
-mod full_scan;
 mod history;
 mod identities;
 mod index_build;
 mod index_keys;
-mod large_scans;
 mod literals;
 mod load_size;
 mod lock_filter;
@@ -47,15 +44,16 @@ mod outline;
 mod output;
 mod partition_router;
 mod plan;
+mod planning;
 mod point;
 mod point_formula;
 mod point_plan;
+mod program;
 mod query;
 mod reach;
 mod read_back;
 mod recheck;
 mod recursions;
-mod repeated_scans;
 mod restarts;
 mod rounding;
 mod row_source;
@@ -65,11 +63,11 @@ mod scan;
 mod shipment;
 mod shipping;
 mod sources;
+mod statistics;
+mod statistics_stamp;
 mod stored_table;
-mod suitability;
 mod summary;
 mod system_time;
-mod terms;
 mod tracking;
 mod triggers;
 mod usage;
@@ -105,11 +103,14 @@ use atoll_ports::session::{BatchStream, Execution};
 use atoll_ports::task::TaskScope;
 use atoll_ports::work;
 use atoll_sql::algebra::Command;
+use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
+use batch::Parts;
 use datafusion::arrow::datatypes::Schema;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
+use program::Program;
 use query::{Mode, chunks, run_large};
 use shipping::Shipper;
 use std::pin::pin;
@@ -128,71 +129,70 @@ async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -
         return run_point(plan, PointContext::of(&cx), &parameters).await;
     }
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-    if plan.may_be_large && cx.allows_batches && !plan.writes() {
+    if !plan.writes_or_locks() {
         return run_query(plan, cx, parameters).await;
     }
-    let evaluation = pin!(run_in_evaluator(plan, cx, parameters));
-    let (result, steps) = history::measure(evaluation).await;
-    if !plan.may_be_large {
-        plan.history.record_steps(steps);
-    }
-    result
-}
-
-async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
-    let columns = plan.columns.clone();
+    let (result, steps) = history::measure(pin!(run_to_completion(plan, &cx, &parameters))).await;
+    plan.history.record_steps(steps);
+    let (count, rows) = result?;
     let tag = tag(plan.algebra.command);
-    if plan.writes_or_locks() {
-        let (count, rows) = run_to_completion(plan, &cx, &parameters).await?;
-        return Ok(match plan.algebra.output {
-            Some(_) => Execution::Rows { columns, rows, tag },
-            None => Execution::Done { tag, rows: Some(count) },
-        });
-    }
-    if let Some(shipper) = Shipper::new(plan, &cx, &parameters)
-        && let Some(rows) = Box::pin(shipper.query()).await?
-    {
-        return Ok(Execution::Rows { columns, rows, tag });
-    }
-    let mut chunks = chunks(plan.clone(), cx, parameters, Mode::Statement);
-    match chunks.try_next().await?.unwrap_or_default() {
-        Chunk { rows, is_last: true } => Ok(Execution::Rows { columns, rows, tag }),
-        first => {
-            let stream = output::batches(&columns, stream::iter([Ok(first)]).chain(chunks).boxed());
-            Ok(Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag })
-        }
-    }
+    Ok(match plan.algebra.output {
+        Some(_) => Execution::Rows { columns: plan.columns.clone(), rows, tag },
+        None => Execution::Done { tag, rows: Some(count) },
+    })
 }
 
-/// Runs a query of unknown size.
+/// Runs a query that neither writes nor locks.
 async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let is_inline = plan.is_likely_short();
-    let columns = plan.columns.clone();
-    let tag = tag(Command::Select);
-    if let Some(shipper) = Shipper::new(plan, &cx, &parameters) {
+    if let Some(shipper) = Shipper::new(plan, &cx, &parameters, None) {
         let (result, steps) = history::measure(Box::pin(shipper.query()).as_mut()).await;
         if let Some(rows) = result? {
-            crate::metrics::record_small_plan(true);
+            if plan.may_use_batches(&cx) {
+                crate::metrics::record_small_plan(true);
+            }
             plan.history.record_steps(steps);
-            return Ok(Execution::Rows { columns, rows, tag });
+            return Ok(Execution::Rows { columns: plan.columns.clone(), rows, tag: tag(Command::Select) });
         }
     }
-    if let Some(budget) = query::Budget::of(plan, &cx)
-        && plan.history.begin_run()
-        && (is_inline || !full_scan::is_required(plan, &*cx.cluster, &parameters))
-    {
-        let attempt = pin!(query::run_small(plan, &cx, &parameters, budget));
-        let (result, steps) = history::measure(attempt).await;
-        if let Some(rows) = result? {
-            plan.history.record_steps(steps);
-            return Ok(Execution::Rows { columns, rows, tag });
+    let executors = plan.executors(&cx);
+    let program = plan.program(&cx, &parameters, executors);
+    if program.uses_batches || executors == Executors::Batches {
+        plan.history.record_steps(u64::MAX);
+        return run_in_batches(plan, program, cx, parameters, is_inline).await;
+    }
+    let may_be_large = executors == Executors::Cheapest;
+    let mode = if may_be_large { Mode::Large(Parts::default()) } else { Mode::Statement };
+    let mut chunks = chunks(plan.clone(), program.clone(), cx, parameters, mode);
+    let (first, steps) = history::measure(pin!(chunks.try_next())).await;
+    plan.history.record_steps(steps);
+    if may_be_large {
+        crate::metrics::record_small_plan(program.check_estimate(steps));
+    }
+    let columns = plan.columns.clone();
+    match first?.unwrap_or_default() {
+        Chunk { rows, is_last: true } => Ok(Execution::Rows { columns, rows, tag: tag(Command::Select) }),
+        first => {
+            // The rest of the result can take any time.
+            plan.history.record_steps(u64::MAX);
+            let stream = output::batches(&columns, stream::iter([Ok(first)]).chain(chunks).boxed());
+            Ok(streamed(plan, stream))
         }
     }
+}
+
+/// Runs a query with parts. If it `is_inline`, it has started on a thread that it shares with other connections.
+async fn run_in_batches(
+    plan: &Arc<RowPlan>,
+    program: Arc<Program>,
+    cx: RunContext,
+    parameters: Vec<Datum>,
+    is_inline: bool,
+) -> Result<Execution> {
     let workers = cx.workers.clone().filter(|_| is_inline);
-    let query = run_large(plan.clone(), cx, parameters).boxed();
+    let query = run_large(plan.clone(), program, cx, parameters).boxed();
     let stream = match workers {
         None => query.await?,
-        // The query has started on a thread that it shares with other connections.
         Some(workers) => {
             let task = TaskScope::on(workers).spawn_unboxed(work::fork(query)).abort_on_drop();
             task.await.map_err(|error| {
@@ -201,7 +201,12 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
             })??
         }
     };
-    Ok(Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag })
+    Ok(streamed(plan, stream))
+}
+
+fn streamed(plan: &RowPlan, stream: BatchStream) -> Execution {
+    let columns = plan.columns.clone();
+    Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag: tag(Command::Select) }
 }
 
 /// Starts a query for a cursor. See [`LockingCursor`] for one that locks its rows as they are fetched.
@@ -214,10 +219,11 @@ pub fn open_cursor(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
             return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
         }
         let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
-        if plan.may_be_large && cx.allows_batches {
-            return run_large(plan.clone(), cx, parameters).await;
+        let program = plan.program(&cx, &parameters, plan.executors(&cx));
+        if plan.may_use_batches(&cx) {
+            return run_large(plan.clone(), program, cx, parameters).await;
         }
-        Ok(output::batches(&plan.columns, chunks(plan.clone(), cx, parameters, Mode::Cursor)))
+        Ok(output::batches(&plan.columns, chunks(plan.clone(), program, cx, parameters, Mode::Cursor)))
     })
 }
 

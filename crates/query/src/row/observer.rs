@@ -3,6 +3,7 @@
 //! Invariant: a statement can start again, also on the other executor. The record has only its last attempt.
 
 use super::plan::RowPlan;
+use super::program::Program;
 use crate::explain::{Actual, SiteReads};
 use crate::node_address::address;
 use crate::read::PlannedPart;
@@ -33,6 +34,8 @@ pub struct Observer {
 /// How a statement runs. Relations are identified by their addresses.
 #[derive(Default)]
 pub(super) struct Record {
+    /// `None` if the statement has run as a point plan, or not at all.
+    pub(super) program: Option<Arc<Program>>,
     /// The relations that the batch executor computes.
     pub(super) parts: HashMap<usize, PartSummary>,
     /// The time that planning them took.
@@ -68,14 +71,14 @@ impl Observer {
     }
 
     /// Begins an attempt on this node.
-    pub(super) fn record_restart(&self) {
-        *self.record.lock() = Record::default();
+    pub(super) fn record_restart(&self, program: Arc<Program>) {
+        *self.record.lock() = Record { program: Some(program), ..Record::default() };
     }
 
     /// Begins an attempt whose shipped part has returned its rows.
-    pub(super) fn record_shipment(&self, group: SiteId, rows: usize, bytes: usize) {
+    pub(super) fn record_shipment(&self, program: Arc<Program>, group: SiteId, rows: usize, bytes: usize) {
         let sites = BTreeMap::from([(group, SiteReads { rows, bytes, ..SiteReads::default() })]);
-        *self.record.lock() = Record { shipped_to: Some(group), sites, ..Record::default() };
+        *self.record.lock() = Record { program: Some(program), shipped_to: Some(group), sites, ..Record::default() };
     }
 
     pub(super) fn record_rows(&self, site: SiteId, fragment: &FragmentRef, rows: &[Row]) {

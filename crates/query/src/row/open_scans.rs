@@ -3,8 +3,7 @@
 //! Invariant: an open scan is read into memory before such a write. A later scan replaces the written rows with their
 //! original versions.
 
-use super::access_plan;
-use super::scan::TableScan;
+use super::scan::{self, TableScan};
 use super::stored_table::StoredTable;
 use super::usage::Usage;
 use crate::row_id;
@@ -25,6 +24,7 @@ pub(super) struct OpenScans(Mutex<Vec<Weak<SharedScan>>>);
 struct SharedScan {
     state: tokio::sync::Mutex<ScanState>,
     sorted_prefix: usize,
+    exact_path: Option<usize>,
     /// True for a part of the batch executor, which can occupy the connection to a site.
     is_batch: bool,
 }
@@ -39,7 +39,8 @@ impl OpenScans {
     /// Returns a handle to a scan that [`OpenScans::detach`] can reach.
     pub fn register(&self, rows: Box<dyn TableRows>, is_batch: bool) -> Box<dyn TableRows> {
         let sorted_prefix = rows.sorted_prefix();
-        let scan = Arc::new(SharedScan { state: ScanState::Open(rows).into(), sorted_prefix, is_batch });
+        let exact_path = rows.exact_path();
+        let scan = Arc::new(SharedScan { state: ScanState::Open(rows).into(), sorted_prefix, exact_path, is_batch });
         let mut scans = self.0.lock();
         scans.retain(|scan| scan.strong_count() > 0);
         scans.push(Arc::downgrade(&scan));
@@ -84,6 +85,10 @@ struct ScanHandle(Arc<SharedScan>);
 impl TableRows for ScanHandle {
     fn sorted_prefix(&self) -> usize {
         self.0.sorted_prefix
+    }
+
+    fn exact_path(&self) -> Option<usize> {
+        self.0.exact_path
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
@@ -142,7 +147,7 @@ impl OriginalRows {
         table: &Arc<StoredTable>,
         request: &ScanRequest<'_>,
     ) -> Box<dyn TableRows> {
-        let domains = access_plan::domains(table, &request.restrictions);
+        let domains = scan::domains(table, &request.restrictions);
         let mut missing: Vec<&Row> = match only_key(&table.table, &domains) {
             Some(key) => self.keys.get(&key).into_iter().flatten().map(|index| &self.rows[*index]).collect(),
             None => self.rows.iter().collect(),

@@ -8,16 +8,18 @@ use atoll_sql::types::Datum;
 use std::collections::BTreeMap;
 
 impl RowPlan {
-    /// Returns the outline, up to the line that exceeds `max_bytes`. The parameters decide whether a partial index
-    /// applies, and are empty if they are unknown.
+    /// Returns the outline of the latest physical plan, up to the line that exceeds `max_bytes`. The parameters decide
+    /// whether a partial index applies, and are empty if they are unknown.
     pub fn outline(&self, parameters: &[Datum], max_bytes: usize) -> String {
+        let program = self.programs.latest();
+        let root = &program.as_ref().map_or(&self.algebra, |program| &program.algebra).root;
         let mut reaches = BTreeMap::new();
-        for (scan, conditions) in algebra::scans(&self.algebra.root) {
+        for (scan, conditions) in algebra::scans(root) {
             let bounds = algebra::index_bounds(scan, &conditions, parameters);
             reaches.insert(std::ptr::from_ref(scan), Reach::of(&scan.table, &bounds));
         }
         let mut outline = String::new();
-        let mut pending = vec![(&self.algebra.root, 0)];
+        let mut pending = vec![(root, 0)];
         while outline.len() <= max_bytes
             && let Some((relation, mut depth)) = pending.pop()
         {

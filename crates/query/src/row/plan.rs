@@ -5,10 +5,10 @@
 use super::history::History;
 use super::literals::LiteralSettings;
 use super::point_plan::{self, Point};
+use super::program::Programs;
 use super::reach::{MAX_LOOKUPS, reach, stored_scans};
 use super::rounding;
 use super::rules::RuleCache;
-use super::shipment::Shipment;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use super::summary::Summary;
@@ -21,9 +21,11 @@ use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Reach, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
+use atoll_sql::planner;
 use atoll_sql::syntax::tree;
 use atoll_sql::types::{Datum, Settings, Type};
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// How a statement is bound.
@@ -66,14 +68,24 @@ pub(super) enum WriteTiming {
     AfterEachRow,
 }
 
-/// A bound and optimized statement.
+/// What the planner has to decide about a statement.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Choices {
+    /// Nothing. The statement reads no table and combines no rows.
+    None,
+    /// The index of one lookup by a unique key, which depends on no estimate.
+    Key,
+    Several,
+}
+
+/// A bound statement, with the physical plans that its runs have needed.
 pub struct RowPlan {
     /// See [`BindOptions::is_internal`].
     pub(super) is_internal: bool,
     /// See [`BindOptions::is_replicated`].
     pub(super) is_replicated: bool,
-    /// The operators.
-    pub algebra: algebra::Plan,
+    /// The operators, before the planner has chosen how they run.
+    pub algebra: Arc<algebra::Plan>,
     /// The definitions that the statement was bound with.
     pub definitions: Arc<Definitions>,
     /// The tables that the statement changes.
@@ -104,10 +116,14 @@ pub struct RowPlan {
     pub(super) write_timing: WriteTiming,
     pub(super) point: Option<Point>,
     pub(super) history: History,
+    /// See [`RowPlan::take_hash_switches`].
+    pub(super) hash_switches: AtomicU64,
     /// True if a condition has a range of `ctid` that no scan checks.
     pub(super) has_hidden_range: OnceLock<bool>,
-    /// Set when the tables are first found on another node.
-    pub(super) shipment: OnceLock<Option<Box<Shipment>>>,
+    pub(super) choices: Choices,
+    /// True if the values of the parameters can decide whether a partial index applies.
+    pub(super) needs_proofs: bool,
+    pub(super) programs: Programs,
     /// True if the statement computes little, whatever its parameters are.
     is_always_short: bool,
 }
@@ -233,13 +249,16 @@ impl RowPlan {
             writes_in_with: changes > usize::from(algebra.command != Command::Select),
             write_timing: WriteTiming::AtEnd,
             history: History::default(),
+            hash_switches: AtomicU64::new(0),
             has_hidden_range: OnceLock::new(),
-            shipment: OnceLock::new(),
+            choices: Choices::Several,
+            needs_proofs: false,
+            programs: Programs::default(),
             is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
             summary,
             literals,
             point,
-            algebra,
+            algebra: Arc::new(algebra),
             settings,
             sources,
             row_ids,
@@ -254,6 +273,8 @@ impl RowPlan {
         });
         plan.has_effects |= plan.summary.calls_volatile_routines;
         plan.may_be_large = plan.point.is_none() && may_be_large(&plan);
+        plan.choices = choices(&plan);
+        plan.needs_proofs = plan.choices == Choices::Several && planner::needs_proofs(&plan.algebra.root);
         let repeats_upserts = options.allows_repeated_upserts && updates_on_conflict == Some(true);
         if can_write_early(&plan, repeats_upserts) {
             plan.write_timing = if repeats_upserts { WriteTiming::AfterEachRow } else { WriteTiming::WhenBufferIsFull };
@@ -366,6 +387,15 @@ impl RowPlan {
                 matches!(operator, Scan(_) | Filter(..) | Map(..) | Sort(..) | Lock(..) | Limit(..) | Project(..))
             };
             operators.iter().all(is_simple)
+        }
+    }
+
+    /// Returns how often a scan has switched from lookups to a hash table since the last call.
+    pub fn take_hash_switches(&self) -> u64 {
+        // Most statements only read the counter, so their threads do not contend for it.
+        match self.hash_switches.load(Ordering::Relaxed) {
+            0 => 0,
+            _ => self.hash_switches.swap(0, Ordering::Relaxed),
         }
     }
 
@@ -550,13 +580,31 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
 
 /// Returns true if a statement can read more than a few rows, and may read them in batches.
 fn may_be_large(plan: &RowPlan) -> bool {
-    // A statement with effects cannot start again, so it is judged by its form alone.
+    // Writing the rows that an equality selects costs more than any way of finding them.
     let is_small = if plan.has_effects || plan.writes() {
-        reach(&plan.algebra.root, &plan.sources, &plan.catalog, MAX_LOOKUPS) <= Reach::Prefix
+        reach(&plan.algebra.root, &plan.sources, MAX_LOOKUPS) <= Reach::Prefix
     } else {
         stored_scans(&plan.algebra.root, &plan.sources).len() <= 1
-            && reach(&plan.algebra.root, &plan.sources, &plan.catalog, 1) == Reach::Key
+            && reach(&plan.algebra.root, &plan.sources, 1) == Reach::Key
     };
     // The two executors give a row different IDs, so two changes would not recognize it.
     !plan.locks_rows && !is_small && !plan.writes_in_with && plan.allows_batches()
+}
+
+fn choices(plan: &RowPlan) -> Choices {
+    let needs_for = |operator: &Relation| match operator {
+        Relation::Unit | Relation::Map(..) | Relation::Project(..) | Relation::Modify(..) => Choices::None,
+        Relation::Values { .. } | Relation::Functions { .. } if plan.sources.scans == 0 => Choices::None,
+        Relation::Scan(_) | Relation::Filter(..) | Relation::Lock(..) => Choices::Key,
+        Relation::Aggregate(..) | Relation::Sort(..) | Relation::Limit(..) => Choices::Key,
+        _ => Choices::Several,
+    };
+    let root = &plan.algebra.root;
+    let is_by_key =
+        || plan.sources.scans <= 1 && plan.sources.are_all_stored() && reach(root, &plan.sources, 1) == Reach::Key;
+    match root.operators().into_iter().map(needs_for).max() {
+        Some(Choices::None) => Choices::None,
+        Some(Choices::Key) if plan.is_point() || is_by_key() => Choices::Key,
+        _ => Choices::Several,
+    }
 }

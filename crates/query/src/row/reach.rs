@@ -1,9 +1,8 @@
-//! Finds out from its conditions how much of its tables a statement can read.
+//! Finds out from its conditions whether a statement reads so little that it needs no estimates.
 
 use super::sources::Sources;
-use crate::schema::{Source, is_embedded};
-use atoll_model::Catalog;
-use atoll_sql::algebra::{self, Bound, BoundKind, Disjunction, Expr, ExprKind, Reach, Relation, Scan};
+use crate::schema::Source;
+use atoll_sql::algebra::{self, BoundKind, Expr, ExprKind, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
 
 /// Maximum number of values in an IN list that are looked up one by one.
@@ -20,34 +19,25 @@ pub(super) fn stored_scans<'a>(root: &'a Relation, sources: &Sources) -> Vec<(&'
 }
 
 /// Returns the greatest reach of a statement's scans, if each may look up this many values.
-pub(super) fn reach(root: &Relation, sources: &Sources, catalog: &Catalog, max_lookups: usize) -> Reach {
+pub(super) fn reach(root: &Relation, sources: &Sources, max_lookups: usize) -> Reach {
     if generated_rows(&root.operators()).is_none_or(|rows| rows > MAX_GENERATED_ROWS) {
         return Reach::Table;
     }
     let reaches = stored_scans(root, sources).into_iter().map(|(scan, conditions)| {
-        let reach_of = |mut bounds: Vec<Bound<'_>>| {
-            bounds.retain(|bound| lookups(&bound.kind).is_some_and(|count| count <= max_lookups));
-            Reach::of(&scan.table, &bounds)
-        };
-        // Only the row executor reads the union of indexes. A query gets there as a small query, but a write cannot.
-        if scan.identifies_rows
-            && matches!(sources.source(&scan.table), Ok(Source::Table(table)) if is_embedded(catalog, table))
-            && let Some(or) = Disjunction::find(scan, &conditions, &algebra::index_bounds(scan, &conditions, &[]), &[])
-        {
-            return or.alternatives.into_iter().map(reach_of).fold(Reach::Prefix, Reach::max);
-        }
-        reach_of(algebra::bounds(scan, &conditions, &mut |_| true))
+        let mut bounds = algebra::bounds(scan, &conditions, &mut |_| true);
+        bounds.retain(|bound| lookups(&bound.kind).is_some_and(|count| count <= max_lookups));
+        Reach::of(&scan.table, &bounds)
     });
     reaches.max().unwrap_or(Reach::Key)
 }
 
 /// Returns the number of index lookups for a bound, or `None` if that depends on data.
-pub(super) fn lookups(kind: &BoundKind<'_>) -> Option<usize> {
+fn lookups(kind: &BoundKind<'_>) -> Option<usize> {
     match kind {
         BoundKind::OneOf(values) => Some(values.len()),
         BoundKind::InArray(Expr { kind: ExprKind::Array(elements), .. }) => Some(elements.len()),
         BoundKind::InArray(_) | BoundKind::InSubquery(..) | BoundKind::Matches(..) => None,
-        BoundKind::Is(_) | BoundKind::Above(..) | BoundKind::Below(..) => Some(1),
+        _ => Some(1),
     }
 }
 

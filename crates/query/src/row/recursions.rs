@@ -6,9 +6,11 @@ use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
+use super::program::Program;
 use super::usage::Usage;
-use super::{batch, full_scan, large_scans};
+use super::{batch, scan};
 use crate::lower::{self, ComputedTables};
+use crate::schema::Source;
 use atoll_model::Result;
 use atoll_sql::algebra::{CommonTable, Relation};
 use atoll_sql::eval::Execution;
@@ -16,10 +18,12 @@ use atoll_sql::types::Datum;
 
 /// The maximum size of a statement's computed tables.
 const MAX_BYTES: usize = 16 << 20;
+/// The size of a table from which joining it in batches repays computing a recursion first.
+const MIN_JOINED_ROWS: u64 = 10_000;
 
 /// Returns true for a recursion over stored tables that depends on nothing else in its statement.
 pub(super) fn can_compute(table: &CommonTable) -> bool {
-    let Relation::Recursion(recursion) = &table.relation else { return false };
+    let Relation::Recursion(recursion) = &*table.relation else { return false };
     let operators = table.relation.operators();
     !(table.correlated || table.relation.is_volatile())
         && operators.iter().any(|own| matches!(own, Relation::Scan(_)))
@@ -28,18 +32,21 @@ pub(super) fn can_compute(table: &CommonTable) -> bool {
 
 /// Returns the recursive tables that are read once, together with a large table, by an aggregate that ignores the order
 /// of its rows. Elsewhere, programs expect the order of the iterations.
-fn choose<'p>(plan: &'p RowPlan, cx: &RunContext) -> Vec<&'p CommonTable> {
+fn choose<'p>(plan: &RowPlan, program: &'p Program, cx: &RunContext) -> Vec<&'p CommonTable> {
     if plan.writes() || plan.has_effects || plan.summary.calls_routines || cx.partials.is_some() {
         return Vec::new();
     }
-    let all = plan.algebra.root.operators();
+    let all = program.algebra.root.operators();
     let mut tables = Vec::<&CommonTable>::new();
     for operator in all.iter().copied() {
         if let Relation::With(_, own) = operator {
             tables.extend(own.iter().filter(|table| can_compute(table)));
         }
     }
-    let is_large = |own: &&Relation| matches!(own, Relation::Scan(scan) if large_scans::table_rows(plan, &*cx.cluster, scan) >= full_scan::MIN_ROWS);
+    let is_large = |own: &&Relation| {
+        let Relation::Scan(own) = own else { return false };
+        matches!(plan.source(&own.table), Ok(Source::Table(table)) if scan::size(cx, table).rows >= MIN_JOINED_ROWS)
+    };
     let needs_order = |own: &&Relation| {
         matches!(own, Relation::Limit(..) | Relation::Window(..) | Relation::Distinct(..) | Relation::Aggregate(..))
     };
@@ -60,15 +67,21 @@ fn choose<'p>(plan: &'p RowPlan, cx: &RunContext) -> Vec<&'p CommonTable> {
 }
 
 /// Returns the tables of [`compute`] without their rows, for a plan that does not run.
-pub(super) fn placeholders(plan: &RowPlan, cx: &RunContext) -> ComputedTables {
-    choose(plan, cx).into_iter().map(|table| (table.id, vec![Vec::new(); table.relation.columns().len()])).collect()
+pub(super) fn placeholders(plan: &RowPlan, program: &Program, cx: &RunContext) -> ComputedTables {
+    let tables = choose(plan, program, cx).into_iter();
+    tables.map(|table| (table.id, vec![Vec::new(); table.relation.columns().len()])).collect()
 }
 
-pub(super) async fn compute(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<ComputedTables> {
+pub(super) async fn compute(
+    plan: &RowPlan,
+    program: &Program,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Result<ComputedTables> {
     let mut computed = ComputedTables::new();
     let mut usage = Usage::up_to(MAX_BYTES);
-    for table in choose(plan, cx) {
-        match Box::pin(read(plan, cx, parameters, &table.relation, &mut usage)).await {
+    for table in choose(plan, program, cx) {
+        match Box::pin(read(plan, program, cx, parameters, &table.relation, &mut usage)).await {
             Ok(columns) => _ = computed.insert(table.id, columns),
             Err(error) if batch::may_be_own_limit(plan, &error) => break,
             Err(error) => return Err(error),
@@ -79,6 +92,7 @@ pub(super) async fn compute(plan: &RowPlan, cx: &RunContext, parameters: &[Datum
 
 async fn read(
     plan: &RowPlan,
+    program: &Program,
     cx: &RunContext,
     parameters: &[Datum],
     relation: &Relation,
@@ -87,9 +101,9 @@ async fn read(
     let environment = StatementEnvironment::new(plan, cx);
     let mut backend = TransactionBackend::for_expressions(plan, cx);
     // This announces the scans of the whole statement, before the first read takes the snapshots.
-    drop(Execution::new(&plan.algebra, parameters, &mut backend, &environment)?);
+    drop(Execution::new(&program.algebra, parameters, &mut backend, &environment)?);
     let mut rows =
-        Execution::of_relation(relation, plan.algebra.column_types.len(), parameters, &mut backend, &environment)?;
+        Execution::of_relation(relation, program.algebra.column_types.len(), parameters, &mut backend, &environment)?;
     let mut columns = vec![Vec::<Datum>::new(); relation.columns().len()];
     while rows.advance().await? {
         usage.add_bytes(rows.values().map(Datum::memory_size).sum())?;

@@ -1,4 +1,4 @@
-//! The encoded part of a plan that runs on another node. The plan keeps it for all its executions.
+//! The encoded part of a plan that runs on another node. The program keeps it for all its executions.
 
 use super::history::History;
 use atoll_ports::group::Blob;
@@ -13,6 +13,8 @@ pub(super) struct Shipment {
     /// The plan format, a `Header` and the relation.
     pub(super) encoded: Blob,
     pub(super) tables: Vec<ShippedTable>,
+    /// The address of the shipped relation in its program.
+    pub(super) relation: usize,
     pub(super) columns: Vec<ColumnId>,
     /// See `References::session_calls`.
     pub(super) session_calls: Vec<Expr>,

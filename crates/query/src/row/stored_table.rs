@@ -3,15 +3,16 @@
 //! Invariant: an *index* counts the columns that statements can name, as the binder does. A *position* counts all
 //! columns of a stored row, including the hidden ones.
 
+use super::index_keys;
 use crate::datums;
 use crate::object_names::{self, ObjectNames};
 use crate::partition_keys::PartitionKeys;
-use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, RowPlacement, Table, Value};
+use atoll_model::{Column, ColumnId, Domain, Fragmentation, Result, Row, RowPlacement, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_sql::algebra;
 use atoll_sql::types::{Datum, Type};
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// A table, or one of its fragments.
 pub(super) struct StoredTable {
@@ -32,17 +33,6 @@ pub(super) struct StoredTable {
     is_fragment: bool,
     /// Set if a column holds object IDs.
     pub(super) names: Option<ObjectNames>,
-    /// The access path of the first scan that had only equalities.
-    pub(super) equality_path: OnceLock<EqualityPath>,
-}
-
-/// The access path for one value in each of some columns. It does not depend on those values.
-pub(super) struct EqualityPath {
-    /// The indexes of the columns, in the order of the restrictions.
-    pub(super) restricted: Vec<usize>,
-    pub(super) index: Option<IndexId>,
-    /// The offset in `restricted` of each leading column of the index.
-    pub(super) prefix: Vec<usize>,
 }
 
 impl StoredTable {
@@ -94,7 +84,6 @@ impl StoredTable {
             fragments,
             is_fragment: fragment.is_some(),
             names: None,
-            equality_path: OnceLock::new(),
         }
     }
 
@@ -110,6 +99,20 @@ impl StoredTable {
     /// Returns the position of a [restricted column](StoredTable::restricted_column).
     pub(super) fn position(&self, number: usize) -> usize {
         number.checked_sub(self.visible.len()).unwrap_or_else(|| self.visible[number])
+    }
+
+    /// Returns the value of a [restricted column](StoredTable::restricted_column) that equals `value`, if it can hold one.
+    pub(super) fn key_value(&self, number: usize, value: &Datum) -> Option<Value> {
+        let column = self.restricted_column(number);
+        match column.ty {
+            SqlType::Bytea if column.hidden => index_keys::sort_key(value).ok(),
+            _ => datums::equal_stored(value, &column.ty),
+        }
+    }
+
+    /// Returns true if a [restricted column](StoredTable::restricted_column) can be NULL.
+    pub(super) fn is_nullable(&self, number: usize) -> bool {
+        !self.restricted_column(number).not_null && !self.key.contains(&self.position(number))
     }
 
     /// Converts a stored value of the column with this index.

@@ -6,8 +6,10 @@ use crate::system::definitions::is_embedded;
 use atoll_model::{Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, Table};
 use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
+use atoll_sql::functions::index_terms::TermKind;
 use atoll_sql::syntax::tree::{Expr, ExprKind};
 use atoll_sql::syntax::{build, parse_expression};
+use atoll_sql::types::Type;
 use std::sync::Arc;
 
 use crate::datums;
@@ -87,26 +89,43 @@ impl ComputedBinder<'_> {
         }
         let expr = self.expression(&syntax, RowUsage::IndexKey)?;
         let search = match key.encoding {
-            _ if index.invalid || key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
+            _ if index.invalid => None,
+            encoding if encoding.has_terms() => {
+                let number = self.number(index, HiddenValue::Terms);
+                number.filter(|_| is_embedded(self.catalog, self.table)).map(KeySearch::Terms)
+            }
+            _ if key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
             KeyEncoding::Value if key.column().and_then(column).is_some_and(is_searchable) => {
                 expr.as_column().map(|column| KeySearch::Ordered(column.index()))
             }
             KeyEncoding::SortKey | KeyEncoding::DefaultOrder => {
                 self.number(index, HiddenValue::SortKey(nth)).map(KeySearch::Ordered)
             }
-            KeyEncoding::Terms if is_embedded(self.catalog, self.table) => {
-                self.number(index, HiddenValue::Terms).map(KeySearch::Terms)
-            }
             _ => None,
         };
         let collation_key =
             (key.encoding == KeyEncoding::CollationKey).then(|| atoll_call("equality_key", vec![syntax]));
         let collation_key = collation_key.map(|syntax| self.expression(&syntax, RowUsage::IndexKey)).transpose()?;
-        Ok(ComputedKey { expr, collation_key, search: search.unwrap_or(KeySearch::None) })
+        let terms = index.hidden_column(HiddenValue::Terms).and_then(|_| term_kind(key, &expr.ty));
+        Ok(ComputedKey { expr, collation_key, search: search.unwrap_or(KeySearch::None), terms })
     }
 
     fn number(&self, index: &Index, content: HiddenValue) -> Option<usize> {
         Some(self.row.columns.len() + self.table.position(index.hidden_column(content)?)?)
+    }
+}
+
+/// Returns the terms of a key in an index that has terms.
+fn term_kind(key: &IndexKey, ty: &Type) -> Option<TermKind> {
+    let is_range = ty.subtype().is_some() || ty.range().is_some();
+    match key.encoding {
+        KeyEncoding::Terms => Some(TermKind::Items),
+        KeyEncoding::Cells => Some(TermKind::Cells),
+        KeyEncoding::SearchableIntervals if is_range => Some(TermKind::Cells),
+        KeyEncoding::SearchableIntervals if ty.element().is_some() => Some(TermKind::Items),
+        KeyEncoding::SearchableIntervals | KeyEncoding::SortTerm => Some(TermKind::SortKey),
+        KeyEncoding::Value | KeyEncoding::SortKey if key.operator.as_deref() == Some("=") => Some(TermKind::SortKey),
+        _ => None,
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! Invariant: the binder sees no hidden column, except for `xmin` in a statement that reads it.
 
-use super::computed::is_searchable;
 use crate::names::{self, PUBLIC};
 use crate::{collations, user_types};
 use atoll_model::{Catalog, ColumnId, Error, ExactType, Generated, Result, SqlType, Table};
@@ -27,17 +26,17 @@ pub(super) fn plain_column(name: Name, ty: Type) -> algebra::Column {
 }
 
 pub(super) fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table {
-    let (columns, unique_keys, indexes, computed, checks) = Default::default();
     algebra::Table {
         oid,
         row_type_oid: None,
         schema: schema.into(),
         name: name.into(),
-        columns,
-        unique_keys,
-        indexes,
-        computed,
-        checks,
+        columns: Vec::new(),
+        unique_keys: Vec::new(),
+        indexes: Vec::new(),
+        fragment_key: algebra::FragmentKey::default(),
+        computed: algebra::Computed::default(),
+        checks: Vec::new(),
         view: None,
     }
 }
@@ -51,7 +50,7 @@ pub(crate) fn is_exact_composite(column: &atoll_model::Column) -> bool {
 
 /// Returns true if an external database may miss equal values in an index on a column. MySQL compares `jsonb` as text,
 /// and therefore allows it in no primary key.
-pub(crate) fn needs_embedded_index(table: &Table, column: ColumnId) -> bool {
+pub(super) fn needs_embedded_index(table: &Table, column: ColumnId) -> bool {
     !table.key.contains(&column)
         && table.position(column).is_some_and(|at| table.columns[at].ty == SqlType::Exact(ExactType::Jsonb))
 }
@@ -89,14 +88,6 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
     for (name, columns, primary) in table.primary_key.iter().map(|name| (name, &table.key, true)).chain(unique) {
         let columns = columns.iter().map(index_of).collect::<Option<_>>().unwrap_or_default();
         translated.unique_keys.push(UniqueKey { name: name.into(), columns, primary });
-    }
-    let has_lookups = |column: &atoll_model::Column| {
-        let is_supported = || !needs_embedded_index(table, column.id) || super::is_embedded(catalog, table);
-        is_searchable(column) || (is_exact_composite(column) && is_supported())
-    };
-    for columns in std::iter::once(&table.key).chain(table.valid_indexes().map(|index| &index.columns)) {
-        let searchable = columns.iter().map_while(index_of).take_while(|at| has_lookups(visible[*at]));
-        translated.indexes.push(searchable.collect());
     }
     for check in &table.checks {
         translated.checks.push((Name::from(&check.name), stored_expression(&check.expression)));

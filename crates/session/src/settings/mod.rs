@@ -531,7 +531,12 @@ impl Settings {
         self.parsed.cache_ttl
     }
 
-    /// Returns true if queries that read few rows may use the fast path.
+    /// Returns the values of the `enable_` settings.
+    pub(crate) fn switches(&self) -> atoll_sql::planner::Switches {
+        self.parsed.switches
+    }
+
+    /// Returns false if the batch executor runs whatever it can, and nothing is shipped.
     pub(crate) fn small_plans(&self) -> bool {
         self.parsed.small_plans
     }

@@ -5,6 +5,7 @@
 use super::values::{Forwarding, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::read::DistributionMode;
+use atoll_sql::planner::Switches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ pub(super) struct ParsedSettings {
     pub(super) forwarding: Forwarding,
     pub(super) cache_ttl: Option<Duration>,
     pub(super) small_plans: bool,
+    pub(super) switches: Switches,
     pub(super) distribution: DistributionMode,
     pub(super) allows_batches: bool,
     pub(super) has_request_id: bool,
@@ -35,6 +37,7 @@ pub(super) struct ParsedSettings {
 impl ParsedSettings {
     pub(super) fn of(values: &BTreeMap<&'static str, String>) -> Self {
         let time = |name: &str| parse_duration(&values[name].to_ascii_lowercase()).unwrap_or_default();
+        let is_on = |name: &str| values[name] == "on";
         ParsedSettings {
             lock_timeout: time("lock_timeout"),
             statement_timeout: time("statement_timeout"),
@@ -56,6 +59,16 @@ impl ParsedSettings {
             reports_writes: values["atoll.report_writes"] == "on",
             forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
+            switches: Switches {
+                seqscan: is_on("enable_seqscan"),
+                indexscan: is_on("enable_indexscan"),
+                indexonlyscan: is_on("enable_indexonlyscan"),
+                bitmapscan: is_on("enable_bitmapscan"),
+                nestloop: is_on("enable_nestloop"),
+                hashjoin: is_on("enable_hashjoin"),
+                mergejoin: is_on("enable_mergejoin"),
+                sort: is_on("enable_sort"),
+            },
             distribution: DistributionMode::from_setting(&values["atoll.distribute"]),
             allows_batches: values["atoll.executor"] != "rows",
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),

@@ -134,6 +134,7 @@ impl StatementContext {
             transition_tables: Vec::new(),
             nesting: self.view.session.nesting.clone(),
             small_plans: settings.small_plans(),
+            switches: settings.switches(),
             distribution: settings.distribution(),
             workers: self.shared.workers.get().cloned(),
             partials: None,

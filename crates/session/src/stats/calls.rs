@@ -20,6 +20,7 @@ pub(super) struct Call {
     pub(super) rows: u64,
     pub(super) fragments: u64,
     pub(super) sites: u64,
+    pub(super) hash_switches: u64,
     /// The part of `duration` in which the call waited for locks.
     pub(super) lock_wait: Duration,
 }
@@ -49,6 +50,7 @@ pub(crate) struct CallStats {
     rows: AtomicU64,
     fragments: AtomicU64,
     sites: AtomicU64,
+    hash_switches: AtomicU64,
     /// The total duration of all calls in microseconds.
     total_micros: AtomicU64,
     max_micros: AtomicU64,
@@ -70,9 +72,10 @@ fn bucket_upper_bound(bucket: usize) -> u64 {
 
 impl Default for CallStats {
     fn default() -> Self {
-        let [failed, rows, fragments, sites, total_micros, max_micros] = Default::default();
+        let [failed, rows, fragments, sites, hash_switches, total_micros, max_micros] = Default::default();
         let histogram = std::array::from_fn(|_| 0.into());
-        CallStats { failed, rows, fragments, sites, total_micros, max_micros, histogram, last: clock::now().into() }
+        let last = clock::now().into();
+        CallStats { failed, rows, fragments, sites, hash_switches, total_micros, max_micros, histogram, last }
     }
 }
 
@@ -85,6 +88,9 @@ impl CallStats {
         self.rows.fetch_add(call.rows, Relaxed);
         self.fragments.fetch_add(call.fragments, Relaxed);
         self.sites.fetch_add(call.sites, Relaxed);
+        if call.hash_switches > 0 {
+            self.hash_switches.fetch_add(call.hash_switches, Relaxed);
+        }
         self.total_micros.fetch_add(micros, Relaxed);
         self.max_micros.fetch_max(micros, Relaxed);
         self.last.store(now, Relaxed);
@@ -118,6 +124,7 @@ impl CallStats {
             rows: get(&self.rows),
             fragments: get(&self.fragments),
             sites: get(&self.sites),
+            hash_switches: get(&self.hash_switches),
             total_ms: get(&self.total_micros) as f64 / 1e3,
             max_ms: longest as f64 / 1e3,
             p95_ms: p95.map_or(0, bucket_upper_bound).min(longest) as f64 / 1e3,

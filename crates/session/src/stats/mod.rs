@@ -225,6 +225,7 @@ impl StatementStats {
         call.fragments = accesses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
         accesses.sort_unstable_by_key(|access| access.site);
         call.sites = accesses.chunk_by(|a, b| a.site == b.site).count() as u64;
+        call.hash_switches = plan.plan.take_hash_switches();
         let now = clock::now();
         entry.stats.add(call, now);
         // Queries that read only system views are left out of the histories.

@@ -97,9 +97,10 @@ async fn joins_spill() -> TestResult {
         "SELECT a.id, b.id FROM t a JOIN t b ON a.s = b.s AND a.k <= b.k",
         "SELECT a.id, b.s FROM t a LEFT JOIN t b ON a.k + 3000 = b.k",
         "SELECT a.id, b.id, b.s FROM t a FULL JOIN t b ON a.k = b.k * 2 AND a.few <> b.few ORDER BY 1, 2",
-        "SELECT count(a.id), count(b.s) FROM (SELECT * FROM t WHERE id < 0) a RIGHT JOIN t b ON a.s = b.s",
-        // All right rows have the same key.
-        "SELECT g, b.s FROM generate_series(0, 2) g LEFT JOIN t b ON b.k < g * 100",
+        // A right join would hash its empty side instead.
+        "SELECT count(a.id), count(b.s) FROM (SELECT * FROM t WHERE id < 0) a FULL JOIN t b ON a.s = b.s",
+        // All right rows have the same key. The sum keeps the planner from indexing them.
+        "SELECT g, b.s FROM generate_series(0, 2) g LEFT JOIN t b ON b.k + 0 < g * 100",
     ])
     .await
 }

@@ -4,8 +4,10 @@
 
 use super::column_id::ColumnId;
 use super::implication::{Prover, as_text};
-use super::{Expr, ExprKind, FunctionCall, Join, KeySearch, Relation, Scan, Subquery, Table, Test};
-use crate::functions::index_terms;
+use super::term_conditions::term_conditions;
+use super::{Expr, ExprKind, FunctionCall, Index, KeySearch, Relation, Scan, Search, Searching, Subquery, Table, Test};
+use crate::catalog::TypeId;
+use crate::functions::index_terms::TermOperator;
 use crate::types::Datum;
 
 /// A condition that compares a column with values that do not depend on the scanned row.
@@ -15,6 +17,32 @@ pub struct Bound<'a> {
     pub column: usize,
     /// The comparison.
     pub kind: BoundKind<'a>,
+    /// The conjunct that states the bound, unless it only follows from the conditions.
+    pub condition: Option<&'a Expr>,
+}
+
+impl<'a> Bound<'a> {
+    /// Returns a bound that no single conjunct states.
+    pub fn derived(column: usize, kind: BoundKind<'a>) -> Self {
+        Bound { column, kind, condition: None }
+    }
+
+    /// Returns true if this conjunct states the bound.
+    pub fn stems_from(&self, conjunct: &Expr) -> bool {
+        self.condition.is_some_and(|own| std::ptr::eq(own, conjunct))
+    }
+
+    /// Returns true if every row within the bound satisfies its condition.
+    pub fn is_equivalent(&self) -> bool {
+        !matches!(self.kind, BoundKind::InSubquery(..) | BoundKind::StartsWith(_) | BoundKind::Matches(..))
+            && self.condition.is_some_and(|condition| !matches!(condition.kind, ExprKind::CompareRows(_)))
+    }
+}
+
+impl Searching for Bound<'_> {
+    fn search(&self) -> Option<(usize, Search)> {
+        Some((self.column, self.kind.search()))
+    }
 }
 
 /// The comparison of a [`Bound`].
@@ -32,22 +60,62 @@ pub enum BoundKind<'a> {
     Above(&'a Expr, bool),
     /// The column is less than the value, or equal to it if the flag is true.
     Below(&'a Expr, bool),
-    /// The operator with this implementation holds between the value and this key of an inverted index.
-    Matches(&'a Expr, &'static str, usize),
+    /// The column is NULL.
+    IsNull,
+    /// The column is not NULL.
+    IsNotNull,
+    /// The column starts with the [`like_prefix`] of this pattern.
+    StartsWith(&'a Expr),
+    /// The operator holds between the value and this key of an inverted index.
+    Matches(&'a Expr, TermOperator, usize),
 }
 
 impl<'a> BoundKind<'a> {
     /// Returns the expressions that are evaluated once before the scan.
     pub fn values(&self) -> &[&'a Expr] {
         match self {
-            BoundKind::Is(_) | BoundKind::InSubquery(..) => &[],
+            BoundKind::Is(_) | BoundKind::InSubquery(..) | BoundKind::IsNull | BoundKind::IsNotNull => &[],
             BoundKind::OneOf(values) => values,
             BoundKind::InArray(value)
             | BoundKind::Above(value, _)
             | BoundKind::Below(value, _)
+            | BoundKind::StartsWith(value)
             | BoundKind::Matches(value, ..) => std::slice::from_ref(value),
         }
     }
+
+    /// Returns what the bound asks of an index.
+    pub fn search(&self) -> Search {
+        match self {
+            BoundKind::Is(_)
+            | BoundKind::OneOf(_)
+            | BoundKind::InArray(_)
+            | BoundKind::InSubquery(..)
+            | BoundKind::IsNull => Search::Points,
+            BoundKind::Above(..) | BoundKind::Below(..) | BoundKind::StartsWith(_) => Search::Range,
+            BoundKind::IsNotNull => Search::NotNull,
+            BoundKind::Matches(..) => Search::Terms,
+        }
+    }
+
+    /// Returns true if the bound allows at most one value, which can be NULL.
+    pub fn has_one_value(&self) -> bool {
+        match self {
+            BoundKind::OneOf(values) => values.len() == 1,
+            kind => matches!(kind, BoundKind::Is(_) | BoundKind::IsNull),
+        }
+    }
+}
+
+/// Returns the text with which every match of a LIKE pattern starts.
+pub fn like_prefix(pattern: &str) -> String {
+    let mut characters = pattern.chars();
+    let literal = || match characters.next()? {
+        '%' | '_' => None,
+        '\\' => characters.next(),
+        other => Some(other),
+    };
+    std::iter::from_fn(literal).collect()
 }
 
 /// How much of a table a scan reads, from least to most.
@@ -66,23 +134,21 @@ pub enum Reach {
 impl Reach {
     /// Returns the least reach that an index of `table` allows.
     pub fn of(table: &Table, bounds: &[Bound<'_>]) -> Reach {
-        let on = |column: usize| bounds.iter().filter(move |bound| bound.column == column);
-        let is_fixed = |column: &usize| {
-            on(*column).any(|bound| !matches!(bound.kind, BoundKind::Above(..) | BoundKind::Below(..)))
+        let is_fixed = |column: usize| {
+            let mut own =
+                bounds.iter().filter(|bound| bound.column == column && !matches!(bound.kind, BoundKind::IsNull));
+            own.any(|bound| matches!(bound.kind.search(), Search::Points | Search::Terms))
         };
-        let reach = |index: &[usize]| match index.first() {
-            None => Reach::Table,
-            _ if index.iter().all(is_fixed) && table.unique_keys.iter().any(|key| key.columns == *index) => Reach::Key,
-            Some(first) if is_fixed(first) => Reach::Prefix,
-            Some(first) if on(*first).next().is_some() => Reach::Range,
+        let has_range =
+            |column: usize| bounds.iter().any(|own| own.column == column && own.kind.search() == Search::Range);
+        let reach = |index: &Index| match index.keys.first() {
+            _ if !index.member.is_none_or(is_fixed) => Reach::Table,
+            _ if index.is_unique && index.keys.iter().all(|key| is_fixed(key.column)) => Reach::Key,
+            Some(first) if is_fixed(first.column) => Reach::Prefix,
+            Some(first) if has_range(first.sort_column) => Reach::Range,
             _ => Reach::Table,
         };
-        let usable = table.computed.indexes.iter().filter(|index| index.member.as_ref().is_none_or(is_fixed));
-        let computed = usable.map(|index| match index.keys.first().map(|key| key.search) {
-            Some(KeySearch::Ordered(first) | KeySearch::Terms(first)) => reach(&[first]),
-            _ => Reach::Table,
-        });
-        table.indexes.iter().map(|index| reach(index)).chain(computed).min().unwrap_or(Reach::Table)
+        table.indexes.iter().map(reach).min().unwrap_or(Reach::Table)
     }
 }
 
@@ -106,65 +172,23 @@ pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datu
         if index.predicate.as_ref().is_some_and(|predicate| !prover.implies(conditions, predicate)) {
             continue;
         }
-        found.extend(index.member.map(|column| Bound { column, kind: BoundKind::Is(true) }));
-        for (nth, key) in index.keys.iter().enumerate() {
-            let (KeySearch::Ordered(number) | KeySearch::Terms(number)) = key.search else { continue };
+        found.extend(index.member.map(|column| Bound::derived(column, BoundKind::Is(true))));
+        let parts = || conditions.iter().copied().flat_map(Expr::conjuncts);
+        for key in &index.keys {
+            let KeySearch::Ordered(number) = key.search else { continue };
             let is_computed = number >= scan.columns.len();
             let column = |expr: &Expr| (is_computed && prover.is_same(&key.expr, expr)).then_some(number);
             let mut finder = Finder { scan, is_known: &mut |_| true, column: &column };
-            let parts = conditions.iter().flat_map(|condition| condition.conjuncts());
-            found.extend(parts.filter_map(|part| match key.search {
-                KeySearch::Terms(_) => finder.term_bound(part, nth),
-                _ => finder.bound(part),
-            }));
+            found.extend(parts().filter_map(|part| finder.bound(part)));
+        }
+        let Some(column) = index.terms_number() else { continue };
+        let mut finder = Finder { scan, is_known: &mut |_| true, column: &|_| None };
+        for own in term_conditions(index, prover, parts(), &mut |value| finder.is_value(value)) {
+            let kind = BoundKind::Matches(own.value, own.operator, own.key);
+            found.push(Bound { column, kind, condition: Some(own.condition) });
         }
     }
     found
-}
-
-/// Maximum number of alternatives in a [`Disjunction`].
-const MAX_ALTERNATIVES: usize = 32;
-
-/// An OR whose alternatives can each use an index.
-#[derive(Debug)]
-pub struct Disjunction<'a> {
-    /// The OR.
-    pub condition: &'a Expr,
-    /// The bounds of each alternative. Evaluating their values does not wait.
-    pub alternatives: Vec<Vec<Bound<'a>>>,
-}
-
-impl<'a> Disjunction<'a> {
-    /// Returns the OR with the least reach, unless the [`index_bounds`] of the conditions already narrow the scan.
-    pub fn find(scan: &Scan, conditions: &[&'a Expr], bounds: &[Bound<'_>], parameters: &[Datum]) -> Option<Self> {
-        if Reach::of(&scan.table, bounds) < Reach::Table {
-            return None;
-        }
-        let conjuncts = conditions.iter().copied().flat_map(Expr::conjuncts);
-        let found = conjuncts.filter_map(|condition| Self::of(scan, condition, parameters));
-        found.min_by_key(|own| own.alternatives.iter().map(|bounds| Reach::of(&scan.table, bounds)).max())
-    }
-
-    fn of(scan: &Scan, condition: &'a Expr, parameters: &[Datum]) -> Option<Self> {
-        let ExprKind::Or(operands) = &condition.kind else { return None };
-        let mut pending: Vec<&'a Expr> = operands.iter().rev().collect();
-        let mut alternatives = Vec::new();
-        while let Some(operand) = pending.pop() {
-            let mut bounds = index_bounds(scan, &[operand], parameters);
-            bounds.retain(|bound| {
-                bound.column != ROW_ADDRESS
-                    && !matches!(bound.kind, BoundKind::InSubquery(..) | BoundKind::Matches(..))
-                    && !bound.kind.values().iter().any(|value| value.may_wait())
-            });
-            match &operand.kind {
-                _ if alternatives.len() == MAX_ALTERNATIVES => return None,
-                _ if Reach::of(&scan.table, &bounds) < Reach::Table => alternatives.push(bounds),
-                ExprKind::Or(nested) => pending.extend(nested.iter().rev()),
-                _ => return None,
-            }
-        }
-        Some(Disjunction { condition, alternatives })
-    }
 }
 
 /// Returns the number under which a B-tree has the value of `expr` for all rows within the bounds.
@@ -176,6 +200,14 @@ pub fn indexed_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters:
         KeySearch::Ordered(number) if prover.is_same(&key.expr, expr) => Some(number),
         _ => None,
     })
+}
+
+/// Returns the number of the column or of the [`indexed_value`] that an expression stands for.
+pub fn searched_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters: &[Datum]) -> Option<usize> {
+    match as_text(expr).as_column() {
+        Some(column) => scan.columns.iter().position(|own| *own == column),
+        None => indexed_value(scan, bounds, expr, parameters),
+    }
 }
 
 /// The column number of `ctid` in a [`Bound`].
@@ -201,9 +233,14 @@ impl Finder<'_> {
         let (column, kind) = match &condition.kind {
             ExprKind::Column(_) => (self.column(condition)?, BoundKind::Is(true)),
             ExprKind::Test(Test::True, operand) => (self.column(operand)?, BoundKind::Is(true)),
+            ExprKind::Test(Test::Null, operand) => (self.table_column(operand)?, BoundKind::IsNull),
+            ExprKind::Not(test) if let ExprKind::Test(Test::Null, operand) = &test.kind => {
+                (self.table_column(operand)?, BoundKind::IsNotNull)
+            }
             ExprKind::Not(operand) | ExprKind::Test(Test::False, operand) => {
                 (self.column(operand)?, BoundKind::Is(false))
             }
+            ExprKind::Call(call) if call.function.implementation == "textlike" => self.prefix(call)?,
             ExprKind::Call(call) => self.comparison(call, false)?,
             // Later fields decide if the first ones are equal.
             ExprKind::CompareRows(calls) => self.comparison(calls.first()?, true)?,
@@ -217,7 +254,17 @@ impl Finder<'_> {
             ExprKind::Or(alternatives) => self.alternatives(alternatives)?,
             _ => return None,
         };
-        Some(Bound { column, kind })
+        Some(Bound { column, kind, condition: Some(condition) })
+    }
+
+    /// Returns the bound of LIKE, if an index has the strings in byte order.
+    fn prefix<'a>(&mut self, call: &'a FunctionCall) -> Option<(usize, BoundKind<'a>)> {
+        let [operand, pattern] = call.arguments.as_slice() else { return None };
+        let column = self.column(operand).filter(|_| operand.ty.id == TypeId::TEXT)?;
+        let mut keys = self.scan.table.indexes.iter().flat_map(|index| &index.keys);
+        let is_indexed = keys.any(|key| key.column == column && key.serves(column, Search::Range));
+        (is_indexed && pattern.is_constant() && self.is_value(pattern))
+            .then_some((column, BoundKind::StartsWith(pattern)))
     }
 
     fn comparison<'a>(&mut self, call: &'a FunctionCall, inclusive: bool) -> Option<(usize, BoundKind<'a>)> {
@@ -249,18 +296,13 @@ impl Finder<'_> {
         Some((common?, BoundKind::OneOf(values)))
     }
 
-    /// Returns the bound on the key at the position `key` of an inverted index.
-    fn term_bound<'a>(&mut self, condition: &'a Expr, key: usize) -> Option<Bound<'a>> {
-        let ExprKind::Call(call) = &condition.kind else { return None };
-        let (operator, [left, right]) = (call.function.implementation, call.arguments.as_slice()) else { return None };
-        [(left, right), (right, left)].into_iter().enumerate().find_map(|(side, (indexed, value))| {
-            let column = index_terms::supports(operator, side).then(|| self.column(indexed))??;
-            self.is_value(value).then_some(Bound { column, kind: BoundKind::Matches(value, operator, key) })
-        })
-    }
-
     fn column(&self, expr: &Expr) -> Option<usize> {
         (self.column)(expr)
+    }
+
+    /// Like [`Finder::column`], without the computed values. An index can store their NULL like any other value.
+    fn table_column(&self, expr: &Expr) -> Option<usize> {
+        self.column(expr).filter(|column| *column < self.scan.columns.len())
     }
 
     /// Returns true if evaluating the expression before the scan gives the value that it has for each row.
@@ -307,13 +349,14 @@ pub fn scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
 }
 
 /// Finds an equality by which a join can look up the rows of a view or a subquery on its right in an index. Returns the
-/// indexed table, the right column and the value from the left.
-pub fn lookup_key(join: &Join) -> Option<(&Table, ColumnId, &Expr)> {
-    let right = join.right.columns();
-    let equalities = join.condition.conjuncts().into_iter().filter_map(Expr::as_equality);
+/// right column and the value from the left.
+pub fn lookup_key<'a>(right: &Relation, condition: &'a Expr) -> Option<(ColumnId, &'a Expr)> {
+    let columns = right.columns();
+    let equalities = condition.conjuncts().into_iter().filter_map(Expr::as_equality);
     equalities.flat_map(|(a, b)| [(a, b), (b, a)]).find_map(|(key, value)| {
-        let column = key.as_column().filter(|_| !value.reads(|read| right.contains(&read)) && !value.is_volatile())?;
-        Some((indexed_source(&join.right, column)?, column, value))
+        let column =
+            key.as_column().filter(|_| !value.reads(|read| columns.contains(&read)) && !value.is_volatile())?;
+        indexed_source(right, column).map(|_| (column, value))
     })
 }
 
@@ -322,8 +365,8 @@ fn indexed_source(mut relation: &Relation, mut column: ColumnId) -> Option<&Tabl
     loop {
         let (input, defined): (&Relation, &[(ColumnId, Expr)]) = match relation {
             Relation::Scan(scan) => {
-                let mut leading = scan.table.indexes.iter().filter_map(|index| index.first());
-                return leading.any(|at| scan.columns[*at] == column && scan.sample.is_none()).then_some(&scan.table);
+                let mut leading = scan.table.indexes.iter().filter_map(Index::leading_column);
+                return leading.any(|at| scan.columns[at] == column && scan.sample.is_none()).then_some(&scan.table);
             }
             Relation::Filter(input, _) | Relation::Project(input, _) => (input, &[]),
             Relation::Map(input, columns) => (input, columns),

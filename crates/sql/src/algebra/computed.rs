@@ -3,6 +3,7 @@
 //! Invariant: these expressions are immutable, and read the table's column `n` as `ColumnId(n)`.
 
 use super::Expr;
+use crate::functions::index_terms::TermKind;
 use crate::syntax::tree::Name;
 use atoll_model::Error;
 
@@ -46,6 +47,18 @@ pub struct ComputedIndex {
     pub is_deferred: bool,
 }
 
+impl ComputedIndex {
+    /// Returns the number of the computed value that has the terms, if a scan can search them.
+    pub fn terms_number(&self) -> Option<usize> {
+        self.keys.iter().find_map(|key| if let KeySearch::Terms(number) = key.search { Some(number) } else { None })
+    }
+
+    /// Returns [`ComputedKey::terms`] for each key.
+    pub fn term_kinds(&self) -> Vec<Option<TermKind>> {
+        self.keys.iter().map(|key| key.terms).collect()
+    }
+}
+
 /// A key of a [`ComputedIndex`].
 #[derive(Clone, Debug)]
 pub struct ComputedKey {
@@ -55,6 +68,8 @@ pub struct ComputedKey {
     pub collation_key: Option<Expr>,
     /// How a scan can search by the key.
     pub search: KeySearch,
+    /// The terms that the index stores for the key. An exclusion constraint also has them for keys of its B-tree.
+    pub terms: Option<TermKind>,
 }
 
 /// How a scan can search by a [`ComputedKey`].

@@ -4,7 +4,7 @@
 //! this to match expressions.
 
 use super::column_id::ColumnId;
-use super::{Child, Relation, RoutineCall};
+use super::{RoutineCall, Subplan};
 use crate::catalog::{Function, TypeId, Volatility};
 use crate::functions::{self, Implementation};
 use crate::stack;
@@ -195,7 +195,7 @@ pub struct Subquery {
     /// How the rows become a value.
     pub kind: SubqueryKind,
     /// The rows.
-    pub relation: Child<Relation>,
+    pub relation: Subplan,
     /// The expression that is evaluated for each row. It can also refer to the columns of the enclosing query.
     pub value: Expr,
     /// The columns of enclosing queries that `relation` reads.

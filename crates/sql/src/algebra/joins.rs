@@ -1,150 +1,64 @@
-//! Orders inner joins so that each table is reached through an index, and marks the joins that can look their rows up.
-//!
-//! The order depends only on the conditions and the indexes, so a plan stays good while its tables grow.
-//!
-//! Invariant: the rows of the plan do not change, but their order can.
+//! The properties of a join and its inputs that decide how it can run. The planner and the evaluator share them.
 
-use super::bounds::{Reach, filtered_scan, index_bounds};
 use super::column_id::ColumnId;
-use super::{Expr, ExprKind, Join, JoinKind, Relation};
-use crate::stack;
+use super::{Expr, ExprKind, Join, Relation};
 use std::collections::HashSet;
-use std::mem;
 
-/// The number of inputs beyond which a join keeps its written order, because choosing one takes cubic time.
-const MAX_ORDERED_INPUTS: usize = 24;
-
-/// Plans the joins of a relation whose filters have been pushed down.
-pub(super) fn plan_joins(relation: &mut Relation) {
-    stack::grow(|| {
-        relation.for_each_expr_mut(&mut plan_subqueries);
-        if (2..=MAX_ORDERED_INPUTS).contains(&count_inputs(relation, MAX_ORDERED_INPUTS)) {
-            let mut inputs = Vec::new();
-            let mut conditions = Vec::new();
-            flatten(mem::take(relation), &mut inputs, &mut conditions);
-            *relation = order(inputs, conditions);
-            return;
-        }
-        relation.for_each_input_mut(&mut plan_joins);
-        if let Relation::Join(join) = relation {
-            join.lookup = can_look_up(join);
-        }
-    });
-}
-
-fn plan_subqueries(expr: &mut Expr) {
-    if let ExprKind::Subquery(subquery) = &mut expr.kind {
-        plan_joins(&mut subquery.relation);
-    }
-    stack::grow(|| expr.for_each_operand_mut(&mut plan_subqueries));
-}
-
-fn is_commutative(join: &Join) -> bool {
-    let has_subquery = join.condition.any(&mut |expr| matches!(expr.kind, ExprKind::Subquery(_)));
-    join.kind == JoinKind::Inner && !join.lateral && !has_subquery && !join.condition.is_volatile()
-}
-
-/// Counts the inputs of nested inner joins. It looks no further than `depth` levels down.
-fn count_inputs(relation: &Relation, depth: usize) -> usize {
-    match relation {
-        Relation::Join(join) if depth > 0 && is_commutative(join) => {
-            count_inputs(&join.left, depth - 1) + count_inputs(&join.right, depth - 1)
-        }
-        _ => 1,
+impl Join {
+    /// Returns the left and the right operands of the equalities between the inputs.
+    pub fn hash_keys(&self) -> (Vec<&Expr>, Vec<&Expr>) {
+        let left = self.left.columns();
+        let right = self.right.columns();
+        let is_left = |column: ColumnId| left.contains(&column);
+        let is_right = |column: ColumnId| right.contains(&column);
+        self.condition.conjuncts().into_iter().filter_map(|part| part.as_join_key(&is_left, &is_right)).unzip()
     }
 }
 
-struct Input {
-    relation: Relation,
-    columns: HashSet<ColumnId>,
-}
-
-impl Input {
-    fn is_read_by(&self, condition: &Expr) -> bool {
-        condition.reads(|column| self.columns.contains(&column))
+impl Expr {
+    /// Returns the left and the right operand of an equality by which a join can hash its rows.
+    pub(crate) fn as_join_key(
+        &self,
+        is_left: &dyn Fn(ColumnId) -> bool,
+        is_right: &dyn Fn(ColumnId) -> bool,
+    ) -> Option<(&Expr, &Expr)> {
+        let (first, second) = self.as_equality().filter(|_| !self.is_volatile())?;
+        [(first, second), (second, first)].into_iter().find(|(left, right)| {
+            left.reads(is_left) && !left.reads(is_right) && right.reads(is_right) && !right.reads(is_left)
+        })
     }
 }
 
-fn flatten(mut relation: Relation, inputs: &mut Vec<Input>, conditions: &mut Vec<Expr>) {
-    match &mut relation {
-        Relation::Join(join) if is_commutative(join) => {
-            flatten(mem::take(&mut *join.left), inputs, conditions);
-            flatten(mem::take(&mut *join.right), inputs, conditions);
-            conditions.extend(join.condition.conjuncts().into_iter().cloned());
-        }
-        _ => {
-            plan_joins(&mut relation);
-            inputs.push(Input { columns: relation.columns().into_iter().collect(), relation });
-        }
-    }
-}
-
-/// Starts with the input that reads the least, and then adds the one that the conditions so far restrict the most.
-fn order(mut inputs: Vec<Input>, mut conditions: Vec<Expr>) -> Relation {
-    let mut joined: Option<Relation> = None;
-    loop {
-        let is_ready = |condition: &Expr, next: usize| {
-            inputs.iter().enumerate().all(|(index, input)| index == next || !input.is_read_by(condition))
+impl Relation {
+    /// Returns true if it matters how often the relation runs, or how many of its rows are read.
+    pub(crate) fn has_effects(&self) -> bool {
+        let has_effect = |operator: &Relation| match operator {
+            Relation::Scan(scan) => scan.sample.is_some(),
+            _ => matches!(operator, Relation::Lock(..) | Relation::Modify(..)),
         };
-        let cost = |next: &usize| {
-            let ready: Vec<&Expr> = conditions.iter().filter(|condition| is_ready(condition, *next)).collect();
-            let is_connected = ready.iter().any(|condition| inputs[*next].is_read_by(condition));
-            (joined.is_some() && !is_connected, reach(&inputs[*next].relation, &ready))
-        };
-        let Some(next) = (0..inputs.len()).min_by_key(cost) else { return joined.unwrap_or_default() };
-        let ready: Vec<Expr> = match joined {
-            Some(_) => conditions.extract_if(.., |condition| is_ready(condition, next)).collect(),
-            None => Vec::new(),
-        };
-        let right = inputs.remove(next).relation;
-        joined = Some(match joined {
-            Some(left) => {
-                let left = left.into();
-                let right = right.into();
-                let condition = Expr::conjunction(ready);
-                let mut join = Join { kind: JoinKind::Inner, left, right, condition, lateral: false, lookup: false };
-                join.lookup = can_look_up(&join);
-                Relation::Join(Box::new(join))
+        self.is_volatile() || self.operators().into_iter().any(has_effect)
+    }
+
+    /// Returns true if all runs of the relation in a statement have the same rows, with the same values of `keys`.
+    pub(crate) fn is_invariant(&self, keys: &[&Expr]) -> bool {
+        let operators = self.operators();
+        let defined: HashSet<ColumnId> = operators.iter().flat_map(|operator| operator.columns()).collect();
+        let mut exprs: Vec<&Expr> = keys.to_vec();
+        for operator in operators {
+            if matches!(operator, Relation::CommonTableScan { correlated: true, .. }) {
+                return false;
             }
-            None => right,
-        });
-    }
-}
-
-/// Returns true if the join's condition finds the right rows through an index, and better than their own filters do.
-fn can_look_up(join: &Join) -> bool {
-    matches!(join.kind, JoinKind::Inner | JoinKind::Left)
-        && !join.lateral
-        && !join.right.is_volatile()
-        && match filtered_scan(&join.right) {
-            Some(_) => reach(&join.right, &[&join.condition]) < reach(&join.right, &[]),
-            None => super::lookup_key(join).is_some(),
+            operator.for_each_expr(&mut |expr| exprs.push(expr));
         }
-}
-
-/// Estimates how much a relation reads if the conditions are applied to it.
-fn reach(mut relation: &Relation, conditions: &[&Expr]) -> Reach {
-    let mut conditions = conditions;
-    loop {
-        if let Some((scan, mut own)) = filtered_scan(relation) {
-            // A table without any index, such as the events of a consumer, is best read first.
-            if scan.table.indexes.is_empty() {
-                return Reach::Key;
-            }
-            own.extend(conditions);
-            return Reach::of(&scan.table, &index_bounds(scan, &own, &[]));
-        }
-        conditions = &[];
-        relation = match relation {
-            Relation::Unit | Relation::Values { .. } | Relation::Limit(..) => return Reach::Key,
-            Relation::Join(join) => &join.left,
-            Relation::Filter(input, _)
-            | Relation::Map(input, _)
-            | Relation::Project(input, _)
-            | Relation::Sort(input, _)
-            | Relation::Lock(input, _) => input,
-            // Such a relation has no index, so it is best read first.
-            _ => return Reach::Prefix,
+        let varies = |expr: &Expr| {
+            expr.reads(|column| !defined.contains(&column))
+                || expr.any(&mut |part| match &part.kind {
+                    // A function of the session can read a setting that the statement changes.
+                    ExprKind::Call(call) => call.code.is_none(),
+                    ExprKind::Subquery(subquery) => subquery.correlated,
+                    kind => matches!(kind, ExprKind::Operand),
+                })
         };
+        !self.has_effects() && !exprs.into_iter().any(varies)
     }
 }

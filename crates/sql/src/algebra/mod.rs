@@ -9,38 +9,49 @@
 //! An operator preserves the order of its input, unless it sorts, groups or joins. A lateral join preserves the order
 //! of its left input.
 
+mod bound_path;
 mod bounds;
 mod column_id;
 mod computed;
+mod disjunction;
 mod expr;
 mod implication;
+mod index;
+mod inlining;
 mod joins;
 mod leakproof;
 mod lists;
 mod modify;
+mod path;
 mod prune;
 mod pushdown;
 mod relation;
 mod routine;
 mod row_ids;
+mod subplan;
 mod table;
+mod term_conditions;
 mod verify;
 mod visit;
 
-pub use crate::stack::Child;
+pub use bound_path::BoundPath;
 pub use bounds::{
-    Bound, BoundKind, Disjunction, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds,
-    indexed_value, lookup_key, scans,
+    Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, indexed_value,
+    like_prefix, lookup_key, scans, searched_value,
 };
 pub use column_id::ColumnId;
 pub use computed::*;
+pub use disjunction::Disjunction;
 pub use expr::*;
 pub(crate) use implication::Prover;
+pub use index::{Index, IndexKey, IndexKind, Search};
 pub use modify::*;
+pub use path::{Access, IndexRead, Path, ScanOrder, Searching};
 pub(crate) use prune::remove_unused_columns;
 pub use relation::*;
 pub use routine::*;
 pub use row_ids::{ReturnedId, RowIds};
+pub use subplan::{Cost, Estimate, Executor, Subplan};
 pub use table::*;
 pub use verify::verify;
 
@@ -94,16 +105,19 @@ impl Plan {
         self.system_times.iter().position(|clause| clause.tables.iter().any(|own| std::ptr::eq(&**own, table)))
     }
 
-    fn has_barrier(&self) -> bool {
+    /// Returns true if policies or a `security_barrier` view hide rows from the statement.
+    pub fn has_barrier(&self) -> bool {
         self.accesses.iter().any(|access| access.is_barrier)
     }
 
-    /// Applies the rewrites that need no statistics: filters move towards their scans, and joins follow indexes.
+    /// Applies the rewrites that need no statistics: above all, filters move towards their scans.
     pub fn optimize(&mut self) {
         let has_barrier = self.has_barrier();
+        if inlining::inline_common_tables(&mut self.root, &self.column_types) {
+            remove_unused_columns(&mut self.root);
+        }
         lists::build_lists(&mut self.root);
         pushdown::push_down_filters(&mut self.root, has_barrier);
-        joins::plan_joins(&mut self.root);
         move_subqueries_to_input(&mut self.root, &mut self.column_types);
         self.root.walk_exprs_mut(&mut Expr::mark_waiting);
     }

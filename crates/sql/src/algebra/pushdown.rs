@@ -18,6 +18,14 @@ pub(super) fn push_down_filters(relation: &mut Relation, has_barrier: bool) {
     push(relation, Vec::new(), has_barrier);
 }
 
+impl Relation {
+    /// Keeps the rows that satisfy the conditions, which are tested as far down as possible. None may be volatile or
+    /// have a correlated subquery.
+    pub(crate) fn restrict(&mut self, conditions: Vec<Expr>, has_barrier: bool) {
+        push(self, conditions, has_barrier);
+    }
+}
+
 /// Applies `conditions` to `relation`, as far down as possible.
 fn push(relation: &mut Relation, mut conditions: Vec<Expr>, has_barrier: bool) {
     let is_barrier = has_barrier && matches!(relation, Relation::Filter(..) | Relation::Project(..));
@@ -48,6 +56,20 @@ fn push(relation: &mut Relation, mut conditions: Vec<Expr>, has_barrier: bool) {
                     .chain(aggregate.groupings.iter().map(|(column, _)| *column));
                 push(input, take_through(&mut conditions, &keys.chain(results.map(|column| (column, None))).collect()));
             }
+            Relation::Distinct(..) | Relation::Window(..) if !conditions.is_empty() && !relation.is_volatile() => {
+                let mut taken = take_comparisons(&mut conditions, &group_keys(relation));
+                relation.for_each_input_mut(&mut |input| push(input, mem::take(&mut taken)));
+            }
+            Relation::SetOperation(operation) if !conditions.is_empty() => {
+                let taken = take_comparisons(&mut conditions, &operation.columns);
+                for input in [&mut operation.left, &mut operation.right] {
+                    let sources =
+                        operation.columns.iter().copied().zip(input.columns().into_iter().map(Some)).collect();
+                    let mut copies = taken.clone();
+                    copies.iter_mut().for_each(|condition| rename(condition, &sources));
+                    push(input, copies);
+                }
+            }
             _ => relation.for_each_input_mut(&mut |input| push(input, Vec::new())),
         }
         // The leaking conditions get a filter of their own, above all others.
@@ -65,6 +87,26 @@ fn take_through(conditions: &mut Vec<Expr>, sources: &HashMap<ColumnId, Option<C
     let mut taken: Vec<Expr> = conditions.extract_if(.., |condition| !condition.reads(is_computed)).collect();
     taken.iter_mut().for_each(|condition| rename(condition, sources));
     taken
+}
+
+/// Returns the columns that are equal within a group of DISTINCT, or within a partition of a window.
+fn group_keys(operator: &Relation) -> Vec<ColumnId> {
+    match operator {
+        Relation::Distinct(_, keys) => keys.clone(),
+        Relation::Window(_, window) => window.partition_by.iter().filter_map(Expr::as_column).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Removes the conditions that only compare the given columns. They cannot fail on a row that an operator would have
+/// dropped, and have one result for equal values such as 1.0 and 1.00.
+fn take_comparisons(conditions: &mut Vec<Expr>, columns: &[ColumnId]) -> Vec<Expr> {
+    let is_comparison = |condition: &mut Expr| {
+        is_leakproof(condition)
+            && !condition.reads(|column| !columns.contains(&column))
+            && !condition.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
+    };
+    conditions.extract_if(.., is_comparison).collect()
 }
 
 fn rename(expr: &mut Expr, sources: &HashMap<ColumnId, Option<ColumnId>>) {

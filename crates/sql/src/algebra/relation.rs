@@ -1,7 +1,7 @@
 //! Relational operators.
 
 use super::column_id::ColumnId;
-use super::{Child, Expr, FunctionCall, Modify, Table};
+use super::{Expr, FunctionCall, Modify, Path, Subplan, Table};
 use crate::catalog::Function;
 pub use crate::syntax::tree::{
     Frame, FrameBound, FrameExclusion, FrameUnit, JoinKind, LockStrength, LockWait, SetOperator,
@@ -32,29 +32,29 @@ pub enum Relation {
         ordinality: Option<ColumnId>,
     },
     /// The rows of the input for which the condition is true.
-    Filter(Child<Relation>, Expr),
+    Filter(Subplan, Expr),
     /// The input with additional columns. Each can use those before it.
-    Map(Child<Relation>, Vec<(ColumnId, Expr)>),
+    Map(Subplan, Vec<(ColumnId, Expr)>),
     /// The given columns of the input.
-    Project(Child<Relation>, Vec<ColumnId>),
+    Project(Subplan, Vec<ColumnId>),
     /// A join.
     Join(Box<Join>),
     /// Grouping and aggregates.
-    Aggregate(Child<Relation>, Box<Aggregate>),
+    Aggregate(Subplan, Box<Aggregate>),
     /// The input with the results of window functions.
-    Window(Child<Relation>, Box<Window>),
+    Window(Subplan, Box<Window>),
     /// The first row for each combination of values in the given columns.
-    Distinct(Child<Relation>, Vec<ColumnId>),
+    Distinct(Subplan, Vec<ColumnId>),
     /// The input in order.
-    Sort(Child<Relation>, Vec<SortKey>),
+    Sort(Subplan, Vec<SortKey>),
     /// A range of the input's rows.
-    Limit(Child<Relation>, Box<Limit>),
+    Limit(Subplan, Box<Limit>),
     /// The input. The table rows behind each row are locked when that row is requested.
-    Lock(Child<Relation>, Vec<RowLock>),
+    Lock(Subplan, Vec<RowLock>),
     /// UNION, INTERSECT or EXCEPT.
     SetOperation(Box<SetOperation>),
     /// The input, which can read the common tables. Each is computed once, however often it is read.
-    With(Child<Relation>, Vec<CommonTable>),
+    With(Subplan, Vec<CommonTable>),
     /// The rows of a common table. In the step of a [`Recursion`], these are the rows of the previous iteration.
     CommonTableScan {
         /// The common table.
@@ -67,7 +67,7 @@ pub enum Relation {
     /// A recursive UNION.
     Recursion(Box<Recursion>),
     /// A change to a table.
-    Modify(Child<Relation>, Box<Modify>),
+    Modify(Subplan, Box<Modify>),
 }
 
 /// A scan of a table.
@@ -87,6 +87,12 @@ pub struct Scan {
     pub read: Vec<usize>,
     /// True if the plan reads `row_id`.
     pub identifies_rows: bool,
+    /// The access paths, of which a run takes the first that applies. The last resort is the primary key.
+    pub paths: Vec<Path>,
+    /// Those of `read` that only the filters directly above the scan need.
+    pub filter_only: Vec<usize>,
+    /// If the scan runs so often that it is planned to read a temporary index, the expected number of rows in that.
+    pub hashed_rows: Option<usize>,
 }
 
 /// A random subset of a table's rows.
@@ -115,14 +121,15 @@ pub struct Join {
     /// The kind of join.
     pub kind: JoinKind,
     /// The left input.
-    pub left: Child<Relation>,
+    pub left: Subplan,
     /// The right input.
-    pub right: Child<Relation>,
+    pub right: Subplan,
     /// The condition.
     pub condition: Expr,
     /// True if the right input is evaluated again for each row of the left, whose columns it can read.
     pub lateral: bool,
-    /// True if an index can find the right rows for each left row, so the right input need not be read completely.
+    /// The planned method: true if the right input runs for each left row to look up its matches, and false if it is
+    /// read once into a hash table. Only an inner or left join that is not lateral can have it.
     pub lookup: bool,
 }
 
@@ -257,9 +264,9 @@ pub struct SetOperation {
     /// True if duplicates are kept.
     pub all: bool,
     /// The left input.
-    pub left: Child<Relation>,
+    pub left: Subplan,
     /// The right input.
-    pub right: Child<Relation>,
+    pub right: Subplan,
     /// The output columns.
     pub columns: Vec<ColumnId>,
 }
@@ -278,7 +285,7 @@ pub struct CommonTable {
     /// The names of the columns, for EXPLAIN.
     pub column_names: Vec<crate::syntax::tree::Name>,
     /// The rows.
-    pub relation: Relation,
+    pub relation: Subplan,
     /// MATERIALIZED or NOT MATERIALIZED, if one was written.
     pub materialized: Option<bool>,
     /// True if the rows can differ between runs of the enclosing [`Relation::With`].
@@ -293,9 +300,9 @@ pub struct Recursion {
     /// The identity under which the step reads the rows of the previous iteration.
     pub id: CommonTableId,
     /// The first rows.
-    pub initial: Child<Relation>,
+    pub initial: Subplan,
     /// The rows of the next iteration.
-    pub step: Child<Relation>,
+    pub step: Subplan,
     /// True if a row is dropped when it has been produced before.
     pub distinct: bool,
     /// The output columns.

@@ -20,9 +20,11 @@ pub struct Table {
     pub columns: Vec<Column>,
     /// The primary key, unique constraints and unique indexes.
     pub unique_keys: Vec<UniqueKey>,
-    /// The columns of each index, including those of the unique keys.
-    pub indexes: Vec<Vec<usize>>,
-    /// The generated columns and the other indexes.
+    /// The indexes that a scan can read, including the primary key.
+    pub indexes: Vec<super::Index>,
+    /// The columns that determine a row's fragment.
+    pub fragment_key: FragmentKey,
+    /// The generated columns, and the expressions of the indexes.
     pub computed: super::Computed,
     /// The CHECK constraints by name, in the order in which they are tested.
     pub checks: Vec<(Name, tree::Expr)>,
@@ -87,6 +89,15 @@ impl Table {
         let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
         error.detail(detail).schema(self.schema.as_str()).table(self.name.as_str())
     }
+}
+
+/// The columns by whose bounds a scan can skip fragments.
+#[derive(Clone, Debug, Default)]
+pub struct FragmentKey {
+    /// The indexes of the columns. Empty if no bound skips a fragment.
+    pub columns: Vec<usize>,
+    /// True if a range of the first column skips fragments too.
+    pub is_ordered: bool,
 }
 
 /// A column of a table or view.

@@ -3,11 +3,11 @@
 //! Invariant: the shared and the mutable traversals visit the same nodes, because one macro generates both.
 
 use super::column_id::ColumnId;
-use super::{Action, Expr, ExprKind, FrameBound, Relation, Subquery, Subscripts};
+use super::{Action, Expr, ExprKind, FrameBound, Relation, Subplan, Subquery, Subscripts};
 use crate::stack;
 
 macro_rules! traversals {
-    ($operands:ident, $inputs:ident, $exprs:ident, $action:ident, $iter:ident $(, $mutable:tt)?) => {
+    ($operands:ident, $subplans:ident, $inputs:ident, $exprs:ident, $action:ident, $iter:ident $(, $mutable:tt)?) => {
         impl Expr {
             /// Calls `visit` for each direct operand. The relation of a subquery is not an operand.
             pub fn $operands<'a>(&'a $($mutable)? self, visit: &mut dyn FnMut(&'a $($mutable)? Expr)) {
@@ -66,6 +66,11 @@ macro_rules! traversals {
         impl Relation {
             /// Calls `visit` for each direct input, including the definitions of common tables.
             pub fn $inputs<'a>(&'a $($mutable)? self, visit: &mut dyn FnMut(&'a $($mutable)? Relation)) {
+                self.$subplans(&mut |input| visit(input));
+            }
+
+            /// Calls `visit` for the same inputs, with their estimates.
+            pub fn $subplans<'a>(&'a $($mutable)? self, visit: &mut dyn FnMut(&'a $($mutable)? Subplan)) {
                 match self {
                     Relation::Unit
                     | Relation::Scan(_)
@@ -176,8 +181,16 @@ macro_rules! traversals {
     };
 }
 
-traversals!(for_each_operand, for_each_input, for_each_expr, for_each_action_expr, iter);
-traversals!(for_each_operand_mut, for_each_input_mut, for_each_expr_mut, for_each_action_expr_mut, iter_mut, mut);
+traversals!(for_each_operand, for_each_subplan, for_each_input, for_each_expr, for_each_action_expr, iter);
+traversals!(
+    for_each_operand_mut,
+    for_each_subplan_mut,
+    for_each_input_mut,
+    for_each_expr_mut,
+    for_each_action_expr_mut,
+    iter_mut,
+    mut
+);
 
 impl Expr {
     /// Calls `visit` for this expression and all below it, except those in the relations of subqueries.

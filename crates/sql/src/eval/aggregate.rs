@@ -21,7 +21,43 @@ use crate::types::{Datum, Type};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 
-pub(super) async fn open<'a>(m: &mut Machine<'a>, input: Cursor<'a>, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
+pub(super) fn open<'a>(input: Cursor<'a>, aggregate: &'a Aggregate) -> Cursor<'a> {
+    Cursor::new(Aggregation { aggregate, input, groups: None })
+}
+
+struct Aggregation<'a> {
+    aggregate: &'a Aggregate,
+    input: Cursor<'a>,
+    /// Present once the run has read its input.
+    groups: Option<Cursor<'a>>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Aggregation<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let groups = match &mut self.groups {
+            Some(groups) => groups,
+            unread => unread.insert(Box::pin(read_input(m, &mut self.input, self.aggregate)).await?),
+        };
+        groups.advance(m).await
+    }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        self.groups.as_mut()?.try_advance(m)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.groups = None;
+        self.input.end_run()
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.input.rebind(m)
+    }
+}
+
+/// Reads all rows, and returns a cursor over their groups.
+async fn read_input<'a>(m: &mut Machine<'a>, input: &mut Cursor<'a>, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
     let mut usage = m.usage();
     let mut collected = Collected::new(m);
     let mut deferred = None::<Sorter>;
@@ -51,6 +87,10 @@ impl<'a> Operator<'a> for Groups<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         let Some(group) = self.groups.next() else { return Ok(false) };
         group.finish(m, self.aggregate, &mut self.spilled).await.map(|()| true)
+    }
+
+    fn try_next(&mut self, _m: &mut Machine<'a>) -> Option<bool> {
+        self.groups.as_slice().is_empty().then_some(false)
     }
 }
 
@@ -278,7 +318,7 @@ type GroupTable = (Vec<Group>, KeyTable);
 /// Returns the groups of each set that fit in memory, and adds the rows of the others to `deferred`.
 async fn read_groups<'a>(
     m: &mut Machine<'a>,
-    mut input: Cursor<'a>,
+    input: &mut Cursor<'a>,
     aggregate: &'a Aggregate,
     usage: &mut Usage,
     collected: &mut Collected,
@@ -291,11 +331,12 @@ async fn read_groups<'a>(
         row.read(m, aggregate).await?;
         let mut is_full = false;
         for (set, (groups, by_key)) in sets.iter_mut().enumerate() {
-            let known = if aggregate.sets[set].is_empty() && !groups.is_empty() {
-                Some(0)
-            } else {
+            let has_keys = !aggregate.sets[set].is_empty();
+            let known = if has_keys {
                 group_key(aggregate, set, &row, &mut key)?;
                 by_key.find(&key)
+            } else {
+                groups.first().map(|only| only.index)
             };
             // The first group is never deferred, because an empty set without a group gets one below.
             if let Some(sorter) = deferred.as_mut()
@@ -307,7 +348,9 @@ async fn read_groups<'a>(
             }
             let index = known.unwrap_or(groups.len());
             if known.is_none() {
-                by_key.insert(&key);
+                if has_keys {
+                    by_key.insert(&key);
+                }
                 groups.push(Group::new(aggregate, set, index, row.keys.clone())?);
                 let counted = count_group(usage, &row);
                 if m.must_spill(usage, counted)? && deferred.is_none() {

@@ -1,6 +1,8 @@
 //! The evaluator's access to stored rows, sequences and the session. These are the calls that may have to wait.
 
-use crate::algebra::{ColumnId, LockStrength, LockWait, Modify, Order, Relation, Table, UniqueKey};
+use crate::algebra::{
+    ColumnId, LockStrength, LockWait, Modify, Order, Path, Relation, Search, Searching, Table, UniqueKey,
+};
 use crate::catalog::Function;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -29,12 +31,32 @@ pub enum Restriction {
     Above(Datum, bool),
     /// The column is less than the value, or equal to it if the flag is true.
     Below(Datum, bool),
+    /// The column is NULL.
+    IsNull,
+    /// The column is not NULL.
+    IsNotNull,
+    /// The column starts with this text.
+    StartsWith(String),
     /// The key at this position of an inverted index has the terms.
     Terms(usize, crate::functions::terms::Terms),
 }
 
-/// A request to read a table. The backend may ignore the restrictions, the order and the expected number of rows.
-#[derive(Debug)]
+impl Searching for (usize, Restriction) {
+    fn search(&self) -> Option<(usize, Search)> {
+        let search = match &self.1 {
+            Restriction::StartsWith(prefix) if prefix.is_empty() => return None,
+            Restriction::OneOf(_) | Restriction::IsNull => Search::Points,
+            Restriction::Above(..) | Restriction::Below(..) | Restriction::StartsWith(_) => Search::Range,
+            Restriction::IsNotNull => Search::NotNull,
+            Restriction::Terms(..) => Search::Terms,
+        };
+        Some((self.0, search))
+    }
+}
+
+/// A request to read a table. The backend may ignore the paths, the restrictions, the order and the expected number of
+/// rows.
+#[derive(Clone, Debug)]
 pub struct ScanRequest<'r> {
     /// The table.
     pub table: &'r Table,
@@ -42,10 +64,12 @@ pub struct ScanRequest<'r> {
     pub columns: &'r [usize],
     /// True if each row must have its ID.
     pub identifies_rows: bool,
+    /// See [`Scan::paths`](crate::algebra::Scan::paths).
+    pub paths: &'r [Path],
     /// Conditions by [column](crate::algebra::Bound::column).
     /// A value has the column's type, except that integers can have another width.
     pub restrictions: Vec<(usize, Restriction)>,
-    /// Further restrictions from an OR. Unless this is empty, each wanted row satisfies one of the lists.
+    /// Further restrictions from a disjunction. Unless this is empty, each wanted row satisfies one of the lists.
     pub alternatives: Vec<Vec<(usize, Restriction)>>,
     /// The columns or computed values by which the rows will be sorted.
     pub order: Vec<(usize, Order)>,
@@ -59,6 +83,20 @@ pub trait TableRows: Send {
     /// Returns the number of leading keys of [`ScanRequest::order`] by which the rows are sorted, or more for all.
     fn sorted_prefix(&self) -> usize {
         0
+    }
+
+    /// Returns the position of the scan's path in [`ScanRequest::paths`], if every row is known to satisfy all
+    /// restrictions on the exact keys that the path searches, and to be in its index.
+    fn exact_path(&self) -> Option<usize> {
+        None
+    }
+
+    /// Discards up to `count` rows, and returns their number. That is 0 at the end, or if the scan cannot skip rows.
+    ///
+    /// # Errors
+    /// Those of the storage.
+    async fn skip_rows(&mut self, _count: usize) -> Result<usize> {
+        Ok(0)
     }
 
     /// Returns true if the scan is known to have no further rows.
@@ -189,6 +227,9 @@ pub trait Backend: Send {
     fn lookup_cost(&self, _table: &Table) -> LookupCost {
         LookupCost::LOCAL
     }
+
+    /// Records that a scan has built a temporary index because it has run far more often than planned.
+    fn record_switch_to_hash(&mut self) {}
 
     /// Returns true if a join should read its left rows ahead, and look up their keys in this table together.
     fn batches_lookups(&self, _table: &Table) -> bool {

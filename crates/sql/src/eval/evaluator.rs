@@ -2,11 +2,11 @@
 //!
 //! Invariant: a column is NULL until the caller sets it.
 
-use super::backend::Backend;
+use super::backend::{Backend, Restriction};
 use super::machine::Machine;
 use super::values::Parameters;
-use super::{expression, modify, scalar};
-use crate::algebra::{ColumnId, Expr, Modify, Plan};
+use super::{expression, modify, scalar, scan};
+use crate::algebra::{BoundKind, ColumnId, Expr, Modify, Plan};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::Result;
@@ -75,4 +75,17 @@ pub fn evaluate_in_place<'v>(
     environment: &dyn Environment,
 ) -> Result<Datum> {
     scalar::evaluate(&mut Parameters::new(parameter, environment), expr)
+}
+
+/// Returns the restriction that a bound has throughout a statement, if its values can be computed before it runs.
+pub fn constant_restriction(
+    kind: &BoundKind<'_>,
+    parameters: &[Datum],
+    environment: &dyn Environment,
+) -> Option<Restriction> {
+    if matches!(kind, BoundKind::InSubquery(..)) || !kind.values().iter().all(|value| value.is_constant()) {
+        return None;
+    }
+    let values = kind.values().iter().map(|value| evaluate_constant(value, parameters, environment).ok());
+    Some(scan::restriction(kind, values.collect::<Option<_>>()?, environment))
 }

@@ -25,17 +25,32 @@ pub(super) async fn evaluate_all<'a>(m: &mut Machine<'a>, exprs: &'a [Expr]) -> 
 
 /// Returns true if the condition is. As in PostgreSQL's filters, an AND ends at an operand that is false or NULL.
 pub(super) async fn is_true<'a>(m: &mut Machine<'a>, condition: &'a Expr) -> Result<bool> {
-    let operands = match &condition.kind {
-        ExprKind::And(operands) => operands.as_slice(),
-        _ => std::slice::from_ref(condition),
-    };
-    m.count_operands(operands.len());
-    for operand in operands {
+    for operand in tested_operands(m, condition) {
         if !matches!(evaluate(m, operand).await?, Datum::Bool(true)) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Like [`is_true`], for a condition that does not wait.
+pub(super) fn is_true_now(m: &mut Machine<'_>, condition: &Expr) -> Result<bool> {
+    for operand in tested_operands(m, condition) {
+        if !matches!(scalar::evaluate(m, operand)?, Datum::Bool(true)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the operands of an AND, or else the condition, and counts the work for them.
+fn tested_operands<'e>(m: &mut Machine<'_>, condition: &'e Expr) -> &'e [Expr] {
+    let operands = match &condition.kind {
+        ExprKind::And(operands) => operands.as_slice(),
+        _ => std::slice::from_ref(condition),
+    };
+    m.count_operands(operands.len());
+    operands
 }
 
 /// Returns true if the condition is absent or true.
@@ -53,6 +68,15 @@ pub(super) async fn compute<'a>(m: &mut Machine<'a>, columns: &'a [(ColumnId, Ex
             Some(source) => m.get(source).clone(),
             None => evaluate(m, expr).await?,
         };
+        m.set(*column, value);
+    }
+    Ok(())
+}
+
+/// Like [`compute`], for expressions that do not wait.
+pub(super) fn compute_now(m: &mut Machine<'_>, columns: &[(ColumnId, Expr)]) -> Result<()> {
+    for (column, expr) in columns {
+        let value = scalar::evaluate(m, expr)?;
         m.set(*column, value);
     }
     Ok(())

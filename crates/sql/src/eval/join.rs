@@ -1,30 +1,24 @@
-//! Joins, as nested loops. The right rows come from a lookup in their table, or from a hash table of all of them.
+//! Joins, as nested loops. As the plan says, the right rows come from a lookup or from a hash table of all of them.
 //! Where a lookup takes a round trip, the matches of several left rows are read into a hash table together.
 //! A join that runs repeatedly keeps its hash table, if the right rows are the same each time.
 //!
 //! Invariant: lookups and hash tables only narrow the candidates. The whole condition is evaluated for each of them.
 
-use super::backend::TableSize;
-use super::buffer::{MAX_BUFFERED_BYTES, Usage};
-use super::cursor::{Cursor, Operator, Step};
+use super::buffer::Usage;
+use super::cursor::{Cursor, Operator};
 use super::expression::{evaluate, is_true};
 use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
-use super::rescan;
-use crate::algebra::{self, ColumnId, Expr, ExprKind, Join, JoinKind, Relation, Scan};
+use crate::algebra::{self, ColumnId, Expr, Join, JoinKind};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The cost of one lookup, in rows that are read sequentially.
-const ROWS_PER_LOOKUP: u64 = 16;
-/// The number of lookups that are always made, because row counts can be outdated.
-const MIN_LOOKUPS: u64 = 64;
 /// The maximum number of left rows whose matches are looked up together.
 const MAX_BATCH_ROWS: usize = 64;
 /// The maximum size of those rows, and that of their matches.
@@ -32,32 +26,20 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
-    let table = match m.hashed_inputs.get(&std::ptr::from_ref(join).addr()) {
-        Some(HashedInput::Kept(table)) => Some(Arc::clone(table)),
-        _ => None,
-    };
-    let batch =
-        if keeps_order && table.is_none() && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
+    let expected_rows = hints.expected_rows;
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
     let sorted_keys = left.sorted_keys;
-    let columns = join.right.written_columns();
-    let scan = join.lookup.then(|| algebra::filtered_scan(&join.right)).flatten().map(|(scan, _)| scan);
-    let (indexed, key) = match scan {
-        Some(scan) => (Some(&*scan.table), None),
-        None if join.lookup => algebra::lookup_key(join).map(|(table, column, value)| (table, (column, value))).unzip(),
-        None => (None, None),
-    };
+    let is_indirect = join.lookup && algebra::filtered_scan(&join.right).is_none();
+    let key = is_indirect.then(|| algebra::lookup_key(&join.right, &join.condition)).flatten();
     let joined = Joined {
         join,
-        scan,
-        indexed,
-        key,
         left,
-        columns,
-        lookups: 0,
-        size: None,
-        batch,
-        table,
+        right: Cursor::default(),
+        columns: join.right.written_columns(),
+        key,
+        expected_rows,
+        batch: Batch::new(m, join, expected_rows),
+        table: kept_table(m, join),
         left_key: Vec::new(),
         candidates: Candidates::None,
         pads: false,
@@ -69,17 +51,14 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
 struct Joined<'a> {
     join: &'a Join,
     left: Cursor<'a>,
+    /// The matches that the last lookup has found.
+    right: Cursor<'a>,
     /// The columns of the right input.
     columns: Vec<ColumnId>,
-    /// The scan that looks up the right rows, if they need no other operators than filters.
-    scan: Option<&'a Scan>,
-    /// The table in which right rows can be looked up.
-    indexed: Option<&'a algebra::Table>,
-    /// If that table is within a view or a subquery, the right column and the value to look up.
+    /// For lookups in a table within a view or a subquery, the right column and the value to look up.
     key: Option<(ColumnId, &'a Expr)>,
-    lookups: u64,
-    /// The size of `indexed`, once it has been needed.
-    size: Option<TableSize>,
+    /// The number of rows that will probably be read in a run.
+    expected_rows: Option<usize>,
     batch: Option<Batch<'a>>,
     table: Option<Arc<HashTable<'a>>>,
     /// The buffer for the key that is looked up in `table`.
@@ -96,39 +75,41 @@ struct Batch<'a> {
     /// The right column and the value to look up. `None` once the join starts no further batches.
     key: Option<(ColumnId, &'a Expr)>,
     columns: Vec<ColumnId>,
+    /// The maximum number of rows in the next batch. Below a LIMIT it starts small, and doubles.
+    size: usize,
     rows: VecDeque<Vec<Datum>>,
     /// The error of the left input after these rows. The statement may end before it gets that far.
     error: Option<Error>,
 }
 
 impl<'a> Batch<'a> {
-    /// Returns `None` unless the join's condition is one equality, and reading ahead only reads tables.
-    fn new(m: &Machine<'a>, join: &'a Join) -> Option<Self> {
-        let (scan, _) = (join.lookup && !join.lateral).then(|| algebra::filtered_scan(&join.right))??;
-        let is_plain = |operator: &Relation| {
-            matches!(operator, Relation::Scan(_) | Relation::Filter(..) | Relation::Project(..) | Relation::Join(_))
-        };
-        if !m.backend.batches_lookups(&scan.table)
-            || join.condition.conjuncts().len() != 1
-            || !join.left.operators().into_iter().all(is_plain)
-        {
+    /// Returns `None` unless the join's lookups can be batched, and take round trips.
+    fn new(m: &Machine<'a>, join: &'a Join, expected_rows: Option<usize>) -> Option<Self> {
+        let (scan, _) = join.lookup.then(|| algebra::filtered_scan(&join.right))??;
+        if !m.backend.batches_lookups(&scan.table) || join.condition.conjuncts().len() != 1 || join.left.has_effects() {
             return None;
         }
-        let (values, keys) = equalities(join, &scan.columns);
-        let key = (keys.first()?.as_column()?, *values.first()?);
-        Some(Batch { key: Some(key), columns: join.left.written_columns(), rows: VecDeque::new(), error: None })
+        let (values, keys) = join.hash_keys();
+        Some(Batch {
+            key: Some((keys.first()?.as_column()?, *values.first()?)),
+            columns: join.left.written_columns(),
+            size: expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(1, MAX_BATCH_ROWS)),
+            rows: VecDeque::new(),
+            error: None,
+        })
     }
 
     /// Reads the next left rows, and returns the values to look up.
     async fn fill(&mut self, m: &mut Machine<'a>, left: &mut Cursor<'a>, value: &'a Expr) -> Result<Vec<Datum>> {
         let mut values = Vec::new();
         let mut bytes = 0;
-        while values.len() < MAX_BATCH_ROWS && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
+        while values.len() < self.size && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
             let row = m.row(&self.columns);
             bytes += row.iter().map(Datum::memory_size).sum::<usize>();
             values.push(evaluate(m, value).await?);
             self.rows.push_back(row);
         }
+        self.size = MAX_BATCH_ROWS.min(2 * self.size);
         Ok(values)
     }
 }
@@ -141,7 +122,8 @@ pub(super) fn is_data_error(error: &Error) -> bool {
 /// The right rows that remain for the current left row.
 enum Candidates<'a> {
     None,
-    Matching(Cursor<'a>),
+    /// Those of [`Joined::right`].
+    LookedUp,
     /// The index of the next row in a chain of the hash table.
     Hashed(Option<usize>),
     /// After the last left row, the right rows that have had no match.
@@ -154,14 +136,11 @@ impl<'a> Operator<'a> for Joined<'a> {
         loop {
             let found = match (&mut self.candidates, &self.table) {
                 (Candidates::Unmatched(rows), _) => return rows.advance(m).await,
-                (Candidates::Matching(rows), _) => rows.advance(m).await?,
+                (Candidates::LookedUp, _) => self.right.advance(m).await?,
                 (Candidates::Hashed(next), Some(table)) => table.find(m, next, self.join, &self.columns).await?,
                 _ => false,
             };
-            if found | std::mem::take(&mut self.pads) {
-                if !found {
-                    m.set_row(&self.columns, &[]);
-                }
+            if self.has_row(m, found) {
                 return Ok(true);
             }
             let has_left_row = match self.batch.take() {
@@ -176,32 +155,56 @@ impl<'a> Operator<'a> for Joined<'a> {
             };
         }
     }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        let Candidates::LookedUp = self.candidates else { return None };
+        let found = self.right.try_advance(m)?;
+        self.has_row(m, found).then_some(true)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.batch = None;
+        self.table = None;
+        self.candidates = Candidates::None;
+        self.pads = false;
+        self.spilled = None;
+        self.right.end_run();
+        self.left.end_run()
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.batch = Batch::new(m, self.join, self.expected_rows);
+        self.table = kept_table(m, self.join);
+        self.left.rebind(m)
+    }
 }
 
 impl<'a> Joined<'a> {
+    /// Returns true if the search for a further match yields a row. Pads a left row that an outer join keeps.
+    fn has_row(&mut self, m: &mut Machine<'a>, found: bool) -> bool {
+        let is_padded = std::mem::take(&mut self.pads) && !found;
+        if is_padded {
+            m.set_row(&self.columns, &[]);
+        }
+        found || is_padded
+    }
+
     /// Moves to the next left row. At the start of a batch, replaces the hash table with the matches of its rows.
     async fn advance_in_batch(&mut self, m: &mut Machine<'a>, mut batch: Batch<'a>) -> Result<bool> {
         if batch.rows.is_empty() && batch.error.is_none() {
-            if self.spilled.is_some() {
-                return self.left.advance(m).await;
-            }
             self.table = None;
-            let Some((column, value)) = batch.key.filter(|_| self.prefers_lookup(m)) else {
+            let Some((column, value)) = batch.key else {
                 return self.left.advance(m).await;
             };
             match batch.fill(m, &mut self.left, value).await {
                 Ok(values) if values.len() > 1 => {
-                    self.lookups += values.len() as u64;
                     let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
                     match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES), &mut None).await {
                         Ok(table) if table.is_complete => self.table = Some(Arc::new(table)),
                         // With so many matches, the round trips do not matter.
                         Ok(_) => batch.key = None,
                         // Single lookups raise the error again if the statement needs its row.
-                        Err(error) if is_data_error(&error) => {
-                            self.lookups -= batch.rows.len() as u64;
-                            batch.key = None;
-                        }
+                        Err(error) if is_data_error(&error) => batch.key = None,
                         Err(error) => return Err(error),
                     }
                 }
@@ -218,15 +221,11 @@ impl<'a> Joined<'a> {
     }
 
     async fn candidates(&mut self, m: &mut Machine<'a>) -> Result<Candidates<'a>> {
-        let join = self.join;
-        if join.lateral || (self.table.is_none() && self.prefers_lookup(m)) {
-            self.lookups += 1;
-            let mut hints = Hints { conditions: vec![&join.condition], ..Hints::default() };
-            if let Some((column, value)) = self.key {
-                hints.keys.push((column, vec![evaluate(m, value).await?]));
+        if self.table.is_none() && (self.join.lookup || self.join.lateral) {
+            if self.key.is_some() || !self.right.rebind(m)? {
+                Box::pin(self.open_right(m)).await?;
             }
-            let rows = operators::open(m, &join.right, hints).await?;
-            return Ok(Candidates::Matching(rows.then(Step::Filter(&join.condition))));
+            return Ok(Candidates::LookedUp);
         }
         if self.table.is_none() {
             self.table(m).await?;
@@ -242,18 +241,14 @@ impl<'a> Joined<'a> {
         Ok(Candidates::Hashed(chain.map(|chain| table.chains[chain].0)))
     }
 
-    /// Returns true until the lookups have cost as much as reading the table, or if the table is too large for memory.
-    fn prefers_lookup(&mut self, m: &Machine<'_>) -> bool {
-        let Some(table) = self.indexed else { return false };
-        self.lookups < MIN_LOOKUPS || {
-            let TableSize { rows, bytes } = *self.size.get_or_insert_with(|| m.backend.size(table));
-            let in_memory =
-                bytes.saturating_add(rows.saturating_mul(((self.columns.len() + 4) * size_of::<Datum>()) as u64));
-            self.lookups < rows / ROWS_PER_LOOKUP
-                || in_memory > MAX_BUFFERED_BYTES as u64 / 4
-                // A lookup in a temporary index costs about as much as hashing one row.
-                || self.scan.is_some_and(|scan| self.lookups < rescan::indexed_rows(m, scan))
+    async fn open_right(&mut self, m: &mut Machine<'a>) -> Result<()> {
+        let join = self.join;
+        let mut hints = Hints { conditions: vec![&join.condition], ..Hints::default() };
+        if let Some((column, value)) = self.key {
+            hints.keys.push((column, vec![evaluate(m, value).await?]));
         }
+        self.right = operators::open(m, &join.right, hints).await?.keep_if(&join.condition);
+        Ok(())
     }
 
     async fn table(&mut self, m: &mut Machine<'a>) -> Result<&HashTable<'a>> {
@@ -292,6 +287,13 @@ pub(super) enum HashedInput<'a> {
     Kept(Arc<HashTable<'a>>),
 }
 
+fn kept_table<'a>(m: &Machine<'a>, join: &Join) -> Option<Arc<HashTable<'a>>> {
+    match m.hashed_inputs.get(&std::ptr::from_ref(join).addr())? {
+        HashedInput::Kept(table) => Some(Arc::clone(table)),
+        HashedInput::Once | HashedInput::Varying => None,
+    }
+}
+
 /// Hashes all right rows. The second table of a join is kept for its later runs, if they can use it.
 async fn hash_right_input<'a>(
     m: &mut Machine<'a>,
@@ -303,9 +305,7 @@ async fn hash_right_input<'a>(
     let address = std::ptr::from_ref(join).addr();
     let state = match m.hashed_inputs.get(&address) {
         None => HashedInput::Once,
-        Some(HashedInput::Once) if table.is_complete && can_keep_table(join, columns) => {
-            HashedInput::Kept(Arc::clone(&table))
-        }
+        Some(HashedInput::Once) if table.is_complete && can_keep_table(join) => HashedInput::Kept(Arc::clone(&table)),
         Some(_) => HashedInput::Varying,
     };
     m.hashed_inputs.insert(address, state);
@@ -313,30 +313,8 @@ async fn hash_right_input<'a>(
 }
 
 /// Returns true if all runs of a join have the same right rows and keys, and none asks which of them have matched.
-fn can_keep_table(join: &Join, columns: &[ColumnId]) -> bool {
-    let operators = join.right.operators();
-    let defined: HashSet<ColumnId> = operators.iter().flat_map(|operator| operator.columns()).collect();
-    let mut exprs = equalities(join, columns).1;
-    for operator in operators {
-        match operator {
-            Relation::Scan(scan) if scan.sample.is_some() => return false,
-            Relation::CommonTableScan { correlated: true, .. } | Relation::Lock(..) | Relation::Modify(..) => {
-                return false;
-            }
-            _ => operator.for_each_expr(&mut |expr| exprs.push(expr)),
-        }
-    }
-    let varies = |expr: &Expr| {
-        expr.is_volatile()
-            || expr.reads(|column| !defined.contains(&column))
-            || expr.any(&mut |part| match &part.kind {
-                // A function of the session can read a setting that the statement changes.
-                ExprKind::Call(call) => call.code.is_none(),
-                ExprKind::Subquery(subquery) => subquery.correlated,
-                kind => matches!(kind, ExprKind::Operand),
-            })
-    };
-    matches!(join.kind, JoinKind::Inner | JoinKind::Left) && !exprs.into_iter().any(varies)
+fn can_keep_table(join: &Join) -> bool {
+    matches!(join.kind, JoinKind::Inner | JoinKind::Left) && join.right.is_invariant(&join.hash_keys().1)
 }
 
 /// The right rows, by the operands of the equalities that compare the left input with the right one.
@@ -370,7 +348,7 @@ impl<'a> HashTable<'a> {
         mut max_bytes: Option<usize>,
         spilled: &mut Option<Box<MergeJoin<'a>>>,
     ) -> Result<HashTable<'a>> {
-        let (left_keys, right_keys) = equalities(join, columns);
+        let (left_keys, right_keys) = join.hash_keys();
         let mut table =
             HashTable { left_keys, width: columns.len(), usage: m.usage(), is_complete: true, ..HashTable::default() };
         let mut key = Vec::new();
@@ -429,21 +407,6 @@ impl<'a> HashTable<'a> {
         }
         Ok(false)
     }
-}
-
-/// Returns the left and the right operands of the equalities between the inputs.
-pub(super) fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Expr>, Vec<&'a Expr>) {
-    let left = join.left.columns();
-    let is_key = |expr: &Expr, own: &[ColumnId], other: &[ColumnId]| {
-        expr.reads(|column| own.contains(&column))
-            && !expr.reads(|column| other.contains(&column))
-            && !expr.is_volatile()
-    };
-    let pairs = join.condition.conjuncts().into_iter().filter_map(Expr::as_equality);
-    pairs
-        .flat_map(|(a, b)| [(a, b), (b, a)])
-        .filter(|(a, b)| is_key(a, &left, right) && is_key(b, right, &left))
-        .unzip()
 }
 
 /// Sets `key` to that of the current row. Returns false if a part is NULL.

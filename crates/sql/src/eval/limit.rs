@@ -18,7 +18,9 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, limit: &'
     let hints = Hints { expected_rows, is_exact: limit.ties.is_empty(), ..Hints::default() };
     let input = operators::open(m, input, hints).await?;
     let remaining = remaining.unwrap_or(usize::MAX);
-    Ok(Cursor::new(Limited { input, skipped, remaining, ties: &limit.ties, last_key: None }))
+    let is_fixed = limit.offset.iter().chain(&limit.count).all(Expr::is_constant);
+    let counts = is_fixed.then_some((skipped, remaining));
+    Ok(Cursor::new(Limited { input, skipped, remaining, counts, ties: &limit.ties, last_key: None }))
 }
 
 async fn count<'a>(
@@ -38,6 +40,8 @@ struct Limited<'a> {
     input: Cursor<'a>,
     skipped: usize,
     remaining: usize,
+    /// The first values of `skipped` and `remaining`, if all runs have the same.
+    counts: Option<(usize, usize)>,
     ties: &'a [ColumnId],
     /// For WITH TIES, the key of the last row within the limit.
     last_key: Option<Vec<u8>>,
@@ -50,6 +54,9 @@ impl<'a> Operator<'a> for Limited<'a> {
             let found = self.last_key.is_some() && self.input.advance(m).await?;
             return Ok(found && self.last_key == Some(m.key(self.ties)?));
         }
+        if self.skipped > 0 {
+            self.skipped -= self.input.skip(m, self.skipped).await?;
+        }
         while self.skipped > 0 && self.input.advance(m).await? {
             self.skipped -= 1;
         }
@@ -61,7 +68,26 @@ impl<'a> Operator<'a> for Limited<'a> {
         Ok(found)
     }
 
-    fn try_next(&mut self, _m: &mut Machine<'a>) -> Option<bool> {
-        (self.remaining == 0 && self.last_key.is_none()).then_some(false)
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        if self.remaining == 0 {
+            return self.last_key.is_none().then_some(false);
+        }
+        if self.skipped > 0 || !self.ties.is_empty() {
+            return None;
+        }
+        let found = self.input.try_advance(m)?;
+        self.remaining -= 1;
+        Some(found)
+    }
+
+    fn end_run(&mut self) -> bool {
+        let Some(counts) = self.counts else { return false };
+        (self.skipped, self.remaining) = counts;
+        self.last_key = None;
+        self.input.end_run()
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.input.rebind(m)
     }
 }

@@ -2,13 +2,14 @@
 
 use super::backend::{Backend, RowId};
 use super::buffer::{self, Usage, ValueSet};
+use super::cursor::Cursor;
 use super::join::HashedInput;
 use super::memo::Memo;
 use super::rescan::Rescan;
-use super::scan::{ScanBounds, ScanKey};
+use super::scan::ScanKey;
 use super::spool::Spool;
 use super::subquery::Members;
-use crate::algebra::{ColumnId, CommonTableId};
+use crate::algebra::{BoundPath, ColumnId, CommonTableId};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::{Result, effort};
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// The number of steps between two checks for an interrupt.
-pub const INTERRUPT_INTERVAL: usize = 1024;
+const INTERRUPT_INTERVAL: usize = 1024;
 /// The number of operands of AND or OR that count as one step.
 const OPERANDS_PER_STEP: usize = 16;
 /// The size of the values that operations read or produce between two checks for an interrupt.
@@ -38,14 +39,16 @@ pub(super) struct Machine<'a> {
     /// The results of the uncorrelated subqueries that do not compare their rows with anything, and of the constant
     /// calls of routines, by their address.
     pub results: BTreeMap<usize, Datum>,
+    /// The cursors of the correlated subqueries between their runs, by their address.
+    pub idle_cursors: BTreeMap<usize, Cursor<'a>>,
     /// The results of the correlated subqueries, by their address.
     pub memos: BTreeMap<usize, Memo>,
     /// The values of the IN subqueries, by their address.
     pub members: BTreeMap<usize, Members>,
     /// The lists of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: BTreeMap<usize, Option<ValueSet>>,
-    /// The bounds of each scan that has been opened, and the number of its runs.
-    pub scans: BTreeMap<ScanKey, (Arc<ScanBounds<'a>>, u64)>,
+    /// The path of each scan that has been opened, and the number of its runs.
+    pub scans: BTreeMap<ScanKey, (Arc<BoundPath<'a>>, u64)>,
     /// The scans that have or may get a temporary index.
     pub rescans: BTreeMap<ScanKey, Rescan>,
     /// The joins that have hashed their whole right input, by their address.
@@ -75,6 +78,7 @@ impl<'a> Machine<'a> {
             subqueries: BTreeMap::new(),
             results: BTreeMap::new(),
             value_sets: BTreeMap::new(),
+            idle_cursors: BTreeMap::new(),
             memos: BTreeMap::new(),
             members: BTreeMap::new(),
             changed: HashSet::new(),
@@ -163,11 +167,23 @@ impl<'a> Machine<'a> {
         self.steps = self.steps.saturating_sub(1);
     }
 
-    /// Counts a unit of work. Occasionally lets other tasks run, and checks whether the statement was cancelled.
-    pub async fn step(&mut self) -> Result<()> {
+    /// Counts a unit of work, for a caller that checks [`Machine::must_yield`] itself.
+    #[inline]
+    pub fn count_step(&mut self) {
         effort::add_steps(1);
         self.steps += 1;
-        if self.steps < INTERRUPT_INTERVAL {
+    }
+
+    /// Returns true if no further work may be done before a call of [`Machine::step`].
+    #[inline]
+    pub fn must_yield(&self) -> bool {
+        self.steps >= INTERRUPT_INTERVAL
+    }
+
+    /// Counts a unit of work. Occasionally lets other tasks run, and checks whether the statement was cancelled.
+    pub async fn step(&mut self) -> Result<()> {
+        self.count_step();
+        if !self.must_yield() {
             return Ok(());
         }
         self.steps = 0;

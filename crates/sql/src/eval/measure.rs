@@ -1,6 +1,6 @@
 //! Reports the rows and the running time of operators to a [`Meter`].
 //!
-//! Invariant: a measured operator returns the same rows, and counts the same steps against a statement's budget.
+//! Invariant: a measured operator returns the same rows, and counts the same steps.
 
 use super::backend::Meter;
 use super::cursor::{Cursor, Operator};
@@ -22,7 +22,8 @@ pub(super) fn open<'a, 'm>(
         let input = operators::open_unmeasured(m, relation, hints).await?;
         meter.pause(false);
         let sorted_keys = input.sorted_keys;
-        Ok(Cursor::new(Measured { input, meter }).sorted_by(sorted_keys))
+        let exact_path = input.exact_path.clone();
+        Ok(Cursor::new(Measured { input, meter }).sorted_by(sorted_keys).following(exact_path))
     }))
 }
 

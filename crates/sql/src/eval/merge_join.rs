@@ -52,7 +52,7 @@ impl<'a> MergeJoin<'a> {
         mut rest: Cursor<'a>,
     ) -> Result<MergeJoin<'a>> {
         let columns = join.right.written_columns();
-        let (left_keys, right_keys) = join::equalities(join, &columns);
+        let (left_keys, right_keys) = join.hash_keys();
         let left = Input { keys: left_keys, columns: join.left.written_columns(), sorter: Sorter::new(m.usage()) };
         let mut right = Input { keys: right_keys, columns, sorter: Sorter::new(m.usage()) };
         // The last row leaves the registers as `rest` expects them.

@@ -32,7 +32,6 @@ mod merge_join;
 mod modify;
 mod operators;
 mod percentile;
-mod preview;
 mod program;
 mod rescan;
 mod routine;
@@ -55,11 +54,9 @@ pub use backend::{
     StoredRow, TableRows, TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
-pub use evaluator::{Evaluator, evaluate_constant, evaluate_in_place};
+pub use evaluator::{Evaluator, constant_restriction, evaluate_constant, evaluate_in_place};
 pub use fold::{Constants, SessionCall};
 pub use jsonb_kernel::{JsonbKernel, JsonbResult};
-pub use machine::INTERRUPT_INTERVAL;
-pub use preview::{ScanPreview, constant_value, hash_keys, preview_scans};
 pub use window::ntile;
 
 use crate::algebra::{ColumnId, Plan, Relation};

@@ -6,13 +6,13 @@ use super::cursor::{Cursor, Operator, Step};
 use super::lock::RowLocks;
 use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
-use super::spool::Spool;
+use super::spool::{self, Spool};
 use super::{aggregate, identities, join, limit, measure, modify, scan, sets, sort, source, window};
-use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
+use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result};
+use atoll_model::Result;
 
 /// What the operators above a relation will do with its rows. A relation may ignore all of it.
 #[derive(Default)]
@@ -58,7 +58,6 @@ pub(super) fn open<'a, 'm>(
     }
 }
 
-/// `preview_scans` must pass the same hints to each input.
 pub(super) fn open_unmeasured<'a, 'm>(
     m: &'m mut Machine<'a>,
     relation: &'a Relation,
@@ -75,7 +74,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
             Relation::Functions { calls, ordinality } => source::functions(m, calls, *ordinality).await?,
             Relation::Filter(input, condition) => {
                 hints.conditions.push(condition);
-                open(m, input, Hints { is_exact: false, ..hints }).await?.then(Step::Filter(condition))
+                open(m, input, Hints { is_exact: false, ..hints }).await?.keep_if(condition)
             }
             Relation::Map(input, columns) => open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns)),
             Relation::Project(input, _) => open(m, input, hints.below_map(&[])).await?,
@@ -83,7 +82,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
             Relation::Aggregate(input, operator) => {
                 let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
                 let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
-                Box::pin(aggregate::open(m, input, operator)).await?
+                aggregate::open(input, operator)
             }
             Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
             Relation::Distinct(input, columns) => {
@@ -98,7 +97,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
             }
             Relation::SetOperation(operator) => sets::operation(m, operator).await?,
             Relation::With(input, tables) => with(m, input, tables)?,
-            Relation::CommonTableScan { id, columns, .. } => common_table(m, *id)?.read(columns.clone()),
+            Relation::CommonTableScan { id, columns, .. } => spool::read_common_table(m, *id, columns)?,
             Relation::Recursion(operator) => sets::recursion(m, operator),
             Relation::Modify(input, operator) => {
                 let rows = open(m, input, Hints::default()).await?;
@@ -127,10 +126,18 @@ impl<'a> Operator<'a> for Lazy<'a> {
         }
         self.cursor.advance(m).await
     }
-}
 
-fn common_table<'a>(m: &Machine<'a>, id: CommonTableId) -> Result<Spool<'a>> {
-    m.common_tables.get(&id).cloned().ok_or_else(|| Error::internal("a common table is read outside its WITH"))
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        if self.unopened.is_some() { None } else { self.cursor.try_advance(m) }
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.cursor.end_run()
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.cursor.rebind(m)
+    }
 }
 
 fn with<'a>(m: &mut Machine<'a>, input: &'a Relation, tables: &'a [CommonTable]) -> Result<Cursor<'a>> {
@@ -142,7 +149,7 @@ fn with<'a>(m: &mut Machine<'a>, input: &'a Relation, tables: &'a [CommonTable])
     // Changes whose rows were not all read complete after the main statement, in PostgreSQL's order.
     let mut cursors = vec![lazy(input, Hints::default())];
     for table in tables.iter().rev().filter(|table| table.modifies) {
-        cursors.push(common_table(m, table.id)?.read(Vec::new()).filter(|_| Ok(false)));
+        cursors.push(spool::read_common_table(m, table.id, &[])?.filter(|_| Ok(false)));
     }
     Ok(Cursor::chain(cursors))
 }

@@ -1,10 +1,11 @@
-//! Decides when a scan that runs many times stops asking the backend, and reads a [`TemporaryIndex`] instead.
+//! Lets a scan that runs many times read a [`TemporaryIndex`], instead of asking the backend in each run.
 //!
-//! Such a scan is in a correlated subquery, on the right of a join, or in the step of a recursion. The number of its
-//! runs is not known in advance. The index is therefore built once the runs so far have cost as much as building it.
-//! Costs are counted in rows that are read sequentially.
+//! Such a scan is in a correlated subquery, on the right of a join, or in the step of a recursion. The index is built
+//! if the plan says so. Otherwise it is built once the lookups have cost as much as building it, which shows that their
+//! number was underestimated. Costs are counted in rows that are read sequentially.
 //!
-//! Invariant: a wrong table size costs only time. A build reads at most a fixed multiple of the cost so far.
+//! Invariant: a wrong table size costs only time. A build reads at most a fixed multiple of the planned rows, or of the
+//! cost so far.
 
 use super::backend::{LookupCost, Restriction, ScanRequest, StoredRow, TableRows};
 use super::cursor::Cursor;
@@ -12,15 +13,15 @@ use super::join::is_data_error;
 use super::machine::Machine;
 use super::scan::{self, ScanKey};
 use super::temporary_index::{self, TemporaryIndex};
-use crate::algebra::{Bound, Reach, Scan};
+use crate::algebra::{BoundPath, Reach, Scan};
 use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, Result};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The run from which the cost of a scan is counted.
-pub(super) const MIN_RUNS: u64 = 16;
-/// The cost below which no index is built, however small the table is.
+/// The run from which the cost of planned lookups is counted.
+const MIN_RUNS: u64 = 16;
+/// The cost below which lookups go on, however small the table is.
 const MIN_COST: u64 = 2560;
 /// The cost of a row that is found through a stored index, which is that of finding a row by its key.
 const INDEXED_ROW_COST: u64 = LookupCost::LOCAL.rows / 2;
@@ -28,15 +29,12 @@ const INDEXED_ROW_COST: u64 = LookupCost::LOCAL.rows / 2;
 const COPIED_ROW_COST: u64 = 4;
 /// The number of rows that a local scan below a LIMIT may read ahead. They count as part of starting the scan.
 const READ_AHEAD_ROWS: u64 = 16;
-/// A scan that has run this often is expected to run `BULK_FACTOR` times as often in all.
-const BULK_RUNS: u64 = 1024;
-const BULK_FACTOR: u64 = 4;
-/// A build stops at this multiple of the rows that the cost so far justifies.
+/// A build stops at this multiple of the rows that are planned, or that the cost so far justifies.
 const MAX_OVERRUN: u64 = 4;
 /// The maximum size of all temporary indexes of a statement.
 const MAX_INDEX_BYTES: usize = 256 << 20;
 
-/// The state of a scan that has run [`MIN_RUNS`] times.
+/// The state of a scan to which this module [`applies`].
 pub(super) enum Rescan {
     Counting(Cost),
     Indexed(Arc<TemporaryIndex>),
@@ -53,39 +51,56 @@ impl Rescan {
     }
 }
 
-/// One run of a scan that needs no row IDs.
+/// One run of a scan.
 pub(super) struct Run<'r, 'a> {
     pub key: ScanKey,
     pub scan: &'a Scan,
-    /// One bound for each restriction of the request, except for the keys of a join, which come last.
-    pub bounds: &'r [Bound<'a>],
+    /// It has one bound for each restriction of the request, except for the keys of a join, which come last.
+    pub path: &'r Arc<BoundPath<'a>>,
     pub request: ScanRequest<'r>,
     /// The number of runs, including this one.
     pub number: u64,
+}
+
+/// Returns true if the run of a scan with this number must start through [`open`].
+pub(super) fn applies(scan: &Scan, number: u64) -> bool {
+    (number >= MIN_RUNS || scan.hashed_rows.is_some()) && scan.sample.is_none()
 }
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
     if let Some(max_rows) = plan_build(m, &run) {
         Box::pin(build(m, &run, max_rows)).await?;
     }
-    if let Some(cursor) = m.rescans[&run.key].index().and_then(|index| index.read(run.scan, &run.request)) {
-        return Ok(cursor);
-    }
-    let keys = run.request.order.len();
-    let has_limit = run.request.expected_rows.is_some();
-    let mut rows = m.backend.scan(run.request)?;
-    if let Some(Rescan::Counting(cost)) = m.rescans.get_mut(&run.key) {
-        let free_rows = cost.start_run(has_limit && (keys == 0 || rows.sorted_prefix() > 0));
-        rows = Box::new(Counted { rows, free_rows, count: Arc::clone(&cost.rows_read) });
-    }
-    Ok(scan::stored(run.scan, rows, keys))
+    read(m, run)
 }
 
-/// Returns the number of rows in the temporary index of a scan, or zero if it has none.
-pub(super) fn indexed_rows(m: &Machine<'_>, scan: &Scan) -> u64 {
-    let address = std::ptr::from_ref(scan).addr();
-    let states = m.rescans.range((address, 0, 0)..=(address, usize::MAX, usize::MAX));
-    states.filter_map(|(_, state)| state.index()).map(|index| index.row_count()).max().unwrap_or(0)
+/// Like [`open`], but returns `None` instead of building an index.
+pub(super) fn try_open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Option<Cursor<'a>>> {
+    let Some(max_rows) = plan_build(m, &run) else { return read(m, run).map(Some) };
+    if let Some(Rescan::Counting(cost)) = m.rescans.get_mut(&run.key) {
+        cost.postponed = Some(max_rows);
+    }
+    Ok(None)
+}
+
+fn read<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
+    let state = &m.rescans[&run.key];
+    if let Some(cursor) = state.index().and_then(|index| index.read(run.scan, &run.request)) {
+        return Ok(cursor);
+    }
+    let counter = match state {
+        Rescan::Counting(cost) => Some((Arc::clone(&cost.rows_read), cost.is_remote)),
+        _ => None,
+    };
+    let is_unordered = run.request.order.is_empty();
+    let has_limit = run.request.expected_rows.is_some();
+    let counted = |rows: Box<dyn TableRows>| -> Box<dyn TableRows> {
+        let Some((count, is_remote)) = counter else { return rows };
+        let ends_early = has_limit && (is_unordered || rows.sorted_prefix() > 0);
+        let free_rows = if ends_early && !is_remote { READ_AHEAD_ROWS } else { 0 };
+        Box::new(Counted { rows, free_rows, count })
+    };
+    scan::stored(m, run.scan, Some(run.path), run.request, counted)
 }
 
 /// Returns the number of rows that a build may read, if one is due.
@@ -93,7 +108,9 @@ fn plan_build(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Option<u64> {
     let backend = &*m.backend;
     let table = &*run.scan.table;
     match m.rescans.entry(run.key).or_insert_with(|| Rescan::Counting(Cost::new(run, backend.lookup_cost(table)))) {
-        Rescan::Counting(cost) => cost.allow_build(run.number, || backend.size(table).rows),
+        Rescan::Counting(cost) => {
+            cost.postponed.take().or_else(|| cost.allow_build(run.number, || backend.size(table).rows))
+        }
         _ => None,
     }
 }
@@ -101,13 +118,16 @@ fn plan_build(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Option<u64> {
 async fn build(m: &mut Machine<'_>, run: &Run<'_, '_>, max_rows: u64) -> Result<()> {
     let used_bytes: usize = m.rescans.values().filter_map(Rescan::index).map(|index| index.bytes()).sum();
     let max_bytes = MAX_INDEX_BYTES.saturating_sub(used_bytes);
-    let state = match TemporaryIndex::build(m, run.scan, run.bounds, &run.request, max_rows, max_bytes).await {
+    let state = match TemporaryIndex::build(m, run.scan, &run.path.bounds, &run.request, max_rows, max_bytes).await {
         Ok(Some(index)) => Rescan::Indexed(Arc::new(index)),
         Ok(None) => return Ok(()),
         // The backend raises a data error again if the statement needs its row.
         Err(error) if error.kind() == ErrorKind::OutOfMemory || is_data_error(&error) => Rescan::Abandoned,
         Err(error) => return Err(error),
     };
+    if run.scan.hashed_rows.is_none() && state.index().is_some() {
+        m.backend.record_switch_to_hash();
+    }
     m.rescans.insert(run.key, state);
     Ok(())
 }
@@ -118,13 +138,15 @@ pub(super) struct Cost {
     per_run: u64,
     per_row: u64,
     is_remote: bool,
-    /// The factor by which the cost counts after [`BULK_RUNS`].
-    bulk_factor: u64,
+    /// See [`Scan::hashed_rows`]. The first build takes it.
+    planned_rows: Option<u64>,
     /// True if the scan uses an index's computed value, or several indexes for an OR. A temporary index cannot.
     needs_stored_index: bool,
     rows_read: Arc<AtomicU64>,
     /// The number of rows that a build is expected to read at least.
     min_rows: u64,
+    /// The result of [`plan_build`] for a run that could not wait for the build.
+    postponed: Option<u64>,
 }
 
 impl Cost {
@@ -134,54 +156,46 @@ impl Cost {
         let mut varying = Vec::new();
         let mut is_union = !run.request.alternatives.is_empty() && !lookup.is_remote;
         for (nth, (column, restriction)) in run.request.restrictions.iter().enumerate() {
-            if !run.bounds.get(nth).is_some_and(temporary_index::is_fixed) {
+            if !run.path.bounds.get(nth).is_some_and(temporary_index::is_fixed) {
                 varying.push(*column);
                 // A temporary index can search by this equality instead.
                 is_union &= !matches!(restriction, Restriction::OneOf(_));
             }
         }
         let is_lookup =
-            varying.iter().any(|column| is_computed(column) || table.indexes.iter().any(|own| own.contains(column)));
-        let (per_run, per_row, bulk_factor) = match Reach::of(table, run.bounds) {
-            // Finding one row by its key is too cheap to risk an early build.
-            Reach::Key => (lookup.rows / 2, 1, 1),
-            _ => (lookup.rows, if is_lookup || is_union { INDEXED_ROW_COST } else { 1 }, BULK_FACTOR),
+            varying.iter().any(|column| is_computed(column) || table.indexes.iter().any(|own| own.has_column(*column)));
+        let (per_run, per_row) = match Reach::of(table, &run.path.bounds) {
+            Reach::Key => (lookup.rows / 2, 1),
+            _ => (lookup.rows, if is_lookup || is_union { INDEXED_ROW_COST } else { 1 }),
         };
         Cost {
-            min_runs: if is_lookup { lookup.min_lookups } else { MIN_RUNS },
+            min_runs: if is_lookup { lookup.min_lookups } else { 0 },
             per_run,
             per_row,
             is_remote: lookup.is_remote,
-            bulk_factor,
+            planned_rows: run.scan.hashed_rows.map(|rows| rows as u64),
             needs_stored_index: is_union
                 || varying.iter().any(is_computed)
                 || run.request.order.iter().any(|(column, _)| is_computed(column)),
             rows_read: Arc::default(),
             min_rows: 0,
+            postponed: None,
         }
-    }
-
-    /// Records whether a LIMIT can end a run early. Returns the number of its first rows that are not counted.
-    fn start_run(&mut self, ends_early: bool) -> u64 {
-        if self.is_remote || !ends_early {
-            return 0;
-        }
-        // Such runs need few of the rows that a build would copy, so the cost so far must justify it alone.
-        self.bulk_factor = 1;
-        READ_AHEAD_ROWS
     }
 
     /// Implements [`plan_build`]. If the table has more rows than a build may read, the next one waits for that cost.
     fn allow_build(&mut self, runs: u64, table_rows: impl FnOnce() -> u64) -> Option<u64> {
+        if runs < self.min_runs {
+            return None;
+        }
+        if let Some(rows) = self.planned_rows.take().filter(|_| !self.needs_stored_index) {
+            return Some(rows.max(MIN_COST).saturating_mul(MAX_OVERRUN));
+        }
         let cost = runs * self.per_run + self.rows_read.load(Ordering::Relaxed) * self.per_row;
-        let budget = match runs {
-            // Each run may have to test all rows of the temporary index.
-            _ if self.needs_stored_index => cost / runs,
-            BULK_RUNS.. => cost * self.bulk_factor,
-            _ => cost,
-        };
+        // Each run may have to test all rows of the temporary index.
+        let budget = if self.needs_stored_index { cost / runs } else { cost };
         let justified_rows = if self.is_remote { budget } else { budget / COPIED_ROW_COST };
-        if runs < self.min_runs || cost < MIN_COST || justified_rows < self.min_rows {
+        if cost < MIN_COST || justified_rows < self.min_rows {
             return None;
         }
         self.min_rows = self.min_rows.max(table_rows());
@@ -203,10 +217,6 @@ struct Counted {
 
 #[dyn_async]
 impl TableRows for Counted {
-    fn sorted_prefix(&self) -> usize {
-        self.rows.sorted_prefix()
-    }
-
     fn is_finished(&self) -> bool {
         self.rows.is_finished()
     }
@@ -230,10 +240,11 @@ mod tests {
             per_run: 16,
             per_row: 1,
             is_remote,
-            bulk_factor: BULK_FACTOR,
+            planned_rows: None,
             needs_stored_index,
             rows_read: Arc::default(),
             min_rows: 0,
+            postponed: None,
         }
     }
 
@@ -246,25 +257,24 @@ mod tests {
     #[test]
     fn build_waits_until_the_runs_have_cost_as_much() {
         assert_eq!(builds(8_000, false)[0], 500);
-        assert_eq!(builds(128_000, false)[0], 2_000);
+        assert_eq!(builds(128_000, false)[0], 8_000);
         assert!(builds(1_000_000, false).is_empty());
         assert!(builds(8_000, true).is_empty());
     }
 
     #[test]
     fn unknown_table_size_causes_few_builds() {
-        assert_eq!(builds(0, false), [160, 641, 1_024, 4_097]);
+        assert_eq!(builds(0, false), [160, 641, 2_565]);
     }
 
     #[test]
-    fn local_table_is_copied_later_and_last_below_a_limit() {
-        let first_build = |is_remote: bool, ends_early: bool| {
-            let mut cost = new_cost(is_remote, false);
-            cost.start_run(ends_early);
-            (MIN_RUNS..100_000).find(|runs| cost.allow_build(*runs, || 128_000).is_some())
+    fn local_table_is_copied_later_unless_that_is_planned() {
+        let first_build = |is_remote: bool, planned_rows: Option<u64>| {
+            let mut cost = Cost { planned_rows, ..new_cost(is_remote, false) };
+            (1..100_000).find(|runs| cost.allow_build(*runs, || 128_000).is_some())
         };
-        assert_eq!(first_build(true, true), Some(2_000));
-        assert_eq!(first_build(false, false), Some(8_000));
-        assert_eq!(first_build(false, true), Some(32_000));
+        assert_eq!(first_build(true, None), Some(8_000));
+        assert_eq!(first_build(false, None), Some(32_000));
+        assert_eq!(first_build(false, Some(128_000)), Some(64));
     }
 }

@@ -1,6 +1,7 @@
 //! Table scans, and the restrictions that let the backend skip rows.
 //!
-//! Invariant: a restriction follows from a condition that is still evaluated for each row.
+//! Invariant: a restriction follows from a condition. That condition is still evaluated for each row, unless the backend
+//! confirms that it follows a path which proves it.
 
 use super::backend::{Restriction, ScanRequest, StoredRow, TableRows};
 use super::cursor::{Cursor, Operator};
@@ -8,7 +9,7 @@ use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::Hints;
 use super::{rescan, scalar, subquery};
-use crate::algebra::{self, Bound, BoundKind, ColumnId, Disjunction, Expr, Order, Relation, Sample, Scan};
+use crate::algebra::{self, Bound, BoundKind, BoundPath, ColumnId, Expr, Order, Relation, Sample, Scan};
 use crate::functions::{Environment, index_terms};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -20,30 +21,15 @@ use std::sync::Arc;
 /// restrictions of the same form.
 pub(super) type ScanKey = (usize, usize, usize);
 
-/// What the conditions of a scan imply for all its runs.
-pub(super) struct ScanBounds<'a> {
-    pub bounds: Vec<Bound<'a>>,
-    pub disjunction: Option<Disjunction<'a>>,
-}
-
-impl<'a> ScanBounds<'a> {
-    pub fn new(scan: &Scan, hints: &Hints<'a>, parameters: &[Datum]) -> Self {
-        let bounds = algebra::index_bounds(scan, &hints.conditions, parameters);
-        let disjunction = Disjunction::find(scan, &hints.conditions, &bounds, parameters);
-        ScanBounds { bounds, disjunction }
-    }
-}
-
 pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'a>) -> Result<Cursor<'a>> {
-    let mut restrictions = Vec::new();
     let key = (std::ptr::from_ref(scan).addr(), hints.conditions.len(), hints.keys.len());
-    let (shared, runs) =
-        m.scans.entry(key).or_insert_with(|| (Arc::new(ScanBounds::new(scan, &hints, m.parameters)), 0));
+    let (path, runs) =
+        m.scans.entry(key).or_insert_with(|| (Arc::new(BoundPath::new(scan, &hints.conditions, m.parameters)), 0));
     *runs += 1;
-    let shared = shared.clone();
     let number = *runs;
-    let bounds = shared.bounds.as_slice();
-    for bound in bounds {
+    let path = Arc::clone(path);
+    let mut restrictions = Vec::with_capacity(path.bounds.len());
+    for bound in &path.bounds {
         let restriction = match &bound.kind {
             BoundKind::InSubquery(subquery, value) => Box::pin(subquery::values(m, subquery, value)).await?.map(one_of),
             kind if kind.values().iter().any(|value| value.may_wait()) => {
@@ -57,39 +43,146 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
         };
         restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
     }
-    let alternatives = match &shared.disjunction {
-        Some(or) => or.alternatives.iter().map(|bounds| try_restrictions(m, bounds)).collect(),
-        None => Vec::new(),
-    };
-    let may_copy = restrictions.len() == bounds.len() && !scan.identifies_rows && scan.sample.is_none();
-    let (order, expected_rows) = requested_order(scan, bounds, &hints, m.parameters);
+    let has_all_bounds = restrictions.len() == path.bounds.len();
+    let is_repeated = number > 1 && hints.keys.is_empty() && !path.bounds.iter().any(may_wait);
+    let (order, expected_rows) = requested_order(scan, &path.bounds, &hints, m.parameters);
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
-    let keys = order.len();
-    let table = &*scan.table;
-    let columns = scan.read.as_slice();
-    let identifies_rows = scan.identifies_rows;
-    let request = ScanRequest { table, columns, identifies_rows, restrictions, alternatives, order, expected_rows };
-    if may_copy && number >= rescan::MIN_RUNS {
-        return rescan::open(m, rescan::Run { key, scan, bounds, request, number }).await;
-    }
-    let cursor = stored(scan, m.backend.scan(request)?, keys);
+    let requests = Requests { key, scan, path, order, expected_rows };
+    let request = requests.request(m, restrictions);
+    let cursor = if has_all_bounds && rescan::applies(scan, number) {
+        rescan::open(m, requests.run(request, number)).await?
+    } else {
+        stored(m, scan, has_all_bounds.then_some(&requests.path), request, |rows| rows)?
+    };
     match &scan.sample {
         Some(sample) => sampled(m, cursor, sample, scan.row_id).await,
+        None if is_repeated => Ok(Repeated::cursor(requests, cursor)),
         None => Ok(cursor),
     }
 }
 
-/// Returns a cursor over the backend's rows for a scan that has requested an order with this many keys.
-pub(super) fn stored<'a>(scan: &Scan, rows: Box<dyn TableRows>, keys: usize) -> Cursor<'a> {
+fn may_wait(bound: &Bound<'_>) -> bool {
+    matches!(bound.kind, BoundKind::InSubquery(..)) || bound.kind.values().iter().any(|value| value.may_wait())
+}
+
+/// What the runs of a scan have in common.
+struct Requests<'a> {
+    key: ScanKey,
+    scan: &'a Scan,
+    path: Arc<BoundPath<'a>>,
+    order: Vec<(usize, Order)>,
+    expected_rows: Option<usize>,
+}
+
+impl<'a> Requests<'a> {
+    fn request(&self, m: &mut Machine<'a>, restrictions: Vec<(usize, Restriction)>) -> ScanRequest<'a> {
+        let scan = self.scan;
+        let alternatives = self.path.disjunction.iter().flat_map(|disjunction| &disjunction.alternatives);
+        ScanRequest {
+            table: &scan.table,
+            columns: &scan.read,
+            identifies_rows: scan.identifies_rows,
+            paths: &scan.paths,
+            restrictions,
+            alternatives: alternatives.map(|bounds| try_restrictions(m, bounds)).collect(),
+            order: self.order.clone(),
+            expected_rows: self.expected_rows,
+        }
+    }
+
+    fn run(&self, request: ScanRequest<'a>, number: u64) -> rescan::Run<'_, 'a> {
+        rescan::Run { key: self.key, scan: self.scan, path: &self.path, request, number }
+    }
+
+    /// Starts another run, unless that would have to wait or a bound fails.
+    fn start(&self, m: &mut Machine<'a>) -> Result<Option<Cursor<'a>>> {
+        let restrictions = try_restrictions(m, &self.path.bounds);
+        let entry = m.scans.get_mut(&self.key).filter(|_| restrictions.len() == self.path.bounds.len());
+        let Some((_, runs)) = entry else { return Ok(None) };
+        *runs += 1;
+        let number = *runs;
+        let request = self.request(m, restrictions);
+        if rescan::applies(self.scan, number) {
+            return rescan::try_open(m, self.run(request, number));
+        }
+        stored(m, self.scan, Some(&self.path), request, |rows| rows).map(Some)
+    }
+}
+
+/// A scan that has run before, and can be rebound.
+struct Repeated<'a> {
+    requests: Requests<'a>,
+    rows: Cursor<'a>,
+    /// What the operators above rely on in each run.
+    sorted_keys: usize,
+    is_exact: bool,
+}
+
+impl<'a> Repeated<'a> {
+    fn cursor(requests: Requests<'a>, rows: Cursor<'a>) -> Cursor<'a> {
+        let sorted_keys = rows.sorted_keys;
+        let exact_path = rows.exact_path.clone();
+        let is_exact = exact_path.is_some();
+        Cursor::new(Repeated { requests, rows, sorted_keys, is_exact }).sorted_by(sorted_keys).following(exact_path)
+    }
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Repeated<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.rows.advance(m).await
+    }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        self.rows.try_advance(m)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.rows = Cursor::default();
+        true
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let is_alike =
+            |rows: &Cursor<'a>| rows.sorted_keys == self.sorted_keys && rows.exact_path.is_some() == self.is_exact;
+        let Some(rows) = self.requests.start(m)?.filter(is_alike) else { return Ok(false) };
+        self.rows = rows;
+        Ok(true)
+    }
+}
+
+/// Returns a cursor over the backend's rows, which pass through `wrap`. If the request has all bounds of `path`, the
+/// cursor may prove conditions, and then omits the columns that only those need.
+pub(super) fn stored<'a>(
+    m: &mut Machine<'a>,
+    scan: &Scan,
+    path: Option<&Arc<BoundPath<'a>>>,
+    request: ScanRequest<'_>,
+    wrap: impl FnOnce(Box<dyn TableRows>) -> Box<dyn TableRows>,
+) -> Result<Cursor<'a>> {
+    let path = path.filter(|path| !path.proved.is_empty());
+    let is_exact = |rows: &dyn TableRows| path.is_some_and(|path| rows.exact_path() == path.position);
+    let keys = request.order.len();
+    let mut narrowed = None;
+    if let Some(columns) = path.map(|path| path.columns.as_slice()).filter(|own| own.len() < scan.read.len()) {
+        // A scan reads nothing before its first rows are requested, so little is lost if this one does not serve.
+        let rows = m.backend.scan(ScanRequest { columns, ..request.clone() })?;
+        narrowed = is_exact(&*rows).then_some((rows, columns));
+    }
+    let (rows, columns) = match narrowed {
+        Some(narrowed) => narrowed,
+        None => (m.backend.scan(request)?, scan.read.as_slice()),
+    };
     let sorted_keys = rows.sorted_prefix().min(keys);
-    let columns = scan.read.iter().map(|index| scan.columns[*index]).collect();
-    read(columns, Some(scan.row_id), rows).sorted_by(sorted_keys)
+    let exact_path = path.filter(|_| is_exact(&*rows)).cloned();
+    let columns = columns.iter().map(|index| scan.columns[*index]).collect();
+    Ok(read(columns, Some(scan.row_id), wrap(rows)).sorted_by(sorted_keys).following(exact_path))
 }
 
 /// Returns [`ScanRequest::order`] and [`ScanRequest::expected_rows`].
-pub(super) fn requested_order(
+fn requested_order(
     scan: &Scan,
     bounds: &[Bound<'_>],
     hints: &Hints<'_>,
@@ -98,7 +191,7 @@ pub(super) fn requested_order(
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let computed = |column: &ColumnId| {
         let (_, expr) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;
-        algebra::indexed_value(scan, bounds, expr, parameters)
+        algebra::searched_value(scan, bounds, expr, parameters)
     };
     let order = hints.order.iter().map_while(|(key, order)| Some((index_of(key).or_else(|| computed(key))?, *order)));
     let order: Vec<_> = order.collect();
@@ -133,6 +226,11 @@ pub(super) fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>, environm
             Restriction::Terms(*key, index_terms::of_condition(operator, value, environment))
         }
         (BoundKind::Is(value), _) => Restriction::OneOf(vec![Datum::Bool(*value)]),
+        (BoundKind::IsNull, _) => Restriction::IsNull,
+        (BoundKind::IsNotNull, _) => Restriction::IsNotNull,
+        (BoundKind::StartsWith(_), Some(pattern)) if !pattern.is_null() => {
+            Restriction::StartsWith(pattern.get::<&str>().map(algebra::like_prefix).unwrap_or_default())
+        }
         (BoundKind::InArray(_), Some(Datum::Array(array))) => one_of(array.elements().to_vec()),
         (BoundKind::Above(_, inclusive), Some(value)) if !value.is_null() => {
             Restriction::Above(values.remove(0), *inclusive)
@@ -177,6 +275,10 @@ impl<'a> Operator<'a> for Scanned {
             m.set(column, row.id.map_or(Datum::Null, Datum::Bytea));
         }
         Some(true)
+    }
+
+    async fn skip(&mut self, count: usize) -> Result<usize> {
+        if self.batch.len() == 0 { self.rows.skip_rows(count).await } else { Ok(0) }
     }
 }
 

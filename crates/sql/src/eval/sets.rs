@@ -35,12 +35,15 @@ pub(super) async fn operation<'a>(m: &mut Machine<'a>, operation: &'a SetOperati
 
 pub(super) fn recursion<'a>(m: &Machine<'a>, recursion: &'a Recursion) -> Cursor<'a> {
     let iteration = renamed(&recursion.initial, &recursion.columns);
-    Cursor::new(Iterations { recursion, iteration, produced: RowBuffer::new(m.usage()), seen: KeySet::new(m.usage()) })
+    let produced = RowBuffer::new(m.usage());
+    Cursor::new(Iterations { recursion, iteration, is_initial: true, produced, seen: KeySet::new(m.usage()) })
 }
 
 struct Iterations<'a> {
     recursion: &'a Recursion,
     iteration: Cursor<'a>,
+    /// True until the step runs.
+    is_initial: bool,
     /// The rows of the current iteration so far.
     produced: RowBuffer,
     seen: KeySet,
@@ -69,7 +72,9 @@ impl<'a> Operator<'a> for Iterations<'a> {
             }
             let rows = std::mem::replace(&mut self.produced, RowBuffer::new(m.usage()));
             m.common_tables.insert(recursion.id, Spool::of_rows(rows));
-            self.iteration = renamed(&recursion.step, columns);
+            if std::mem::take(&mut self.is_initial) || !self.iteration.rebind(m)? {
+                self.iteration = renamed(&recursion.step, columns);
+            }
         }
     }
 }

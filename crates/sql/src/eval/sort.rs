@@ -8,7 +8,7 @@ use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::{self, Hints};
 use super::sorter::{Sorted, Sorter};
-use crate::algebra::{ColumnId, Relation, SortKey};
+use crate::algebra::{ColumnId, Order, Relation, SortKey};
 use crate::types::KeyedRow;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
@@ -23,20 +23,23 @@ pub(super) async fn open<'a>(
     let expected_rows = hints.expected_rows.filter(|_| order.is_some());
     let input_hints = Hints { order: order.unwrap_or_default(), expected_rows, ..Hints::default() };
     let cursor = operators::open(m, input, input_hints).await?;
+    let is_hinted =
+        |(key, hinted): &(&SortKey, &(ColumnId, Order))| key.expr.as_column().zip(Some(key.order)) == Some(**hinted);
+    let sorted_keys = keys.iter().zip(&hints.order).take_while(is_hinted).count();
     if cursor.sorted_keys == keys.len() {
-        return Ok(cursor.sorted_by(0));
+        return Ok(cursor.sorted_by(sorted_keys));
     }
-    let mut sort = Sort {
+    let sort = Sort {
         presorted: cursor.sorted_keys,
         input: cursor,
         keys,
         kept: hints.expected_rows.filter(|_| hints.is_exact).unwrap_or(usize::MAX),
         columns: input.written_columns(),
+        has_started: false,
         next_group: None,
         rows: Sorted::default(),
     };
-    sort.read_group(m).await?;
-    Ok(Cursor::new(sort))
+    Ok(Cursor::new(sort).sorted_by(sorted_keys))
 }
 
 /// Sorts one group at a time. The rows of a group are equal in the keys by which the input is already sorted.
@@ -47,6 +50,8 @@ struct Sort<'a> {
     /// The greatest number of rows that will be read.
     kept: usize,
     columns: Vec<ColumnId>,
+    /// True once the run has read its first group.
+    has_started: bool,
     /// The current row of the input, if it starts another group.
     next_group: Option<KeyedRow>,
     rows: Sorted,
@@ -54,6 +59,7 @@ struct Sort<'a> {
 
 impl<'a> Sort<'a> {
     async fn read_group(&mut self, m: &mut Machine<'a>) -> Result<()> {
+        self.has_started = true;
         self.rows = Sorted::default();
         let mut sorter = Sorter::with_limit(m.usage(), self.kept);
         let mut first_key = None::<Vec<u8>>;
@@ -98,9 +104,20 @@ impl<'a> Operator<'a> for Sort<'a> {
 
     fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
         let Some((_, row)) = self.rows.pop() else {
-            return (self.next_group.is_none() && !self.rows.is_spilled()).then_some(false);
+            return (self.has_started && self.next_group.is_none() && !self.rows.is_spilled()).then_some(false);
         };
         self.columns.iter().zip(row).for_each(|(column, value)| m.set(*column, value));
         Some(true)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.has_started = false;
+        self.next_group = None;
+        self.rows = Sorted::default();
+        self.input.end_run()
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.input.rebind(m)
     }
 }

@@ -7,7 +7,7 @@ use super::cursor::{Cursor, Operator};
 use super::machine::Machine;
 use super::operators::{self, Hints};
 use super::spill::{PAGE_BYTES, PageWriter};
-use crate::algebra::{ColumnId, Relation};
+use crate::algebra::{ColumnId, CommonTableId, Relation};
 use crate::types::{Datum, KeyedRow};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
@@ -136,6 +136,44 @@ impl<'a> Spool<'a> {
     /// Returns a cursor that writes the rows to `columns`.
     pub fn read(self, columns: Vec<ColumnId>) -> Cursor<'a> {
         Cursor::new(Reader { spool: self, columns, next: 0 })
+    }
+}
+
+/// Returns a cursor that writes the rows of a common table to `columns`.
+pub(super) fn read_common_table<'a>(m: &Machine<'a>, id: CommonTableId, columns: &[ColumnId]) -> Result<Cursor<'a>> {
+    let reader = Reader { spool: common_table(m, id)?, columns: columns.to_vec(), next: 0 };
+    Ok(Cursor::new(CommonTableReader { id, reader }))
+}
+
+fn common_table<'a>(m: &Machine<'a>, id: CommonTableId) -> Result<Spool<'a>> {
+    m.common_tables.get(&id).cloned().ok_or_else(|| Error::internal("a common table is read outside its WITH"))
+}
+
+/// Reads the rows that a common table has at the start of each run.
+struct CommonTableReader<'a> {
+    id: CommonTableId,
+    reader: Reader<'a>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for CommonTableReader<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.reader.next(m).await
+    }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        self.reader.try_next(m)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.reader.spool = Spool(Arc::default());
+        true
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.reader.spool = common_table(m, self.id)?;
+        self.reader.next = 0;
+        Ok(true)
     }
 }
 

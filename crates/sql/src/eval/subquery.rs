@@ -24,22 +24,26 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
     if let Some(result) = key.as_ref().and_then(|key| m.memos.get_mut(&address)?.find(key)) {
         return Ok(result);
     }
+    if let Some((outer, inner)) = subquery.as_membership() {
+        return is_member(m, subquery, outer, inner).await;
+    }
+    let mut rows = m.idle_cursors.get_mut(&address).map(std::mem::take).unwrap_or_default();
+    if !rows.rebind(m)? {
+        rows = open(m, subquery);
+    }
     let result = match subquery.kind {
-        SubqueryKind::Exists => {
-            let hints = Hints { expected_rows: Some(1), ..Hints::default() };
-            Datum::Bool(operators::open(m, &subquery.relation, hints).await?.advance(m).await?)
-        }
-        SubqueryKind::Any | SubqueryKind::All => return quantified(m, subquery).await,
-        SubqueryKind::Single => single(m, subquery).await?,
-        SubqueryKind::Array => {
-            let parts = elements(m, subquery).await?;
-            let nested = subquery.value.ty.id == ty.id;
-            if nested {
-                parts.iter().try_for_each(check_subarray)?;
-            }
-            scalar::array(ty, parts, nested)?
-        }
+        SubqueryKind::Exists => Datum::Bool(rows.advance(m).await?),
+        SubqueryKind::Any | SubqueryKind::All => quantified(m, subquery, &mut rows).await?,
+        SubqueryKind::Single => single(m, subquery, &mut rows).await?,
+        SubqueryKind::Array => array(m, subquery, &mut rows, ty).await?,
     };
+    if subquery.correlated && rows.end_run() {
+        m.idle_cursors.insert(address, rows);
+    }
+    // The comparison of ANY and ALL reads the enclosing query.
+    if matches!(subquery.kind, SubqueryKind::Any | SubqueryKind::All) {
+        return Ok(result);
+    }
     if let Some(key) = key
         && let Some(memo) = m.memos.get_mut(&address)
     {
@@ -51,15 +55,18 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
     Ok(result)
 }
 
-async fn elements<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Vec<Datum>> {
-    let mut rows = open(m, subquery);
+async fn array<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, rows: &mut Cursor<'a>, ty: &Type) -> Result<Datum> {
     let mut values = Vec::new();
     let mut usage = m.usage();
     while rows.advance(m).await? {
         values.push(expression::evaluate(m, &subquery.value).await?);
         usage.add(&[], &values[values.len() - 1..])?;
     }
-    Ok(values)
+    let nested = subquery.value.ty.id == ty.id;
+    if nested {
+        values.iter().try_for_each(check_subarray)?;
+    }
+    scalar::array(ty, values, nested)
 }
 
 /// Evaluates `value` for each row of the subquery. Returns `None` if the results do not fit in memory.
@@ -116,8 +123,7 @@ impl Members {
     }
 }
 
-async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum> {
-    let mut rows = open(m, subquery);
+async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, rows: &mut Cursor<'a>) -> Result<Datum> {
     if !rows.advance(m).await? {
         return Ok(Datum::Null);
     }
@@ -128,20 +134,20 @@ async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum
     Ok(value)
 }
 
-async fn quantified<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum> {
-    if let Some((outer, inner)) = subquery.as_membership() {
-        let address = std::ptr::from_ref(subquery).addr();
-        if !m.members.contains_key(&address) {
-            let members = Box::pin(Members::read(m, subquery, inner)).await?;
-            m.members.insert(address, members);
-        }
-        if m.members[&address].is_empty() {
-            return Ok(Datum::Bool(false));
-        }
-        let value = expression::evaluate(m, outer).await?;
-        return m.members[&address].test(&value).await;
+async fn is_member<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, outer: &'a Expr, inner: &'a Expr) -> Result<Datum> {
+    let address = std::ptr::from_ref(subquery).addr();
+    if !m.members.contains_key(&address) {
+        let members = Box::pin(Members::read(m, subquery, inner)).await?;
+        m.members.insert(address, members);
     }
-    let mut rows = open(m, subquery);
+    if m.members[&address].is_empty() {
+        return Ok(Datum::Bool(false));
+    }
+    let value = expression::evaluate(m, outer).await?;
+    m.members[&address].test(&value).await
+}
+
+async fn quantified<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, rows: &mut Cursor<'a>) -> Result<Datum> {
     let mut result = Connective::new(subquery.kind == SubqueryKind::Any);
     while rows.advance(m).await? && !result.is_decided_by(&expression::evaluate(m, &subquery.value).await?) {}
     Ok(result.value())
@@ -158,6 +164,9 @@ fn check_subarray(part: &Datum) -> Result<()> {
 }
 
 fn open<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Cursor<'a> {
+    if subquery.kind == SubqueryKind::Exists {
+        return operators::lazy(&subquery.relation, Hints { expected_rows: Some(1), ..Hints::default() });
+    }
     let columns = if subquery.correlated { Vec::new() } else { subquery.relation.columns() };
     let Some(first) = columns.first() else { return operators::lazy(&subquery.relation, Hints::default()) };
     let usage = m.usage();

@@ -86,7 +86,7 @@ impl Layout {
         layout.order = request.order.iter().map_while(|(key, order)| Some((position_of(*key)?, *order))).collect();
 
         // A LIMIT can end a scan in its order early. Only a range that a stored index serves is likely to be better.
-        let is_indexed = |at: &usize| scan.table.indexes.iter().any(|index| index.contains(&scan.read[*at]));
+        let is_indexed = |at: &usize| scan.table.indexes.iter().any(|index| index.has_column(scan.read[*at]));
         let positions: Vec<usize> = ranges.iter().map(|range| range.position).collect();
         let sorted = layout.order.first().map(|(position, _)| *position);
         let searched = sorted
@@ -124,7 +124,9 @@ impl Check {
             Restriction::Above(value, false) => Check::Compared(value.clone(), Ordering::is_gt),
             Restriction::Below(value, true) => Check::Compared(value.clone(), Ordering::is_le),
             Restriction::Below(value, false) => Check::Compared(value.clone(), Ordering::is_lt),
-            Restriction::Terms(..) => return None,
+            Restriction::IsNull | Restriction::IsNotNull | Restriction::StartsWith(_) | Restriction::Terms(..) => {
+                return None;
+            }
         })
     }
 
@@ -140,7 +142,7 @@ impl Check {
 
 pub(super) struct TemporaryIndex {
     layout: Layout,
-    /// The number of values in a row.
+    /// The number of values in a row. The last is its ID if the scan needs one.
     width: usize,
     /// The values of all rows, in the order in which they were read.
     values: Vec<Datum>,
@@ -177,7 +179,7 @@ impl TemporaryIndex {
         let mut input = m.backend.scan(whole)?;
         let mut index = TemporaryIndex {
             layout,
-            width: scan.read.len(),
+            width: scan.read.len() + usize::from(scan.identifies_rows),
             values: Vec::new(),
             rows: Vec::new(),
             groups: KeyTable::default(),
@@ -193,7 +195,7 @@ impl TemporaryIndex {
             if batch.is_empty() {
                 break;
             }
-            for row in batch {
+            for mut row in batch {
                 count += 1;
                 if count > max_rows {
                     return Ok(None);
@@ -202,6 +204,7 @@ impl TemporaryIndex {
                     m.step().await?;
                 }
                 if checks.iter().all(|(position, check)| check.admits(&row.values[*position])) {
+                    row.values.extend(scan.identifies_rows.then(|| row.id.map_or(Datum::Null, Datum::Bytea)));
                     bytes += index.add(row.values, &mut key, &mut row_groups)?;
                 }
             }
@@ -282,10 +285,6 @@ impl TemporaryIndex {
 
     fn row(&self, number: usize) -> &[Datum] {
         &self.values[number * self.width..][..self.width]
-    }
-
-    pub fn row_count(&self) -> u64 {
-        self.rows.len() as u64
     }
 
     pub fn bytes(&self) -> usize {
@@ -370,8 +369,9 @@ impl<'a> Operator<'a> for Matches<'a> {
 
     fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
         let Some(slot) = self.slots.next() else { return Some(false) };
-        for (column, value) in self.scan.read.iter().zip(self.index.row(self.index.rows[slot])) {
-            m.set(self.scan.columns[*column], value.clone());
+        let columns = self.scan.read.iter().map(|index| self.scan.columns[*index]).chain([self.scan.row_id]);
+        for (column, value) in columns.zip(self.index.row(self.index.rows[slot])) {
+            m.set(column, value.clone());
         }
         Some(true)
     }

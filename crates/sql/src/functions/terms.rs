@@ -1,131 +1,107 @@
-//! The terms under which an inverted index finds `tsvector` and `hstore` values, and text by its trigrams.
+//! Conditions on the terms under which an inverted index stores a value.
 //!
-//! Invariant: a value that satisfies a condition has the condition's terms. The converse need not hold.
+//! Invariant: simplifying a condition only weakens it, so it still holds for every value that it held for.
 
-use super::Environment;
-use super::contrib::trigram::{self, Measure};
-use crate::types::extended::lowercase;
-use crate::types::extended::tsquery::Connective;
-use crate::types::{Datum, Extended, TsQuery};
+use atoll_model::term_search::{TermClause, TermSet};
 
-/// The parts of a query below this depth do not narrow the search.
-const MAX_DEPTH: usize = 64;
+/// Maximum number of sets in a clause.
+const MAX_SETS: usize = 1024;
+/// Maximum number of clauses. Further ones would hardly narrow a search.
+const MAX_CLAUSES: usize = 16;
 
-/// A condition on the terms of a value.
+/// A condition on the terms of a value. Its depth is small, because its builders give up on deeper parts of a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Terms {
     /// Any value may match. This is never an operand.
     Everything,
-    /// The value has this term.
-    Term(String),
-    /// The value has a term that starts with this text.
-    Prefix(String),
+    /// The value has a term in this set.
+    In(TermSet),
     /// All conditions hold. There is at least one.
     All(Vec<Terms>),
     /// One of the conditions holds.
     Any(Vec<Terms>),
+    /// The value has this many of these distinct terms.
+    AtLeast(usize, Vec<Vec<u8>>),
 }
 
 impl Terms {
-    fn all(conditions: impl IntoIterator<Item = Terms>) -> Terms {
+    /// No value matches.
+    pub(super) const NOTHING: Terms = Terms::Any(Vec::new());
+
+    pub(super) fn one(term: impl Into<Vec<u8>>) -> Terms {
+        Terms::In(TermSet::One(term.into()))
+    }
+
+    /// Requires a term that starts with `prefix`.
+    pub(super) fn prefix(prefix: impl Into<Vec<u8>>) -> Terms {
+        let start = prefix.into();
+        let Some(last) = start.iter().rposition(|byte| *byte < u8::MAX) else { return Terms::Everything };
+        let end = [&start[..last], &[start[last] + 1]].concat();
+        Terms::In(TermSet::Range(start, end))
+    }
+
+    pub(super) fn all(conditions: impl IntoIterator<Item = Terms>) -> Terms {
         let conditions: Vec<Terms> = conditions.into_iter().filter(|terms| *terms != Terms::Everything).collect();
         if conditions.is_empty() { Terms::Everything } else { Terms::All(conditions) }
     }
 
-    fn any(conditions: impl IntoIterator<Item = Terms>) -> Terms {
+    pub(super) fn any(conditions: impl IntoIterator<Item = Terms>) -> Terms {
         let conditions: Vec<Terms> = conditions.into_iter().collect();
         if conditions.contains(&Terms::Everything) { Terms::Everything } else { Terms::Any(conditions) }
     }
-}
 
-/// Returns the lexemes of a `tsvector`, the keys and pairs of an `hstore`, or the trigrams of a string.
-pub fn of_value(value: &Datum) -> Vec<String> {
-    match value {
-        Datum::Extended(Extended::TsVector(vector)) => vector.lexemes().iter().map(|it| it.text.to_string()).collect(),
-        Datum::Extended(Extended::Hstore(map)) => map.pairs().flat_map(|it| [key_term(it.0), pair_term(it)]).collect(),
-        _ => trigram::distinct(text_of(value).unwrap_or_default()).into_iter().map(String::from_iter).collect(),
-    }
-}
-
-/// Returns true if an index on the argument with the given index can serve the operator with this implementation.
-pub fn supports(implementation: &str, indexed_argument: usize) -> bool {
-    match implementation {
-        "similarity_op" => true,
-        "ts_match_qv" | "hstore_contained" | "word_similarity_op" | "strict_word_similarity_op" => {
-            indexed_argument == 1
+    /// Returns a bounded number of clauses that all follow from the condition.
+    pub(super) fn clauses(&self) -> Vec<TermClause> {
+        match self {
+            Terms::Everything => Vec::new(),
+            Terms::In(set) => vec![TermClause { sets: vec![set.clone()], minimum: 1 }],
+            Terms::All(operands) => thin_out(operands.iter().flat_map(Terms::clauses).collect()),
+            Terms::Any(operands) if operands.len() <= MAX_SETS => unite(operands.iter().map(Terms::clauses).collect()),
+            Terms::Any(_) => Vec::new(),
+            Terms::AtLeast(minimum, terms) => {
+                let minimum = minimum.saturating_sub(terms.len().saturating_sub(MAX_SETS));
+                let sets = terms.iter().take(MAX_SETS).cloned().map(TermSet::One).collect();
+                Vec::from_iter((minimum > 0).then_some(TermClause { sets, minimum }))
+            }
         }
-        "ts_match_vq"
-        | "hstore_contains"
-        | "hstore_exists"
-        | "hstore_exists_any"
-        | "hstore_exists_all"
-        | "textlike"
-        | "texticlike"
-        | "word_similarity_commutator_op"
-        | "strict_word_similarity_commutator_op" => indexed_argument == 0,
-        _ => false,
     }
 }
 
-/// Returns what a [supported](supports) operator requires of the indexed value, given its other operand.
-pub fn of_condition(implementation: &str, operand: &Datum, environment: &dyn Environment) -> Terms {
-    let key = |key: &Datum| text_of(key).map(|key| Terms::Term(key_term(key)));
-    let similar = |measure: Measure| {
-        if measure.threshold(environment) > 0.0 {
-            Terms::any(of_value(operand).into_iter().map(Terms::Term))
-        } else {
-            Terms::Everything
-        }
-    };
-    match (implementation, operand) {
-        (_, Datum::Extended(Extended::TsQuery(query))) => of_query(query, 0),
-        (_, Datum::Extended(Extended::Hstore(map))) => Terms::all(map.pairs().map(pair_term).map(Terms::Term)),
-        ("hstore_exists", _) => Terms::any(key(operand)),
-        ("hstore_exists_any", Datum::Array(keys)) => Terms::any(keys.elements().iter().filter_map(key)),
-        ("hstore_exists_all", Datum::Array(keys)) => Terms::all(keys.elements().iter().filter_map(key)),
-        ("textlike" | "texticlike", _) => of_pattern(text_of(operand).unwrap_or_default()),
-        ("similarity_op", _) => similar(Measure::Whole),
-        ("word_similarity_op" | "word_similarity_commutator_op", _) => similar(Measure::Word),
-        ("strict_word_similarity_op" | "strict_word_similarity_commutator_op", _) => similar(Measure::StrictWord),
-        _ => Terms::Everything,
+/// Keeps clauses at even distances, because neighboring trigrams tend to occur together.
+pub(super) fn thin_out(mut clauses: Vec<TermClause>) -> Vec<TermClause> {
+    clauses.dedup();
+    let step = clauses.len().div_ceil(MAX_CLAUSES).max(1);
+    clauses.into_iter().step_by(step).collect()
+}
+
+/// Returns clauses that hold if those of any alternative do. Each has the sets of one clause of every alternative.
+fn unite(mut alternatives: Vec<Vec<TermClause>>) -> Vec<TermClause> {
+    if alternatives.len() == 1 {
+        return alternatives.swap_remove(0);
     }
-}
-
-fn text_of(value: &Datum) -> Option<&str> {
-    value.get().unwrap_or(None)
-}
-
-fn key_term(key: &str) -> String {
-    format!("k{key}")
-}
-
-fn pair_term((key, value): (&str, Option<&str>)) -> String {
-    format!("p{key}={}", value.unwrap_or_default())
-}
-
-fn of_query(query: &TsQuery, depth: usize) -> Terms {
-    match query {
-        TsQuery::Empty => Terms::Any(Vec::new()),
-        TsQuery::Operand(operand) if operand.is_prefix => Terms::Prefix(operand.text.to_string()),
-        TsQuery::Operand(operand) => Terms::Term(operand.text.to_string()),
-        TsQuery::Binary(connective, left, right) if depth < MAX_DEPTH => {
-            let operands = [of_query(left, depth + 1), of_query(right, depth + 1)];
-            if *connective == Connective::Or { Terms::any(operands) } else { Terms::all(operands) }
-        }
-        TsQuery::Binary(..) | TsQuery::Not(_) => Terms::Everything,
+    if alternatives.iter().any(Vec::is_empty) {
+        return Vec::new();
     }
-}
-
-/// Returns the trigrams of a LIKE pattern that include no wildcard.
-fn of_pattern(pattern: &str) -> Terms {
-    /// Further trigrams would hardly narrow the search.
-    const MAX_TRIGRAMS: usize = 64;
-    let mut characters = lowercase(pattern);
-    let marked = std::iter::from_fn(|| match characters.next()? {
-        '%' | '_' => Some('\0'),
-        '\\' => characters.next(),
-        c => Some(c),
+    let count = alternatives.iter().map(Vec::len).max().unwrap_or(1);
+    let united = (0..count).filter_map(|nth| {
+        let sets = alternatives.iter().flat_map(|clauses| &clauses[nth % clauses.len()].sets);
+        let sets: Vec<TermSet> = sets.take(MAX_SETS + 1).cloned().collect();
+        (sets.len() <= MAX_SETS).then_some(TermClause { sets, minimum: 1 })
     });
-    let certain = trigram::trigrams(marked).filter(|trigram| !trigram.contains(&'\0'));
-    Terms::all(certain.take(MAX_TRIGRAMS).map(String::from_iter).map(Terms::Term))
+    united.collect()
+}
+
+/// Combines the clauses on a key that has only one term, such as the two halves of BETWEEN.
+pub(super) fn intersect(clauses: Vec<TermClause>) -> Vec<TermClause> {
+    let mut combined: Vec<TermClause> = Vec::new();
+    for clause in clauses {
+        match combined.last_mut() {
+            Some(last) if last.sets.len() * clause.sets.len() <= MAX_SETS => {
+                last.sets =
+                    last.sets.iter().flat_map(|a| clause.sets.iter().filter_map(move |b| a.intersect(b))).collect();
+            }
+            _ => combined.push(clause),
+        }
+    }
+    combined
 }

@@ -78,6 +78,17 @@ impl View {
         View { reads: None, ..self }
     }
 
+    /// Like [`View::having_read`], for several spans. They are computed only if the view has a read set.
+    pub(crate) fn having_read_all(self, spans: impl Iterator<Item = KeySpan>) -> View {
+        if self.reads.is_some() {
+            for span in spans {
+                let (lower, upper) = span.bounds();
+                self.record_range_read(lower_bound(lower), upper_bound(upper));
+            }
+        }
+        View { reads: None, ..self }
+    }
+
     /// Scans a span in ascending order.
     pub(crate) fn scan_span(&self, span: &KeySpan) -> Scan {
         let (lower, upper) = span.bounds();

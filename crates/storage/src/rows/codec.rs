@@ -5,13 +5,14 @@
 //! to make it distinct, and the payload is the offset of the row key (`u16`).
 //!
 //! A partial index has no entry for a row whose first value is NULL. An inverted index has one entry for each of the
-//! packed terms in its only column. No index has an entry for a row that is [pending](Index::is_pending).
+//! packed terms in its only column. The index of an exclusion constraint can have such entries before those of its
+//! B-tree. No index has an entry for a row that is [pending](Index::is_pending).
 //!
 //! In a covering index, the payload is instead the row, with NULL in the columns that the index does not cover.
 //!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
-use super::key::{byte_range, describe, encode_value, extend_prefix, key_prefix};
+use super::key::{PRESENT, byte_range, describe, encode_value, extend_prefix, key_prefix, write_escaped};
 use super::row::{RowReader, corrupt, encode_row};
 use atoll_model::{ColumnId, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
 use fjall::Slice;
@@ -20,6 +21,9 @@ use std::sync::Arc;
 
 /// Payload prefix that indicates that the row key follows in the payload.
 pub(super) const ROW_KEY_IN_PAYLOAD: [u8; 2] = [0xff; 2];
+
+/// Precedes the terms in an index that also has a B-tree. No key of that B-tree starts with it.
+const TERMS_BESIDE_BTREE: u8 = 0;
 
 /// Encoder and decoder for one table's rows, keys and index entries.
 pub struct TableCodec {
@@ -36,7 +40,10 @@ pub(crate) struct IndexCodec {
     pub(crate) name: String,
     pub(crate) unique: bool,
     is_partial: bool,
+    /// True if the index has only terms.
     is_inverted: bool,
+    /// The position of the packed terms.
+    pub(super) terms: Option<usize>,
     pub(crate) columns: Vec<(usize, SqlType)>,
     /// The definition, if the index is invalid.
     pub(super) invalid: Option<Index>,
@@ -51,7 +58,15 @@ impl IndexCodec {
     pub(crate) fn reads(&self, position: usize) -> bool {
         self.invalid.is_some()
             || self.covered.contains(&position)
+            || self.terms == Some(position)
             || self.columns.iter().any(|(indexed, _)| *indexed == position)
+    }
+
+    /// Returns the bytes that precede the term in the key of its entry.
+    pub(super) fn term_prefix(&self, fragment: u32) -> Vec<u8> {
+        let mut prefix = key_prefix(fragment, self.id);
+        prefix.push(if self.is_inverted { PRESENT } else { TERMS_BESIDE_BTREE });
+        prefix
     }
 }
 
@@ -77,16 +92,18 @@ impl TableCodec {
         };
         let index = |index: &Index| -> Result<IndexCodec> {
             let terms = index.hidden_column(HiddenValue::Terms);
+            let only_terms = terms.filter(|_| !index.is_btree());
             Ok(IndexCodec {
                 id: index.id.0,
                 name: index.name.clone(),
                 unique: index.unique,
                 is_partial: index.hidden_column(HiddenValue::Member).is_some(),
-                is_inverted: terms.is_some(),
+                is_inverted: only_terms.is_some(),
+                terms: terms.and_then(|id| table.position(id)),
                 invalid: index.invalid.then(|| index.clone()),
                 covered: table.payload_positions(index),
                 locales: Vec::new(),
-                columns: index.columns.iter().chain(&terms).map(column).collect::<Result<_>>()?,
+                columns: index.columns.iter().chain(&only_terms).map(column).collect::<Result<_>>()?,
             })
         };
         let entries = |own: &Index| -> Result<IndexCodec> {
@@ -96,6 +113,7 @@ impl TableCodec {
                 id: own.id.0,
                 name: table.declared_index_name(order.owner).unwrap_or_default().to_owned(),
                 unique: false,
+                terms: None,
                 columns: order.columns.iter().map(|(id, _)| column(id)).collect::<Result<_>>()?,
                 locales: order.columns.iter().map(|(_, locale)| locale.clone()).collect(),
                 // A concurrent build of the owner also fills its order.
@@ -196,7 +214,9 @@ impl TableCodec {
 
     /// Returns true if two versions of a row with the same key can have different keys in an index.
     pub(crate) fn entry_keys_differ(&self, index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
-        index.columns.iter().any(|(position, _)| old.get(*position) != new.get(*position))
+        let differs = |position: usize| old.get(position) != new.get(position);
+        index.columns.iter().any(|(position, _)| differs(*position))
+            || index.terms.is_some_and(differs)
             || self.is_pending(index, old) != self.is_pending(index, new)
     }
 
@@ -218,12 +238,9 @@ impl TableCodec {
     ) -> Result<impl Iterator<Item = IndexEntry> + use<>> {
         self.check_column_count(row)?;
         let values = || index.columns.iter().map(|(position, _)| &row[*position]);
-        let (only, several) = match values().next() {
-            _ if self.is_pending(index, row) => (None, Vec::new()),
-            Some(terms) if index.is_inverted => {
-                let entry = |term: &[u8]| self.index_entry(index, fragment, [&Value::Bytea(term.to_vec())], row_key);
-                (None, packed::items(terms).map(entry).collect::<Result<_>>()?)
-            }
+        let is_pending = self.is_pending(index, row);
+        let in_btree = match values().next() {
+            _ if is_pending || index.is_inverted => None,
             Some(first) if !(index.is_partial && first.is_null()) => {
                 let mut entry = if index.is_collated() {
                     self.collated_entry(index, fragment, row, row_key)?
@@ -233,11 +250,20 @@ impl TableCodec {
                 if !index.covered.is_empty() {
                     entry.payload = self.covered_values(index, row)?;
                 }
-                (Some(entry), Vec::new())
+                Some(entry)
             }
-            _ => (None, Vec::new()),
+            _ => None,
         };
-        Ok(only.into_iter().chain(several))
+        let mut of_terms = Vec::new();
+        if let Some(position) = index.terms.filter(|_| !is_pending) {
+            let row_key = &row_key[key_prefix(fragment, 0).len()..];
+            for term in packed::items(&row[position]) {
+                let mut key = index.term_prefix(fragment);
+                write_escaped(term, &mut key);
+                of_terms.push(self.shared_entry(index, key, row_key)?);
+            }
+        }
+        Ok(in_btree.into_iter().chain(of_terms))
     }
 
     fn index_entry<'v>(
@@ -259,6 +285,11 @@ impl TableCodec {
         if index.unique && !null {
             return Ok(IndexEntry { key, payload: [&ROW_KEY_IN_PAYLOAD, row_key].concat(), exclusive: true });
         }
+        self.shared_entry(index, key, row_key)
+    }
+
+    /// Completes an entry whose values other rows can have too. `row_key` lacks its prefix.
+    fn shared_entry(&self, index: &IndexCodec, mut key: Vec<u8>, row_key: &[u8]) -> Result<IndexEntry> {
         let position = u16::try_from(key.len())
             .ok()
             .filter(|position| position.to_le_bytes() != ROW_KEY_IN_PAYLOAD)

@@ -13,7 +13,7 @@ use atoll_model::{CollatedOrder, Error, ErrorKind, ExactType, Result, SqlType, U
 use std::ops::Bound;
 
 /// Marker that precedes a non-NULL value in a nullable column.
-const PRESENT: u8 = 1;
+pub(super) const PRESENT: u8 = 1;
 /// Marker for NULL. Sorts after all values.
 pub(super) const NULL: u8 = 2;
 /// Array terminator. Sorts before all elements.
@@ -123,7 +123,7 @@ fn float64(v: f64) -> [u8; 8] {
 }
 
 /// Appends `bytes`, escaping `00` as `00 FF`, followed by the terminator `00 01`.
-fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
+pub(super) fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
     for part in bytes.split_inclusive(|b| *b == 0) {
         out.extend_from_slice(part);
         if part.last() == Some(&0) {
@@ -131,6 +131,17 @@ fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
         }
     }
     out.extend_from_slice(&[0, 1]);
+}
+
+/// Appends the bytes that [`write_escaped`] has written as all of `escaped`.
+pub(super) fn read_escaped(escaped: &[u8], out: &mut Vec<u8>) {
+    let mut bytes = escaped[..escaped.len().saturating_sub(2)].iter();
+    while let Some(byte) = bytes.next() {
+        out.push(*byte);
+        if *byte == 0 {
+            bytes.next();
+        }
+    }
 }
 
 /// Returns the prefix shared by all keys of one index of one fragment. Index 0 is the primary key.

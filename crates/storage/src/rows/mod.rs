@@ -19,6 +19,7 @@ mod key;
 mod leaderless;
 mod read;
 mod row;
+mod terms;
 mod write;
 
 pub(crate) use batch::BatchBuilder;

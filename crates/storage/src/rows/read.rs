@@ -8,9 +8,11 @@ use super::codec::TableCodec;
 use super::collated::CollatedScan;
 use super::entry::EntryDecoder;
 use super::row::{RowReader, corrupt, encode_row};
+use super::terms::TermScan;
 use super::write::KEY_PREFIX_LEN;
 use crate::kv::{KeySpan, Lookups, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
+use atoll_model::term_search::TermSearch;
 use atoll_model::{Column, Error, Result, Row, Value, effort};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,7 +24,8 @@ pub struct ScanPlan {
     pub columns: Vec<usize>,
     /// The index to scan, or 0 for the primary key.
     pub index: u16,
-    /// Lower bound, as values for the leading columns of the index.
+    /// Lower bound, as values for the leading columns of the index. For an index with terms, it can be a
+    /// [`TermSearch`] instead.
     pub lower: Bound<Vec<Value>>,
     /// Upper bound.
     pub upper: Bound<Vec<Value>>,
@@ -53,6 +56,8 @@ impl ScanPlan {
 enum Entries {
     Bytewise(Scan),
     Collated(Box<CollatedScan>),
+    /// This yields rows instead of index entries.
+    Terms(Box<TermScan>),
 }
 
 impl Entries {
@@ -61,6 +66,7 @@ impl Entries {
         match self {
             Entries::Bytewise(scan) => scan.next().transpose(),
             Entries::Collated(scan) => scan.next_entry(),
+            Entries::Terms(scan) => scan.next_row(),
         }
     }
 }
@@ -162,6 +168,11 @@ impl TableCodec {
         plan: &ScanPlan,
         is_likely_short: bool,
     ) -> Result<StoredRows> {
+        let remaining = plan.limit.unwrap_or(usize::MAX);
+        if let Some(scan) = self.search_terms(view, fragment, plan)? {
+            let scan = Some(Entries::Terms(Box::new(scan)));
+            return Ok(StoredRows { codec: self.clone(), fragment, rows: None, scan, only_row: None, remaining });
+        }
         let (scan, only_row) = match plan.fixed_values() {
             Some(key) if plan.index == 0 && key.len() == self.key.len() => {
                 (None, view.get(&self.row_key(fragment, key)?).transpose())
@@ -171,8 +182,15 @@ impl TableCodec {
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (Lookups::new(view.clone(), KEY_PREFIX_LEN), index));
-        let remaining = plan.limit.unwrap_or(usize::MAX);
         Ok(StoredRows { codec: self.clone(), fragment, rows, scan, only_row, remaining })
+    }
+
+    /// Starts the search that a plan has in place of a range.
+    fn search_terms(&self, view: &View, fragment: u32, plan: &ScanPlan) -> Result<Option<TermScan>> {
+        let index = self.indexes.iter().find(|index| index.id == plan.index && index.terms.is_some());
+        let Some(index) = index else { return Ok(None) };
+        let Some(search) = TermSearch::from_bound(&plan.lower) else { return Ok(None) };
+        TermScan::start(self, index, view, fragment, &search).map_err(|error| self.with_table_name(error))
     }
 
     fn entries(

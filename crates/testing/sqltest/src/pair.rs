@@ -3,7 +3,7 @@
 //! Invariant: the comparison is exact. It covers the text of each value, the names and types of the columns, the
 //! command tag, and the SQLSTATE.
 
-use crate::database::OPTIMIZE_SETTING;
+use crate::database::{OPTIMIZE_SETTING, VARY_PLANS_SETTING};
 use crate::reference::Reference;
 use crate::report::Verdict;
 use crate::server::TestServer;
@@ -37,13 +37,14 @@ pub(crate) struct Pair {
 }
 
 impl Pair {
-    /// Starts one test database for each entry of `push_down`, which says whether it pushes filters down.
+    /// Starts one test database for each entry of `push_down`, which says whether it optimizes and plans.
     pub fn new(reference: &Reference, push_down: &[bool]) -> Result<Self, Error> {
         let mut candidates = Vec::new();
         for &pushes_down in push_down {
             let server = TestServer::start(0)?;
             let mut client = server.connect()?;
             client.query(&format!("SET {OPTIMIZE_SETTING} = '{}'", if pushes_down { "on" } else { "off" }))?;
+            client.query(&format!("SET {VARY_PLANS_SETTING} = 'on'"))?;
             candidates.push(Candidate { client, pushes_down, _server: Some(server) });
         }
         Ok(Pair { reference: reference.connect()?, candidates, settings: String::new() })

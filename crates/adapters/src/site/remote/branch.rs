@@ -8,9 +8,10 @@ use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
-use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
+use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, TERM_SEARCH_VERSION};
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::term_search::TermSearch;
+use atoll_model::{CommitTime, Error, ErrorKind, HiddenValue, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
@@ -141,6 +142,8 @@ impl RemoteBranch {
     ) -> Result<Scan> {
         let table = self.numbered_definition(replica);
         let batch_size = scan.batch_size;
+        let can_search = self.node.peer.protocol_version() >= TERM_SEARCH_VERSION;
+        let scan = if can_search { scan } else { without_term_search(&replica.table, scan) };
         let number = self.stream.enqueue_request(request(table.replica_ref(replica, &self.node.peer), scan))?;
         Ok(Scan::new(self.stream.clone(), number, vec![table], Some(batch_size)))
     }
@@ -594,5 +597,18 @@ impl Voting for RemoteBranch {
             return Err(error);
         }
         self.end(Request::Vote(request)).await.map_err(Error::indeterminate)?
+    }
+}
+
+/// Replaces a search of an inverted index with a range that also has each of its rows once: one term, or the table.
+fn without_term_search(table: &Table, scan: ScanRequest) -> ScanRequest {
+    let index = scan.index.and_then(|id| table.index(id));
+    let Some(index) = index.filter(|index| index.hidden_column(HiddenValue::Terms).is_some()) else { return scan };
+    let Some(search) = TermSearch::from_bound(&scan.range.lower) else { return scan };
+    // A long lexeme is probably rare, and so is a trigram without a space.
+    let rarity = |term: &&[u8]| (!term.contains(&b' '), term.len());
+    match search.required_terms().max_by_key(rarity).filter(|_| !index.is_btree()) {
+        Some(term) => ScanRequest { range: KeyRange::prefix(vec![Value::Bytea(term.to_vec())]), ..scan },
+        None => ScanRequest { index: None, range: KeyRange::ALL, ..scan },
     }
 }

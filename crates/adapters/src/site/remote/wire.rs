@@ -32,6 +32,8 @@ use std::borrow::Cow;
 pub(super) const VERSION: u16 = 12;
 /// The first version with [`Command::CountWork`].
 pub(super) const WORK_VERSION: u16 = 12;
+/// The first version whose scans can have a [search](atoll_model::term_search) in place of a range.
+pub(super) const TERM_SEARCH_VERSION: u16 = 12;
 
 /// The version in every [`SenderHeader`], including those of release 0.4.0.
 pub(super) const MIN_VERSION: u16 = 2;

@@ -10,13 +10,14 @@ use super::expr::WireExpr;
 use super::types::{self, TypeTable, WireType};
 use super::values::{read_item, to_binary, write_item};
 use atoll_sql::algebra::{
-    Aggregate, AggregateCall, ArgumentOrder, Child, Column, ColumnId, CommonTable, CommonTableId, Computed,
-    ComputedIndex, ComputedKey, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit,
-    FunctionCall, Join, JoinKind, KeySearch, Limit, LockStrength, LockWait, Modify, Order, Plan, Recursion, Relation,
-    RowLock, Sample, Scan, SetOperation, SetOperator, SortKey, Subquery, SubqueryKind, Table, TableFunction, UniqueKey,
-    Window, WindowCall,
+    Access, Aggregate, AggregateCall, ArgumentOrder, Column, ColumnId, CommonTable, CommonTableId, Computed,
+    ComputedIndex, ComputedKey, Estimate, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit,
+    FunctionCall, Index, IndexKey, IndexKind, IndexRead, Join, JoinKind, KeySearch, Limit, LockStrength, LockWait,
+    Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder, SetOperation, SetOperator,
+    SortKey, Subplan, Subquery, SubqueryKind, Table, TableFunction, UniqueKey, Window, WindowCall,
 };
 use atoll_sql::catalog::{self, Function, TypeId};
+use atoll_sql::functions::index_terms::TermKind;
 use atoll_sql::stack;
 use atoll_sql::syntax::tree::Position;
 use atoll_sql::types::{Datum, Settings, Type};
@@ -166,7 +167,7 @@ macro_rules! converted {
     )+};
 }
 
-items!(bool, u32, usize, [u8; 32], WireExpr);
+items!(bool, u16, f64, u32, usize, [u8; 32], WireExpr);
 
 converted! {
     ColumnId as u32: |id| Some(id.0), |id| Some(ColumnId(id));
@@ -180,13 +181,18 @@ converted! {
 }
 
 structs! {
-    Table { columns, unique_keys, indexes, computed; oid, row_type_oid, schema, name, checks, view }
+    Table { columns, unique_keys, indexes, computed; oid, row_type_oid, schema, name, fragment_key, checks, view }
+    Index { id, kind, keys, member, is_unique, covered, tie_order; name }
+    IndexKey { column, sort_column, is_computed, is_ordered, is_exact }
+    Path { access, order, reads_rows }
+    IndexRead { index, equalities, has_range }
+    ScanOrder { requested, constants, keys, fixed_keys, is_sequential }
     Column { ty, not_null; name, default, collation }
     UniqueKey { columns, primary; name }
     Computed { indexes; generated, partition_keys, error }
     ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name, has_all_rows }
-    ComputedKey { expr, collation_key, search }
-    Scan { table, columns, row_id, sample, read, identifies_rows; alias }
+    ComputedKey { expr, collation_key, search, terms }
+    Scan { table, columns, row_id, sample, read, identifies_rows, paths, filter_only, hashed_rows; alias }
     TableFunction { expr, columns, expand }
     Join { kind, left, right, condition, lateral, lookup }
     Aggregate { keys, sets, calls, groupings }
@@ -194,6 +200,7 @@ structs! {
     ArgumentOrder { index, order }
     Order { descending, nulls_first }
     SortKey { expr, order }
+    Estimate { rows, sorted_keys; cost, executor }
     Window { partition_by, order_by, calls }
     WindowCall { call, ty, filter, frame }
     Frame<FrameOffset> { unit, start, end, exclusion }
@@ -215,6 +222,9 @@ enums! {
         16 CommonTableScan { id, columns, correlated }, 17 Recursion(recursion), 18 Modify(input, modify)
     }
     KeySearch { 0 None, 1 Ordered(number), 2 Terms(number) }
+    TermKind { 0 Items, 1 Cells, 2 SortKey }
+    IndexKind { 0 Rows, 1 Entries, 2 Inverted }
+    Access { 0 Table, 1 Address, 2 Index(read), 3 Skip(read), 4 Ranges(reads), 5 Union(reads), 6 Intersection(reads) }
     JoinKind { 0 Inner, 1 Left, 2 Right, 3 Full }
     SetOperator { 0 Union, 1 Intersect, 2 Except }
     SubqueryKind { 0 Exists, 1 Single, 2 Array, 3 Any, 4 All }
@@ -304,13 +314,15 @@ impl Wire for Arc<Table> {
     }
 }
 
-impl Wire for Child<Relation> {
+impl Wire for Subplan {
     fn put(&self, to: &mut Encoder) -> Option<()> {
-        stack::grow(|| Relation::put(self, to))
+        stack::grow(|| Relation::put(self, to))?;
+        self.estimate().put(to)
     }
 
     fn pull(from: &mut Decoder<'_>) -> Option<Self> {
-        stack::grow(|| Relation::pull(from)).map(Child::from)
+        let relation = stack::grow(|| Relation::pull(from))?;
+        Some(Subplan::new(relation, Estimate::pull(from)?))
     }
 }
 

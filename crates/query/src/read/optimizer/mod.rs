@@ -21,5 +21,5 @@ pub(super) use annotation::OperatorEstimates;
 pub(super) use placement::has_only_shareable_scans;
 pub(super) use rewrite::{has_join, order_joins};
 pub(super) use sizes::{KeyReduction, Size, Sizes};
+pub(crate) use tables::SampleUse;
 pub(super) use tables::Tables;
-pub(crate) use tables::{SampleUse, ScanSize};

@@ -20,6 +20,8 @@ use datafusion::physical_expr::create_physical_expr;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+/// The number of sampled rows on which a condition is evaluated.
+const MAX_EVALUATED_ROWS: usize = 2048;
 /// The number of passing rows from which a sample is more reliable than a formula.
 const MIN_SAMPLE_HITS: f64 = 4.0;
 /// The assumed selectivity of LIKE and IS NULL, and of all other conditions without a formula.
@@ -37,6 +39,7 @@ impl Sample<'_> {
     /// Returns for each row whether it satisfies a condition.
     fn evaluate(self, condition: &Expr) -> Option<BooleanBuffer> {
         let sample = (!condition.is_volatile()).then_some(&self.statistics.sample)?;
+        let sample = &sample[..sample.len().min(MAX_EVALUATED_ROWS)];
         let mut fields = Vec::new();
         let mut arrays = Vec::new();
         let null = Value::Null;

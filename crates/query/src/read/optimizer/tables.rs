@@ -34,13 +34,6 @@ pub(crate) enum SampleUse {
     Forbidden,
 }
 
-/// The estimated result of a scan.
-pub(crate) struct ScanSize {
-    pub(crate) rows: f64,
-    /// The number of distinct values in each column, by its name.
-    pub(crate) distinct: HashMap<String, f64>,
-}
-
 /// The source of statistics for one plan.
 #[derive(Clone, Copy)]
 pub(in crate::read) struct Tables<'a> {
@@ -96,13 +89,6 @@ impl<'a> Tables<'a> {
                 selectivity::filter(Estimate::of_rows(rows), conditions, None)
             }
         }
-    }
-
-    /// Estimates the rows of a scan that satisfy its own filters.
-    pub(in crate::read) fn scan_size(self, scan: &TableScan) -> ScanSize {
-        let estimate = self.scan(scan, &scan.filters.iter().collect::<Vec<_>>());
-        let distinct = estimate.columns.iter().map(|(column, values)| (column.name.clone(), values.distinct));
-        ScanSize { rows: estimate.rows, distinct: distinct.collect() }
     }
 
     /// Estimates the rows within the key ranges of a scan.

@@ -1,24 +1,22 @@
-//! EXPLAIN in PostgreSQL's layout: finds out which executor runs a statement, and describes its operators.
+//! EXPLAIN in PostgreSQL's layout: finds the program that runs a statement, and describes its operators.
 //!
 //! Invariants:
 //! - With ANALYZE, the statement takes its usual path, and the plan is that of the attempt that has finished.
-//! - Without ANALYZE, no operator runs. Estimates then predict whether the statement stays within the budget of the row
-//!   executor.
+//! - Without ANALYZE, no operator runs.
 
 mod operators;
 mod scans;
-mod selectivity;
 
 use super::batch::{self, Parts};
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::observer::{Observer, Record};
-use super::plan::RowPlan;
-use super::query::Budget;
-use super::shipping::{self, Shipper};
-use super::{full_scan, recursions};
+use super::plan::{Choices, RowPlan};
+use super::program::Program;
+use super::recursions;
+use super::shipping::Shipper;
 use crate::LoweredFunctions;
-use crate::explain::{Actual, CostModel, ExplainOptions, Explanation, Reads, Tree};
+use crate::explain::{Actual, ExplainOptions, Explanation, Reads, Tree};
 use crate::node_address::address;
 use crate::read::DescribeOptions;
 use atoll_model::Result;
@@ -26,10 +24,11 @@ use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::Execution;
 use atoll_ports::work::{self, Chain};
 use atoll_sql::algebra::Relation;
+use atoll_sql::planner::Executors;
 use atoll_sql::types::Datum;
 use futures::{FutureExt, TryStreamExt};
-use operators::{DescribedPart, Describer, Statement};
-use scans::ScanPlan;
+use operators::{DescribedPart, Describer, State};
+use scans::Statement;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,31 +41,47 @@ pub(super) async fn explain(
     options: &ExplainOptions,
 ) -> Result<Vec<String>> {
     let started_at = Instant::now();
+    load_statistics(plan, &cx).await?;
     let observer = Arc::new(Observer::new(plan));
-    let cx = RunContext { observer: options.analyze.then(|| observer.clone()), ..cx };
+    let cx = RunContext { observer: Some(observer.clone()), ..cx };
     let chain = options.analyze.then(Chain::default);
     let past = work::within(chain.as_ref(), cx.at_system_times(plan, parameters)).await?;
     let cx = past.unwrap_or(cx);
-    let environment = StatementEnvironment::new(plan, &cx);
-    let scans = scans::plan_scans(plan, &cx, parameters, &environment).boxed().await?;
-    let qualifies = options.verbose || count_sources(plan) > 1;
-    let statement = Statement { plan, parameters, environment: &environment, scans: &scans, qualifies };
 
-    let (record, execution) = if options.analyze {
-        let (duration, count) =
-            work::within(chain.as_ref(), run(plan, cx.clone(), parameters.to_vec()).boxed()).await?;
-        let mut record = observer.take_record();
-        add_point_change(plan, &mut record, duration, count);
-        add_shipped_query(plan, &mut record, duration);
-        let execution = duration.saturating_sub(record.planning);
-        (record, Some(execution))
+    let (mut record, outcome) = if options.analyze {
+        let outcome = work::within(chain.as_ref(), run(plan, cx.clone(), parameters.to_vec()).boxed()).await?;
+        (observer.take_record(), Some(outcome))
     } else {
-        (predict(statement, &cx).boxed().await?, None)
+        (predict(plan, &cx, parameters).boxed().await?, None)
     };
+    let program = record.program.take().unwrap_or_else(|| plan.program(&cx, parameters, Executors::Rows));
+    if let Some((duration, count)) = outcome {
+        add_point_change(plan, &program, &mut record, duration, count);
+        add_shipped_query(&program, &mut record, duration);
+    }
+    let execution = outcome.map(|(duration, _)| duration.saturating_sub(record.planning));
     let work = chain.map(|chain| chain.finish());
-    let (tree, reads) = describe(statement, &cx, record, options).boxed().await?;
+
+    let environment = StatementEnvironment::new(plan, &cx);
+    let qualifies = options.verbose || count_sources(plan) > 1;
+    let statement = Statement { plan, algebra: &program.algebra, parameters, environment: &environment, qualifies };
+    let (tree, reads) = describe(statement, &program, &cx, record, options).boxed().await?;
     let planning = started_at.elapsed().saturating_sub(execution.unwrap_or_default());
     Ok(Explanation { tree, reads, planning, execution, work }.lines(options, &plan.catalog))
+}
+
+/// Waits for the statistics that other statements leave to the background, so that the plan is the one that will last.
+async fn load_statistics(plan: &RowPlan, cx: &RunContext) -> Result<()> {
+    if plan.choices != Choices::Several {
+        return Ok(());
+    }
+    for id in &plan.summary.scanned {
+        cx.interrupt.check()?;
+        if let Some(table) = plan.catalog.tables().get(id) {
+            cx.cluster.sites().load_statistics(table).await;
+        }
+    }
+    Ok(())
 }
 
 /// Counts the tables and the other sources of rows. The columns of a single one need no alias.
@@ -84,7 +99,7 @@ async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Res
     let started_at = Instant::now();
     // A point plan has no operators to measure. The evaluator makes the same lookup, but a change in more requests.
     let execution = if plan.is_point() && !plan.writes() {
-        super::run_in_evaluator(plan, cx, parameters).boxed().await?
+        super::run_query(plan, cx, parameters).boxed().await?
     } else {
         super::run(plan, cx, parameters).await?
     };
@@ -98,12 +113,12 @@ async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Res
 }
 
 /// Measures a change that has run as a point plan. Each operator below the root stands for the `count` changed rows.
-fn add_point_change(plan: &RowPlan, record: &mut Record, duration: Duration, count: u64) {
+fn add_point_change(plan: &RowPlan, program: &Program, record: &mut Record, duration: Duration, count: u64) {
     if !(plan.is_point() && plan.writes() && record.actuals.is_empty()) {
         return;
     }
     record.point_rows = Some(count as usize);
-    for operator in plan.algebra.root.operators() {
+    for operator in program.algebra.root.operators() {
         let rows = if matches!(operator, Relation::Modify(..)) { 0 } else { count };
         let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };
         record.actuals.insert(address(operator), actual);
@@ -111,45 +126,34 @@ fn add_point_change(plan: &RowPlan, record: &mut Record, duration: Duration, cou
 }
 
 /// Measures the root of a shipped query, which no operator on this node has read.
-fn add_shipped_query(plan: &RowPlan, record: &mut Record, duration: Duration) {
+fn add_shipped_query(program: &Program, record: &mut Record, duration: Duration) {
     if let Some(reads) = record.shipped_to.and_then(|group| record.sites.get(&group)) {
         let rows = reads.rows as u64;
         let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };
-        record.actuals.entry(address(&plan.algebra.root)).or_insert(actual);
+        record.actuals.entry(address(&program.algebra.root)).or_insert(actual);
     }
 }
 
-/// Makes the choices of [`super::run`], with estimates in place of its budgets.
-async fn predict(statement: Statement<'_>, cx: &RunContext) -> Result<Record> {
-    if let Some(record) = predict_without_parts(statement, cx) {
-        return Ok(record);
+/// Makes the choices of [`super::run`].
+async fn predict(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Record> {
+    if let Some(Shipper { program, group, .. }) = Shipper::new(plan, cx, parameters, None) {
+        return Ok(Record { program: Some(program), shipped_to: Some(group), ..Record::default() });
     }
-    match Parts::plan(statement.plan, cx, statement.parameters, recursions::placeholders(statement.plan, cx)).await {
-        Ok(parts) => Ok(Record { parts: parts.summaries(), ..Record::default() }),
-        Err(error) if batch::may_be_own_limit(statement.plan, &error) => Ok(Record::default()),
+    let program = plan.program(cx, parameters, plan.executors(cx));
+    if !program.uses_batches {
+        return Ok(Record { program: Some(program), ..Record::default() });
+    }
+    let planned = Parts::plan(plan, &program, cx, parameters, recursions::placeholders(plan, &program, cx)).await;
+    match planned {
+        Ok(parts) => Ok(Record { program: Some(program), parts: parts.summaries(), ..Record::default() }),
+        Err(error) if batch::may_be_own_limit(plan, &error) => Ok(Record::default()),
         Err(error) => Err(error),
     }
 }
 
-/// Returns `None` if the batch executor takes part.
-fn predict_without_parts(statement: Statement<'_>, cx: &RunContext) -> Option<Record> {
-    let Statement { plan, parameters, .. } = statement;
-    let (tree, _) = Describer::new(statement).describe();
-    let steps = CostModel::STEPS.total(&tree);
-    let lookups = CostModel::LOOKUPS.total(&tree);
-    if let Some(group) = Shipper::new(plan, cx, parameters).and_then(|shipper| shipper.group_for(steps)) {
-        return Some(Record { shipped_to: Some(group), ..Record::default() });
-    }
-    let is_small = || {
-        !plan.writes()
-            && Budget::of(plan, cx).is_some_and(|budget| budget.admits(steps, lookups))
-            && !full_scan::is_required(plan, &*cx.cluster, parameters)
-    };
-    (!plan.may_be_large || !cx.allows_batches || is_small()).then(Record::default)
-}
-
 async fn describe(
     statement: Statement<'_>,
+    program: &Program,
     cx: &RunContext,
     record: Record,
     options: &ExplainOptions,
@@ -165,25 +169,26 @@ async fn describe(
         sample_use: batch::sample_use(plan),
     };
     let mut described = HashMap::new();
-    for relation in plan.algebra.root.operators() {
+    for relation in program.algebra.root.operators() {
         let Some(part) = parts.remove(&address(relation)) else { continue };
         let (node, names) = part.plan.describe(&cx.engine, part_options, &mut tree, &mut reads).await?;
         described.insert(address(relation), DescribedPart::new(node, &names, &part));
     }
-    let shipped = shipping::shipped_relation(plan).zip(shipped_to);
+    let shipped = program.shipment.get().and_then(Option::as_ref).zip(shipped_to);
     let describer = Describer {
+        statement,
         tree,
         parts: described,
         actuals: options.analyze.then_some(&actuals),
-        shipped: shipped.map(|(relation, group)| (address(relation), plan.catalog.sites().name_of(group))),
+        shipped: shipped.map(|(shipment, group)| (shipment.relation, plan.catalog.sites().name_of(group))),
         lists_outputs: options.verbose,
-        ..Describer::new(statement)
+        state: State::default(),
     };
-    let (tree, scans) = describer.describe();
-    for (ScanPlan { scan, .. }, fragments) in scans {
+    let (tree, scans) = describer.describe(program.estimate);
+    for (table, fragments) in scans {
         // The scans that have run on this node have recorded their sites.
         if !options.analyze || shipped_to.is_some() || point_rows.is_some() {
-            let reader = cx.reader_of(plan, &scan.table)?;
+            let reader = cx.reader_of(plan, table)?;
             let mut rows = point_rows.unwrap_or(0);
             for &position in &fragments.kept {
                 let site = reader.txn.site_for_read(&FragmentRef { table: fragments.table.clone(), position });

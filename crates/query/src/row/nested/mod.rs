@@ -21,12 +21,10 @@ use super::point::{PointContext, run_point};
 use super::query;
 use atoll_model::{Error, ErrorKind, Result, Table};
 use atoll_ports::session::Execution;
+use atoll_sql::planner::{Executors, Target};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-
-/// The budget within which a nested query is first tried row by row, in checks for an interrupt.
-const ROW_EXECUTOR_CHECKS: u32 = 16;
 
 /// How a nested statement runs.
 #[derive(Clone, Copy)]
@@ -136,23 +134,26 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
     if plan.writes_or_locks() {
         return attempts::run(plan, cx, parameters, max_rows).await;
     }
-    let mut environment = StatementEnvironment::new(plan, cx);
     let mut backend = TransactionBackend::new(plan, cx, false);
-    let is_shipped = backend.ship(parameters, max_rows).await?;
+    let shipped = backend.ship(parameters, max_rows).await?;
+    let program =
+        shipped.unwrap_or_else(|| plan.program(cx, parameters, Target { executors: executors(plan, cx), max_rows }));
+    if program.uses_batches {
+        backend.abandon();
+        let rows = query::collect(plan, program, cx, parameters, max_rows).await?;
+        return Ok(Outcome { count: rows.len() as u64, rows });
+    }
+    let environment = StatementEnvironment::new(plan, cx);
+    let result = attempts::evaluate(&program, parameters, &mut backend, &environment, max_rows).await;
+    backend.abandon();
+    result
+}
+
+/// Returns the executors for a query of a routine. It can run for each row of another, so it is always chosen by cost.
+fn executors(plan: &RowPlan, cx: &RunContext) -> Executors {
     // The batch executor cannot hide writes.
     let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables().get(id));
     let is_current = |table: &Arc<Table>| matches!(cx.nesting.hidden_writes(None, table), Ok(None));
-    if !is_shipped && plan.may_be_large && cx.allows_batches && !plan.has_effects && scanned.all(is_current) {
-        environment = environment.with_budget(ROW_EXECUTOR_CHECKS);
-    }
-    let mark = cx.mark_cursors(plan);
-    let result = attempts::evaluate(plan, parameters, &mut backend, &environment, max_rows).await;
-    backend.abandon();
-    if !environment.is_over_budget() {
-        return result;
-    }
-    cx.rewind_cursors(mark.as_ref())?;
-    let mut rows = query::query_rows(plan, cx, parameters).await?;
-    rows.truncate(max_rows.unwrap_or(usize::MAX));
-    Ok(Outcome { count: rows.len() as u64, rows })
+    let may_use_batches = plan.may_use_batches(cx) && !plan.has_effects && scanned.all(is_current);
+    if may_use_batches { Executors::Cheapest } else { Executors::Rows }
 }

@@ -11,7 +11,6 @@ use super::environment::HostEnvironment;
 use super::plan::{Arguments, HostedPlan};
 use crate::lower::wire::{DecodedRelation, read_item, read_value, write_value};
 use crate::row::history;
-use crate::row::query::SMALL_RESULT_BYTES;
 use crate::row::row_source::BranchReader;
 use crate::row::usage::Usage;
 use atoll_model::{Error, ErrorKind, Result};
@@ -28,6 +27,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::Instant;
 
+/// The size of a result beyond which a query is declined.
+const MAX_RESULT_BYTES: usize = 4 << 20;
 /// The maximum encoded size of the cached plans. A decoded plan is tens of times larger.
 const MAX_CACHE_BYTES: usize = 1 << 20;
 /// What each column and fragment adds to that size, because a plan keeps the definitions of its tables.
@@ -134,7 +135,7 @@ async fn evaluate(
     let mut count = 0;
     let mut bytes = Vec::new();
     let mut ids = Vec::new();
-    let mut usage = Usage::up_to(SMALL_RESULT_BYTES);
+    let mut usage = Usage::up_to(MAX_RESULT_BYTES);
     let mut execution = Execution::of_relation(root, *columns, parameters, &mut *backend, environment)?;
     while max_rows.is_none_or(|limit| count < limit) && execution.advance().await? {
         count += 1;

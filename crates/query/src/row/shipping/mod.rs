@@ -15,9 +15,10 @@ pub use host::ShippedPlans;
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::output;
 use super::plan::RowPlan;
+use super::program::Program;
 use super::shipment::Shipment;
-use super::{full_scan, output, query};
 use crate::lower::wire::{read_value, write_item, write_value};
 use crate::metrics;
 use crate::read::DistributionMode;
@@ -25,24 +26,31 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteId};
 use atoll_ports::group::Blob;
 use atoll_ports::shipping::{ShippedOutcome, ShippedQuery, ShippedResult, ShippedTable};
-use atoll_sql::algebra::{ColumnId, Relation};
+use atoll_sql::algebra::ColumnId;
 use atoll_sql::eval::{Evaluator, StoredRow, TableRows};
+use atoll_sql::planner::{Executors, Target, cost};
 use atoll_sql::types::Datum;
 use plan::Arguments;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The checks for an interrupt, one every 1,024 steps, after which the batch executor is likely to be faster.
-const SMALL_QUERY_CHECKS: u32 = 16;
-/// The same limit for a query whose lookups the batch executor cannot take over.
-const LOOKUP_QUERY_CHECKS: u32 = 4096;
+/// The least number of checks for an interrupt, one every 1,024 steps, after which the host declines a query that the
+/// batch executor could run. The session's node cannot see that its estimate was wrong, and the host has no catalog.
+const MIN_CHECKS: u32 = 16;
+/// The greatest such number, which also applies to a query whose lookups the batch executor cannot take over.
+const MAX_CHECKS: u32 = 4096;
+/// The estimated cost that allows one more check. A check takes several times as long.
+const COST_PER_CHECK: f64 = 25.0;
 
 /// A statement that can be shipped now.
 pub(super) struct Shipper<'a> {
     plan: &'a RowPlan,
     cx: &'a RunContext,
     parameters: &'a [Datum],
-    shipment: &'a Shipment,
-    group: SiteId,
+    max_rows: Option<usize>,
+    pub(super) program: Arc<Program>,
+    shipment: Arc<Shipment>,
+    pub(super) group: SiteId,
     max_checks: Option<u32>,
 }
 
@@ -56,24 +64,21 @@ pub(super) enum Shipped {
 /// The rows of the shipped part of a plan.
 pub(super) struct ShippedRows {
     rows: Vec<Vec<Datum>>,
+    /// The address of the relation whose rows these are.
+    pub(super) relation: usize,
     pub(super) columns: Vec<ColumnId>,
     /// The number of fragments that were read.
     pub(super) fragments: usize,
 }
 
-/// Returns true if `relation` is the part of a plan that is shipped.
-pub(super) fn is_shipped_part(plan: &RowPlan, relation: &Relation) -> bool {
-    shipped_relation(plan).is_some_and(|part| std::ptr::eq(part, relation))
-}
-
-/// Returns the part of a plan that is shipped, if any part is.
-pub(super) fn shipped_relation(plan: &RowPlan) -> Option<&Relation> {
-    plan::shipped_part(plan).map(|(part, _)| part)
-}
-
 impl<'a> Shipper<'a> {
-    /// Returns `None` if the statement must run on the session's node.
-    pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, parameters: &'a [Datum]) -> Option<Self> {
+    /// Returns `None` if the statement must run on the session's node. A query stops after `max_rows`.
+    pub(super) fn new(
+        plan: &'a RowPlan,
+        cx: &'a RunContext,
+        parameters: &'a [Datum],
+        max_rows: Option<usize>,
+    ) -> Option<Self> {
         let group = *plan.sources.sites.first().filter(|_| plan.sources.sites.len() == 1 && cx.small_plans)?;
         if !plan.catalog.sites().is_group(group)
             || !plan.reads_remote_site(&*cx.cluster)
@@ -83,53 +88,56 @@ impl<'a> Shipper<'a> {
         {
             return None;
         }
-        let shipment = plan.shipment.get_or_init(|| Shipment::of(plan, group).map(Box::new)).as_deref()?;
-        let max_checks = if !(plan.may_be_large && cx.allows_batches) {
+        let target = |executors| Target { executors, max_rows };
+        let program = plan.hosted_program(cx, parameters, target(Executors::Rows));
+        let shipment = program.shipment.get_or_init(|| Shipment::of(plan, &program, group).map(Arc::new)).clone()?;
+        let cost = program.estimate.cost_of_first(max_rows.map_or(f64::INFINITY, |rows| rows as f64));
+        let suits_batches = || plan.hosted_program(cx, parameters, target(Executors::Cheapest)).uses_batches;
+        let max_checks = if !plan.may_use_batches(cx) {
             None
         } else if shipment.repeats_lookups {
-            Some(LOOKUP_QUERY_CHECKS)
-        } else if plan.is_likely_short() || !full_scan::is_required(plan, &*cx.cluster, parameters) {
-            Some(SMALL_QUERY_CHECKS)
-        } else {
+            Some(MAX_CHECKS)
+        } else if cost > cost::BATCH_STARTUP && suits_batches() {
             return None;
+        } else {
+            Some(((cost / COST_PER_CHECK) as u32).clamp(MIN_CHECKS, MAX_CHECKS))
         };
         let sees_all_writes = |own: &ShippedTable| matches!(cx.nesting.hidden_writes(None, &own.table), Ok(None));
         let is_ready = shipment.tables.iter().all(sees_all_writes) && shipment.history.begin_run();
-        is_ready.then_some(Shipper { plan, cx, parameters, shipment, group, max_checks })
-    }
-
-    /// Returns the group, unless its host is expected to decline a statement that takes this many steps.
-    pub(super) fn group_for(&self, steps: f64) -> Option<SiteId> {
-        self.max_checks.is_none_or(|checks| query::allows_steps(checks, steps)).then_some(self.group)
+        is_ready.then_some(Shipper { plan, cx, parameters, max_rows, program, shipment, group, max_checks })
     }
 
     /// Runs a client's query that does not lock. Returns `None` if the host declines it.
     pub(super) async fn query(self) -> Result<Option<Vec<Row>>> {
         let plan = self.plan;
         plan.declare_reads(&*self.cx.txn, true);
-        let Shipped::Rows(ShippedRows { rows, fragments, .. }) = self.run(None).await? else { return Ok(None) };
+        let Shipped::Rows(ShippedRows { rows, fragments, .. }) = self.run().await? else { return Ok(None) };
         metrics::record_statement(fragments);
         rows.iter().map(|row| output::row(plan, row, &plan.settings)).collect::<Result<_>>().map(Some)
     }
 
-    /// Runs the shipped part, which stops after `max_rows`.
-    pub(super) async fn run(self, max_rows: Option<usize>) -> Result<Shipped> {
-        let Some(arguments) = self.arguments(max_rows).await else { return Ok(Shipped::Declined) };
+    /// Runs the shipped part.
+    pub(super) async fn run(self) -> Result<Shipped> {
+        let Some(arguments) = self.arguments().await else { return Ok(Shipped::Declined) };
         let ShippedResult { outcome, reads, .. } = self.send(arguments).await?;
         let shipped = match outcome {
             ShippedOutcome::Rows(count, values) => {
                 let invalid = || Error::new(ErrorKind::ProtocolViolation, "invalid result of a shipped query");
                 let rows = self.decode(count, &values.0).ok_or_else(invalid)?;
                 if let Some(observer) = self.cx.observer_of(self.plan) {
-                    observer.record_shipment(self.group, count, values.0.len());
+                    observer.record_shipment(self.program.clone(), self.group, count, values.0.len());
                 }
-                Shipped::Rows(ShippedRows { rows, columns: self.shipment.columns.clone(), fragments: reads.len() })
+                let columns = self.shipment.columns.clone();
+                Shipped::Rows(ShippedRows { rows, relation: self.shipment.relation, columns, fragments: reads.len() })
             }
             ShippedOutcome::StaleSnapshot => Shipped::StaleSnapshot,
             ShippedOutcome::Declined | ShippedOutcome::UnknownPlan => {
                 self.shipment.history.record_large();
                 // The shipped runs say nothing about the work that now happens on this node.
                 self.plan.history.record_steps(u64::MAX);
+                if matches!(outcome, ShippedOutcome::Declined) {
+                    self.plan.history.record_large();
+                }
                 Shipped::Declined
             }
         };
@@ -138,15 +146,15 @@ impl<'a> Shipper<'a> {
     }
 
     /// Returns `None` if a value has no encoding or cannot be computed. The statement might never need that value.
-    async fn arguments(&self, max_rows: Option<usize>) -> Option<Blob> {
-        let Shipper { plan, cx, parameters, shipment, max_checks, .. } = *self;
+    async fn arguments(&self) -> Option<Blob> {
+        let Shipper { plan, cx, parameters, max_rows, max_checks, .. } = *self;
         let transaction_start = cx.session.transaction_start();
         let mut bytes = Vec::with_capacity(64);
         write_item(&Arguments { transaction_start, statement_start: cx.started_at, max_checks, max_rows }, &mut bytes)?;
         for (value, ty) in parameters.iter().zip(&plan.algebra.parameters) {
             write_value(value, ty, &plan.settings, &mut bytes)?;
         }
-        for call in &shipment.session_calls {
+        for call in &self.shipment.session_calls {
             let environment = StatementEnvironment::new(plan, cx);
             let mut backend = TransactionBackend::for_expressions(plan, cx);
             let mut evaluator = Evaluator::new(&plan.algebra, parameters, &mut backend, &environment);
@@ -157,7 +165,7 @@ impl<'a> Shipper<'a> {
     }
 
     async fn send(&self, arguments: Blob) -> Result<ShippedResult> {
-        let Shipment { id, encoded, tables, lock_wait, is_sent, .. } = self.shipment;
+        let Shipment { id, encoded, tables, lock_wait, is_sent, .. } = &*self.shipment;
         let mut query = ShippedQuery { plan_id: *id, plan: None, arguments, lock_wait: *lock_wait };
         if is_sent.load(Ordering::Relaxed) {
             let result = self.cx.txn.run_shipped(self.group, tables, &query).await?;
@@ -171,7 +179,7 @@ impl<'a> Shipper<'a> {
     }
 
     fn decode(&self, count: usize, mut bytes: &[u8]) -> Option<Vec<Vec<Datum>>> {
-        let types = &self.plan.algebra.column_types;
+        let types = &self.program.algebra.column_types;
         let mut rows = Vec::with_capacity(count.min(bytes.len()));
         for _ in 0..count {
             let mut row = Vec::with_capacity(self.shipment.columns.len());

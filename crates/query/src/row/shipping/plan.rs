@@ -6,10 +6,12 @@
 use crate::lower::wire::{
     DecodedRelation, References, WireEnvironment, read_item, read_relation, write_item, write_relation,
 };
+use crate::node_address::address;
 use crate::read::plan_format;
 use crate::row::environment::StatementEnvironment;
 use crate::row::history::History;
 use crate::row::plan::RowPlan;
+use crate::row::program::Program;
 use crate::row::shipment::Shipment;
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
@@ -52,8 +54,8 @@ pub(super) struct Arguments {
 }
 
 /// Returns a whole query, or the input of a change together with that change.
-pub(super) fn shipped_part(plan: &RowPlan) -> Option<(&Relation, Option<&Modify>)> {
-    let mut relation = &plan.algebra.root;
+pub(super) fn shipped_part<'p>(plan: &RowPlan, program: &'p Program) -> Option<(&'p Relation, Option<&'p Modify>)> {
+    let mut relation = &program.algebra.root;
     if !plan.writes() {
         return Some((relation, None));
     }
@@ -68,7 +70,7 @@ pub(super) fn shipped_part(plan: &RowPlan) -> Option<(&Relation, Option<&Modify>
 
 impl Shipment {
     /// Encodes a plan that reads only from `group`. Returns `None` if it cannot be shipped.
-    pub(super) fn of(plan: &RowPlan, group: SiteId) -> Option<Shipment> {
+    pub(super) fn of(plan: &RowPlan, program: &Program, group: SiteId) -> Option<Shipment> {
         let needs_session = plan.has_effects || plan.summary.locks_ahead();
         if needs_session
             || plan.is_point()
@@ -77,9 +79,9 @@ impl Shipment {
         {
             return None;
         }
-        let (relation, change) = shipped_part(plan)?;
+        let (relation, change) = shipped_part(plan, program)?;
         let mut body = Vec::new();
-        let References { tables: bound, session_calls } = write_relation(relation, &plan.algebra, &mut body)?;
+        let References { tables: bound, session_calls } = write_relation(relation, &program.algebra, &mut body)?;
         let columns = relation.columns();
         let operators = relation.operators();
         let target = match change {
@@ -113,6 +115,7 @@ impl Shipment {
             encoded: Blob(encoded.into()),
             lock_wait: tables.iter().any(|own| own.is_locked).then_some(wait),
             tables,
+            relation: address(relation),
             columns,
             session_calls,
             repeats_lookups: operators.into_iter().any(repeats_lookups),

@@ -109,6 +109,7 @@ fn define(
     let key =
         create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key)).transpose()?;
     placement::apply_placement(&mut table, key.as_ref(), options, binder.catalog)?;
+    index::bind_placed_table(binder, &mut table)?;
     table.may_start_unspread &= create.kind != ObjectKind::Topic;
     if let Some(adopted) = adopted {
         return adopt(binder, table, adopted, create.query.is_some());

@@ -10,7 +10,7 @@ use crate::ddl::names::wrong_kind;
 use crate::ddl::{Binder, BoundDdl, undefined_table};
 use atoll_model::{
     CatalogCommand, Deferral, Error, ErrorKind, IndexDefinition, IndexKey, KeyEncoding, KeySource, NamedObject,
-    NewIndex, NewTable, RelationId, Result, Table,
+    NewIndex, NewTable, RelationId, Replication, Result, Table,
 };
 use atoll_query::schema;
 use atoll_query::system::check_operator_class;
@@ -100,9 +100,10 @@ pub(crate) fn add(binder: &Binder<'_>, table: &Table, mut index: NewIndex, bound
     for column in table.columns.iter().filter(|own| primary && !own.not_null && index.columns.contains(&own.name)) {
         bound.steps.push(validation::not_null(binder.catalog, &table.name, &column.name));
     }
+    let has_only_terms = keys.iter().any(|key| key.encoding.has_terms() && key.operator.is_none());
     if keys.iter().all(|key| key.encoding == KeyEncoding::Omitted) {
         bound.notice("00000", format!("the index is recorded but not built: {method} is not implemented for its keys"));
-    } else if keys.iter().any(|key| key.encoding == KeyEncoding::Terms) && !schema::is_embedded(binder.catalog, table) {
+    } else if has_only_terms && !schema::is_embedded(binder.catalog, table) {
         bound.notice("00000", "the index is not used while an external database stores rows of the table".to_owned());
     }
     bound.apply(CatalogCommand::CreateIndex { table: table.name.clone(), index });
@@ -111,11 +112,24 @@ pub(crate) fn add(binder: &Binder<'_>, table: &Table, mut index: NewIndex, bound
 
 /// Binds the generated columns and the indexes of a new table.
 pub(crate) fn bind_new_table(binder: &Binder<'_>, new: &mut NewTable) -> Result<()> {
-    let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
-    let table = Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect());
+    let table = draft(binder, new);
     let row = schema::row_of(binder.catalog, &table)?;
     new.columns.iter_mut().try_for_each(|column| generated::bind_in(binder, &row, column))?;
     new.uniques.iter_mut().try_for_each(|index| bind(binder, &table, index))
+}
+
+/// Binds the indexes of a new table again if its placement has made it leaderless, which limits how keys are stored.
+pub(crate) fn bind_placed_table(binder: &Binder<'_>, new: &mut NewTable) -> Result<()> {
+    if !matches!(new.replication, Replication::Leaderless(_)) {
+        return Ok(());
+    }
+    let table = Table { replication: new.replication.clone(), ..draft(binder, new) };
+    new.uniques.iter_mut().filter(|index| index.definition.is_some()).try_for_each(|index| bind(binder, &table, index))
+}
+
+fn draft(binder: &Binder<'_>, new: &NewTable) -> Table {
+    let columns = new.columns.iter().zip(1..).map(|(column, id)| generated::draft_column(column, id));
+    Table::new(RelationId(binder.catalog.next_id()), new.name.clone(), columns.collect())
 }
 
 /// Validates an index against its table, and chooses how its keys are stored.
@@ -131,13 +145,14 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     if let Some(predicate) = &mut definition.predicate {
         generated::bind_text(binder, &row, predicate, RowUsage::IndexPredicate)?;
     }
+    let allows_new_forms = binder.all_nodes_upgraded && can_have_hidden_columns(binder, table);
     for key in &mut definition.keys {
         let values = bind_key(binder, table, &row, key)?;
         if let Some(class) = &key.operator_class {
             check_operator_class(binder.catalog, binder.identity.database, &declared.method, class, &values.ty)?;
         }
         key.operator_class.take_if(|class| key.options.is_empty() && index_method::is_default_class(class, &values.ty));
-        key.encoding = index_method::encoding(&declared, key, &values)?;
+        key.encoding = index_method::encoding(&declared, key, &values, allows_new_forms)?;
         // Other keys store the strings themselves, and can get a collated order.
         let names_default = key.collation.as_deref().is_some_and(|name| name.ends_with("\"default\""));
         let only_sorts = declared.method == "btree" && !declared.unique && !declared.is_exclusion();
@@ -148,6 +163,12 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     }
     *index = NewIndex::declare(index.name.take(), definition, index.constraint);
     Ok(())
+}
+
+fn can_have_hidden_columns(binder: &Binder<'_>, table: &Table) -> bool {
+    table.leaderless().is_none()
+        && !binder.catalog.topics().contains_key(&table.id)
+        && table.fragments.iter().all(|fragment| fragment.adopted.is_empty())
 }
 
 /// Returns true if a key of this type can be part of a [collated order](atoll_model::CollatedOrder).

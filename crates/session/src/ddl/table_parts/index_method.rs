@@ -55,11 +55,13 @@ pub(crate) struct KeyValues<'a> {
     pub(crate) is_deterministic: bool,
 }
 
-/// Chooses the form in which a key is stored.
+/// Chooses the form in which a key is stored. Without `allows_new_forms`, it is one that release 0.4 reads, and that
+/// needs hidden columns only where that release does.
 pub(super) fn encoding(
     definition: &IndexDefinition<String>,
     key: &IndexKey<String>,
     values: &KeyValues<'_>,
+    allows_new_forms: bool,
 ) -> Result<KeyEncoding> {
     let method = definition.method.as_str();
     let ty = &values.ty;
@@ -67,20 +69,44 @@ pub(super) fn encoding(
     let is_set = ty.element().is_some() || matches!(ty.id, TypeId::INET | TypeId::CIDR);
     let has_terms = ty.element().is_some() || matches!(ty.id, TypeId::JSONB | TypeId::TSVECTOR | TypeId::HSTORE);
     let has_trigrams = key.operator_class.as_deref().is_some_and(|class| class.ends_with("_trgm_ops"));
+    let intervals = if allows_new_forms { KeyEncoding::SearchableIntervals } else { KeyEncoding::Intervals };
     match (method, key.operator.as_deref()) {
-        (_, Some("&&")) if is_range || is_set => Ok(KeyEncoding::Intervals),
-        (_, Some("-|-")) if is_range => Ok(KeyEncoding::Intervals),
+        (_, Some("&&")) if is_range || is_set => Ok(intervals),
+        (_, Some("-|-")) if is_range => Ok(intervals),
         ("btree" | "hash", None) | (_, Some("=" | "<>")) => ordered_encoding(definition, values),
         (_, Some(operator)) => Err(Error::unsupported(format!(
             "operator {operator} on type {} is not supported in exclusion constraints",
             ty.name()
         ))
         .hint("Use = or <> on any type, && on ranges, arrays and networks, or -|- on ranges.")),
-        ("gin" | "gist", None) if has_terms || (has_trigrams && ty.id != TypeId::CITEXT) => Ok(KeyEncoding::Terms),
+        ("gin" | "gist", None) if has_trigrams && ty.id == TypeId::CITEXT && !allows_new_forms => {
+            Ok(KeyEncoding::Omitted)
+        }
+        ("gin" | "gist", None) if has_terms || has_trigrams => Ok(KeyEncoding::Terms),
         ("ivfflat", None) if ty.id == TypeId::VECTOR => Ok(KeyEncoding::Omitted),
         ("hnsw" | "ivfflat", None) if key.operator_class.is_none() => Err(no_operator_class(ty, method)),
         _ if ty.id == TypeId::JSON => Err(no_operator_class(ty, method)),
-        _ => Ok(KeyEncoding::Omitted),
+        ("hnsw" | "ivfflat", None) => Ok(KeyEncoding::Omitted),
+        _ if !allows_new_forms || has_terms => Ok(KeyEncoding::Omitted),
+        _ if is_range || matches!(ty.id, TypeId::POINT | TypeId::BOX | TypeId::POLYGON | TypeId::CIRCLE) => {
+            Ok(KeyEncoding::Cells)
+        }
+        _ => scalar_encoding(definition, values),
+    }
+}
+
+/// Chooses the form of a scalar key in an index that is not declared as a B-tree.
+fn scalar_encoding(definition: &IndexDefinition<String>, values: &KeyValues<'_>) -> Result<KeyEncoding> {
+    let id = values.ty.id;
+    let is_scalar = id.is_ordered() && !matches!(id, TypeId::RECORD | TypeId::TSQUERY | TypeId::VECTOR);
+    // A B-tree needs no hidden column, but rejects long values and the earlier form of intervals.
+    let is_short = (id.info().length > 0 && id != TypeId::INTERVAL) || id == TypeId::NUMERIC;
+    if !is_scalar || !values.is_deterministic {
+        Ok(KeyEncoding::Omitted)
+    } else if is_short && definition.keys.len() == 1 {
+        ordered_encoding(definition, values)
+    } else {
+        Ok(KeyEncoding::SortTerm)
     }
 }
 

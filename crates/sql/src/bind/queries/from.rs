@@ -221,7 +221,21 @@ pub(crate) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Sc
     let is_stored = b.schema.rules().is_some_and(|rules| rules.is_stored(table));
     let item = Item { row_id: is_stored.then_some(row_id), ..table_item(b, table, Some(access), &columns) };
     let read = (0..columns.len()).collect();
-    (Scan { table: Arc::clone(table), alias: None, columns, row_id, sample: None, read, identifies_rows: true }, item)
+    (
+        Scan {
+            table: Arc::clone(table),
+            alias: None,
+            columns,
+            row_id,
+            sample: None,
+            read,
+            identifies_rows: true,
+            paths: Vec::new(),
+            filter_only: Vec::new(),
+            hashed_rows: None,
+        },
+        item,
+    )
 }
 
 /// Binds TABLESAMPLE. Both methods choose each row independently, because tables have no pages.

@@ -143,6 +143,7 @@ fn define(
     let column_names: Vec<Name> = fields.iter().map(|field| field.name.clone()).collect();
     let fields = Some(fields).filter(|fields| !modifies || !fields.is_empty());
     let state = State::Bound { fields, sources: relation.columns(), correlated };
+    let relation = relation.into();
     Ok((CommonTable { id, name, column_names, relation, materialized, correlated, modifies }, state))
 }
 

@@ -35,7 +35,7 @@ pub(super) fn register(registry: &mut Registry) {
 }
 
 /// The part of a text that a search string is compared with.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::functions) enum Measure {
     Whole,
     /// The most similar run of trigrams.

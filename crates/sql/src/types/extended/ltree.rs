@@ -94,6 +94,13 @@ impl Step {
         self.patterns.is_empty() || self.patterns.iter().any(|pattern| pattern.matches(label)) != self.negated
     }
 
+    /// Returns the label, if the step matches exactly one that has no variants.
+    pub(crate) fn only_label(&self) -> Option<&str> {
+        let [pattern] = self.patterns.as_slice() else { return None };
+        let has_variants = pattern.by_words || pattern.ignores_case || pattern.is_prefix;
+        (!has_variants && !self.negated && self.bounds() == (1, 1)).then_some(pattern.text.as_str())
+    }
+
     /// Returns the least and the greatest number of labels.
     pub(crate) fn bounds(&self) -> (usize, usize) {
         self.count.unwrap_or(if self.patterns.is_empty() { (0, MAX_PARTS) } else { (1, 1) })

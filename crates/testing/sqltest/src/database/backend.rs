@@ -7,13 +7,15 @@
 use super::catalog::Definition;
 use super::functions;
 use super::heap::{self, Heap};
+use super::planning;
 use super::scope::Scope;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 use atoll_sql::algebra::{Order, Plan, Table, UniqueKey};
 use atoll_sql::catalog::Function;
 use atoll_sql::eval::{
-    Backend, Execution, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+    Backend, Execution, LockRequest, Locked, LookupCost, Restriction, RowId, ScanRequest, StoredRow, TableRows,
+    TableSize,
 };
 use atoll_sql::functions::Environment;
 use atoll_sql::syntax::tree::Expr;
@@ -55,6 +57,15 @@ impl Backend for StatementBackend<'_> {
 
     fn size(&self, _: &Table) -> TableSize {
         TableSize::default()
+    }
+
+    /// The tables have too few rows for the usual number of lookups before a temporary index.
+    fn lookup_cost(&self, _: &Table) -> LookupCost {
+        LookupCost { min_lookups: 0, ..LookupCost::LOCAL }
+    }
+
+    fn batches_lookups(&self, _: &Table) -> bool {
+        planning::batches_lookups(self.scope)
     }
 
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
@@ -116,8 +127,10 @@ impl Backend for StatementBackend<'_> {
 fn admits(restriction: &Restriction, value: &Datum) -> bool {
     let order = |bound| compare(value, bound, Order::default());
     match restriction {
+        Restriction::IsNull => value.is_null(),
         _ if value.is_null() => false,
-        Restriction::Terms(..) => true,
+        Restriction::IsNotNull | Restriction::Terms(..) => true,
+        Restriction::StartsWith(prefix) => value.get::<&str>().is_ok_and(|text| text.starts_with(prefix.as_str())),
         Restriction::OneOf(values) => values.iter().any(|bound| order(bound).is_eq()),
         Restriction::Above(bound, inclusive) => order(bound).is_gt() || (*inclusive && order(bound).is_eq()),
         Restriction::Below(bound, inclusive) => order(bound).is_lt() || (*inclusive && order(bound).is_eq()),
@@ -151,6 +164,9 @@ impl TableRows for Rows {
 impl Scope<'_> {
     /// Runs a plan once for each list of parameters, and returns all result rows.
     pub fn run(&mut self, plan: &Plan, parameter_lists: &[Vec<Datum>]) -> Result<Vec<Vec<Datum>>> {
+        let first_parameters = parameter_lists.first().map(Vec::as_slice).unwrap_or_default();
+        let physical = self.configuration.optimize.then(|| planning::plan(self, plan, first_parameters)).transpose()?;
+        let plan = physical.as_ref().unwrap_or(plan);
         let mut backend = StatementBackend::new(self);
         let mut rows = Vec::new();
         for parameters in parameter_lists {

@@ -8,8 +8,10 @@ use std::mem;
 
 use super::rejection::unsupported;
 
-/// The Boolean parameter that makes the database apply [`atoll_sql::algebra::Plan::optimize`]. The default is on.
+/// The Boolean parameter that makes the database optimize and plan its statements. The default is on.
 pub const OPTIMIZE_SETTING: &str = "atoll.optimize";
+/// The Boolean parameter that gives the planner invented statistics for each request. The default is off.
+pub const VARY_PLANS_SETTING: &str = "atoll.vary_plans";
 
 /// The prefixes of parameters that affect only plans, resources or notices. Their values are not stored.
 const IGNORED_PREFIXES: &[&str] = &[
@@ -44,6 +46,7 @@ pub(super) struct Configuration {
     /// `statement_timeout`, or 0 if there is none.
     pub timeout_millis: u32,
     pub optimize: bool,
+    pub varies_plans: bool,
     search_path: Vec<Name>,
 }
 
@@ -53,6 +56,7 @@ impl Default for Configuration {
             settings: Settings::default(),
             timeout_millis: 0,
             optimize: true,
+            varies_plans: false,
             search_path: vec!["$user".into(), "public".into()],
         }
     }
@@ -87,6 +91,7 @@ impl Configuration {
             "search_path" => self.search_path = values.to_vec(),
             "statement_timeout" => self.timeout_millis = parse_timeout(&text).ok_or_else(invalid)?,
             OPTIMIZE_SETTING => self.optimize = choice("on", "off")?,
+            VARY_PLANS_SETTING => self.varies_plans = choice("on", "off")?,
             name if is_ignored(name) => {}
             _ if self.show(name).is_ok_and(|(_, current)| current.eq_ignore_ascii_case(&text)) => {}
             _ => return Err(unsupported(&format!("changing the parameter \"{name}\""))),
@@ -119,6 +124,7 @@ impl Configuration {
             }
             "statement_timeout" => ("statement_timeout", format_timeout(self.timeout_millis)),
             OPTIMIZE_SETTING => (OPTIMIZE_SETTING, if self.optimize { "on" } else { "off" }.to_owned()),
+            VARY_PLANS_SETTING => (VARY_PLANS_SETTING, if self.varies_plans { "on" } else { "off" }.to_owned()),
             "client_encoding" => ("client_encoding", "UTF8".to_owned()),
             "server_encoding" => ("server_encoding", "UTF8".to_owned()),
             "standard_conforming_strings" => ("standard_conforming_strings", "on".to_owned()),

@@ -17,6 +17,7 @@ mod functions;
 mod heap;
 mod index;
 mod names;
+mod planning;
 mod rejection;
 mod scope;
 mod select_into;
@@ -36,7 +37,8 @@ use session::{Session, State, current_time};
 use std::sync::Arc;
 use transaction::Transaction;
 
-pub use configuration::OPTIMIZE_SETTING;
+pub use configuration::{OPTIMIZE_SETTING, VARY_PLANS_SETTING};
+pub use planning::planner_choices;
 pub use session::{CopyInput, Output, Prepared};
 
 /// A database with its current session.

@@ -9,7 +9,7 @@ use super::scope::Scope;
 use super::sequence::Sequence;
 use super::{functions, names};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_sql::algebra::{Column, ColumnDefault, ExprKind, Modify, Relation, Table, UniqueKey};
+use atoll_sql::algebra::{Column, ColumnDefault, ExprKind, Index, IndexKey, Modify, Relation, Table, UniqueKey};
 use atoll_sql::catalog::{TypeId, Volatility};
 use atoll_sql::functions::Environment;
 use atoll_sql::syntax::parse_expression;
@@ -36,6 +36,10 @@ pub(super) struct TableBuilder {
     pub checks: Vec<(Option<Name>, Expr)>,
 }
 
+fn index_on(column: usize) -> Index {
+    Index { keys: vec![IndexKey { is_ordered: true, ..IndexKey::plain(column) }], ..Index::plain([]) }
+}
+
 impl TableBuilder {
     /// Starts from an existing table.
     pub fn alter(table: &Table) -> Self {
@@ -53,6 +57,7 @@ impl TableBuilder {
             unique_keys: vec![],
             computed: Default::default(),
             indexes: vec![],
+            fragment_key: Default::default(),
             checks: vec![],
             view: None,
         };
@@ -162,7 +167,7 @@ impl TableBuilder {
         let TableBuilder { mut table, keys, checks } = self;
         add_keys(scope, &mut table, keys)?;
         // The backend can restrict any column, so plans use lookups wherever they could.
-        table.indexes = (0..table.columns.len()).map(|column| vec![column]).collect();
+        table.indexes = (0..table.columns.len()).map(index_on).collect();
         let heap = Arc::new(Heap::build(&table, rows, scope.settings())?);
         // The expressions are bound against the table, so it has to be in the catalog before it is complete.
         store(scope, &table, &heap, BTreeSet::new())?;

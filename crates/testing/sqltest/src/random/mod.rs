@@ -13,6 +13,7 @@ mod change;
 mod expr;
 mod from;
 mod generator;
+mod joins;
 mod query;
 mod remote;
 mod window;
@@ -29,6 +30,7 @@ use std::ops::Range;
 pub use remote::{Target, run_on_server};
 
 const STATEMENTS_PER_PROGRAM: usize = 60;
+const JOINS_PER_PROGRAM: usize = 30;
 const DROP_TABLES: &str = "DROP TABLE IF EXISTS t0, t1, t2";
 
 /// Runs one program for each seed, up to its first difference. The first few differences are minimized.
@@ -85,6 +87,10 @@ fn typed_statements(seed: u64) -> Vec<Statement> {
             let (sql, ordered) = query::statement(&mut g);
             Statement { ordered, ..statement(sql) }
         });
+    }
+    for _ in 0..JOINS_PER_PROGRAM {
+        g.start_statement();
+        statements.push(Statement { ordered: true, ..statement(joins::query(&mut g)) });
     }
     statements
 }

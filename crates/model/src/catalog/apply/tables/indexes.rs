@@ -268,12 +268,15 @@ fn btree_columns(
     is_guarded: bool,
     hide: &mut dyn FnMut(HiddenValue) -> Result<ColumnId>,
 ) -> Result<Vec<ColumnId>> {
-    let first_with = |encoding| definition.keys.iter().position(|key| key.encoding == encoding);
-    if first_with(KeyEncoding::Terms).is_some() {
-        return hide(HiddenValue::Terms).map(|_| vec![]);
+    let encodings = || definition.keys.iter().map(|key| key.encoding);
+    if encodings().any(KeyEncoding::has_terms) {
+        hide(HiddenValue::Terms)?;
+        if !is_guarded {
+            return Ok(vec![]);
+        }
     }
     let mut columns = vec![];
-    if is_guarded || (definition.predicate.is_some() && first_with(KeyEncoding::Omitted) != Some(0)) {
+    if is_guarded || (definition.predicate.is_some() && encodings().next() != Some(KeyEncoding::Omitted)) {
         columns.push(hide(HiddenValue::Member)?);
     }
     for (nth, key) in definition.keys.iter().enumerate() {
@@ -282,12 +285,13 @@ fn btree_columns(
             KeyEncoding::SortKey | KeyEncoding::CollationKey | KeyEncoding::DefaultOrder => {
                 Some(hide(HiddenValue::SortKey(nth))?)
             }
-            KeyEncoding::Intervals => Some(hide(HiddenValue::Intervals(nth))?),
-            KeyEncoding::Terms | KeyEncoding::Omitted => None,
+            KeyEncoding::Intervals | KeyEncoding::SearchableIntervals => Some(hide(HiddenValue::Intervals(nth))?),
+            KeyEncoding::Terms | KeyEncoding::Cells | KeyEncoding::SortTerm | KeyEncoding::Omitted => None,
         };
         columns.extend(column.filter(|_| key.operator.as_deref().is_none_or(|operator| operator == "=")));
     }
-    let end = first_with(KeyEncoding::Intervals).map(HiddenValue::End);
+    let has_intervals = |encoding| matches!(encoding, KeyEncoding::Intervals | KeyEncoding::SearchableIntervals);
+    let end = encodings().position(has_intervals).map(HiddenValue::End);
     for content in end.into_iter().chain(is_guarded.then_some(HiddenValue::Guard)) {
         columns.push(hide(content)?);
     }

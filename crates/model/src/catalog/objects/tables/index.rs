@@ -70,6 +70,11 @@ impl Index {
         self.definition.as_ref().is_some_and(|definition| definition.primary)
     }
 
+    pub(crate) fn needs_format_12(&self) -> bool {
+        let mut keys = self.definition.iter().flat_map(|definition| &definition.keys);
+        self.collated.is_some() || keys.any(|key| key.encoding.needs_format_12())
+    }
+
     pub(crate) fn needs_format_9(&self) -> bool {
         self.invalid || self.covering || self.is_primary()
     }
@@ -79,6 +84,29 @@ impl Table {
     /// Returns the secondary indexes that have all their rows.
     pub fn valid_indexes(&self) -> impl Iterator<Item = &Index> {
         self.indexes.iter().filter(|index| !index.invalid)
+    }
+
+    /// Returns the positions of the columns that a covering index stores in the payloads of its entries.
+    pub fn payload_positions(&self, index: &Index) -> Vec<usize> {
+        // Merging the versions of a leaderless row maintains only the keys of entries.
+        let Some(definition) = index.definition.as_ref().filter(|_| index.covering && self.leaderless().is_none())
+        else {
+            return Vec::new();
+        };
+        definition.columns().chain(&index.columns).chain(&self.key).filter_map(|id| self.position(*id)).collect()
+    }
+
+    /// Returns the positions of the columns that an embedded site can read from the entries of a B-tree alone. Unless
+    /// there are none, they include the primary key.
+    pub fn entry_positions(&self, index: &Index) -> Vec<usize> {
+        let mut positions = self.payload_positions(index);
+        let is_decodable = |position: &usize| self.columns[*position].ty.has_decodable_keys();
+        let key = self.key_positions();
+        if positions.is_empty() && key.iter().all(is_decodable) {
+            positions.extend(index.columns.iter().filter_map(|id| self.position(*id)).take_while(is_decodable));
+            positions.extend(key);
+        }
+        positions
     }
 
     /// Returns the columns of the declared primary key, which may be deferrable.

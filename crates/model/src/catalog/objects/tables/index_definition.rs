@@ -83,6 +83,23 @@ pub enum KeyEncoding {
     Omitted,
     /// Bytes that compare as the strings do in the default collation of the database.
     DefaultOrder,
+    /// One term: the point of a grid whose coordinates are the bounds of a range or a shape.
+    Cells,
+    /// One term: the sort key.
+    SortTerm,
+    /// Like `Intervals`. The index also has terms for this key and for its `=` keys, by which queries find rows.
+    SearchableIntervals,
+}
+
+impl KeyEncoding {
+    /// Returns true if the key gives its index [terms](HiddenValue::Terms).
+    pub fn has_terms(self) -> bool {
+        self == KeyEncoding::Terms || self.needs_format_12()
+    }
+
+    pub(crate) fn needs_format_12(self) -> bool {
+        matches!(self, KeyEncoding::Cells | KeyEncoding::SortTerm | KeyEncoding::SearchableIntervals)
+    }
 }
 
 /// The content of an index's hidden column. It is NULL in rows that do not satisfy the index's predicate.

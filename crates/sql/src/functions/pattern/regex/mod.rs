@@ -21,6 +21,7 @@ mod error;
 mod escape;
 mod flags;
 mod lexer;
+mod literals;
 mod matcher;
 mod nfa;
 mod parser;
@@ -31,6 +32,7 @@ mod tests;
 mod tree;
 
 pub(crate) use flags::{Flags, Syntax};
+pub(crate) use literals::{Literals, required_literals};
 pub(super) use matcher::Matcher;
 
 use crate::functions::Environment;

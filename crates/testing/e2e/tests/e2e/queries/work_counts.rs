@@ -72,11 +72,8 @@ fn standalone_server_counts_rows_in_all_formats() {
         assert_eq!(counts(client, settings, sql), [read, 0, 0], "{settings}: {sql}");
     }
 
-    // The row executor gives this query up, and the batch executor starts again.
-    let large = "SELECT count(*) FROM a x, a y WHERE x.v < y.v";
-    assert_eq!(counts(client, BATCH_EXECUTOR, large), [2000, 0, 0]);
-    let [read, ..] = counts(client, "", large);
-    assert!(read > 2000, "{read} rows");
+    // The planner sends this query straight to the batch executor.
+    assert_eq!(counts(client, "", "SELECT count(*) FROM a x, a y WHERE x.v < y.v"), [2000, 0, 0]);
 
     let expected = [Some(1000), Some(0), Some(0)];
     for layout in ["INTERNAL off", "INTERNAL on"] {

@@ -175,7 +175,11 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
     ("query/row", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
     ("session/routines", "plpgsql self sql_function statements", "a routine's statements call routines"),
     ("session/routines/plpgsql", "control loops", "the interpreter descends the statements"),
-    ("sql/algebra", "computed expr modify relation routine table", "relations and expressions contain each other"),
+    (
+        "sql/algebra",
+        "computed expr modify path relation routine subplan table",
+        "relations and expressions contain each other",
+    ),
     (
         "sql/bind",
         "annotations binder calls changes clause expressions installed lenient policies queries rules scope self \
@@ -208,6 +212,7 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
         "the evaluator descends the algebra, in which expressions contain subqueries",
     ),
     ("sql/functions/json/path", "evaluate predicate", "paths and predicates contain each other"),
+    ("sql/planner", "joins operators", "the planner descends the algebra"),
     ("sql/syntax/deparse", "expr special", "the printer descends the syntax tree"),
     ("sql/syntax/deparse/layout", "expr query self", "the printer descends the syntax tree"),
     (

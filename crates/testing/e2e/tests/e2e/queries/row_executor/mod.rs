@@ -4,6 +4,7 @@
 //! Most tests also run on PostgreSQL, which validates their expectations.
 
 mod concurrency;
+mod joins;
 mod large_inputs;
 mod repeated_scans;
 

@@ -1,0 +1,161 @@
+//! Finds the program for one run of a statement: in its cache, or by calling the planner.
+//!
+//! Invariant: planning never waits.
+
+use super::context::RunContext;
+use super::environment::StatementEnvironment;
+use super::plan::{Choices, RowPlan};
+use super::program::{Generation, Program, Request};
+use super::statistics::PlanStatistics;
+use crate::read::DistributionMode;
+use crate::schema::{Source, is_embedded};
+use atoll_model::effort;
+use atoll_ports::cluster::Cluster;
+use atoll_sql::algebra::{self, Estimate};
+use atoll_sql::planner::{self, Executors, Inputs, Location, Placement, Placements, Switches, Target};
+use atoll_sql::types::Datum;
+use std::sync::Arc;
+
+impl RowPlan {
+    /// Returns true if the batch executor can take part in a run.
+    pub(super) fn may_use_batches(&self, cx: &RunContext) -> bool {
+        self.may_be_large && cx.allows_batches
+    }
+
+    /// Returns the executors from which the planner chooses for the next run.
+    pub(super) fn executors(&self, cx: &RunContext) -> Executors {
+        if !self.may_use_batches(cx) {
+            return Executors::Rows;
+        }
+        let is_distributed = matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle);
+        // An external database has its own planner and better statistics, and only parts are pushed down to it.
+        let is_external = || self.sources.sites.iter().any(|site| !self.catalog.sites().is_stored_embedded(*site));
+        let needs_batches = !cx.small_plans
+            || cx.partials.is_some()
+            || (self.reads_remote_site(&*cx.cluster) && (is_distributed || is_external()))
+            || !self.history.begin_run();
+        if needs_batches { Executors::Batches } else { Executors::Cheapest }
+    }
+
+    /// Returns the program for an attempt to run the statement on this node.
+    pub(super) fn program(&self, cx: &RunContext, parameters: &[Datum], target: impl Into<Target>) -> Arc<Program> {
+        let target = target.into();
+        let mut program = self.find_program(cx, parameters, target, false);
+        if target.executors == Executors::Cheapest && program.is_suspended() {
+            let substitute =
+                self.find_program(cx, parameters, Target { executors: Executors::Batches, ..target }, false);
+            if program.yields_to(&substitute) {
+                program = substitute;
+            }
+        }
+        if let Some(observer) = cx.observer_of(self) {
+            observer.record_restart(program.clone());
+        }
+        program
+    }
+
+    /// Returns the program for the node that has all tables of the statement.
+    pub(super) fn hosted_program(&self, cx: &RunContext, parameters: &[Datum], target: Target) -> Arc<Program> {
+        self.find_program(cx, parameters, target, true)
+    }
+
+    fn find_program(&self, cx: &RunContext, parameters: &[Datum], target: Target, is_hosted: bool) -> Arc<Program> {
+        let switches = if self.is_point() { Switches::default() } else { cx.switches };
+        let has_one_program = self.choices < Choices::Several
+            && target.executors == Executors::Rows
+            && switches == Switches::default()
+            && cx.observer_of(self).is_none();
+        if has_one_program {
+            return self.programs.only.get_or_init(|| self.only_program(cx, parameters)).clone();
+        }
+        let is_remote = !is_hosted && self.reads_remote_site(&*cx.cluster);
+        let proofs = if self.needs_proofs { planner::proofs(&self.algebra.root, parameters) } else { 0 };
+        let request = Request { target, switches, is_remote, proofs };
+        self.cached_program(cx, parameters, request).unwrap_or_else(|| self.add_program(cx, parameters, request))
+    }
+
+    fn only_program(&self, cx: &RunContext, parameters: &[Datum]) -> Arc<Program> {
+        if self.choices == Choices::None {
+            return Program::new(self.algebra.clone(), Estimate::default(), false);
+        }
+        let target = Executors::Rows.into();
+        let request = Request { target, switches: Switches::default(), is_remote: false, proofs: 0 };
+        let physical = self.run_planner(cx, parameters, request, &PlanStatistics::new(self, &*cx.cluster, &*cx.txn));
+        Program::new(Arc::new(physical.algebra), physical.estimate, false)
+    }
+
+    fn cached_program(&self, cx: &RunContext, parameters: &[Datum], request: Request) -> Option<Arc<Program>> {
+        let current = self.programs.current.read();
+        let generation = current.as_ref().filter(|generation| is_current(generation, cx))?;
+        generation.find(request, self.bucket(generation, cx, parameters))
+    }
+
+    fn add_program(&self, cx: &RunContext, parameters: &[Datum], request: Request) -> Arc<Program> {
+        let statistics = PlanStatistics::new(self, &*cx.cluster, &*cx.txn);
+        let physical = self.run_planner(cx, parameters, request, &statistics);
+        let program = Program::new(Arc::new(physical.algebra), physical.estimate, physical.uses_batches);
+        let mut current = self.programs.current.write();
+        current.take_if(|generation| !is_current(generation, cx));
+        let generation = current
+            .get_or_insert_with(|| Generation::new(&self.algebra, statistics.into_stamp(), physical.sensitivity));
+        let bucket = self.bucket(generation, cx, parameters);
+        generation.insert(request, bucket, program.clone());
+        program
+    }
+
+    fn bucket(&self, generation: &Generation, cx: &RunContext, parameters: &[Datum]) -> u64 {
+        if generation.sensitivity.is_empty() {
+            return 0;
+        }
+        generation.sensitivity.bucket(parameters, &StatementEnvironment::new(self, cx))
+    }
+
+    fn run_planner(
+        &self,
+        cx: &RunContext,
+        parameters: &[Datum],
+        request: Request,
+        statistics: &PlanStatistics<'_>,
+    ) -> planner::PhysicalPlan {
+        effort::add_steps(effort::PLANNING);
+        let inputs = Inputs {
+            statistics,
+            placements: &Sites { plan: self, cluster: request.is_remote.then_some(&*cx.cluster) },
+            switches: request.switches,
+            parameters,
+            environment: &StatementEnvironment::new(self, cx),
+        };
+        planner::plan_for(request.target, &self.algebra, inputs)
+    }
+}
+
+fn is_current(generation: &Generation, cx: &RunContext) -> bool {
+    generation.stamp.is_current(&*cx.cluster, &*cx.txn)
+}
+
+/// The places of a statement's tables.
+struct Sites<'a> {
+    plan: &'a RowPlan,
+    /// `None` if all tables are on the node that runs the plan.
+    cluster: Option<&'a dyn Cluster>,
+}
+
+impl Placements for Sites<'_> {
+    fn placement(&self, table: &algebra::Table) -> Placement {
+        let (table, fragments) = match self.plan.source(table) {
+            Ok(Source::Table(table)) => (table, table.fragments.len()),
+            Ok(Source::Fragment(table, position)) => (table, table.fragments.subtree(*position).len()),
+            _ => return Placement { location: Location::Generated, fragments: 1 },
+        };
+        let is_remote = self.cluster.is_some_and(|cluster| {
+            let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+            sites.any(|site| cluster.sites().supports_query_pushdown(*site))
+        });
+        let location = match (is_embedded(&self.plan.catalog, table), is_remote) {
+            (false, _) => Location::External,
+            (true, true) => Location::Remote,
+            (true, false) => Location::Local,
+        };
+        Placement { location, fragments: fragments.max(1) }
+    }
+}

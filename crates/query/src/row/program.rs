@@ -1,0 +1,131 @@
+//! The physical plans of a statement, and the cache that keeps them.
+//!
+//! Invariant: any program of a statement is correct for any of its runs, so a wrong key costs only time.
+
+use super::shipment::Shipment;
+use super::statistics_stamp::StatisticsStamp;
+use atoll_model::effort;
+use atoll_sql::algebra::{Estimate, Plan};
+use atoll_sql::planner::{Sensitivity, Switches, Target};
+use parking_lot::RwLock;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// Maximum number of programs for one statement.
+const MAX_PROGRAMS: usize = 24;
+/// The number of operators and expressions in all programs of a statement beyond which it keeps only a few.
+const MAX_NODES: usize = 8192;
+const MIN_PROGRAMS: usize = 3;
+
+/// The factor by which a run must exceed an estimate to disprove it.
+const OVERRUN_FACTOR: f64 = 8.0;
+/// The time in microseconds below which an overrun does not matter.
+const MIN_OVERRUN: f64 = 10_000.0;
+
+/// One physical plan of a statement. It does not move, so its operators can be identified by their addresses.
+pub(super) struct Program {
+    pub(super) algebra: Arc<Plan>,
+    /// The estimate of the root.
+    pub(super) estimate: Estimate,
+    /// True if the plan has parts for the batch executor.
+    pub(super) uses_batches: bool,
+    /// Set when the program is first about to be shipped.
+    pub(super) shipment: OnceLock<Option<Arc<Shipment>>>,
+    /// The microseconds for which the batch executor runs the statement instead, after the estimate has proved wrong.
+    suspension: AtomicU64,
+}
+
+impl Program {
+    pub(super) fn new(algebra: Arc<Plan>, estimate: Estimate, uses_batches: bool) -> Arc<Program> {
+        let shipment = OnceLock::new();
+        let suspension = AtomicU64::new(0);
+        Arc::new(Program { algebra, estimate, uses_batches, shipment, suspension })
+    }
+
+    /// Compares the [`effort`] of a run on the row executor with the estimate. Returns false if it was far greater.
+    pub(super) fn check_estimate(&self, steps: u64) -> bool {
+        let time = steps as f64 * 1000.0 / effort::MILLISECOND as f64;
+        let is_overrun = !self.uses_batches && time > MIN_OVERRUN.max(OVERRUN_FACTOR * self.estimate.cost.total);
+        if is_overrun {
+            self.suspension.store(time as u64, Ordering::Relaxed);
+        }
+        !is_overrun
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.suspension.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns true if a run should take `substitute` instead of this suspended program. The substitute runs until it
+    /// has cost as much as the overrun, so the statement loses about the same time whether that recurs or not.
+    pub(super) fn yields_to(&self, substitute: &Program) -> bool {
+        let remaining = self.suspension.load(Ordering::Relaxed) as f64;
+        let cost = substitute.estimate.cost.total;
+        let is_better = substitute.uses_batches && 2.0 * cost < remaining;
+        self.suspension.store(if is_better { (remaining - cost) as u64 } else { 0 }, Ordering::Relaxed);
+        is_better
+    }
+}
+
+/// What a program is planned for, apart from the values of the parameters.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Request {
+    pub(super) target: Target,
+    pub(super) switches: Switches,
+    /// True if the program runs on a node that lacks some of its tables.
+    pub(super) is_remote: bool,
+    /// The partial indexes whose predicates the values imply.
+    pub(super) proofs: u64,
+}
+
+/// The programs of one statement.
+#[derive(Default)]
+pub(super) struct Programs {
+    /// The program of a statement that leaves the planner no choice.
+    pub(super) only: OnceLock<Arc<Program>>,
+    pub(super) current: RwLock<Option<Generation>>,
+}
+
+impl Programs {
+    /// Returns the program that was planned last.
+    pub(super) fn latest(&self) -> Option<Arc<Program>> {
+        let current = self.current.read();
+        let newest = current.as_ref().and_then(|generation| generation.entries.back());
+        newest.map(|(.., program)| program).or(self.only.get()).cloned()
+    }
+}
+
+/// The programs that were planned with the same statistics. They expire together.
+pub(super) struct Generation {
+    pub(super) stamp: StatisticsStamp,
+    pub(super) sensitivity: Sensitivity,
+    /// The programs with their [buckets](Sensitivity::bucket), oldest first.
+    entries: VecDeque<(Request, u64, Arc<Program>)>,
+    capacity: usize,
+}
+
+impl Generation {
+    pub(super) fn new(statement: &Plan, stamp: StatisticsStamp, sensitivity: Sensitivity) -> Self {
+        let mut nodes = 0;
+        for operator in statement.root.operators() {
+            nodes += 1;
+            operator.for_each_expr(&mut |expr| expr.walk(&mut |_| nodes += 1));
+        }
+        let capacity = (MAX_NODES / nodes).clamp(MIN_PROGRAMS, MAX_PROGRAMS);
+        Generation { stamp, sensitivity, entries: VecDeque::new(), capacity }
+    }
+
+    pub(super) fn find(&self, request: Request, bucket: u64) -> Option<Arc<Program>> {
+        let entry = self.entries.iter().find(|(own, own_bucket, _)| *own_bucket == bucket && *own == request);
+        entry.map(|(.., program)| program.clone())
+    }
+
+    pub(super) fn insert(&mut self, request: Request, bucket: u64, program: Arc<Program>) {
+        self.entries.retain(|(own, own_bucket, _)| *own_bucket != bucket || *own != request);
+        if self.entries.len() == self.capacity {
+            self.entries.pop_front();
+        }
+        self.entries.push_back((request, bucket, program));
+    }
+}

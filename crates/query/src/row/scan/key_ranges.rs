@@ -1,0 +1,284 @@
+//! Turns the restrictions of a scan into key ranges of an index.
+//!
+//! Invariant: the ranges are ascending and disjoint, and cover every row that satisfies the restrictions.
+
+use crate::read::{intersect_domains, narrow_domain};
+use crate::row::stored_table::StoredTable;
+use crate::schema;
+use atoll_model::{ColumnId, Domain, Value};
+use atoll_ports::site::KeyRange;
+use atoll_sql::algebra::{IndexKey, ROW_ADDRESS, Table};
+use atoll_sql::eval::Restriction;
+use atoll_sql::functions::index_terms;
+use atoll_sql::types::Datum;
+use std::cmp::Ordering;
+use std::ops::Bound;
+
+pub(super) type Domains = Vec<(ColumnId, Domain)>;
+
+/// Returns the values that the restrictions allow in each column, as every site compares them.
+pub(in crate::row) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
+    let mut domains = crate::row_address::key_domains(&table.table, restrictions);
+    for (number, restriction) in restrictions.iter().filter(|(number, _)| *number != ROW_ADDRESS) {
+        let column = table.restricted_column(*number);
+        if (schema::is_searchable(column) || schema::is_exact_composite(column))
+            && let Some((domain, _)) = domain(table, *number, restriction, schema::has_stored_order(column))
+        {
+            narrow_domain(&mut domains, column.id, domain);
+        }
+    }
+    domains
+}
+
+/// Returns the stored values that a restriction allows. The flag is false if the domain also has others.
+fn domain(table: &StoredTable, number: usize, restriction: &Restriction, is_ordered: bool) -> Option<(Domain, bool)> {
+    let bound = |value: &Datum, is_inclusive: bool| {
+        table.key_value(number, value).map(if is_inclusive { Bound::Included } else { Bound::Excluded })
+    };
+    let (lower, upper) = match restriction {
+        Restriction::OneOf(values) => {
+            let mut values: Vec<Value> = values.iter().filter_map(|value| table.key_value(number, value)).collect();
+            values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
+            values.dedup_by(|a, b| a.matches(b));
+            return Some((Domain::Values(values), true));
+        }
+        Restriction::IsNull => {
+            return Some((Domain::Values(Vec::from_iter(table.is_nullable(number).then_some(Value::Null))), true));
+        }
+        Restriction::IsNotNull => (Some(Bound::Unbounded), Some(Bound::Unbounded)),
+        Restriction::Above(value, is_inclusive) if is_ordered => (bound(value, *is_inclusive), Some(Bound::Unbounded)),
+        Restriction::Below(value, is_inclusive) if is_ordered => (Some(Bound::Unbounded), bound(value, *is_inclusive)),
+        Restriction::StartsWith(prefix) if is_ordered => {
+            let end = after_prefix(prefix).map_or(Some(Bound::Unbounded), |end| bound(&Datum::from(end), false));
+            (bound(&Datum::from(prefix.as_str()), true), end)
+        }
+        _ => return None,
+    };
+    let is_exact = lower.is_some() && upper.is_some();
+    Some((Domain::Range(lower.unwrap_or(Bound::Unbounded), upper.unwrap_or(Bound::Unbounded)), is_exact))
+}
+
+/// Returns the least text above all that start with a prefix, if there is one.
+fn after_prefix(prefix: &str) -> Option<String> {
+    let mut end = prefix.trim_end_matches(char::MAX).to_owned();
+    let last = end.pop()?;
+    end.extend((last..=char::MAX).nth(1));
+    Some(end)
+}
+
+/// The ranges of one B-tree.
+pub(super) struct Ranges {
+    pub list: Vec<KeyRange>,
+    /// The number of leading keys that have one value in each range.
+    pub equalities: usize,
+    /// True if the ranges search any key.
+    pub is_bounded: bool,
+    /// True if the ranges have only rows that satisfy all restrictions on the keys that were to be searched.
+    pub is_exact: bool,
+}
+
+/// The restrictions of a scan, together with those of one alternative.
+pub(super) struct Restrictions<'r> {
+    pub table: &'r StoredTable,
+    pub lists: [&'r [(usize, Restriction)]; 2],
+    /// Returns the number of ranges beyond which a list of values is not searched.
+    pub max_ranges: &'r dyn Fn() -> usize,
+}
+
+impl Restrictions<'_> {
+    /// Returns the ranges that start with `prefix`, and continue with values of `equalities` keys and perhaps a range.
+    pub fn ranges(&self, prefix: Vec<Value>, keys: &[IndexKey], equalities: usize, has_range: bool) -> Ranges {
+        let mut prefixes = vec![prefix];
+        let mut found = 0;
+        let mut is_exact = true;
+        for key in &keys[..equalities] {
+            let Some((values, is_whole)) = self.points(key) else { break };
+            match values.as_slice() {
+                [only] => prefixes.iter_mut().for_each(|prefix| prefix.push(only.clone())),
+                several if !several.is_empty() && prefixes.len() * several.len() > (self.max_ranges)() => break,
+                several => {
+                    let extensions =
+                        |prefix: &Vec<Value>| several.iter().map(|value| extended(prefix, value)).collect::<Vec<_>>();
+                    prefixes = prefixes.iter().flat_map(extensions).collect();
+                }
+            }
+            found += 1;
+            is_exact &= is_whole;
+        }
+        let next = keys.get(found).filter(|_| has_range || found < equalities);
+        let Some((lower, upper, is_whole)) = next.and_then(|key| self.range(key)) else {
+            let range = |prefix: Vec<Value>| if prefix.is_empty() { KeyRange::ALL } else { KeyRange::prefix(prefix) };
+            let list = prefixes.into_iter().map(range).collect();
+            return Ranges { list, equalities: found, is_bounded: found > 0, is_exact: is_exact && next.is_none() };
+        };
+        let range = |prefix: &Vec<Value>| KeyRange {
+            lower: within(prefix, lower.as_ref().map(std::slice::from_ref)),
+            upper: within(prefix, upper.as_ref().map(std::slice::from_ref)),
+        };
+        let is_exact = is_exact && is_whole && found == equalities;
+        Ranges { list: prefixes.iter().map(range).collect(), equalities: found, is_bounded: true, is_exact }
+    }
+
+    /// Returns a range of an inverted index that has each row with the required terms once, and possibly others.
+    /// Returns `None` if the terms allow all rows, some of which may have no entry.
+    pub fn term_range(&self, table: &Table, number: usize) -> Option<KeyRange> {
+        let index = table.computed.indexes.iter().find(|index| index.terms_number() == Some(number))?;
+        let conditions = self.on(number).filter_map(|restriction| match restriction {
+            Restriction::Terms(key, terms) => Some((*key, terms)),
+            _ => None,
+        });
+        let search = index_terms::search(&index.term_kinds(), &conditions.collect::<Vec<_>>())?;
+        Some(KeyRange { lower: search.to_bound(), upper: Bound::Unbounded })
+    }
+
+    fn on(&self, number: usize) -> impl Iterator<Item = &Restriction> {
+        self.lists.into_iter().flatten().filter(move |(own, _)| *own == number).map(|(_, restriction)| restriction)
+    }
+
+    /// Intersects the restrictions on one number. The flag is as for [`domain`].
+    fn domain(&self, number: usize, is_ordered: bool) -> Option<(Domain, bool)> {
+        let mut found: Option<Domain> = None;
+        let mut is_exact = true;
+        for restriction in self.on(number) {
+            let own = domain(self.table, number, restriction, is_ordered);
+            is_exact &= matches!(own, Some((_, true)));
+            found = match (found, own) {
+                (Some(earlier), Some((own, _))) => Some(intersect_domains(&earlier, &own)),
+                (earlier, own) => earlier.or(own.map(|(own, _)| own)),
+            };
+        }
+        Some((found?, is_exact))
+    }
+
+    /// Returns the values to search a key for. The flag is false if the restrictions exclude some of them.
+    fn points(&self, key: &IndexKey) -> Option<(Vec<Value>, bool)> {
+        let is_bytewise = key.column == key.sort_column;
+        match self.domain(key.column, key.is_ordered && is_bytewise) {
+            Some((Domain::Values(values), is_exact)) => Some((values, is_exact)),
+            _ if is_bytewise => None,
+            _ => match self.domain(key.sort_column, key.is_ordered)? {
+                (Domain::Values(values), _) => Some((values, false)),
+                (Domain::Range(..), _) => None,
+            },
+        }
+    }
+
+    /// Returns the bounds to search a key within, which exclude NULL. The flag is as for [`domain`].
+    fn range(&self, key: &IndexKey) -> Option<(Bound<Value>, Bound<Value>, bool)> {
+        let without_nulls = || {
+            let excludes_null = self.on(key.column).any(|restriction| *restriction == Restriction::IsNotNull);
+            excludes_null.then_some((Domain::Range(Bound::Unbounded, Bound::Unbounded), true))
+        };
+        let found = self.domain(key.sort_column, true).or_else(without_nulls).filter(|_| key.is_ordered);
+        let (Domain::Range(lower, mut upper), is_exact) = found? else { return None };
+        if upper == Bound::Unbounded && self.table.is_nullable(key.sort_column) {
+            upper = Bound::Excluded(Value::Null);
+        }
+        Some((lower, upper, is_exact))
+    }
+}
+
+fn extended(prefix: &[Value], value: &Value) -> Vec<Value> {
+    [prefix, std::slice::from_ref(value)].concat()
+}
+
+/// Returns a bound on the keys after a prefix as a bound on whole keys.
+pub(super) fn within(prefix: &[Value], bound: Bound<&[Value]>) -> Bound<Vec<Value>> {
+    match bound {
+        Bound::Unbounded if !prefix.is_empty() => Bound::Included(prefix.to_vec()),
+        bound => bound.map(|suffix| [prefix, suffix].concat()),
+    }
+}
+
+/// Returns ascending and disjoint ranges with the same entries. All their values must be comparable.
+pub(super) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.retain(|range| Edge::start(range).compare(Edge::end(range)).is_lt());
+    ranges.sort_by(|a, b| Edge::start(a).compare(Edge::start(b)));
+    let mut merged: Vec<KeyRange> = Vec::new();
+    for range in ranges {
+        match merged.last_mut().filter(|last| Edge::start(&range).compare(Edge::end(last)).is_le()) {
+            Some(last) if Edge::end(&range).compare(Edge::end(last)).is_gt() => last.upper = range.upper,
+            Some(_) => {}
+            None => merged.push(range),
+        }
+    }
+    merged
+}
+
+/// A place between the entries of an index: before or after all that start with some values.
+#[derive(Clone, Copy)]
+struct Edge<'v> {
+    values: &'v [Value],
+    side: Ordering,
+}
+
+impl<'v> Edge<'v> {
+    fn start(range: &'v KeyRange) -> Self {
+        Edge::of(&range.lower, Ordering::Less)
+    }
+
+    fn end(range: &'v KeyRange) -> Self {
+        Edge::of(&range.upper, Ordering::Greater)
+    }
+
+    fn of(bound: &'v Bound<Vec<Value>>, outside: Ordering) -> Self {
+        match bound {
+            Bound::Included(values) => Edge { values, side: outside },
+            Bound::Excluded(values) => Edge { values, side: outside.reverse() },
+            Bound::Unbounded => Edge { values: &[], side: outside },
+        }
+    }
+
+    fn compare(self, other: Edge<'_>) -> Ordering {
+        let values = |(a, b): (&Value, &Value)| a.compare(b).unwrap_or_else(|| a.is_null().cmp(&b.is_null()));
+        let common = self.values.iter().zip(other.values).map(values).find(|ordering| ordering.is_ne());
+        common.unwrap_or(match self.values.len().cmp(&other.values.len()) {
+            Ordering::Less => self.side,
+            Ordering::Equal => self.side.cmp(&other.side),
+            Ordering::Greater => other.side.reverse(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn contains(range: &KeyRange, entry: &[Value]) -> bool {
+        let place = Edge { values: entry, side: Ordering::Equal };
+        Edge::start(range).compare(place).is_lt() && place.compare(Edge::end(range)).is_lt()
+    }
+
+    #[test]
+    fn merged_ranges_have_each_entry_once_and_in_order() {
+        let values = [Value::Int4(1), Value::Int4(2), Value::Null];
+        let entries: Vec<Vec<Value>> =
+            values.iter().flat_map(|a| values.iter().map(|b| vec![a.clone(), b.clone()])).collect();
+        let keys = entries.iter().cloned().chain(values.iter().map(|value| vec![value.clone()]));
+        let bounds =
+            keys.flat_map(|key| [Bound::Included(key.clone()), Bound::Excluded(key)]).chain([Bound::Unbounded]);
+        let bounds: Vec<Bound<Vec<Value>>> = bounds.collect();
+        let range = |n: usize| KeyRange {
+            lower: bounds[n % bounds.len()].clone(),
+            upper: bounds[n / bounds.len() % bounds.len()].clone(),
+        };
+        for n in 0..5000 {
+            let ranges = vec![range(n), range(n * 7 + 3), range(n * 31 + n / 625)];
+            let expected: Vec<&Vec<Value>> =
+                entries.iter().filter(|entry| ranges.iter().any(|own| contains(own, entry))).collect();
+            let mut found: Vec<&Vec<Value>> = Vec::new();
+            for own in merged(ranges.clone()) {
+                found.extend(entries.iter().filter(|entry| contains(&own, entry)));
+            }
+            assert_eq!(found, expected, "{ranges:?}");
+        }
+    }
+
+    #[test]
+    fn prefix_ends_before_the_next_text() {
+        assert_eq!(after_prefix("ab").as_deref(), Some("ac"));
+        assert_eq!(after_prefix("a\u{d7ff}").as_deref(), Some("a\u{e000}"));
+        assert_eq!(after_prefix("a\u{10ffff}").as_deref(), Some("b"));
+        assert_eq!(after_prefix("\u{10ffff}"), None);
+    }
+}

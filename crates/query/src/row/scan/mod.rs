@@ -1,0 +1,365 @@
+//! Table scans of the row executor, along the path that the planner has chosen.
+//!
+//! `route` finds the fragments and the key ranges of one run, with `key_ranges`. Some paths first need one of the
+//! `searches`. `reader` reads each part, and this file combines the parts: in turn, merged into an order, or as a union.
+//!
+//! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
+
+mod key_ranges;
+mod reader;
+mod route;
+mod searches;
+
+pub(super) use key_ranges::domains;
+pub(super) use route::size;
+
+use super::changes::compare_keys;
+use super::mixed_order::{self, SortKey};
+use super::row_source::ScanContext;
+use super::stored_table::StoredTable;
+use super::usage::Usage;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, Result, Row, Value};
+use atoll_ports::counters::Subject;
+use atoll_ports::site::KeyRange;
+use atoll_ports::work::try_join_all;
+use atoll_sql::algebra::{Access, Index, IndexKind, Path, ScanOrder};
+use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
+use reader::{Part, Reader};
+use route::Route;
+use searches::Search;
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+const MIN_BATCH_ROWS: usize = 16;
+/// The minimum for a local index, where a further batch takes no round trip.
+const MIN_LOCAL_BATCH_ROWS: usize = 4;
+const MAX_BATCH_ROWS: usize = 1024;
+/// Maximum number of rows that the parts of a merge hold together, unless each has only the minimum.
+const MAX_MERGED_ROWS: usize = 64 * MAX_BATCH_ROWS;
+/// The number of skipped rows from which only their index entries are read.
+const MIN_DEFERRED_ROWS: usize = 64;
+/// Maximum size of the IDs that a [`Union`] remembers, and of the rows that it sorts together.
+const MAX_UNION_BYTES: usize = 16 << 20;
+
+/// A running scan of a table.
+pub(super) struct TableScan {
+    reader: Reader,
+    parts: VecDeque<Part>,
+    /// See [`Route::search`]. It runs when the first rows are requested.
+    search: Option<Box<(Search, Vec<usize>)>>,
+    /// Present if several parts can have the same row.
+    union: Option<Box<Union>>,
+    exact_path: Option<usize>,
+    sorted_keys: usize,
+    /// True if all rows are read by the first call.
+    is_eager: bool,
+    /// True if parts are opened together, so that their requests to other nodes share a round trip.
+    is_concurrent: bool,
+    /// True if it pays to read only the entries of the rows that are skipped.
+    may_defer: bool,
+    /// The positions of the columns that are then looked up for each returned row.
+    deferred: Vec<usize>,
+    /// The number of further rows that will probably be skipped or requested.
+    expected_rows: Option<usize>,
+    /// The number of rows that are converted at a time.
+    max_rows: usize,
+    /// True once the first rows have been requested.
+    has_started: bool,
+    /// The number of fragments that the scan reads.
+    pub(super) fragments: usize,
+}
+
+/// The rows that a union of indexes has returned.
+struct Union {
+    returned: HashSet<RowId>,
+    usage: Usage,
+    /// The fragments that are read whole instead, once no further ID fits. Empty from then on.
+    fragments: Vec<usize>,
+}
+
+impl TableScan {
+    pub(super) fn start(
+        cx: &dyn ScanContext,
+        stored: &Arc<StoredTable>,
+        request: &ScanRequest<'_>,
+        is_eager: bool,
+    ) -> TableScan {
+        let mut route = Route::of(cx, stored, request);
+        let fragments = route.fragments();
+        fragments.iter().for_each(|position| cx.announce(&stored.fragment(*position)));
+        let expected_rows = request.expected_rows;
+        let is_remote = (route.ranges.len() > 1 || expected_rows.is_some())
+            && fragments.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
+        let (parts, order) = arrange(&mut route, is_remote, expected_rows.is_some());
+        let is_mixed = order.is_some_and(ScanOrder::is_mixed);
+        let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&[][..], |order| order.keys.as_slice());
+        let is_merged = !compared.is_empty() && parts.len() > 1;
+        // A scan of a whole table gains little from concurrency, and one with a limit may need only its first part.
+        let reads_all_parts = is_merged || (route.uses_key && expected_rows.is_none());
+        // The scans of an external database share one connection.
+        let is_concurrent = is_remote && parts.len() > 1 && reads_all_parts && !cx.is_external(&stored.table);
+
+        let is_union = route.path.is_some_and(|path| matches!(path.access, Access::Union(_)));
+        let index = route.path.and_then(|path| only_index(path, request));
+        let needs_rows = |index: &Index| !request.columns.iter().all(|column| index.covered.contains(column));
+        let may_defer = !is_remote
+            && expected_rows.is_some_and(|rows| rows > MIN_DEFERRED_ROWS)
+            && index.is_some_and(|index| !index.covered.is_empty() && needs_rows(index));
+        let mut positions: Vec<usize> = compared.iter().map(|(number, _)| stored.position(*number)).collect();
+        positions.extend(stored.key.iter().filter(|_| request.identifies_rows || is_union || may_defer));
+        let first_value = positions.len();
+        positions.extend(request.columns.iter().map(|index| stored.visible[*index]));
+        if let Some(index) = index.filter(|index| route.path.is_some_and(|path| path.reads_rows) && !needs_rows(index))
+        {
+            // A site reads the rows only for a column that the index lacks.
+            positions.extend(
+                (0..stored.visible.len()).find(|own| !index.covered.contains(own)).map(|own| stored.visible[own]),
+            );
+        }
+
+        let max_batch_rows = match parts.len() {
+            count if is_concurrent => MAX_BATCH_ROWS / count.min(Path::MAX_CONCURRENT_REQUESTS),
+            count if is_merged => (MAX_MERGED_ROWS / count).min(MAX_BATCH_ROWS),
+            _ => MAX_BATCH_ROWS,
+        };
+        let has_short_batches = !is_remote && !is_mixed && (index.is_some() || route.fixed_columns > 0);
+        // An incremental sort needs one further row, to see that no more are tied.
+        let batch_size = match expected_rows
+            .map(|rows| if is_merged && !is_remote { rows.min(rows / parts.len() * 2 + 1) } else { rows })
+        {
+            Some(rows) if has_short_batches && rows < MIN_BATCH_ROWS => (rows + 1).max(MIN_LOCAL_BATCH_ROWS),
+            Some(rows) => rows.clamp(MIN_BATCH_ROWS, max_batch_rows),
+            None => max_batch_rows,
+        };
+        let reader = Reader {
+            source: cx.source(),
+            stored: stored.clone(),
+            positions,
+            first_value,
+            requested: request.columns.to_vec(),
+            identifies_rows: request.identifies_rows,
+            uses_key: route.uses_key,
+            order: compared.iter().map(|(_, order)| *order).enumerate().collect::<Vec<SortKey>>(),
+            mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
+            reverse: order.is_some_and(ScanOrder::is_backward),
+            batch_size,
+        };
+        TableScan {
+            reader,
+            parts,
+            search: route.search,
+            exact_path: route.exact_path,
+            sorted_keys: order.map_or(0, |order| order.requested.len()),
+            is_eager,
+            is_concurrent,
+            may_defer,
+            deferred: Vec::new(),
+            expected_rows,
+            max_rows: MAX_BATCH_ROWS,
+            has_started: false,
+            fragments: fragments.len(),
+            union: is_union
+                .then(|| Box::new(Union { returned: HashSet::new(), usage: Usage::up_to(MAX_UNION_BYTES), fragments })),
+        }
+    }
+
+    /// Counts a scan of the whole table, and finds the ranges that need a search.
+    async fn begin(&mut self) -> Result<()> {
+        self.has_started = true;
+        if let subject @ Subject::Table(_) = self.reader.subject(None) {
+            self.reader.source.counters().add_scans(subject, 1, 0);
+        }
+        if let Some(search) = self.search.take() {
+            let (search, fragments) = *search;
+            for fragment in fragments {
+                self.parts.push_back(Box::pin(search.run(&self.reader, fragment)).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the first rows of several parts from `first` on, unless that part is already open.
+    async fn open_together(&mut self, first: usize) -> Result<()> {
+        if self.is_concurrent && self.parts[first].is_unopened() {
+            let mut reads = Vec::new();
+            for part in self.parts.range_mut(first..).take(Path::MAX_CONCURRENT_REQUESTS) {
+                reads.push(self.reader.fill(part));
+            }
+            try_join_all(reads).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns up to `count` further rows, each with the position of its fragment.
+    async fn read(&mut self, count: usize) -> Result<Vec<(usize, Row)>> {
+        if !self.reader.order.is_empty() && self.parts.len() > 1 {
+            return Box::pin(self.merge(count)).await;
+        }
+        while !self.parts.is_empty() {
+            if self.is_concurrent {
+                Box::pin(self.open_together(0)).await?;
+            }
+            let part = &mut self.parts[0];
+            if self.reader.fill(part).await? {
+                let count = count.min(part.rows.len());
+                return Ok(part.rows.drain(..count).map(|row| (part.fragment, row)).collect());
+            }
+            self.parts.pop_front();
+        }
+        Ok(Vec::new())
+    }
+
+    /// Merges the parts until one of them has no more rows at hand.
+    async fn merge(&mut self, count: usize) -> Result<Vec<(usize, Row)>> {
+        for index in 0..self.parts.len() {
+            self.open_together(index).await?;
+            self.reader.fill(&mut self.parts[index]).await?;
+        }
+        self.parts.retain(|part| !part.rows.is_empty());
+        let order = &self.reader.order;
+        let compare = |parts: &VecDeque<Part>, a: usize, b: usize| {
+            mixed_order::compare(order, &parts[a].rows[0], &parts[b].rows[0]).then(a.cmp(&b))
+        };
+        // The part with the next row is last.
+        let mut queue: Vec<usize> = (0..self.parts.len()).collect();
+        queue.sort_by(|a, b| compare(&self.parts, *b, *a));
+        let count = count.min(self.expected_rows.map_or(count, |rows| rows.max(self.reader.batch_size)));
+        let mut merged = Vec::new();
+        while let Some(first) = queue.pop() {
+            let part = &mut self.parts[first];
+            merged.extend(part.rows.pop_front().map(|row| (part.fragment, row)));
+            if part.rows.is_empty() || merged.len() == count {
+                break;
+            }
+            let place = queue.partition_point(|other| compare(&self.parts, *other, first).is_gt());
+            queue.insert(place, first);
+        }
+        Ok(merged)
+    }
+
+    /// Returns further rows of a union that it has not returned before, in the order of their keys.
+    async fn read_union(&mut self) -> Result<Vec<(usize, Row)>> {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        while rows.len() < self.reader.batch_size && bytes < MAX_UNION_BYTES {
+            let batch = self.read(MAX_BATCH_ROWS).await?;
+            let Some(union) = self.union.as_deref_mut().filter(|_| !batch.is_empty()) else { break };
+            let remembers = !union.fragments.is_empty();
+            let mut is_full = false;
+            for (fragment, row) in batch {
+                let id = self.reader.id(fragment, &row)?;
+                if union.returned.contains(&id) {
+                    continue;
+                }
+                if remembers {
+                    is_full |= union.usage.add_bytes(id.len()).is_err();
+                    union.returned.insert(id);
+                }
+                bytes += row.iter().map(Value::size).sum::<usize>();
+                rows.push((fragment, row));
+            }
+            if is_full {
+                self.parts =
+                    union.fragments.drain(..).map(|fragment| Part::new(fragment, None, KeyRange::ALL)).collect();
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        let reader = &self.reader;
+        rows.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| compare_keys(reader.key(&a.1), reader.key(&b.1))));
+        Ok(rows)
+    }
+
+    /// Appends the deferred columns to rows.
+    async fn complete(&mut self, entries: Vec<(usize, Row)>) -> Result<Vec<(usize, Row)>> {
+        let reader = &self.reader;
+        let mut rows = Vec::with_capacity(entries.len());
+        for (fragment, mut row) in entries {
+            let values = reader.get(fragment, reader.key(&row), &self.deferred).await?;
+            row.extend(values.ok_or_else(|| Error::internal("an index entry has lost its row"))?);
+            rows.push((fragment, row));
+        }
+        Ok(rows)
+    }
+}
+
+/// Divides the ranges of a route into parts. Also returns its order, unless too many parts would have to be merged.
+fn arrange<'r>(route: &mut Route<'r>, is_remote: bool, has_limit: bool) -> (VecDeque<Part>, Option<&'r ScanOrder>) {
+    let Some(order) = route.order.filter(|order| !order.keys.is_empty() && route.ranges.len() > 1) else {
+        return (route.take_parts(), route.order);
+    };
+    let max_parts = if is_remote { Path::MAX_MERGED_REQUESTS } else { Path::MAX_MERGED_RANGES };
+    // On other nodes, each range of a sequence takes its own round trip.
+    let prefers_sequences = !is_remote || (has_limit && route.ranges.len() > max_parts);
+    if order.is_sequential && prefers_sequences && route.fragments().len() <= max_parts {
+        return (route.take_sequences(order.is_backward()), Some(order));
+    }
+    let is_merged = route.ranges.len() <= max_parts;
+    (route.take_parts(), is_merged.then_some(order))
+}
+
+/// Returns the secondary B-tree of a path that reads no other index.
+fn only_index<'r>(path: &Path, request: &ScanRequest<'r>) -> Option<&'r Index> {
+    let read = path.reads().first().filter(|_| !matches!(path.access, Access::Union(_) | Access::Intersection(_)))?;
+    Some(&request.table.indexes[read.index]).filter(|index| index.kind == IndexKind::Entries)
+}
+
+#[dyn_async]
+impl TableRows for TableScan {
+    fn sorted_prefix(&self) -> usize {
+        self.sorted_keys
+    }
+
+    fn exact_path(&self) -> Option<usize> {
+        self.exact_path
+    }
+
+    fn is_finished(&self) -> bool {
+        self.search.is_none() && self.parts.iter().all(Part::is_consumed)
+    }
+
+    async fn skip_rows(&mut self, count: usize) -> Result<usize> {
+        if self.union.is_some() {
+            return Ok(0);
+        }
+        if !self.has_started {
+            if self.may_defer && count >= MIN_DEFERRED_ROWS {
+                self.deferred = self.reader.positions.split_off(self.reader.first_value);
+            }
+            self.begin().await?;
+        }
+        let skipped = self.read(count).await?.len();
+        self.expected_rows = self.expected_rows.map(|rows| rows.saturating_sub(skipped));
+        self.max_rows = self.expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(MIN_BATCH_ROWS, MAX_BATCH_ROWS));
+        Ok(skipped)
+    }
+
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        if !self.has_started {
+            self.begin().await?;
+        }
+        let mut rows = Vec::new();
+        let mut usage = Usage::default();
+        loop {
+            let mut batch = if self.union.is_some() {
+                Box::pin(self.read_union()).await?
+            } else {
+                self.read(self.max_rows).await?
+            };
+            if !self.deferred.is_empty() {
+                batch = Box::pin(self.complete(batch)).await?;
+            }
+            let is_last = batch.is_empty() || !self.is_eager;
+            rows.reserve(batch.len());
+            for (fragment, row) in batch {
+                if self.is_eager {
+                    usage.add(&row)?;
+                }
+                rows.push(self.reader.convert(fragment, row)?);
+            }
+            if is_last {
+                return Ok(rows);
+            }
+        }
+    }
+}

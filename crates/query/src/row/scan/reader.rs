@@ -1,0 +1,210 @@
+//! Reads the key ranges of a scan from their fragments.
+//!
+//! Invariant: a row that is read has the sort columns first, then the key if it is needed, then the requested columns.
+
+use crate::row::mixed_order::{Run, Runs, SortKey};
+use crate::row::row_source::RowSource;
+use crate::row::stored_table::StoredTable;
+use crate::{row_id, rows};
+use atoll_model::{IndexId, Result, Row, Value};
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::counters::Subject;
+use atoll_ports::site::{KeyRange, RowChunk, RowStream, ScanRequest};
+use atoll_sql::eval::{RowId, StoredRow};
+use futures::TryStreamExt;
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Key ranges of one index in one fragment, which are read in turn.
+pub(super) struct Part {
+    pub fragment: usize,
+    /// `None` for the primary key.
+    pub index: Option<IndexId>,
+    /// The rows that have been read and not returned.
+    pub rows: VecDeque<Row>,
+    state: PartState,
+    /// The rest of the current range, in a mixed order.
+    runs: Runs,
+    /// The further ranges.
+    rest: VecDeque<KeyRange>,
+}
+
+enum PartState {
+    Unopened(KeyRange),
+    Open(RowStream),
+    Finished,
+}
+
+impl Part {
+    pub fn new(fragment: usize, index: Option<IndexId>, range: KeyRange) -> Part {
+        Part { state: PartState::Unopened(range), ..Part::of_ranges(fragment, index, VecDeque::new()) }
+    }
+
+    pub fn of_ranges(fragment: usize, index: Option<IndexId>, rest: VecDeque<KeyRange>) -> Part {
+        Part { fragment, index, rows: VecDeque::new(), state: PartState::Finished, runs: Runs::default(), rest }
+    }
+
+    /// Returns true if the next rows need another request.
+    pub fn is_unopened(&self) -> bool {
+        match self.state {
+            PartState::Unopened(_) => true,
+            PartState::Open(_) => false,
+            PartState::Finished => self.rows.is_empty() && !self.rest.is_empty(),
+        }
+    }
+
+    /// Returns true if the part is known to have no further rows.
+    pub fn is_consumed(&self) -> bool {
+        self.rows.is_empty()
+            && matches!(self.state, PartState::Finished)
+            && self.runs.is_empty()
+            && self.rest.is_empty()
+    }
+}
+
+/// What the parts of a scan have in common.
+pub(super) struct Reader {
+    pub source: RowSource,
+    pub stored: Arc<StoredTable>,
+    /// The positions that are read.
+    pub positions: Vec<usize>,
+    /// The offset of the first requested column in a row that is read.
+    pub first_value: usize,
+    /// The indexes of the requested columns.
+    pub requested: Vec<usize>,
+    pub identifies_rows: bool,
+    /// True if the scan uses the bounds or the order of a key.
+    pub uses_key: bool,
+    /// The sort columns in the rows that are read. Empty unless rows must be compared.
+    pub order: Vec<SortKey>,
+    /// For a mixed order, the numbers of index columns and of sort keys that have only one value in each range.
+    pub mixed: Option<(usize, usize)>,
+    pub reverse: bool,
+    pub batch_size: usize,
+}
+
+impl Reader {
+    /// Reads more rows of a part unless it still has some. Returns false if it has none left.
+    pub async fn fill(&self, part: &mut Part) -> Result<bool> {
+        while part.rows.is_empty() {
+            match std::mem::replace(&mut part.state, PartState::Finished) {
+                PartState::Unopened(range) => match (self.only_key(part.index, &range), self.mixed) {
+                    (Some(key), _) => {
+                        let row = self.get(part.fragment, key, &self.positions).await?;
+                        self.source.counters().add_scans(self.subject(None), 1, row.is_some().into());
+                        part.rows.extend(row);
+                    }
+                    (None, Some((columns, keys))) => part.runs = Runs::new(range, columns, keys),
+                    (None, None) => part.state = PartState::Open(self.open(part, range, self.reverse, None)?),
+                },
+                PartState::Open(mut chunks) => {
+                    let Some(chunk) = chunks.try_next().await? else { continue };
+                    if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
+                        part.state = PartState::Open(chunks);
+                    }
+                    part.rows = self.rows_of(part.index, chunk, &self.positions)?.into();
+                }
+                PartState::Finished => {
+                    if let Some(run) = part.runs.next(&self.order) {
+                        Box::pin(self.read_run(part, run)).await?;
+                    } else if let Some(range) = part.rest.pop_front() {
+                        part.state = PartState::Unopened(range);
+                    } else {
+                        return Ok(false);
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the primary key of a range that has only that, because a lookup is cheaper than a scan.
+    fn only_key<'r>(&self, index: Option<IndexId>, range: &'r KeyRange) -> Option<&'r [Value]> {
+        let Bound::Included(key) = &range.lower else { return None };
+        // A lock reports a concurrent change only for a row that was scanned.
+        let may_get = index.is_none() && !self.identifies_rows && key.len() == self.stored.key.len();
+        (may_get && range.lower == range.upper).then_some(key.as_slice())
+    }
+
+    /// Returns some columns of the row with a primary key.
+    pub async fn get(&self, fragment: usize, key: &[Value], positions: &[usize]) -> Result<Option<Row>> {
+        let row = self.source.get(&self.stored.fragment(fragment), key).await?;
+        Ok(row.map(|row| positions.iter().map(|position| row[*position].clone()).collect()))
+    }
+
+    fn open(&self, part: &Part, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
+        let columns = self.positions.clone();
+        let request = ScanRequest { columns, index: part.index, range, reverse, limit, batch_size: self.batch_size };
+        self.scan(&self.stored.fragment(part.fragment), request)
+    }
+
+    /// Starts a scan, and counts it for its index.
+    pub fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
+        if let subject @ Subject::Index(..) = self.subject(request.index) {
+            self.source.counters().add_scans(subject, 1, 0);
+        }
+        self.source.scan_rows(fragment, request)
+    }
+
+    async fn read_run(&self, part: &mut Part, run: Run) -> Result<()> {
+        // The last row of a batch is always read again.
+        let limit = (!run.is_sorted(&self.order)).then_some(2 * self.batch_size);
+        let mut chunks = self.open(part, run.range.clone(), run.is_reversed(&self.order), limit)?;
+        let Some(limit) = limit else {
+            part.state = PartState::Open(chunks);
+            return Ok(());
+        };
+        let mut rows = Vec::new();
+        while let Some(chunk) = chunks.try_next().await? {
+            rows.extend(self.rows_of(part.index, chunk, &self.positions)?);
+        }
+        part.rows = part.runs.sort(&self.order, run, rows, limit).into();
+        Ok(())
+    }
+
+    pub fn subject(&self, index: Option<IndexId>) -> Subject {
+        Subject::of_scan(self.stored.table.id, index, self.uses_key)
+    }
+
+    /// Decodes a chunk with the columns at these positions, and counts its rows for the table or an index.
+    pub fn rows_of(&self, index: Option<IndexId>, chunk: RowChunk, positions: &[usize]) -> Result<Vec<Row>> {
+        let rows = self.decode(chunk, positions)?;
+        self.source.counters().add_scans(self.subject(index), 0, rows.len() as u64);
+        Ok(rows)
+    }
+
+    fn decode(&self, chunk: RowChunk, positions: &[usize]) -> Result<Vec<Row>> {
+        let batch = match chunk {
+            RowChunk::Decoded { rows, .. } => return Ok(rows),
+            RowChunk::Batch(batch) => batch,
+        };
+        let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(positions.len())).collect();
+        for (position, array) in positions.iter().zip(batch.columns()) {
+            let ty = &self.stored.table.columns[*position].ty;
+            let array = rows::cast_to_sql_type(array, ty)?;
+            for (index, row) in rows.iter_mut().enumerate() {
+                row.push(rows::read(&array, index, ty)?);
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Returns the primary key of a row, if it has been read.
+    pub fn key<'r>(&self, row: &'r Row) -> &'r [Value] {
+        &row[self.order.len()..self.first_value]
+    }
+
+    pub fn id(&self, fragment: usize, row: &Row) -> Result<RowId> {
+        row_id::encode(fragment, self.key(row))
+    }
+
+    pub fn convert(&self, fragment: usize, row: Row) -> Result<StoredRow> {
+        let id = self.identifies_rows.then(|| self.id(fragment, &row)).transpose()?;
+        let mut values = Vec::with_capacity(self.requested.len());
+        for (value, index) in row.into_iter().skip(self.first_value).zip(&self.requested) {
+            values.push(self.stored.datum(*index, value)?);
+        }
+        Ok(StoredRow { id, values })
+    }
+}

@@ -1,0 +1,262 @@
+//! Finds the fragments and the key ranges in which one run of a scan follows its path.
+//!
+//! Invariant: a run takes the first path that has its bounds, and whose indexes the snapshot has. If there is none, it
+//! reads the primary key.
+
+use super::key_ranges::{self, Domains, Ranges, Restrictions, domains};
+use super::reader::Part;
+use super::searches::Search;
+use crate::read::AccessPath;
+use crate::row::row_source::ScanContext;
+use crate::row::stored_table::StoredTable;
+use atoll_model::{ColumnId, Domain, Fragmentation, IndexId, Table, Value};
+use atoll_ports::site::KeyRange;
+use atoll_sql::algebra::{Access, Index, IndexKind, IndexRead, Path, ScanOrder};
+use atoll_sql::eval::{Restriction, ScanRequest, TableSize};
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+/// The bounds on the number of key ranges in one scan. A list can be far longer than the plan has assumed.
+const MIN_RANGE_LIMIT: u64 = 512;
+const MAX_RANGE_LIMIT: u64 = 1 << 20;
+/// Between those, a table has at least this many rows for each range.
+const ROWS_PER_RANGE: u64 = 4;
+
+/// Returns the size of all fragments of a table.
+pub(in crate::row) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
+    let fragments = (0..table.fragments.len()).map(|position| cx.statistics(table, position));
+    fragments
+        .fold(TableSize::default(), |sum, next| TableSize { rows: sum.rows + next.rows, bytes: sum.bytes + next.bytes })
+}
+
+/// What one run of a scan reads.
+#[derive(Default)]
+pub(super) struct Route<'r> {
+    /// The key ranges, each with the position of its fragment and with its index, by fragment.
+    pub ranges: Vec<(usize, Option<IndexId>, KeyRange)>,
+    /// The search that finds further ranges, and the fragments in which it runs.
+    pub search: Option<Box<(Search, Vec<usize>)>>,
+    pub path: Option<&'r Path>,
+    /// See [`TableRows::exact_path`](atoll_sql::eval::TableRows::exact_path).
+    pub exact_path: Option<usize>,
+    /// The order of the path, if the ranges can deliver it.
+    pub order: Option<&'r ScanOrder>,
+    /// The number of leading index columns that have one value in each range.
+    pub fixed_columns: usize,
+    /// False if it reads all rows of its fragments by the primary key.
+    pub uses_key: bool,
+}
+
+impl<'r> Route<'r> {
+    pub fn of(cx: &dyn ScanContext, stored: &StoredTable, request: &ScanRequest<'r>) -> Route<'r> {
+        let table = &*stored.table;
+        let is_whole =
+            table.fragments.len() == 1 && matches!(table.fragmentation, Fragmentation::None | Fragmentation::Hash(_));
+        // A comparison with NULL leaves an empty list, also where the path expects a range.
+        let is_empty = |(_, own): &(usize, Restriction)| matches!(own, Restriction::OneOf(values) if values.is_empty());
+        let fragments = if request.restrictions.iter().any(is_empty) {
+            Vec::new()
+        } else if is_whole {
+            vec![0]
+        } else {
+            stored.reduce(&domains(stored, &request.restrictions))
+        };
+        let router = Router { cx, stored, request, fragments };
+        let mut paths = request.paths.iter().enumerate().filter(|(_, path)| router.can_take(path));
+        paths.find_map(|(position, path)| router.follow(position, path)).unwrap_or_else(|| router.by_primary_key())
+    }
+
+    /// Returns the positions of the fragments that it reads.
+    pub fn fragments(&self) -> Vec<usize> {
+        let searched = self.search.iter().flat_map(|search| search.1.iter().copied());
+        let mut fragments: Vec<usize> = self.ranges.iter().map(|(fragment, ..)| *fragment).chain(searched).collect();
+        fragments.dedup();
+        fragments
+    }
+
+    /// Takes the ranges as one part each.
+    pub fn take_parts(&mut self) -> VecDeque<Part> {
+        self.ranges.drain(..).map(|(fragment, index, range)| Part::new(fragment, index, range)).collect()
+    }
+
+    /// Takes the ranges as one part for each fragment, which reads them in the order of the index or against it.
+    pub fn take_sequences(&mut self, is_backward: bool) -> VecDeque<Part> {
+        let mut parts = VecDeque::new();
+        let mut ranges = self.ranges.drain(..).peekable();
+        while let Some((fragment, index, first)) = ranges.next() {
+            let mut sequence = VecDeque::from([first]);
+            while let Some((.., range)) = ranges.next_if(|(own, ..)| *own == fragment) {
+                if is_backward { sequence.push_front(range) } else { sequence.push_back(range) }
+            }
+            parts.push_back(Part::of_ranges(fragment, index, sequence));
+        }
+        parts
+    }
+}
+
+struct Router<'a, 'r> {
+    cx: &'a dyn ScanContext,
+    stored: &'a StoredTable,
+    request: &'a ScanRequest<'r>,
+    /// The fragments that can have rows within the restrictions.
+    fragments: Vec<usize>,
+}
+
+impl<'r> Router<'_, 'r> {
+    fn index(&self, read: IndexRead) -> &'r Index {
+        &self.request.table.indexes[read.index]
+    }
+
+    /// Returns the stored index, or `None` for the primary key.
+    fn id(&self, read: IndexRead) -> Option<IndexId> {
+        let index = self.index(read);
+        (index.kind != IndexKind::Rows).then_some(IndexId(index.id))
+    }
+
+    fn can_take(&self, path: &Path) -> bool {
+        let table = &*self.stored.table;
+        let request = self.request;
+        let has_entries = |id: IndexId| table.index(id).is_some() && self.cx.can_use_index(table, id);
+        path.applies(request.table, &request.restrictions, &request.alternatives)
+            && path.reads().iter().all(|read| self.id(*read).is_none_or(has_entries))
+    }
+
+    fn max_ranges(&self) -> usize {
+        (size(self.cx, &self.stored.table).rows / ROWS_PER_RANGE).clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize
+    }
+
+    /// Returns `None` if the values of this run do not narrow an index that the path searches.
+    fn follow(&self, position: usize, path: &'r Path) -> Option<Route<'r>> {
+        let alternatives = &self.request.alternatives;
+        let mut route = Route { path: Some(path), uses_key: true, ..Route::default() };
+        match &path.access {
+            Access::Table => {
+                route.ranges = self.place(None, vec![KeyRange::ALL], &[], &self.fragments);
+                route.uses_key = false;
+            }
+            Access::Address => return None,
+            Access::Index(read) => {
+                let ranges = self.ranges(*read, &[], 0)?;
+                route.exact_path = ranges.is_exact.then_some(position);
+                route.order = self.order(path).filter(|_| ranges.equalities == read.equalities);
+                route.fixed_columns = ranges.equalities + usize::from(self.index(*read).member.is_some());
+                route.ranges = self.place_read(*read, ranges, &self.fragments);
+            }
+            Access::Skip(read) => {
+                let position = self.stored.position(self.index(*read).keys[0].column);
+                let search =
+                    Search::Skip { index: self.id(*read), position, suffixes: self.ranges(*read, &[], 1)?.list };
+                route.search = Some(Box::new((search, self.fragments.clone())));
+            }
+            Access::Ranges(reads) => {
+                let mut all = Vec::new();
+                let mut is_complete = true;
+                for (read, own) in reads.iter().zip(alternatives) {
+                    let ranges = self.ranges(*read, own, 0)?;
+                    is_complete &= ranges.equalities == read.equalities;
+                    all.extend(ranges.list);
+                }
+                route.order = self.order(path).filter(|_| is_complete);
+                route.ranges = self.place(self.id(*reads.first()?), key_ranges::merged(all), &[], &self.fragments);
+            }
+            Access::Union(reads) => {
+                for (read, own) in reads.iter().zip(alternatives) {
+                    let mut fragments = self.stored.reduce(&domains(self.stored, own));
+                    fragments.retain(|position| self.fragments.contains(position));
+                    route.ranges.extend(self.place_read(*read, self.ranges(*read, own, 0)?, &fragments));
+                }
+                route.ranges.sort_by_key(|(fragment, ..)| *fragment);
+            }
+            Access::Intersection(reads) => {
+                let indexes = reads.iter().map(|read| Some((self.id(*read), self.ranges(*read, &[], 0)?.list)));
+                let search = Search::Intersection(indexes.collect::<Option<_>>()?);
+                route.search = Some(Box::new((search, self.fragments.clone())));
+            }
+        }
+        Some(route)
+    }
+
+    fn by_primary_key(&self) -> Route<'r> {
+        let key = &self.stored.table.key;
+        let domains = domains(self.stored, &self.request.restrictions);
+        let access =
+            AccessPath::for_key_within(key, None, &domains, self.max_ranges()).unwrap_or_else(AccessPath::full_scan);
+        let uses_key = access.is_bounded();
+        let fixed: Vec<Option<ColumnId>> = key[..access.equality_columns].iter().copied().map(Some).collect();
+        Route { ranges: self.place(None, access.ranges, &fixed, &self.fragments), uses_key, ..Route::default() }
+    }
+
+    /// Returns the ranges of the keys after the first `skipped`, unless they should be bounded and are not.
+    fn ranges(&self, read: IndexRead, alternative: &[(usize, Restriction)], skipped: usize) -> Option<Ranges> {
+        let index = self.index(read);
+        let max_ranges = || self.max_ranges();
+        let lists = [self.request.restrictions.as_slice(), alternative];
+        let restrictions = Restrictions { table: self.stored, lists, max_ranges: &max_ranges };
+        if index.kind == IndexKind::Inverted {
+            let range = restrictions.term_range(self.request.table, index.keys.first()?.column)?;
+            return Some(Ranges { list: vec![range], equalities: 0, is_bounded: true, is_exact: false });
+        }
+        let prefix = Vec::from_iter(index.member.map(|_| Value::Bool(true)));
+        let ranges = restrictions.ranges(prefix, &index.keys[skipped..], read.equalities - skipped, read.has_range);
+        (ranges.is_bounded || !read.is_bounded()).then_some(ranges)
+    }
+
+    /// Returns the order of a path, if it is requested and its constants have a single value.
+    fn order(&self, path: &'r Path) -> Option<&'r ScanOrder> {
+        let order = &path.order;
+        let is_constant = |column: &usize| {
+            self.request.restrictions.iter().any(|(own, restriction)| match restriction {
+                Restriction::OneOf(values) => own == column && values.len() <= 1,
+                other => own == column && *other == Restriction::IsNull,
+            })
+        };
+        let is_requested = !order.requested.is_empty() && self.request.order.starts_with(&order.requested);
+        (is_requested && order.constants.iter().all(is_constant)).then_some(order)
+    }
+
+    fn place_read(
+        &self,
+        read: IndexRead,
+        ranges: Ranges,
+        fragments: &[usize],
+    ) -> Vec<(usize, Option<IndexId>, KeyRange)> {
+        let stored = self.stored;
+        let index = self.index(read);
+        let mut fixed = Vec::new();
+        if ranges.list.len() > 1 && fragments.len() > 1 {
+            let keys = index.keys[..ranges.equalities].iter();
+            let columns = keys.map(|key| (key.column < stored.visible.len()).then(|| stored.column(key.column).id));
+            fixed.extend(index.member.map(|_| None).into_iter().chain(columns));
+        }
+        self.place(self.id(read), ranges.list, &fixed, fragments)
+    }
+
+    /// Returns the ranges that each fragment can have rows in. Each range has one value in each of the `fixed` columns.
+    fn place(
+        &self,
+        index: Option<IndexId>,
+        ranges: Vec<KeyRange>,
+        fixed: &[Option<ColumnId>],
+        fragments: &[usize],
+    ) -> Vec<(usize, Option<IndexId>, KeyRange)> {
+        if let [only] = fragments {
+            return ranges.into_iter().map(|range| (*only, index, range)).collect();
+        }
+        let mut placed = Vec::new();
+        for range in &ranges {
+            let narrowed = match &range.lower {
+                Bound::Included(key) | Bound::Excluded(key) if ranges.len() > 1 && !fixed.is_empty() => {
+                    let domain = |(column, value): (&Option<ColumnId>, &Value)| {
+                        Some(((*column)?, Domain::Values(vec![value.clone()])))
+                    };
+                    Some(self.stored.table.reduce(&fixed.iter().zip(key).filter_map(domain).collect::<Domains>()))
+                }
+                _ => None,
+            };
+            let kept = fragments.iter().filter(|at| narrowed.as_ref().is_none_or(|kept| kept.contains(at)));
+            placed.extend(kept.map(|at| (*at, index, range.clone())));
+        }
+        placed.sort_by_key(|(fragment, ..)| *fragment);
+        placed
+    }
+}

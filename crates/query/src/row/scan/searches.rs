@@ -1,0 +1,133 @@
+//! The paths that must read an index before they know their key ranges.
+//!
+//! Invariant: a search takes bounded memory. At its limit, it returns wider ranges.
+
+use super::key_ranges::within;
+use super::reader::{Part, Reader};
+use crate::row::changes::compare_keys;
+use crate::row::usage::Usage;
+use crate::row_id;
+use atoll_model::{IndexId, Result, Row};
+use atoll_ports::site::{KeyRange, ScanRequest};
+use atoll_sql::eval::RowId;
+use futures::TryStreamExt;
+use std::collections::{HashSet, VecDeque};
+use std::ops::Bound;
+
+/// Maximum number of ranges in a fragment for the values of a skipped key.
+const MAX_SKIPPED_RANGES: usize = 4096;
+/// Maximum size of the primary keys that are read from one index of an intersection.
+const MAX_KEY_BYTES: usize = 16 << 20;
+const KEY_BATCH_ROWS: usize = 1024;
+
+/// Finds the ranges of a fragment.
+pub(super) enum Search {
+    /// Each value of the first key, which has this position, followed by each of the ranges of the further keys.
+    Skip { index: Option<IndexId>, position: usize, suffixes: Vec<KeyRange> },
+    /// The rows that have an entry in the ranges of every index.
+    Intersection(Vec<(Option<IndexId>, Vec<KeyRange>)>),
+}
+
+impl Search {
+    pub async fn run(&self, reader: &Reader, fragment: usize) -> Result<Part> {
+        match self {
+            Search::Skip { index, position, suffixes } => skip(reader, fragment, *index, *position, suffixes).await,
+            Search::Intersection(indexes) => intersect(reader, fragment, indexes).await,
+        }
+    }
+}
+
+async fn skip(
+    reader: &Reader,
+    fragment: usize,
+    index: Option<IndexId>,
+    position: usize,
+    suffixes: &[KeyRange],
+) -> Result<Part> {
+    let mut ranges = VecDeque::new();
+    let mut rest = KeyRange::ALL;
+    while !suffixes.is_empty() {
+        if ranges.len() >= MAX_SKIPPED_RANGES {
+            ranges.push_back(rest);
+            break;
+        }
+        let request =
+            ScanRequest { columns: vec![position], index, range: rest, reverse: false, limit: Some(1), batch_size: 1 };
+        let mut first = Vec::new();
+        read(reader, fragment, request, &mut first, &mut Usage::default()).await?;
+        let Some(prefix) = first.pop() else { break };
+        let bound = |suffix: &Bound<Row>| within(&prefix, suffix.as_ref().map(Vec::as_slice));
+        ranges.extend(suffixes.iter().map(|own| KeyRange { lower: bound(&own.lower), upper: bound(&own.upper) }));
+        rest = KeyRange { lower: Bound::Excluded(prefix), upper: Bound::Unbounded };
+    }
+    Ok(Part::of_ranges(fragment, index, ranges))
+}
+
+async fn intersect(reader: &Reader, fragment: usize, indexes: &[(Option<IndexId>, Vec<KeyRange>)]) -> Result<Part> {
+    let mut common: Option<Vec<Row>> = None;
+    for (index, ranges) in indexes {
+        let Some(mut keys) = primary_keys(reader, fragment, *index, ranges).await? else { continue };
+        if let Some(earlier) = common {
+            let ids = earlier.iter().map(|key| row_id::encode(fragment, key)).collect::<Result<HashSet<RowId>>>()?;
+            // A key that cannot be encoded has failed in the first index, or is not in it.
+            keys.retain(|key| row_id::encode(fragment, key).is_ok_and(|id| ids.contains(&id)));
+        }
+        common = Some(keys);
+    }
+    Ok(match (common, indexes.first()) {
+        (Some(mut keys), _) => {
+            keys.sort_by(|a, b| compare_keys(a, b));
+            Part::of_ranges(fragment, None, keys.into_iter().map(KeyRange::prefix).collect())
+        }
+        (None, Some((index, ranges))) => Part::of_ranges(fragment, *index, ranges.iter().cloned().collect()),
+        (None, None) => Part::new(fragment, None, KeyRange::ALL),
+    })
+}
+
+/// Returns the primary keys of the entries in some ranges, or `None` if there are too many.
+async fn primary_keys(
+    reader: &Reader,
+    fragment: usize,
+    index: Option<IndexId>,
+    ranges: &[KeyRange],
+) -> Result<Option<Vec<Row>>> {
+    let mut keys = Vec::new();
+    let mut usage = Usage::up_to(MAX_KEY_BYTES);
+    for range in ranges {
+        let columns = reader.stored.key.clone();
+        let request = ScanRequest {
+            columns,
+            index,
+            range: range.clone(),
+            reverse: false,
+            limit: None,
+            batch_size: KEY_BATCH_ROWS,
+        };
+        if !read(reader, fragment, request, &mut keys, &mut usage).await? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(keys))
+}
+
+/// Appends the rows of a request. Returns false if they exceed the limit of `usage`.
+async fn read(
+    reader: &Reader,
+    fragment: usize,
+    request: ScanRequest,
+    rows: &mut Vec<Row>,
+    usage: &mut Usage,
+) -> Result<bool> {
+    let index = request.index;
+    let positions = request.columns.clone();
+    let mut chunks = reader.scan(&reader.stored.fragment(fragment), request)?;
+    while let Some(chunk) = chunks.try_next().await? {
+        let start = rows.len();
+        rows.extend(reader.rows_of(index, chunk, &positions)?);
+        if rows[start..].iter().any(|row| usage.add(row).is_err()) {
+            return Ok(false);
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(true)
+}

@@ -1,0 +1,52 @@
+//! Supplies the planner with the statistics that are known, without waiting for better ones.
+
+use super::plan::RowPlan;
+use super::statistics_stamp::{StatisticsStamp, TableState};
+use crate::sample::planner_sample;
+use crate::schema::Source;
+use atoll_model::Table;
+use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_sql::algebra;
+use atoll_sql::planner::{Statistics, TableStatistics};
+use std::cell::RefCell;
+use std::sync::Arc;
+
+/// The statistics of a statement's tables, as its transaction sees them.
+pub(super) struct PlanStatistics<'a> {
+    plan: &'a RowPlan,
+    cluster: &'a dyn Cluster,
+    txn: &'a dyn Transaction,
+    stamp: RefCell<StatisticsStamp>,
+}
+
+impl<'a> PlanStatistics<'a> {
+    pub(super) fn new(plan: &'a RowPlan, cluster: &'a dyn Cluster, txn: &'a dyn Transaction) -> Self {
+        PlanStatistics { plan, cluster, txn, stamp: RefCell::default() }
+    }
+
+    /// Returns the state of the tables that the planner has asked about.
+    pub(super) fn into_stamp(self) -> StatisticsStamp {
+        self.stamp.into_inner()
+    }
+
+    fn stored(&self, table: &Arc<Table>, fragment: Option<usize>) -> TableStatistics {
+        let (state, estimate) = TableState::read(table, fragment, self.cluster, self.txn);
+        let sample = estimate.statistics.and_then(|statistics| planner_sample(table, &statistics));
+        let statistics = TableStatistics { rows: state.rows as f64, sample };
+        self.stamp.borrow_mut().add(state);
+        statistics
+    }
+}
+
+impl Statistics for PlanStatistics<'_> {
+    fn table(&self, table: &algebra::Table) -> TableStatistics {
+        match self.plan.source(table) {
+            Ok(Source::Table(table)) => self.stored(table, None),
+            Ok(Source::Fragment(table, position)) => self.stored(table, Some(*position)),
+            Ok(Source::System(table)) => {
+                TableStatistics { rows: table.estimated_rows(&self.plan.catalog) as f64, sample: None }
+            }
+            Ok(Source::Broker(_) | Source::Input) | Err(_) => TableStatistics::default(),
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Compares the estimates for statements with the rows that they would return.
+
+use super::Estimator;
+use crate::algebra::{Column, Computed, FragmentKey, Plan, Table, UniqueKey};
+use crate::bind::{Context, Extensions, Schema};
+use crate::catalog::{Function, TypeId};
+use crate::functions::testing::Session;
+use crate::planner::statistics::{Statistics, TableSample, TableStatistics};
+use crate::syntax::parse;
+use crate::syntax::tree::{Name, Statement};
+use crate::types::{Array, Datum, Settings, TimestampTz};
+use atoll_model::{Error, Result};
+use std::sync::Arc;
+
+const ORDERS: i32 = 100_000;
+const CUSTOMERS: i32 = 2000;
+const MICROS_PER_MINUTE: i64 = 60_000_000;
+
+/// Orders and their customers. The last order was placed just now, and there was one each minute.
+struct Shop {
+    search_path: Vec<Name>,
+    tables: Vec<(Arc<Table>, TableStatistics)>,
+}
+
+fn scatter(id: i32, salt: u64) -> i32 {
+    let mixed = (id as u64 + (salt << 32)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    ((mixed ^ (mixed >> 31)).wrapping_mul(0x94d0_49bb_1331_11eb) >> 33) as i32
+}
+
+fn order(id: i32) -> Vec<Datum> {
+    let status = match scatter(id, 1) % 100 {
+        0..90 => "done",
+        90..98 => "open",
+        _ => "failed",
+    };
+    let placed = TimestampTz::from_unix_micros(i64::from(id - ORDERS) * MICROS_PER_MINUTE);
+    let note = (scatter(id, 2) % 4 == 0).then(|| format!("note {:05}", scatter(id, 3) % 100_000));
+    vec![id.into(), (scatter(id, 4) % CUSTOMERS).into(), status.into(), placed.into(), note.into()]
+}
+
+fn table(name: &str, columns: &[(&str, TypeId)], rows: i32, sample: Vec<Vec<Datum>>) -> (Arc<Table>, TableStatistics) {
+    let column = |(name, ty): &(&str, TypeId)| Column {
+        name: (*name).into(),
+        ty: (*ty).into(),
+        not_null: *name != "note",
+        default: None,
+        collation: None,
+    };
+    let table = Table {
+        oid: rows as u32,
+        row_type_oid: None,
+        schema: "public".into(),
+        name: name.into(),
+        columns: columns.iter().map(column).collect(),
+        unique_keys: vec![UniqueKey { name: "key".into(), columns: vec![0], primary: true }],
+        indexes: Vec::new(),
+        fragment_key: FragmentKey::default(),
+        computed: Computed::default(),
+        checks: Vec::new(),
+        view: None,
+    };
+    let sample = Some(Arc::new(TableSample::of_rows(sample, rows.into())));
+    (Arc::new(table), TableStatistics { rows: rows.into(), sample })
+}
+
+impl Shop {
+    fn new() -> Shop {
+        let order_columns = [
+            ("id", TypeId::INT4),
+            ("customer", TypeId::INT4),
+            ("status", TypeId::TEXT),
+            ("placed", TypeId::TIMESTAMPTZ),
+            ("note", TypeId::TEXT),
+        ];
+        let orders = (0..ORDERS).filter(|id| scatter(*id, 5) % 25 == 0).map(order).collect();
+        let customers = (0..CUSTOMERS).map(|id| vec![Datum::Int4(id), Datum::Int4(id % 20)]).collect();
+        let tables = vec![
+            table("orders", &order_columns, ORDERS, orders),
+            table("customers", &[("id", TypeId::INT4), ("region", TypeId::INT4)], CUSTOMERS, customers),
+        ];
+        Shop { search_path: vec!["public".into()], tables }
+    }
+
+    fn bind(&self, text: &str) -> Result<Plan> {
+        let Statement::Dml(statement) = parse(text)?.remove(0).statement else {
+            return Err(Error::internal("not a query"));
+        };
+        let mut plan = Context { schema: self, settings: &Settings::default(), text }.statement(&statement, &[])?;
+        plan.optimize();
+        Ok(plan)
+    }
+
+    fn rows(&self, plan: &Plan) -> f64 {
+        let session = Session::default();
+        Estimator::new(plan, self, &[], &session).rows(&plan.root)
+    }
+
+    /// Plans a statement with the first value of its parameter, and returns the bucket of each value.
+    fn buckets(&self, text: &str, values: &[Datum]) -> Result<Vec<u64>> {
+        let plan = self.bind(text)?;
+        let session = Session::default();
+        let estimator = Estimator::new(&plan, self, &values[..1], &session);
+        estimator.rows(&plan.root);
+        let sensitivity = estimator.sensitivity();
+        Ok(values.chunks(1).map(|parameters| sensitivity.bucket(parameters, &session)).collect())
+    }
+}
+
+impl Statistics for Shop {
+    fn table(&self, table: &Table) -> TableStatistics {
+        let found = self.tables.iter().find(|(own, _)| own.name == table.name);
+        found.map(|(_, statistics)| statistics.clone()).unwrap_or_default()
+    }
+}
+
+impl Schema for Shop {
+    fn database(&self) -> &str {
+        "shop"
+    }
+
+    fn search_path(&self) -> &[Name] {
+        &self.search_path
+    }
+
+    fn has_schema(&self, name: &str) -> bool {
+        name == "public"
+    }
+
+    fn table(&self, schema: &str, name: &str) -> Result<Option<Arc<Table>>> {
+        let mut tables = self.tables.iter().map(|(table, _)| table);
+        Ok(tables.find(|table| table.schema == schema && table.name == name).cloned())
+    }
+
+    fn has_session_function(&self, _function: &Function) -> bool {
+        false
+    }
+
+    fn definition_settings(&self) -> Option<&Settings> {
+        None
+    }
+
+    fn extensions(&self) -> Option<&dyn Extensions> {
+        None
+    }
+}
+
+#[test]
+fn estimates_are_within_a_factor_of_two() -> Result<()> {
+    let conditions = [
+        ("id = 7", 1),
+        ("id IN (1, 2, 3, 4, 5)", 5),
+        ("customer = 7", 50),
+        ("customer = ANY ('{1,2,3,4}')", 200),
+        ("status = 'done'", 90_000),
+        ("status = 'failed'", 2000),
+        ("status <> 'done'", 10_000),
+        ("status NOT IN ('done', 'open')", 2000),
+        ("status = 'failed' OR customer = 7", 2050),
+        ("status = 'open' AND id < 10000", 800),
+        ("id BETWEEN 50000 AND 50999", 1000),
+        ("id > 10 AND id > 90000 AND 95000 > id", 5000),
+        ("(id, customer) > (99000, 5)", 1000),
+        ("placed > now() - interval '1 day'", 1440),
+        ("note IS NULL", 75_000),
+        ("note IS NOT NULL", 25_000),
+        ("note IS DISTINCT FROM 'note 1'", 100_000),
+        ("note LIKE 'note 12%'", 250),
+        ("status LIKE '%pe%'", 8000),
+        ("upper(status) = 'DONE'", 90_000),
+        ("customer % 10 BETWEEN 3 AND 4", 20_000),
+        ("customer IN (SELECT id FROM customers WHERE region = 3)", 5000),
+        ("EXISTS (SELECT FROM customers c WHERE c.id = customer AND region < 2)", 10_000),
+        ("1 = 2", 1),
+    ];
+    let statements = [
+        ("SELECT * FROM orders o JOIN customers c ON c.id = o.customer WHERE region = 3", 5000),
+        ("SELECT * FROM customers c LEFT JOIN orders o ON c.id = o.customer AND o.id < 10", 2000),
+        ("SELECT * FROM customers c, LATERAL (SELECT FROM orders WHERE customer = c.id LIMIT 3) o", 6000),
+        ("SELECT status FROM orders GROUP BY status", 3),
+        ("SELECT DISTINCT customer FROM orders WHERE id < 5000", 1840),
+        ("SELECT customer / 100 FROM orders GROUP BY 1", 20),
+        ("SELECT * FROM orders LIMIT 500 OFFSET 99900", 100),
+        ("WITH o AS MATERIALIZED (SELECT * FROM orders) SELECT * FROM o WHERE status = 'failed'", 2000),
+        ("SELECT * FROM generate_series(1, 5000, 10)", 500),
+        ("SELECT * FROM generate_series(now(), now() + interval '30 days', interval '1 hour')", 721),
+        ("SELECT * FROM unnest('{1,2,3}'::int[]) n JOIN orders ON id = n", 3),
+    ];
+    let shop = Shop::new();
+    let filters = conditions.map(|(condition, rows)| (format!("SELECT * FROM orders WHERE {condition}"), rows));
+    let mut wrong = Vec::new();
+    for (text, rows) in filters.into_iter().chain(statements.map(|(text, rows)| (text.to_owned(), rows))) {
+        let estimate = shop.rows(&shop.bind(&text)?);
+        if !(0.5..=2.0).contains(&(estimate / f64::from(rows))) {
+            wrong.push(format!("{text}: {estimate} rows, not {rows}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    Ok(())
+}
+
+#[test]
+fn what_the_sample_lacks_is_rare_but_not_absent() -> Result<()> {
+    let shop = Shop::new();
+    for condition in ["status = 'lost'", "id > 200000", "placed > now()", "note LIKE '%lost%'"] {
+        let estimate = shop.rows(&shop.bind(&format!("SELECT * FROM orders WHERE {condition}"))?);
+        assert!(1.0 < estimate && estimate < 50.0, "{condition}: {estimate}");
+    }
+    Ok(())
+}
+
+#[test]
+fn volatile_and_failing_conditions_get_assumed_shares() -> Result<()> {
+    let shop = Shop::new();
+    // The session's random numbers are all 0.
+    for condition in ["random() * id < 1", "id < random()::int", "1 / (id - id) > 0", "id > 1 / 0"] {
+        let estimate = shop.rows(&shop.bind(&format!("SELECT * FROM orders WHERE {condition}"))?);
+        assert_eq!(estimate.round(), 33_333.0, "{condition}");
+    }
+    Ok(())
+}
+
+#[test]
+fn estimates_behind_a_barrier_do_not_depend_on_values() -> Result<()> {
+    let shop = Shop::new();
+    let estimate = |condition: &str| -> Result<f64> {
+        let mut plan = shop.bind(&format!("SELECT * FROM orders WHERE {condition}"))?;
+        plan.accesses[0].is_barrier = true;
+        Ok(shop.rows(&plan))
+    };
+    for (common, rare) in [
+        ("status = 'done'", "status = 'lost'"),
+        ("id > 5", "id > 99999"),
+        ("status LIKE 'do%'", "status LIKE 'lo%'"),
+        ("length(status) = 4", "length(status) = 9"),
+    ] {
+        assert_eq!(estimate(common)?, estimate(rare)?, "{common}");
+    }
+    Ok(())
+}
+
+#[test]
+fn parameters_share_a_bucket_if_their_estimates_are_similar() -> Result<()> {
+    let shop = Shop::new();
+    let ids = |count: i32| Datum::from(Array::from_elements(TypeId::INT4, (0..count).map(Datum::Int4).collect()));
+    // In each case, the first two values are similar and the third is not.
+    let cases: [(&str, [Datum; 3]); 6] = [
+        ("status = $1", ["lost".into(), "found".into(), "done".into()]),
+        ("id > $1", [10, 20_000, 99_500].map(Datum::Int4)),
+        ("id = ANY ($1)", [ids(1), ids(5), ids(500)]),
+        ("note LIKE $1", ["note 1234%".into(), "note 4567%".into(), "note%".into()]),
+        ("$1::int IS NULL OR id = $1", [Datum::Int4(1), Datum::Int4(2), Datum::Null]),
+        ("true LIMIT $1", [Datum::Int8(1), Datum::Int8(10), Datum::Int8(10_000)]),
+    ];
+    for (condition, values) in cases {
+        let buckets = shop.buckets(&format!("SELECT * FROM orders WHERE {condition}"), &values)?;
+        assert!(buckets[0] == buckets[1] && buckets[1] != buckets[2], "{condition}: {buckets:?}");
+    }
+    assert_eq!(shop.buckets("SELECT * FROM orders WHERE id = $1", &[Datum::Int4(1), Datum::Null])?, [0, 0]);
+    Ok(())
+}

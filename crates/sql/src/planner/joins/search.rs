@@ -1,0 +1,368 @@
+//! Finds the cheapest order and methods for the inputs of a graph.
+//!
+//! Pipelines grow by one input in each round. Of those with the same inputs and the same order of rows, only the
+//! cheapest is kept. That is dynamic programming for a few inputs. With more, only the best few of a round are kept.
+//!
+//! Invariant: once the planner [is hurried](Planner::is_hurried), the inputs keep their written order, and none that
+//! contains further joins or subqueries is planned twice.
+
+use super::graph::{Graph, InputSet, keeps_order, only};
+use super::link::Link;
+use super::small_tables::{gained_rows, is_bounded, is_small, scan_of, searches_further};
+use crate::algebra::{self, Cost, Estimate, Executor, Expr, ExprKind, Join, Relation, SortKey, Subplan};
+use crate::planner::context::{Goal, Planner};
+use crate::planner::{cost, operators};
+use std::collections::HashMap;
+use std::mem;
+
+/// The number of inputs up to which all orders are compared.
+const MAX_EXHAUSTIVE_INPUTS: usize = 8;
+/// The number of pipelines that a round keeps if there are more inputs.
+const GREEDY_WIDTH: usize = 8;
+/// Estimates are rough, so the written order stays unless another has less than this share of its cost.
+const CLEAR_GAIN: f64 = 0.75;
+/// A lookup with more than this share of the cost of the whole input has found no useful index.
+const MAX_LOOKUP_SHARE: f64 = 0.9;
+
+/// Returns the plan for a graph.
+pub(super) fn cheapest(p: &mut Planner<'_>, graph: &Graph<'_>, goal: &Goal) -> Subplan {
+    let mut search = Search::new(p, graph, goal);
+    let starts = search.starts(p, 0);
+    let written: Vec<Pipeline> = starts.iter().map(|start| search.in_written_order(p, start)).collect();
+    let written = search.best(p, written).expect("the first input is free");
+    let chosen = match search.reordered(p, starts) {
+        Some(other) if other.cost_for(p, goal) < CLEAR_GAIN * written.cost_for(p, goal) => other,
+        _ => written,
+    };
+    search.build(p, chosen)
+}
+
+/// A first input with the joins that follow it.
+#[derive(Clone)]
+struct Pipeline {
+    inputs: InputSet,
+    /// The first input, as an index into [`Search::plans`].
+    first: usize,
+    steps: Vec<Step>,
+    estimate: Estimate,
+    /// What the pipeline costs in addition once its small tables have grown.
+    risk: f64,
+    /// True if its rows grow with a small table that it reads first.
+    may_grow: bool,
+}
+
+impl Pipeline {
+    fn cost_for(&self, p: &Planner<'_>, goal: &Goal) -> f64 {
+        p.cost_for(goal, self.estimate) + self.risk
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Step {
+    /// An index into [`Search::links`].
+    link: usize,
+    /// The right input, as an index into [`Search::plans`].
+    right: usize,
+    is_lookup: bool,
+    /// The estimate of the join, before the link's filter.
+    estimate: Estimate,
+}
+
+struct Search<'s> {
+    graph: &'s Graph<'s>,
+    goal: &'s Goal,
+    /// The number of rows of each input.
+    rows: Vec<f64>,
+    /// For each input, those with which it shares a condition.
+    neighbors: Vec<InputSet>,
+    /// The share of the result that the reader wants.
+    wanted_share: f64,
+    plans: Vec<Subplan>,
+    /// For each input, the plan that reads all its rows.
+    whole_plans: Vec<Option<usize>>,
+    /// The plans that look rows up, by their link and the magnitude of the number of runs.
+    lookup_plans: HashMap<(usize, u32), Option<usize>>,
+    links: Vec<Link>,
+    /// The index of each link, by its input and the neighbors on its left.
+    link_indexes: HashMap<(usize, InputSet), usize>,
+}
+
+impl<'s> Search<'s> {
+    fn new(p: &mut Planner<'_>, graph: &'s Graph<'s>, goal: &'s Goal) -> Self {
+        let count = graph.inputs.len();
+        let neighbors = |input: usize| {
+            let sets = graph.conditions.iter().map(|condition| condition.inputs);
+            sets.filter(|set| contains(*set, input)).fold(0, |all, set| all | set)
+        };
+        let mut search = Search {
+            graph,
+            goal,
+            rows: graph.inputs.iter().map(|input| p.estimator.rows(&input.relation)).collect(),
+            neighbors: (0..count).map(neighbors).collect(),
+            wanted_share: 1.0,
+            plans: Vec::new(),
+            whole_plans: vec![None; count],
+            lookup_plans: HashMap::new(),
+            links: Vec::new(),
+            link_indexes: HashMap::new(),
+        };
+        if let Some(wanted) = goal.rows {
+            search.wanted_share = (wanted / search.result_rows(p)).min(1.0);
+        }
+        search
+    }
+
+    fn result_rows(&mut self, p: &mut Planner<'_>) -> f64 {
+        let mut rows = self.rows[0];
+        for input in 1..self.rows.len() {
+            let index = self.link(p, only(input) - 1, input);
+            let link = &self.links[index];
+            rows = link.filtered(Estimate::new(link.joined_rows(rows, self.rows[input]), Cost::default())).rows;
+        }
+        rows
+    }
+
+    /// Returns the ways to begin with an input.
+    fn starts(&mut self, p: &mut Planner<'_>, input: usize) -> Vec<Pipeline> {
+        let graph = self.graph;
+        let is_own = |key: &&SortKey| graph.inputs_of(&key.expr) == only(input);
+        let order: Vec<SortKey> = self.goal.order.iter().take_while(is_own).cloned().collect();
+        let passes_order = graph.inputs.iter().flat_map(|own| &own.binding).all(|binding| keeps_order(binding.kind));
+        let can_stop_early = self.goal.rows.is_some() && order.is_empty() == self.goal.order.is_empty();
+        if !passes_order || (order.is_empty() && !can_stop_early) {
+            let whole = self.whole_plan(p, input);
+            return vec![self.start(p, input, whole)];
+        }
+        let rows = self.goal.rows.map(|_| (self.rows[input] * self.wanted_share).max(1.0));
+        let goal = Goal { order, rows, ..Goal::all(self.goal.runs) };
+        let planned = operators::plan(p, &graph.inputs[input].relation, &goal);
+        // A sort before the joins spares them the rows beyond a LIMIT.
+        let sorts_first = planned.estimate().sorted_keys < goal.order.len()
+            && self.wanted_share < 1.0
+            && goal.order.iter().all(|key| key.expr.as_column().is_some())
+            && p.executor == Executor::Row
+            && !p.is_hurried();
+        let sorted = sorts_first.then(|| {
+            let estimate = p.sorted(&Goal { rows: None, ..goal.clone() }, planned.estimate());
+            Subplan::new(Relation::Sort(planned.clone(), goal.order.clone()), estimate)
+        });
+        let mut starts = Vec::new();
+        for plan in std::iter::once(planned).chain(sorted) {
+            let first = self.keep(plan);
+            starts.push(self.start(p, input, first));
+        }
+        starts
+    }
+
+    fn start(&self, p: &Planner<'_>, input: usize, first: usize) -> Pipeline {
+        let plan = &self.plans[first];
+        let estimate = Estimate { rows: self.rows[input], ..plan.estimate() };
+        let gained_rows = match &**plan {
+            Relation::Sort(sorted, _) => gained_rows(p, sorted),
+            _ => gained_rows(p, plan) * self.read_share(estimate),
+        };
+        let risk = gained_rows * cost::SCANNED_ROW;
+        Pipeline { inputs: only(input), first, steps: Vec::new(), estimate, risk, may_grow: risk > 0.0 }
+    }
+
+    fn in_written_order(&mut self, p: &mut Planner<'_>, start: &Pipeline) -> Pipeline {
+        (1..self.rows.len()).fold(start.clone(), |pipeline, input| self.extend(p, &pipeline, input))
+    }
+
+    /// Returns the cheapest pipeline in any order, given those that begin with the first input. Returns `None` if there
+    /// is only one order, or no time to find another.
+    fn reordered(&mut self, p: &mut Planner<'_>, mut round: Vec<Pipeline>) -> Option<Pipeline> {
+        let graph = self.graph;
+        let count = graph.inputs.len();
+        if count == 2 && graph.inputs[1].binding.is_some() {
+            return None;
+        }
+        for input in (1..count).filter(|input| graph.inputs[*input].binding.is_none()) {
+            (!p.is_hurried()).then_some(())?;
+            round.extend(self.starts(p, input));
+        }
+        for _ in 1..count {
+            let mut longer = Vec::new();
+            for pipeline in &round {
+                for input in self.next_inputs(pipeline.inputs) {
+                    (!p.is_hurried()).then_some(())?;
+                    longer.push(self.extend(p, pipeline, input));
+                }
+            }
+            round = self.prune(longer);
+        }
+        self.best(p, round)
+    }
+
+    /// Returns the inputs that may join a set. They form a cross product only if no other can join.
+    fn next_inputs(&self, left: InputSet) -> Vec<usize> {
+        let graph = self.graph;
+        let binding = |input: usize| graph.inputs[input].binding.as_ref();
+        let may_join =
+            |input: &usize| !contains(left, *input) && binding(*input).is_none_or(|own| own.required & !left == 0);
+        let is_connected = |input: &usize| {
+            binding(*input).is_some()
+                || graph.conditions.iter().any(|condition| condition.inputs & !left == only(*input))
+        };
+        let (connected, others): (Vec<usize>, Vec<usize>) =
+            (0..self.rows.len()).filter(may_join).partition(is_connected);
+        if connected.is_empty() { others } else { connected }
+    }
+
+    /// Keeps the cheapest pipeline for each set of inputs and order of rows, and of those the most promising.
+    fn prune(&self, mut pipelines: Vec<Pipeline>) -> Vec<Pipeline> {
+        let kind = |pipeline: &Pipeline| (pipeline.inputs, pipeline.estimate.sorted_keys);
+        // Each further join costs about a lookup for each row.
+        let rank = |pipeline: &Pipeline| {
+            let rows = pipeline.estimate.rows * self.read_share(pipeline.estimate);
+            pipeline.estimate.cost_of_first(rows) + rows * cost::SEEK + pipeline.risk
+        };
+        pipelines.sort_by(|a, b| kind(a).cmp(&kind(b)).then_with(|| rank(a).total_cmp(&rank(b))));
+        pipelines.dedup_by_key(|pipeline| kind(pipeline));
+        if self.rows.len() > MAX_EXHAUSTIVE_INPUTS {
+            pipelines.sort_by(|a, b| rank(a).total_cmp(&rank(b)));
+            pipelines.truncate(GREEDY_WIDTH);
+        }
+        pipelines
+    }
+
+    fn best(&self, p: &Planner<'_>, pipelines: Vec<Pipeline>) -> Option<Pipeline> {
+        pipelines.into_iter().min_by(|a, b| a.cost_for(p, self.goal).total_cmp(&b.cost_for(p, self.goal)))
+    }
+
+    /// Returns the share of a pipeline's rows that are read. A sort reads all, unless its first key is already sorted.
+    fn read_share(&self, estimate: Estimate) -> f64 {
+        if self.goal.order.is_empty() || estimate.sorted_keys > 0 { self.wanted_share } else { 1.0 }
+    }
+
+    /// Joins a further input by the cheaper method.
+    fn extend(&mut self, p: &mut Planner<'_>, left: &Pipeline, input: usize) -> Pipeline {
+        p.effort += 1;
+        let index = self.link(p, left.inputs, input);
+        let (right, is_lookup, cost) = self.choose_method(p, left.estimate, index, input);
+        let link = &self.links[index];
+        let rows = link.joined_rows(left.estimate.rows, self.rows[input]);
+        let sorted_keys = if keeps_order(link.kind) { left.estimate.sorted_keys } else { 0 };
+        let estimate = Estimate { sorted_keys, ..Estimate::new(rows, left.estimate.cost + cost) };
+        let mut steps = left.steps.clone();
+        steps.push(Step { link: index, right, is_lookup, estimate });
+        // Many lookups in a small table end in a hash table too.
+        let whole = self.whole_plans[input].filter(|_| !is_lookup || left.may_grow);
+        let gained_rows = whole.map_or(0.0, |whole| gained_rows(p, &self.plans[whole]));
+        Pipeline {
+            inputs: left.inputs | only(input),
+            steps,
+            estimate: link.filtered(estimate),
+            risk: left.risk + gained_rows * (cost::SCANNED_ROW + cost::STORED_ROW),
+            ..*left
+        }
+    }
+
+    /// Returns the plan of the right input, whether it is looked up, and the cost beyond that of the left rows.
+    fn choose_method(
+        &mut self,
+        p: &mut Planner<'_>,
+        left: Estimate,
+        index: usize,
+        input: usize,
+    ) -> (usize, bool, Cost) {
+        let share = self.read_share(left);
+        let lookup = self.lookup_plan(p, index, input, self.goal.runs * (left.rows * share).max(1.0));
+        if let Some(right) = lookup.filter(|_| self.links[index].lateral) {
+            return (right, false, self.links[index].lookup_cost(p, left.rows, &self.plans[right]));
+        }
+        let whole = self.whole_plan(p, input);
+        let link = &self.links[index];
+        let hash_cost = link.hash_cost(p, self.goal, left.rows, &self.plans[whole]);
+        let Some(right) = lookup else { return (whole, false, hash_cost) };
+        let run_cost = |plan: usize| self.plans[plan].estimate().cost.total;
+        let is_useful = run_cost(right) < MAX_LOOKUP_SHARE * run_cost(whole)
+            || searches_further(&self.plans[right], &self.plans[whole])
+            || (link.has_shared_values && is_bounded(&self.plans[right]));
+        if !is_useful && p.inputs.switches.hashjoin {
+            return (whole, false, hash_cost);
+        }
+        let lookup_cost = link.lookup_cost(p, left.rows, &self.plans[right]);
+        let paid = |cost: Cost| Estimate::new(1.0, cost).cost_of_first(share);
+        if paid(lookup_cost) <= paid(hash_cost) {
+            return (right, true, lookup_cost);
+        }
+        // Lookups in a small table are safe, since they switch to a hash table once they have cost as much.
+        let is_safe = left.rows <= cost::SMALL_ROWS
+            && is_small(p, &self.plans[right])
+            && scan_of(&self.plans[right]).is_some_and(|scan| scan.hashed_rows.is_none());
+        if is_safe && p.inputs.switches.nestloop { (right, true, hash_cost) } else { (whole, false, hash_cost) }
+    }
+
+    /// Returns the index of the link by which an input joins a set.
+    fn link(&mut self, p: &mut Planner<'_>, left: InputSet, input: usize) -> usize {
+        let left = left & self.neighbors[input];
+        *self.link_indexes.entry((input, left)).or_insert_with(|| {
+            self.links.push(Link::new(p, self.graph, left, input, self.goal.runs * self.rows[input]));
+            self.links.len() - 1
+        })
+    }
+
+    fn whole_plan(&mut self, p: &mut Planner<'_>, input: usize) -> usize {
+        if let Some(known) = self.whole_plans[input] {
+            return known;
+        }
+        let planned = operators::plan(p, &self.graph.inputs[input].relation, &Goal::all(self.goal.runs));
+        let index = self.keep(planned);
+        self.whole_plans[input] = Some(index);
+        index
+    }
+
+    /// Returns the plan of an input that runs for each left row, if it can.
+    fn lookup_plan(&mut self, p: &mut Planner<'_>, link: usize, input: usize, runs: f64) -> Option<usize> {
+        let key = (link, runs.log2() as u32 / 2);
+        if let Some(known) = self.lookup_plans.get(&key) {
+            return *known;
+        }
+        let input = &self.graph.inputs[input];
+        let simpler = input.without_shared_values.as_deref().filter(|_| self.links[link].has_shared_values);
+        let relation: &Relation = simpler.unwrap_or(&input.relation);
+        let has_time = self.links[link].lateral || !p.is_hurried() || is_plain_scan(relation);
+        let conditions = has_time.then(|| self.links[link].lookup_conditions(relation)).flatten();
+        let planned =
+            conditions.map(|conditions| operators::plan(p, relation, &Goal { conditions, ..Goal::all(runs) }));
+        let index = planned.map(|planned| self.keep(planned));
+        self.lookup_plans.insert(key, index);
+        index
+    }
+
+    fn keep(&mut self, plan: Subplan) -> usize {
+        self.plans.push(plan);
+        self.plans.len() - 1
+    }
+
+    fn build(mut self, p: &mut Planner<'_>, pipeline: Pipeline) -> Subplan {
+        let mut joined = mem::take(&mut self.plans[pipeline.first]);
+        for step in pipeline.steps {
+            let link = &mut self.links[step.link];
+            let join = Join {
+                kind: link.kind,
+                left: joined,
+                right: mem::take(&mut self.plans[step.right]),
+                condition: mem::take(&mut link.condition),
+                lateral: link.lateral,
+                lookup: step.is_lookup,
+            };
+            joined = Subplan::new(Relation::Join(Box::new(join)), step.estimate);
+            if let Some(filter) = link.filter.take() {
+                joined = operators::finish(p, Relation::Filter(joined, filter), &Goal::all(self.goal.runs));
+            }
+        }
+        joined
+    }
+}
+
+fn contains(set: InputSet, input: usize) -> bool {
+    set & only(input) != 0
+}
+
+/// Returns true for a table whose filters have no subqueries.
+fn is_plain_scan(relation: &Relation) -> bool {
+    let has_subquery = |condition: &Expr| condition.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)));
+    algebra::filtered_scan(relation).is_some_and(|(_, conditions)| !conditions.into_iter().any(has_subquery))
+}
