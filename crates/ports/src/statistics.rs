@@ -1,7 +1,7 @@
 //! Statistics about the values of a table, and how they are combined from samples of its fragments.
 //!
 //! Invariant: statistics affect only the choice of a plan. They ignore privileges and row-level security, so the
-//! sampled values must never reach a client, and the summary of a column only a role that may read all of it.
+//! sampled values and the summary of a column may reach only a role that can read all of that column.
 
 use atoll_model::{FragmentId, Row, Value, estimate_distinct};
 use serde::{Deserialize, Serialize};

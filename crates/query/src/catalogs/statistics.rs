@@ -4,19 +4,23 @@
 //! the archiving of a WAL file.
 
 use super::class::table_size;
-use super::declare::{declare, list};
+use super::declare::{declare, list, nonempty};
 use super::table::{Context, Declaration, async_table, o, t, table, time};
 use crate::rows::number;
+use crate::sample::planner_sample;
 use crate::subscriptions;
 use crate::system::counters::{event_named, has_entry, milliseconds, total};
 use crate::system::definitions::{attnum, is_embedded};
 use crate::system::members::TableEntry;
+use crate::user_types::column_type;
 use atoll_model::{Privileges, Routine, Row, Securable, Table, Value};
 use atoll_ports::counters::{Counts, Event, Subject};
 use atoll_ports::monitor::NodeReports;
-use atoll_sql::types::{Datum, TimestampTz};
+use atoll_sql::planner::{Distribution, TableSample};
+use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
 use futures::FutureExt as _;
 use std::iter::once;
+use std::sync::Arc;
 
 const DATABASES: &str = "datid:oid datname:name numbackends:int4 xact_commit:int8 xact_rollback:int8 blks_read:int8 \
     blks_hit:int8 tup_returned:int8 tup_fetched:int8 tup_inserted:int8 tup_updated:int8 tup_deleted:int8 \
@@ -93,18 +97,19 @@ pub(super) fn columns() -> Declaration {
     declare! { pg_stats(cx) for column in column_estimates(cx) =>
         schemaname: name = cx.schema(&column.table.name), tablename: name = &column.table.name,
         attname: name = column.name, inherited: bool = TableEntry::of(cx.catalog, column.table).is_partitioned(),
-        null_frac: float4 = column.null_share, avg_width: int4, n_distinct: float4 = column.distinct,
-        most_common_vals: _text, most_common_freqs: _float4, histogram_bounds: _text, correlation: float4,
+        null_frac: float4 = column.null_share, avg_width: int4 = column.width(), n_distinct: float4 = column.distinct,
+        most_common_vals: _text = column.common_values(), most_common_freqs: _float4 = column.common_shares(),
+        histogram_bounds: _text = column.histogram(), correlation: float4 = column.correlation(),
         most_common_elems: _text, most_common_elem_freqs: _float4, elem_count_histogram: _float4,
     }
 }
 
-/// Returns `pg_statistic`. A width of 0 is unknown, and a slot of kind 0 is unused.
+/// Returns `pg_statistic`. A slot of kind 0 is unused.
 pub(super) fn stored_columns() -> Declaration {
     declare! { pg_statistic(cx) for column in column_estimates(cx) =>
         starelid: oid = column.table.id.0, staattnum: int2 = column.number,
         stainherit: bool = TableEntry::of(cx.catalog, column.table).is_partitioned(),
-        stanullfrac: float4 = column.null_share, stawidth: int4 = 0, stadistinct: float4 = column.distinct,
+        stanullfrac: float4 = column.null_share, stawidth: int4 = column.width(), stadistinct: float4 = column.distinct,
         stakind1: int2 = 0, stakind2: int2 = 0, stakind3: int2 = 0, stakind4: int2 = 0, stakind5: int2 = 0,
         staop1: oid = 0, staop2: oid = 0, staop3: oid = 0, staop4: oid = 0, staop5: oid = 0,
         stacoll1: oid = 0, stacoll2: oid = 0, stacoll3: oid = 0, stacoll4: oid = 0, stacoll5: oid = 0,
@@ -119,6 +124,47 @@ struct ColumnEstimate<'a> {
     name: &'a str,
     null_share: f32,
     distinct: f32,
+    sample: Arc<TableSample>,
+    /// The index among the visible columns.
+    index: usize,
+    ty: Type,
+}
+
+impl ColumnEstimate<'_> {
+    fn width(&self) -> Option<i32> {
+        let width = self.sample.summary(self.index)?.width;
+        // As in PostgreSQL, NULL does not count.
+        Some(if self.null_share < 1.0 { (width / f64::from(1.0 - self.null_share)).round() as i32 } else { 0 })
+    }
+
+    fn distribution(&self) -> Option<Arc<Distribution>> {
+        self.sample.column_distribution(self.index, &self.ty)
+    }
+
+    /// Returns the common values with their shares, the most frequent first.
+    fn common(&self) -> Vec<(Datum, f64)> {
+        let mut common = self.distribution().map(|own| own.common.clone()).unwrap_or_default();
+        common.sort_by(|a, b| b.1.total_cmp(&a.1));
+        common
+    }
+
+    fn common_values(&self) -> Option<Vec<String>> {
+        nonempty(self.common().into_iter().map(|(value, _)| value.to_text(&Settings::default())))
+    }
+
+    fn common_shares(&self) -> Option<Vec<f32>> {
+        nonempty(self.common().into_iter().map(|(_, share)| share as f32))
+    }
+
+    fn histogram(&self) -> Option<Vec<String>> {
+        let distribution = self.distribution()?;
+        nonempty(distribution.bounds.iter().map(|bound| bound.to_text(&Settings::default())))
+    }
+
+    fn correlation(&self) -> Option<f32> {
+        let distribution = self.distribution().filter(|own| !own.common.is_empty() || !own.bounds.is_empty())?;
+        Some(distribution.correlation as f32)
+    }
 }
 
 /// Returns this node's estimates for the columns of which the role may read all values.
@@ -126,13 +172,19 @@ fn column_estimates<'a>(cx: &Context<'a>) -> Vec<ColumnEstimate<'a>> {
     let security = cx.rights.security();
     let mut estimates = Vec::new();
     for table in cx.tables().filter(|table| !security.is_row_security_active(table.id, cx.user)) {
+        let Some(table) = cx.catalog.tables().get(&table.id) else { continue };
         let Some(statistics) = cx.cluster.sites().table_statistics(table) else { continue };
-        for (position, column) in table.columns.iter().enumerate().filter(|(_, column)| !column.hidden) {
+        let Some(sample) = planner_sample(table, &statistics) else { continue };
+        let visible = table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
+        for (index, (position, column)) in visible.enumerate() {
             if security.privileges_of(cx.user, Securable::Column(table.id, column.id)).contains(Privileges::SELECT)
                 && let Some((null_share, distinct)) = statistics.summarize(position)
+                && let Ok(ty) = column_type(cx.rights, column)
             {
                 let number = attnum(table, column.id);
-                estimates.push(ColumnEstimate { table, number, name: &column.name, null_share, distinct });
+                let name = &column.name;
+                let sample = sample.clone();
+                estimates.push(ColumnEstimate { table, number, name, null_share, distinct, sample, index, ty });
             }
         }
     }
