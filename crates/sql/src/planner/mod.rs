@@ -15,8 +15,12 @@ mod executor;
 mod joins;
 mod operators;
 mod paths;
+#[cfg(test)]
+mod shop;
 mod statistics;
 mod switches;
+#[cfg(test)]
+mod tests;
 
 pub use context::{Inputs, Location, Placement, Placements};
 pub use estimate::{Estimator, Sensitivity};

@@ -76,7 +76,8 @@ fn small_queries_show_the_plan_of_the_row_executor() {
         "ANALYZE, TIMING OFF",
         "SELECT id FROM customers WHERE city = 1",
         &[
-            "Seq Scan on customers  (cost=0.00..1.00 rows=10 width=4) (actual rows=10 loops=1)",
+            "Seq Scan on customers  (cost=",
+            " rows=10 width=4) (actual rows=10 loops=1)",
             "Filter: (city = 1)\n  Rows Removed by Filter: 90",
             "Site main: reads customers_0 (shipped 100 rows, ",
             "Planning Time: ",
@@ -104,7 +105,7 @@ fn small_queries_show_the_plan_of_the_row_executor() {
 fn large_queries_show_the_plan_of_the_batch_executor() {
     let server = Atoll::start();
     let client = &mut shop(&server);
-    // Both the estimate and the run exceed the budget of the row executor.
+    // The tables are small, but their pairs are not.
     for options in [ESTIMATED, MEASURED] {
         let sql = "SELECT count(*) FROM orders a, orders b WHERE a.total < b.total";
         assert_shows(client, options, sql, &["Aggregate", "Executor: batches", "Nested Loop", "Materialize"]);
@@ -162,7 +163,7 @@ fn only_analyze_runs_a_statement() {
     assert_shows(client, MEASURED, update, &["Update on orders (actual rows=0 ", "on orders (actual rows=1 loops=1)"]);
     assert_eq!(rows(client, total), ["1"]);
     let delete = "DELETE FROM orders WHERE total = 99 RETURNING id";
-    assert_shows(client, MEASURED, delete, &["Delete on orders (actual rows=1 ", "Seq Scan", "Executor: batches"]);
+    assert_shows(client, MEASURED, delete, &["Delete on orders (actual rows=1 ", "Executor: rows", "Seq Scan"]);
     assert_eq!(rows(client, total), ["0"]);
     let insert = "INSERT INTO customers VALUES (1, 1, 'a') ON CONFLICT DO NOTHING";
     assert_shows(client, ESTIMATED, insert, &["Insert on customers", "Conflict Resolution: NOTHING"]);

@@ -5,6 +5,7 @@ mod deleted_rows;
 mod explain;
 mod large_results;
 mod optimizer;
+mod plan_cache;
 mod plan_quality;
 mod row_executor;
 mod segments;
