@@ -10,5 +10,6 @@ mod plan_quality;
 mod row_executor;
 mod segments;
 mod small_plans;
+mod statistics;
 mod tpch;
 mod work_counts;
