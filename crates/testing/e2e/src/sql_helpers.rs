@@ -32,6 +32,16 @@ pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
     reply.rows.iter().map(format_row).collect()
 }
 
+/// Runs a statement under EXPLAIN ANALYZE, and returns the number of rows that it has read.
+///
+/// # Panics
+/// If it fails, or if the count is unknown.
+pub fn rows_read(client: &mut Client, sql: &str) -> u64 {
+    let plan = rows(client, &format!("EXPLAIN ANALYZE {sql}"));
+    let count = plan.iter().find_map(|line| line.strip_prefix("Rows Read: ")?.parse().ok());
+    count.unwrap_or_else(|| panic!("{sql} has no count of rows: {plan:#?}"))
+}
+
 /// Runs a VERIFY statement, and returns the problems that it reports.
 ///
 /// # Panics

@@ -25,6 +25,12 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     client.query("CREATE ROLE meanwhile; ALTER ROLE earlier RENAME TO renamed; INSERT INTO t VALUES (1)")?;
     let roles = "SELECT rolname FROM pg_roles WHERE rolname IN ('earlier', 'meanwhile', 'renamed') ORDER BY 1";
     assert_eq!(rows(&mut cluster.node(3).connect()?, roles), ["meanwhile", "renamed"]);
+    let names =
+        "CREATE TABLE names (name text COLLATE \"en-x-icu\" PRIMARY KEY); INSERT INTO names VALUES ('B'), ('a')";
+    let outdated = "SELECT name, reason FROM atoll.outdated_indexes";
+    client.query(names)?;
+    client.query("REINDEX TABLE names")?;
+    assert_eq!(rows(client, outdated), ["names_pkey,byte order"]);
 
     // The last release can still open a directory that this one has used.
     cluster.stop(2)?;
@@ -41,6 +47,9 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     let client = &mut cluster.node(1).connect()?;
     client.query(STORE_MD5_HASH)?;
     assert_eq!(rows(client, "SELECT id FROM t ORDER BY id"), ["1", "2"]);
+    client.query("REINDEX TABLE names")?;
+    assert_eq!(rows(client, outdated), [""; 0]);
+    assert_eq!(rows(client, "SELECT min(name) FROM names"), ["a"]);
     assert_eq!(rows(client, "SELECT detail FROM atoll.damage"), [""; 0]);
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod catalog_keys;
+mod collated_indexes;
 mod default_collation;
 mod differential;
 mod exact_columns;

@@ -2,7 +2,8 @@
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, rows_read, run, verify_findings};
+use atoll_e2e::wire::Client;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -161,6 +162,51 @@ fn check_restore(archive: &Path, sites: &[&str], script: &str) {
 fn restores_repository_of_every_release() {
     archives("repository.tar").iter().for_each(|archive| check_restore(archive, &[], "repository.sql"));
     archives("vault.tgz").iter().for_each(|archive| check_restore(archive, &["beijing", "hongkong"], "data.sql"));
+}
+
+#[test]
+fn reindex_upgrades_the_indexes_of_a_release() {
+    const OUTDATED: &str = "SELECT name, reason, is_upgradable FROM atoll.outdated_indexes
+        WHERE table_name = 'sorted.public.people' ORDER BY 1";
+    const DEFINITIONS: &str = "SELECT indexdef, obj_description(indexname::text::regclass, 'pg_class') FROM pg_indexes
+        WHERE tablename = 'people' ORDER BY 1";
+    const QUERIES: [&str; 4] = [
+        "SELECT name FROM people WHERE name > 'zebra9' ORDER BY name LIMIT 5",
+        "SELECT code FROM people ORDER BY code DESC LIMIT 5",
+        "SELECT id FROM people WHERE name = 'Anna2'",
+        "SELECT id FROM people WHERE area && box '(7,7),(8,8)' ORDER BY id",
+    ];
+    for reindex in ["REINDEX DATABASE sorted", "REINDEX SCHEMA CONCURRENTLY public"] {
+        let mut atoll = Atoll::start();
+        replace_data_directory(&mut atoll, &atoll_e2e::repository().join("tests/releases/3787b99/data.tar.gz"));
+        atoll.restart().expect("server should start");
+        let client = &mut Client::connect(atoll.address(), "atoll", "sorted").expect("should connect");
+        let outdated = [
+            "people_area,only recorded,t",
+            "people_code_key,byte order,t",
+            "people_name,byte order,t",
+            "people_near,only recorded,f",
+            "people_sorted,earlier layout,t",
+        ];
+        assert_eq!(rows(&mut connect(&atoll), OUTDATED), outdated);
+        run(client, "COMMENT ON INDEX people_sorted IS 'kept'; INSERT INTO people VALUES (0, 'Zebra91', 'Ä')");
+        let results = QUERIES.map(|query| rows(client, query));
+        let definitions = rows(client, DEFINITIONS);
+        run(client, "BEGIN; REINDEX INDEX people_code_key");
+        assert_eq!(rows(client, OUTDATED).len(), outdated.len() - 1);
+        run(client, "REINDEX TABLE people; ROLLBACK");
+        assert_eq!(rows(client, OUTDATED), outdated);
+
+        run(client, reindex);
+        assert_eq!(rows(client, OUTDATED), ["people_near,only recorded,f"]);
+        assert_eq!(rows(client, DEFINITIONS), definitions);
+        run(client, "SET enable_seqscan = off");
+        for (query, expected) in QUERIES.iter().zip(results) {
+            assert_eq!(rows(client, query), expected, "{query}");
+            assert!(rows_read(client, query) < 100, "{query}");
+        }
+        assert_eq!(verify_findings(client, "VERIFY TABLE people"), [""; 0]);
+    }
 }
 
 /// The `numeric` and `jsonb` columns of this release are not exact, unlike those of new tables.
