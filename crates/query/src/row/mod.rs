@@ -17,6 +17,7 @@ mod batch;
 mod block_range;
 mod bulk;
 mod changes;
+mod collated_keys;
 mod computed;
 mod conflicts;
 mod constant;

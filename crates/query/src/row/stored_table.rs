@@ -3,13 +3,13 @@
 //! Invariant: an *index* counts the columns that statements can name, as the binder does. A *position* counts all
 //! columns of a stored row, including the hidden ones.
 
-use super::index_keys;
+use super::{collated_keys, index_keys};
 use crate::datums;
 use crate::object_names::{self, ObjectNames};
 use crate::partition_keys::PartitionKeys;
 use atoll_model::{Column, ColumnId, Domain, Fragmentation, Result, Row, RowPlacement, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
-use atoll_sql::algebra;
+use atoll_sql::algebra::{self, CollatedKey};
 use atoll_sql::types::{Datum, Type};
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ pub(super) struct StoredTable {
     placement: Option<Vec<usize>>,
     /// Present if the statement names a fragment of a table whose partition keys have expressions.
     partition_keys: Option<PartitionKeys>,
+    /// The further values that restrictions and orders can refer to.
+    collated_keys: Vec<CollatedKey>,
     /// The fragments that the statement can see.
     fragments: Range<usize>,
     /// True if the statement names a fragment.
@@ -40,7 +42,8 @@ impl StoredTable {
         let types = bound.columns.iter().map(|column| column.ty.clone()).collect();
         let has_expressions = fragment.is_some() && !bound.computed.partition_keys.is_empty();
         let partition_keys = has_expressions.then(|| PartitionKeys::new(table, bound));
-        StoredTable { partition_keys, ..StoredTable::with_types(types, table, fragment) }
+        let collated_keys = bound.computed.collated_keys.clone();
+        StoredTable { partition_keys, collated_keys, ..StoredTable::with_types(types, table, fragment) }
     }
 
     /// Returns the table with its [earlier layout](Transaction::earlier_layout), if a transaction needs that.
@@ -59,6 +62,7 @@ impl StoredTable {
         };
         Some(Arc::new(StoredTable {
             names: self.names.clone(),
+            collated_keys: self.collated_keys.clone(),
             ..StoredTable::with_types(self.types.clone(), &earlier, fragment)
         }))
     }
@@ -81,6 +85,7 @@ impl StoredTable {
             key,
             placement,
             partition_keys: None,
+            collated_keys: Vec::new(),
             fragments,
             is_fragment: fragment.is_some(),
             names: None,
@@ -91,18 +96,28 @@ impl StoredTable {
         &self.table.columns[self.visible[index]]
     }
 
-    /// Returns the column that a restriction refers to, which can be a hidden column of an index.
+    /// Returns the column that a restriction refers to, which can be a hidden column of an index. For a collated key,
+    /// it is the column with the strings.
     pub(super) fn restricted_column(&self, number: usize) -> &Column {
         &self.table.columns[self.position(number)]
     }
 
     /// Returns the position of a [restricted column](StoredTable::restricted_column).
     pub(super) fn position(&self, number: usize) -> usize {
+        let number = self.collated_key(number).map_or(number, |key| key.column);
         number.checked_sub(self.visible.len()).unwrap_or_else(|| self.visible[number])
+    }
+
+    /// Returns the collated key with this number, if there is one.
+    pub(super) fn collated_key(&self, number: usize) -> Option<&CollatedKey> {
+        self.collated_keys.iter().find(|key| key.number == number)
     }
 
     /// Returns the value of a [restricted column](StoredTable::restricted_column) that equals `value`, if it can hold one.
     pub(super) fn key_value(&self, number: usize, value: &Datum) -> Option<Value> {
+        if let Some(key) = self.collated_key(number) {
+            return collated_keys::of_bound(&key.locale, value);
+        }
         let column = self.restricted_column(number);
         match column.ty {
             SqlType::Bytea if column.hidden => index_keys::sort_key(value).ok(),

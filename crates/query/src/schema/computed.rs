@@ -25,7 +25,7 @@ pub(super) struct ComputedBinder<'a> {
 impl ComputedBinder<'_> {
     pub(super) fn bind(&self) -> Computed {
         self.try_bind()
-            .unwrap_or_else(|error| Computed { error: Some(error.without_position()), ..Computed::default() })
+            .unwrap_or_else(|error| Computed { error: Some(error.without_position()), ..self.row.computed.clone() })
     }
 
     fn try_bind(&self) -> Result<Computed> {
@@ -46,6 +46,7 @@ impl ComputedBinder<'_> {
             generated,
             partition_keys,
             indexes: indexes.map(|index| self.index(index)).collect::<Result<_>>()?,
+            collated_keys: self.row.computed.collated_keys.clone(),
             error: None,
         })
     }

@@ -6,8 +6,8 @@ use super::computed::is_searchable;
 use super::tables::{is_exact_composite, needs_embedded_index};
 use crate::datums;
 use crate::system::definitions::is_embedded;
-use atoll_model::{Catalog, Column, ColumnId, Fragmentation, HiddenValue, Index, SqlType, Table};
-use atoll_sql::algebra::{self, FragmentKey, IndexKey, IndexKind};
+use atoll_model::{Catalog, CollatedOrder, Column, ColumnId, Fragmentation, HiddenValue, Index, SqlType, Table};
+use atoll_sql::algebra::{self, CollatedKey, FragmentKey, IndexKey, IndexKind};
 
 /// Sets the indexes and the fragment key of a table's translation, which must have all its columns.
 pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut algebra::Table) {
@@ -19,6 +19,9 @@ pub(super) fn add_indexes(catalog: &Catalog, table: &Table, translated: &mut alg
     };
     let secondary = table.valid_indexes().flat_map(|index| [describer.btree(index), describer.inverted(index)]);
     translated.indexes = std::iter::once(describer.primary_key()).chain(secondary.flatten()).collect();
+    for (index, order) in table.collated_orders().filter(|_| describer.is_embedded) {
+        translated.indexes.extend(describer.collated(index, order, &mut translated.computed.collated_keys));
+    }
     translated.fragment_key = describer.fragment_key();
 }
 
@@ -74,6 +77,47 @@ impl Describer<'_> {
             tie_order: if self.is_embedded && is_complete { self.tie_order(columns) } else { Vec::new() },
             keys,
         })
+    }
+
+    /// Describes a collated order, and adds its keys to `numbered` unless another order has the same.
+    fn collated(
+        &self,
+        index: &Index,
+        order: &CollatedOrder,
+        numbered: &mut Vec<CollatedKey>,
+    ) -> Option<algebra::Index> {
+        let table = self.table;
+        let owner = order.owner.and_then(|id| table.index(id));
+        let member = owner.and_then(|own| own.hidden_column(HiddenValue::Member));
+        let columns = order.columns.get(usize::from(member.is_some())..)?;
+        let key = |(id, locale): &(ColumnId, Option<String>)| {
+            let key = self.column_key(*id).or_else(|| self.computed_key(owner?, *id))?;
+            let Some(locale) = locale else { return Some(key) };
+            Some(IndexKey { sort_column: self.collated_number(key.column, locale, numbered), is_ordered: true, ..key })
+        };
+        let keys: Vec<IndexKey> = columns.iter().map_while(key).collect();
+        let ids: Vec<ColumnId> = columns.iter().map(|(id, _)| *id).collect();
+        let covered = table.entry_positions(owner.filter(|own| own.covering).unwrap_or(index));
+        Some(algebra::Index {
+            id: index.id.0,
+            name: table.declared_index_name(order.owner)?.into(),
+            kind: IndexKind::Entries,
+            member: member.and_then(|id| self.number(id)),
+            is_unique: false,
+            covered: covered.into_iter().filter_map(|position| self.index_of(position)).collect(),
+            tie_order: if keys.len() == ids.len() { self.tie_order(&ids) } else { Vec::new() },
+            keys,
+        })
+    }
+
+    /// Returns the number of the collation keys of a value. These numbers follow those of the hidden columns.
+    fn collated_number(&self, column: usize, locale: &str, numbered: &mut Vec<CollatedKey>) -> usize {
+        if let Some(key) = numbered.iter().find(|key| key.column == column && key.locale == locale) {
+            return key.number;
+        }
+        let number = self.width + self.table.columns.len() + numbered.len();
+        numbered.push(CollatedKey { number, column, locale: locale.to_owned() });
+        number
     }
 
     fn inverted(&self, index: &Index) -> Option<algebra::Index> {

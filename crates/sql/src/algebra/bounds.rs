@@ -5,7 +5,10 @@
 use super::column_id::ColumnId;
 use super::implication::{Prover, as_text};
 use super::term_conditions::term_conditions;
-use super::{Expr, ExprKind, FunctionCall, Index, KeySearch, Relation, Scan, Search, Searching, Subquery, Table, Test};
+use super::{
+    CollatedKey, ComputedKey, Expr, ExprKind, FunctionCall, Index, KeySearch, Relation, Scan, Search, Searching,
+    Subquery, Table, Test,
+};
 use crate::catalog::TypeId;
 use crate::functions::index_terms::TermOperator;
 use crate::types::Datum;
@@ -188,18 +191,46 @@ pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datu
             found.push(Bound { column, kind, condition: Some(own.condition) });
         }
     }
+    let mut collated = Vec::new();
+    for key in &scan.table.computed.collated_keys {
+        let column = |expr: &Expr| is_collated_key(scan, &found, key, expr, prover).then_some(key.number);
+        let mut finder = Finder { scan, is_known: &mut |_| true, column: &column };
+        collated.extend(conditions.iter().copied().flat_map(Expr::conjuncts).filter_map(|part| finder.bound(part)));
+    }
+    found.extend(collated);
     found
 }
 
 /// Returns the number under which a B-tree has the value of `expr` for all rows within the bounds.
 pub fn indexed_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters: &[Datum]) -> Option<usize> {
-    let is_requested = |member: usize| bounds.iter().any(|bound| bound.column == member);
-    let usable = scan.table.computed.indexes.iter().filter(|index| index.member.is_none_or(is_requested));
     let prover = Prover { row: &scan.columns, parameters };
-    usable.flat_map(|index| &index.keys).find_map(|key| match key.search {
+    let mut collated = scan.table.computed.collated_keys.iter();
+    if let Some(key) = collated.find(|key| is_collated_key(scan, bounds, key, expr, prover)) {
+        return Some(key.number);
+    }
+    usable_keys(scan, bounds).find_map(|key| match key.search {
         KeySearch::Ordered(number) if prover.is_same(&key.expr, expr) => Some(number),
         _ => None,
     })
+}
+
+/// Returns the keys of the computed indexes that have all rows within the bounds.
+fn usable_keys<'s>(scan: &'s Scan, bounds: &[Bound<'_>]) -> impl Iterator<Item = &'s ComputedKey> {
+    let is_requested = move |member: usize| bounds.iter().any(|bound| bound.column == member);
+    let usable = scan.table.computed.indexes.iter().filter(move |index| index.member.is_none_or(is_requested));
+    usable.flat_map(|index| &index.keys)
+}
+
+/// Returns true if `expr` is the value of a collated key for all rows within the bounds.
+fn is_collated_key(scan: &Scan, bounds: &[Bound<'_>], key: &CollatedKey, expr: &Expr, prover: Prover<'_>) -> bool {
+    let Some((string, _)) = as_text(expr).as_collation_key().filter(|(_, locale)| *locale == key.locale) else {
+        return false;
+    };
+    match scan.columns.get(key.column) {
+        Some(column) => as_text(string).as_column() == Some(*column),
+        None => usable_keys(scan, bounds)
+            .any(|own| own.search == KeySearch::Ordered(key.column) && prover.is_same(&own.expr, string)),
+    }
 }
 
 /// Returns the number of the column or of the [`indexed_value`] that an expression stands for.

@@ -16,6 +16,8 @@ pub struct Computed {
     pub partition_keys: Vec<(usize, Expr)>,
     /// The indexes that are more than a list of columns.
     pub indexes: Vec<ComputedIndex>,
+    /// The strings that some B-tree has in the order of a collation.
+    pub collated_keys: Vec<CollatedKey>,
     /// The reason why the expressions could not be bound. The table can then be read, but not written.
     pub error: Option<Error>,
 }
@@ -25,6 +27,18 @@ impl Computed {
     pub fn index(&self, name: &str) -> Option<&ComputedIndex> {
         self.indexes.iter().find(|index| index.name == name)
     }
+}
+
+/// The collation keys of a column or of a computed value. They are the [`sort_column`](super::IndexKey::sort_column)
+/// of an index key.
+#[derive(Clone, Debug)]
+pub struct CollatedKey {
+    /// The number of the collation keys.
+    pub number: usize,
+    /// The number of the strings.
+    pub column: usize,
+    /// The ICU locale.
+    pub locale: String,
 }
 
 /// An index with computed keys or a predicate. Bounds refer to its computed values by numbers beyond those of the

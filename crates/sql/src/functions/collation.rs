@@ -18,7 +18,7 @@ pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "collation_key" (value: &Datum, locale: &str, deterministic: bool) => key(value, locale, deterministic)?;
         "collated_value" (key: &Datum) =>
-            map_strings(key, &|key, _| Ok(key.split_once(SEPARATOR).map_or(key, |(_, text)| text).to_owned()))?;
+            map_strings(key, &|key, _| Ok(collated_string(key).to_owned()))?;
         "field_collation_key" (row: &Datum, locale: &str, deterministic: bool, path: &Array) =>
             map_field(row, path.elements(), &|value| key(value, locale, deterministic))?;
         "change_case" (value: &Datum, locale: &str, function: &str) =>
@@ -33,18 +33,35 @@ pub(super) fn register(registry: &mut Registry) {
 }
 
 fn key(value: &Datum, locale: &str, deterministic: bool) -> Result<Datum> {
-    map_strings(value, &|text, compared| {
-        check_value_size(4 * text.len())?;
-        let bytes = atoll_collation::sort_key(locale, compared)?;
-        check_value_size(2 * bytes.len() + text.len())?;
-        let mut key = String::with_capacity(2 * bytes.len() + SEPARATOR.len_utf8() + text.len());
-        Datum::write_hex(&bytes, &mut key);
-        if deterministic {
-            key.push(SEPARATOR);
-            key.push_str(text);
-        }
-        Ok(key)
-    })
+    map_strings(value, &|text, compared| string_key(locale, compared, deterministic.then_some(text)))
+}
+
+/// Returns the key by which a deterministic collation sorts a string.
+///
+/// # Errors
+/// 54000 if the key would be too long, and those of an invalid locale.
+pub fn collation_key(locale: &str, text: &str) -> Result<String> {
+    string_key(locale, text, Some(text))
+}
+
+/// Returns the string that has this [`collation_key`].
+pub fn collated_string(key: &str) -> &str {
+    key.split_once(SEPARATOR).map_or(key, |(_, text)| text)
+}
+
+/// Returns the sort key of `compared`, followed by the string that breaks ties.
+fn string_key(locale: &str, compared: &str, tie: Option<&str>) -> Result<String> {
+    let length = tie.unwrap_or(compared).len();
+    check_value_size(4 * length)?;
+    let bytes = atoll_collation::sort_key(locale, compared)?;
+    check_value_size(2 * bytes.len() + length)?;
+    let mut key = String::with_capacity(2 * bytes.len() + SEPARATOR.len_utf8() + length);
+    Datum::write_hex(&bytes, &mut key);
+    if let Some(text) = tie {
+        key.push(SEPARATOR);
+        key.push_str(text);
+    }
+    Ok(key)
 }
 
 /// Replaces the field at `path` in a row value, or in each one of an array.

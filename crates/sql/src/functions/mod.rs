@@ -30,6 +30,7 @@ mod type_io;
 mod xml;
 
 pub use call::{Call, Environment};
+pub use collation::{collated_string, collation_key};
 pub use datetime::{Resolution, list_abbreviations, list_zones};
 pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};

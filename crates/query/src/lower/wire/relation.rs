@@ -10,11 +10,11 @@ use super::expr::WireExpr;
 use super::types::{self, TypeTable, WireType};
 use super::values::{read_item, to_binary, write_item};
 use atoll_sql::algebra::{
-    Access, Aggregate, AggregateCall, ArgumentOrder, Column, ColumnId, CommonTable, CommonTableId, Computed,
-    ComputedIndex, ComputedKey, Estimate, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit,
-    FunctionCall, Index, IndexKey, IndexKind, IndexRead, Join, JoinKind, KeySearch, Limit, LockStrength, LockWait,
-    Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder, SetOperation, SetOperator,
-    SortKey, Subplan, Subquery, SubqueryKind, Table, TableFunction, UniqueKey, Window, WindowCall,
+    Access, Aggregate, AggregateCall, ArgumentOrder, CollatedKey, Column, ColumnId, CommonTable, CommonTableId,
+    Computed, ComputedIndex, ComputedKey, Estimate, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset,
+    FrameUnit, FunctionCall, Index, IndexKey, IndexKind, IndexRead, Join, JoinKind, KeySearch, Limit, LockStrength,
+    LockWait, Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder, SetOperation,
+    SetOperator, SortKey, Subplan, Subquery, SubqueryKind, Table, TableFunction, UniqueKey, Window, WindowCall,
 };
 use atoll_sql::catalog::{self, Function, TypeId};
 use atoll_sql::functions::index_terms::TermKind;
@@ -167,7 +167,7 @@ macro_rules! converted {
     )+};
 }
 
-items!(bool, u16, f64, u32, usize, [u8; 32], WireExpr);
+items!(bool, u16, f64, u32, usize, String, [u8; 32], WireExpr);
 
 converted! {
     ColumnId as u32: |id| Some(id.0), |id| Some(ColumnId(id));
@@ -189,7 +189,8 @@ structs! {
     ScanOrder { requested, constants, keys, fixed_keys, is_sequential }
     Column { ty, not_null; name, default, collation }
     UniqueKey { columns, primary; name }
-    Computed { indexes; generated, partition_keys, error }
+    CollatedKey { number, column, locale }
+    Computed { indexes, collated_keys; generated, partition_keys, error }
     ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name, has_all_rows }
     ComputedKey { expr, collation_key, search, terms }
     Scan { table, columns, row_id, sample, read, identifies_rows, paths, filter_only, hashed_rows; alias }

@@ -3,6 +3,7 @@
 //! Invariant: the ranges are ascending and disjoint, and cover every row that satisfies the restrictions.
 
 use crate::read::{intersect_domains, narrow_domain};
+use crate::row::collated_keys;
 use crate::row::stored_table::StoredTable;
 use crate::schema;
 use atoll_model::{ColumnId, Domain, Value};
@@ -19,7 +20,8 @@ pub(super) type Domains = Vec<(ColumnId, Domain)>;
 /// Returns the values that the restrictions allow in each column, as every site compares them.
 pub(in crate::row) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
     let mut domains = crate::row_address::key_domains(&table.table, restrictions);
-    for (number, restriction) in restrictions.iter().filter(|(number, _)| *number != ROW_ADDRESS) {
+    let is_stored = |number: usize| number != ROW_ADDRESS && table.collated_key(number).is_none();
+    for (number, restriction) in restrictions.iter().filter(|(number, _)| is_stored(*number)) {
         let column = table.restricted_column(*number);
         if (schema::is_searchable(column) || schema::is_exact_composite(column))
             && let Some((domain, _)) = domain(table, *number, restriction, schema::has_stored_order(column))
@@ -154,8 +156,15 @@ impl Restrictions<'_> {
     fn points(&self, key: &IndexKey) -> Option<(Vec<Value>, bool)> {
         let is_bytewise = key.column == key.sort_column;
         match self.domain(key.column, key.is_ordered && is_bytewise) {
-            Some((Domain::Values(values), is_exact)) => Some((values, is_exact)),
+            Some((Domain::Values(values), is_exact)) if is_bytewise => Some((values, is_exact)),
             _ if is_bytewise => None,
+            Some((Domain::Values(strings), is_exact)) => {
+                let locale = &self.table.collated_key(key.sort_column)?.locale;
+                let values = strings.iter().map(|string| collated_keys::of_stored(locale, string).ok());
+                let mut values: Vec<Value> = values.collect::<Option<_>>()?;
+                values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
+                Some((values, is_exact))
+            }
             _ => match self.domain(key.sort_column, key.is_ordered)? {
                 (Domain::Values(values), _) => Some((values, false)),
                 (Domain::Range(..), _) => None,

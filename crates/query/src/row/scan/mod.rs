@@ -23,7 +23,7 @@ use atoll_model::{Error, Result, Row, Value};
 use atoll_ports::counters::Subject;
 use atoll_ports::site::KeyRange;
 use atoll_ports::work::try_join_all;
-use atoll_sql::algebra::{Access, Index, IndexKind, Path, ScanOrder};
+use atoll_sql::algebra::{Access, Index, IndexKind, Order, Path, ScanOrder};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
 use reader::{Part, Reader};
 use route::Route;
@@ -132,6 +132,9 @@ impl TableScan {
             Some(rows) => rows.clamp(MIN_BATCH_ROWS, max_batch_rows),
             None => max_batch_rows,
         };
+        let collated = |(offset, (number, _)): (usize, &(usize, Order))| {
+            Some((offset, stored.collated_key(*number)?.locale.clone()))
+        };
         let reader = Reader {
             source: cx.source(),
             stored: stored.clone(),
@@ -141,6 +144,7 @@ impl TableScan {
             identifies_rows: request.identifies_rows,
             uses_key: route.uses_key,
             order: compared.iter().map(|(_, order)| *order).enumerate().collect::<Vec<SortKey>>(),
+            collated: compared.iter().enumerate().filter_map(collated).collect(),
             mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
             reverse: order.is_some_and(ScanOrder::is_backward),
             batch_size,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row that is read has the sort columns first, then the key if it is needed, then the requested columns.
 
+use crate::row::collated_keys;
 use crate::row::mixed_order::{Run, Runs, SortKey};
 use crate::row::row_source::RowSource;
 use crate::row::stored_table::StoredTable;
@@ -78,6 +79,8 @@ pub(super) struct Reader {
     pub uses_key: bool,
     /// The sort columns in the rows that are read. Empty unless rows must be compared.
     pub order: Vec<SortKey>,
+    /// The offsets of the sort columns that are collated keys, with their locales.
+    pub collated: Vec<(usize, String)>,
     /// For a mixed order, the numbers of index columns and of sort keys that have only one value in each range.
     pub mixed: Option<(usize, usize)>,
     pub reverse: bool,
@@ -103,7 +106,7 @@ impl Reader {
                     if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
                         part.state = PartState::Open(chunks);
                     }
-                    part.rows = self.rows_of(part.index, chunk, &self.positions)?.into();
+                    part.rows = self.sortable_rows(part.index, chunk)?.into();
                 }
                 PartState::Finished => {
                     if let Some(run) = part.runs.next(&self.order) {
@@ -140,7 +143,10 @@ impl Reader {
     }
 
     /// Starts a scan, and counts it for its index.
-    pub fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
+    pub fn scan(&self, fragment: &FragmentRef, mut request: ScanRequest) -> Result<RowStream> {
+        if let Some(order) = request.index.and_then(|id| fragment.table.index(id)?.collated.as_deref()) {
+            collated_keys::restore_strings(order, &mut request.range);
+        }
         if let subject @ Subject::Index(..) = self.subject(request.index) {
             self.source.counters().add_scans(subject, 1, 0);
         }
@@ -157,14 +163,26 @@ impl Reader {
         };
         let mut rows = Vec::new();
         while let Some(chunk) = chunks.try_next().await? {
-            rows.extend(self.rows_of(part.index, chunk, &self.positions)?);
+            rows.extend(self.sortable_rows(part.index, chunk)?);
         }
         part.rows = part.runs.sort(&self.order, run, rows, limit).into();
         Ok(())
     }
 
     pub fn subject(&self, index: Option<IndexId>) -> Subject {
-        Subject::of_scan(self.stored.table.id, index, self.uses_key)
+        let table = &self.stored.table;
+        Subject::of_scan(table.id, table.declared_index_id(index), self.uses_key)
+    }
+
+    /// Decodes a chunk of a part, so that its rows can be compared by their sort columns.
+    fn sortable_rows(&self, index: Option<IndexId>, chunk: RowChunk) -> Result<Vec<Row>> {
+        let mut rows = self.rows_of(index, chunk, &self.positions)?;
+        for (offset, locale) in &self.collated {
+            for row in &mut rows {
+                row[*offset] = collated_keys::of_stored(locale, &row[*offset])?;
+            }
+        }
+        Ok(rows)
     }
 
     /// Decodes a chunk with the columns at these positions, and counts its rows for the table or an index.

@@ -225,7 +225,8 @@ impl<'r> Router<'_, 'r> {
         let mut fixed = Vec::new();
         if ranges.list.len() > 1 && fragments.len() > 1 {
             let keys = index.keys[..ranges.equalities].iter();
-            let columns = keys.map(|key| (key.column < stored.visible.len()).then(|| stored.column(key.column).id));
+            let columns =
+                keys.map(|key| (key.sort_column < stored.visible.len()).then(|| stored.column(key.column).id));
             fixed.extend(index.member.map(|_| None).into_iter().chain(columns));
         }
         self.place(self.id(read), ranges.list, &fixed, fragments)
