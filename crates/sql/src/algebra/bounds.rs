@@ -37,7 +37,8 @@ impl<'a> Bound<'a> {
 
     /// Returns true if every row within the bound satisfies its condition.
     pub fn is_equivalent(&self) -> bool {
-        !matches!(self.kind, BoundKind::InSubquery(..) | BoundKind::StartsWith(_) | BoundKind::Matches(..))
+        use BoundKind::{InSubquery, Matches, StartsWith, Time};
+        !matches!(self.kind, InSubquery(..) | Time(..) | StartsWith(_) | Matches(..))
             && self.condition.is_some_and(|condition| !matches!(condition.kind, ExprKind::CompareRows(_)))
     }
 }
@@ -63,6 +64,9 @@ pub enum BoundKind<'a> {
     Above(&'a Expr, bool),
     /// The column is less than the value, or equal to it if the flag is true.
     Below(&'a Expr, bool),
+    /// The column, which has this type of date or timestamp, is not before the value if the flag is true, and otherwise
+    /// not after it. The value has another of these types.
+    Time(&'a Expr, TypeId, bool),
     /// The column is NULL.
     IsNull,
     /// The column is not NULL.
@@ -82,6 +86,7 @@ impl<'a> BoundKind<'a> {
             BoundKind::InArray(value)
             | BoundKind::Above(value, _)
             | BoundKind::Below(value, _)
+            | BoundKind::Time(value, ..)
             | BoundKind::StartsWith(value)
             | BoundKind::Matches(value, ..) => std::slice::from_ref(value),
         }
@@ -95,7 +100,9 @@ impl<'a> BoundKind<'a> {
             | BoundKind::InArray(_)
             | BoundKind::InSubquery(..)
             | BoundKind::IsNull => Search::Points,
-            BoundKind::Above(..) | BoundKind::Below(..) | BoundKind::StartsWith(_) => Search::Range,
+            BoundKind::Above(..) | BoundKind::Below(..) | BoundKind::Time(..) | BoundKind::StartsWith(_) => {
+                Search::Range
+            }
             BoundKind::IsNotNull => Search::NotNull,
             BoundKind::Matches(..) => Search::Terms,
         }
@@ -272,7 +279,7 @@ impl Finder<'_> {
                 (self.column(operand)?, BoundKind::Is(false))
             }
             ExprKind::Call(call) if call.function.implementation == "textlike" => self.prefix(call)?,
-            ExprKind::Call(call) => self.comparison(call, false)?,
+            ExprKind::Call(call) => self.comparison(call, false).or_else(|| self.time_comparison(call))?,
             // Later fields decide if the first ones are equal.
             ExprKind::CompareRows(calls) => self.comparison(calls.first()?, true)?,
             ExprKind::Any(call) if call.comparison() == Some("=") && self.is_value(&call.arguments[1]) => {
@@ -286,6 +293,25 @@ impl Finder<'_> {
             _ => return None,
         };
         Some(Bound { column, kind, condition: Some(condition) })
+    }
+
+    /// Returns the bound of a comparison between different types of time, such as that of a `timestamp` with `now()`.
+    fn time_comparison<'a>(&mut self, call: &'a FunctionCall) -> Option<(usize, BoundKind<'a>)> {
+        let is_time = |expr: &Expr| matches!(expr.ty.id, TypeId::DATE | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ);
+        let [left, right] = call.arguments.as_slice() else { return None };
+        if !is_time(left) || !is_time(right) || call.routine.is_some() {
+            return None;
+        }
+        // The functions have names such as `date_gt_timestamp`.
+        let is_greater = match call.function.name.split('_').nth(1)? {
+            "gt" | "ge" => true,
+            "lt" | "le" => false,
+            _ => return None,
+        };
+        [(left, right, is_greater), (right, left, !is_greater)].into_iter().find_map(|(operand, value, is_lower)| {
+            let column = self.column(operand).filter(|_| left.ty.id != right.ty.id && value.is_constant())?;
+            self.is_value(value).then_some((column, BoundKind::Time(value, operand.ty.id, is_lower)))
+        })
     }
 
     /// Returns the bound of LIKE, if an index has the strings in byte order.

@@ -10,7 +10,7 @@ use super::machine::Machine;
 use super::operators::Hints;
 use super::{rescan, scalar, subquery};
 use crate::algebra::{self, Bound, BoundKind, BoundPath, ColumnId, Expr, Order, Relation, Sample, Scan};
-use crate::functions::{Environment, index_terms};
+use crate::functions::{Environment, bound_of_type, index_terms};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
@@ -226,6 +226,13 @@ pub(super) fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>, environm
             Restriction::Terms(*key, index_terms::of_condition(operator, value, environment))
         }
         (BoundKind::Is(value), _) => Restriction::OneOf(vec![Datum::Bool(*value)]),
+        (BoundKind::Time(_, ty, is_lower), Some(value)) if !value.is_null() => {
+            match bound_of_type(value, *ty, *is_lower, &environment.settings().zone) {
+                Some(bound) if *is_lower => Restriction::Above(bound, true),
+                Some(bound) => Restriction::Below(bound, true),
+                None => Restriction::IsNotNull,
+            }
+        }
         (BoundKind::IsNull, _) => Restriction::IsNull,
         (BoundKind::IsNotNull, _) => Restriction::IsNotNull,
         (BoundKind::StartsWith(_), Some(pattern)) if !pattern.is_null() => {

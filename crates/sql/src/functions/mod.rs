@@ -31,6 +31,7 @@ mod xml;
 
 pub use call::{Call, Environment};
 pub use collation::{collated_string, collation_key};
+pub(crate) use datetime::bound_of_type;
 pub use datetime::{Resolution, list_abbreviations, list_zones};
 pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};

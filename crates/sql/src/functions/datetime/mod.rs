@@ -4,6 +4,7 @@
 
 mod aggregate;
 mod arithmetic;
+mod bound;
 mod compare;
 mod construct;
 mod convert;
@@ -16,6 +17,7 @@ mod series;
 mod truncate;
 mod unit;
 
+pub(crate) use bound::bound_of_type;
 pub(super) use convert::prepare as prepare_zone;
 pub use current::{list_abbreviations, list_zones};
 pub(super) use extract::prepare as prepare_extract;

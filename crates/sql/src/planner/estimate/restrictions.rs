@@ -284,7 +284,7 @@ impl Estimator<'_> {
             BoundKind::Below(value, is_inclusive) => Check::Edge(value, Edge { is_lower: false, is_inclusive }),
             BoundKind::IsNull | BoundKind::IsNotNull => Check::IsNull,
             BoundKind::StartsWith(pattern) => Check::Like(pattern, 1.0),
-            BoundKind::Matches(..) => return None,
+            BoundKind::Time(..) | BoundKind::Matches(..) => return None,
         })
     }
 

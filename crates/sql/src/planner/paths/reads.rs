@@ -151,8 +151,8 @@ impl<'r> Reader<'r> {
             IndexKind::Inverted => (self.search_cost(used), TERM_RANGES * cost::INDEX_ENTRY + self.fetch_cost()),
         };
         let has = |test: fn(&BoundKind<'_>) -> bool| used.iter().any(|bound| test(&bound.kind));
-        let is_closed =
-            has(|kind| matches!(kind, BoundKind::Above(..))) && has(|kind| matches!(kind, BoundKind::Below(..)));
+        let is_closed = has(|kind| matches!(kind, BoundKind::Above(..) | BoundKind::Time(_, _, true)))
+            && has(|kind| matches!(kind, BoundKind::Below(..) | BoundKind::Time(_, _, false)));
         let is_certain = |bound: &&Bound<'_>| {
             bound.column < table.columns.len()
                 && !matches!(bound.kind, BoundKind::StartsWith(_))
