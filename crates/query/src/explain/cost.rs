@@ -52,6 +52,7 @@ fn own_cost(node: &Node, sizes: &[f64]) -> Cost {
             let row = if is_secondary { cost::FETCHED_ROW } else { cost::BATCHED_ROW };
             Cost::before_rows(cost::SEEK) + Cost::during_rows(read * row)
         }
+        Kind::IndexOnlyScan => Cost::before_rows(cost::SEEK) + Cost::during_rows(read * cost::INDEX_ENTRY),
         Kind::ForeignScan | Kind::Exchange { .. } => {
             Cost::before_rows(cost::ROUND_TRIP) + Cost::during_rows(node.rows * cost::TRANSFERRED_ROW)
         }

@@ -213,6 +213,7 @@ fn node_type(node: &Node) -> &str {
         Kind::Result => "Result",
         Kind::SeqScan => "Seq Scan",
         Kind::IndexScan { .. } => "Index Scan",
+        Kind::IndexOnlyScan => "Index Only Scan",
         Kind::ForeignScan => "Foreign Scan",
         Kind::FunctionScan => "Function Scan",
         Kind::ValuesScan => "Values Scan",

@@ -37,6 +37,7 @@ pub(crate) enum Kind {
         /// False for the primary key, which stores the rows themselves.
         is_secondary: bool,
     },
+    IndexOnlyScan,
     ForeignScan,
     FunctionScan,
     ValuesScan,
@@ -77,8 +78,10 @@ impl Kind {
     /// Returns true if a condition on the node's rows is shown as its own filter, and not as another node.
     pub(crate) fn shows_filter(self) -> bool {
         use Kind::{Aggregate, CteScan, ForeignScan, FunctionScan, HashJoin, NestedLoop, ValuesScan, WorkTableScan};
-        matches!(self, Kind::SeqScan | Kind::IndexScan { .. } | ForeignScan | FunctionScan | ValuesScan)
-            || matches!(self, Kind::Result | CteScan | WorkTableScan | NestedLoop | HashJoin | Aggregate)
+        matches!(
+            self,
+            Kind::SeqScan | Kind::IndexScan { .. } | Kind::IndexOnlyScan | ForeignScan | FunctionScan | ValuesScan
+        ) || matches!(self, Kind::Result | CteScan | WorkTableScan | NestedLoop | HashJoin | Aggregate)
     }
 }
 

@@ -306,7 +306,8 @@ impl<'a> Describer<'a> {
         let mut node = Node::new(Kind::SeqScan);
         if let Some(path) = access.path {
             let indexes = path.indexes(&scan.table);
-            node.kind = Kind::IndexScan { is_secondary: indexes.iter().any(|index| index.kind != IndexKind::Rows) };
+            let is_secondary = indexes.iter().any(|index| index.kind != IndexKind::Rows);
+            node.kind = if access.is_index_only { Kind::IndexOnlyScan } else { Kind::IndexScan { is_secondary } };
             let names: BTreeSet<String> = indexes.iter().map(|index| index.name.as_str().to_owned()).collect();
             node.extend(Property::IndexName, names.into_iter().filter(|name| !name.is_empty()));
             node.set(Property::ScanDirection, if path.order.is_backward() { "Backward" } else { "Forward" });

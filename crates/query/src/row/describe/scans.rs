@@ -48,6 +48,8 @@ impl<'a> Narrowing<'a> {
 pub(super) struct ScanAccess<'a> {
     /// `None` for a scan of all rows.
     pub path: Option<&'a Path>,
+    /// True if it reads the entries of an index without their rows.
+    pub is_index_only: bool,
     /// The conditions by which it searches its indexes.
     pub index_conditions: Vec<&'a Expr>,
     /// The conditions by which each run searches a temporary index of those rows.
@@ -68,7 +70,8 @@ impl<'a> ScanAccess<'a> {
         let key = narrowing.key.filter(|(column, _)| scan.columns.contains(column));
         let path = if key.is_some() { scan.paths.first() } else { bound.path() };
         let path = path.filter(|path| !path.indexes(&scan.table).is_empty());
-        ScanAccess { path, index_conditions, hash_conditions, key: key.filter(|_| path.is_some()) }
+        let is_index_only = key.is_none() && bound.is_index_only();
+        ScanAccess { path, is_index_only, index_conditions, hash_conditions, key: key.filter(|_| path.is_some()) }
     }
 }
 
