@@ -2,8 +2,7 @@
 
 use super::USE_ROW_EXECUTOR;
 use atoll_e2e::server::{Atoll, PostgreSql};
-use atoll_e2e::sql_helpers::{connect, rows, run};
-use atoll_e2e::wire::Client;
+use atoll_e2e::sql_helpers::{connect, rows, rows_read, run};
 
 /// Each user has four orders. An organization has 10 users, and 4 orders are stuck.
 const SCHEMA: &str = "
@@ -55,12 +54,6 @@ const QUERIES: [(&str, u64); 20] = [
         250,
     ),
 ];
-
-fn rows_read(client: &mut Client, sql: &str) -> u64 {
-    let lines = rows(client, &format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}"));
-    let count = lines.iter().find_map(|line| line.strip_prefix("Rows Read: ")?.parse().ok());
-    count.unwrap_or_else(|| panic!("the plan should count its rows: {lines:#?}"))
-}
 
 #[test]
 fn joins_read_few_rows_and_agree_with_each_method() {

@@ -6,6 +6,7 @@
 mod concurrency;
 mod joins;
 mod large_inputs;
+mod paths;
 mod repeated_scans;
 
 use atoll_e2e::cluster::Cluster;
