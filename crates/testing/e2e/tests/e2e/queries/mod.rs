@@ -3,6 +3,7 @@
 mod colocated_joins;
 mod deleted_rows;
 mod explain;
+mod inverted_indexes;
 mod large_results;
 mod optimizer;
 mod plan_cache;
