@@ -1,6 +1,6 @@
-//! Deletes key ranges. The LSM engine has no range tombstones, so a large fragment loses the SSTables that contain only
-//! its keys, and running compactions discard its other keys. If those are a good part of a small tree, the whole tree is
-//! compacted. Any remaining keys are deleted one by one.
+//! Deletes key ranges. The LSM engine has no range tombstones, so a large fragment or index loses the SSTables that
+//! contain only its keys, and running compactions discard its other keys. If those are a good part of a small tree, the
+//! whole tree is compacted. Any remaining keys are deleted one by one.
 //!
 //! Invariants:
 //! - Dropping SSTables never lowers a tree's highest flushed sequence number. Recovery replays the journal from that
@@ -18,7 +18,9 @@ use super::shared::Shared;
 use super::space::Space;
 use super::store::Store;
 use super::txn::{Txn, TxnOptions};
+use super::undo::fragment_of;
 use atoll_model::{Error, Result};
+use fjall::util::prefix_to_range;
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -65,7 +67,8 @@ impl Store {
         Purge::new(self, space, prefix, epoch).finish().await
     }
 
-    /// Deletes the entries of a dropped index. `pause` returns the time to rest after a step of the given duration.
+    /// Deletes the entries of a dropped index, by whole files if it is large. `pause` returns the time to rest after
+    /// deleting some of the other entries, given the time that this took.
     ///
     /// # Errors
     /// Any read or commit error.
@@ -77,6 +80,13 @@ impl Store {
         mut pause: impl FnMut(Duration) -> Duration + Send,
     ) -> Result<()> {
         let mut purge = Purge::new(self, space, prefix, epoch);
+        let rows = fragment_of(prefix).map_or(0, |fragment| self.fragment_size(space, fragment).rows);
+        if rows >= MIN_LARGE_ROWS
+            && let (_, Bound::Excluded(end)) = prefix_to_range(prefix)
+            && purge.next_keys().await?.len() == CHUNK_KEYS
+        {
+            purge.drop_files(end).await?;
+        }
         loop {
             let started_at = tokio::time::Instant::now();
             if !purge.delete_chunk().await? {
@@ -353,6 +363,34 @@ mod tests {
         txn.commit().await?;
         assert_eq!(store.purge_fragment(&space, 5, 0).await?, CHUNK_KEYS as u64);
         assert!(keys(&store.begin(TxnOptions::default()), &space)?.is_empty());
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn large_index_is_not_deleted_one_by_one() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let open = || Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() });
+        // The two high bytes of a row's number are those of its index.
+        let neighbors = [key(5, 0), key(5, 2 << 16)];
+        {
+            let store = open()?;
+            let space = store.space("main")?;
+            let txn = store.begin(TxnOptions::default());
+            let entries = (0..8000).map(|row| key(5, (1 << 16) + row));
+            entries.chain(neighbors.clone()).try_for_each(|key| txn.put(&space, &key, b"x"))?;
+            txn.record_size_change(&space, 5, MIN_LARGE_ROWS as i64, 0);
+            txn.commit().await?;
+            let mut deleted_chunks = 0;
+            let count_chunk = |_: Duration| {
+                deleted_chunks += 1;
+                Duration::ZERO
+            };
+            store.purge_index(&space, &[0, 0, 0, 5, 0, 1], 0, count_chunk).await?;
+            assert_eq!(deleted_chunks, 0);
+        }
+        let store = open()?;
+        let space = store.space("main")?;
+        assert_eq!(keys(&store.begin(TxnOptions::default()), &space)?, neighbors);
         Ok(())
     }
 
