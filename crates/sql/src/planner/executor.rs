@@ -12,6 +12,7 @@ use crate::algebra::{
     Access, CommonTableId, Cost, Estimate, Executor, Expr, ExprKind, IndexKind, IndexRead, Join, JoinKind, Path,
     Relation, Scan, Subplan, SubqueryKind,
 };
+use crate::catalog::TypeId;
 use crate::stack;
 use crate::types::Datum;
 use std::collections::HashMap;
@@ -169,8 +170,9 @@ impl Chooser<'_, '_> {
         let column_scan = table_rows * row + cost::penalty(switches.seqscan).total;
         let reading = match search {
             // A join without an equality compares all pairs of rows.
-            Some(Search { has_equality: false, .. }) if demand.is_repeated => {
-                column_scan + demand.runs * table_rows * cost::BATCH_OPERATION
+            Some(Search { has_equality: false, is_computed, .. }) if demand.is_repeated => {
+                let pair = if is_computed { cost::BATCH_PREDICATE } else { cost::BATCH_OPERATION };
+                column_scan + demand.runs * table_rows * pair
             }
             Some(search @ Search { is_plain: true, .. }) => {
                 let lookups = match placement.location {
@@ -302,7 +304,7 @@ impl Chooser<'_, '_> {
             Relation::Lock(..) | Relation::Modify(..) => f64::INFINITY,
             Relation::Join(join) if compares_all_pairs(join) => {
                 let pairs: f64 = inputs.iter().map(|input| input.rows).product();
-                cost::BATCH_JOIN + pairs * cost::BATCH_OPERATION + cost::penalty(switches.nestloop).total
+                cost::BATCH_JOIN + pairs * pair_cost(&join.condition) + cost::penalty(switches.nestloop).total
             }
             Relation::Join(_) => {
                 cost::BATCH_JOIN + input_rows * cost::BATCH_HASHED_ROW + cost::penalty(switches.hashjoin).total
@@ -377,6 +379,17 @@ fn common_table_ids(operator: &Relation) -> Vec<CommonTableId> {
         Relation::With(_, tables) => tables.iter().map(|table| table.id).collect(),
         _ => Vec::new(),
     }
+}
+
+/// Returns the cost of testing a join's condition on one pair of rows in batches.
+fn pair_cost(condition: &Expr) -> f64 {
+    let is_slow = condition.any(&mut |part| match &part.kind {
+        ExprKind::Call(call) => {
+            part.ty.id == TypeId::BOOL && !call.function.implementation.starts_with(['<', '=', '>'])
+        }
+        _ => false,
+    });
+    if is_slow { cost::BATCH_PREDICATE } else { cost::BATCH_OPERATION }
 }
 
 /// Returns true for a join that reads each input once and has no equality. Those of the others are at their scans.
