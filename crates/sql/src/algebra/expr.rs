@@ -374,6 +374,19 @@ impl Expr {
         }
     }
 
+    /// Returns the collation key of a column's definition, if the expression is the collation key of such a column.
+    pub(crate) fn inline_collated_column<'d>(
+        &self,
+        definition: impl FnOnce(ColumnId) -> Option<&'d Expr>,
+    ) -> Option<Expr> {
+        let string = definition(self.as_collation_key()?.0.as_column()?)?;
+        let mut key = self.clone();
+        if let ExprKind::Call(call) = &mut key.kind {
+            call.arguments[0] = string.clone();
+        }
+        Some(key)
+    }
+
     /// Returns true if the expression or one of its subqueries calls a volatile function.
     pub fn is_volatile(&self) -> bool {
         self.any(&mut |expr| match &expr.kind {

@@ -23,7 +23,7 @@ pub(super) struct Hints<'a> {
     pub keys: Vec<(ColumnId, Vec<Datum>)>,
     /// The columns by which the rows will be sorted.
     pub order: Vec<(ColumnId, Order)>,
-    /// The expressions that compute some of those columns.
+    /// The expressions that compute some of those columns, and the columns that these read.
     pub sort_exprs: Vec<(ColumnId, &'a Expr)>,
     /// The number of rows that will probably be read.
     pub expected_rows: Option<usize>,
@@ -41,7 +41,9 @@ impl<'a> Hints<'a> {
         for (column, expr) in columns.iter().rev() {
             let keys = self.order.iter_mut().map(|(key, _)| key).chain(self.keys.iter_mut().map(|(key, _)| key));
             keys.filter(|key| *key == column).for_each(|key| *key = expr.as_column().unwrap_or(*key));
-            self.sort_exprs.extend(self.order.iter().any(|(key, _)| key == column).then_some((*column, expr)));
+            let is_sorted = self.order.iter().any(|(key, _)| key == column)
+                || self.sort_exprs.iter().any(|(_, above)| above.reads(|read| read == *column));
+            self.sort_exprs.extend(is_sorted.then_some((*column, expr)));
         }
         Hints { conditions: Vec::new(), ..self }
     }

@@ -14,6 +14,7 @@ use crate::functions::{Environment, bound_of_type, index_terms};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
+use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
@@ -189,9 +190,13 @@ fn requested_order(
     parameters: &[Datum],
 ) -> (Vec<(usize, Order)>, Option<usize>) {
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
+    let definition = |column: ColumnId| hints.sort_exprs.iter().find(|(own, _)| *own == column).map(|(_, expr)| *expr);
     let computed = |column: &ColumnId| {
-        let (_, expr) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;
-        algebra::searched_value(scan, bounds, expr, parameters)
+        let mut expr = Cow::Borrowed(definition(*column)?);
+        while let Some(inlined) = expr.inline_collated_column(definition) {
+            expr = Cow::Owned(inlined);
+        }
+        algebra::searched_value(scan, bounds, &expr, parameters)
     };
     let order = hints.order.iter().map_while(|(key, order)| Some((index_of(key).or_else(|| computed(key))?, *order)));
     let order: Vec<_> = order.collect();

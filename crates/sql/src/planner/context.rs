@@ -140,8 +140,12 @@ impl<'a> Planner<'a> {
     pub fn below_map(&self, goal: &Goal, columns: &[(ColumnId, Expr)]) -> Goal {
         let mut goal = goal.clone();
         for (column, expr) in columns.iter().rev() {
-            for key in goal.order.iter_mut().filter(|key| key.expr.as_column() == Some(*column)) {
-                key.expr = expr.clone();
+            for key in &mut goal.order {
+                if key.expr.as_column() == Some(*column) {
+                    key.expr = expr.clone();
+                } else if let Some(inlined) = key.expr.inline_collated_column(|own| (own == *column).then_some(expr)) {
+                    key.expr = inlined;
+                }
             }
             for condition in goal.conditions.iter_mut().filter(|_| expr.as_column().is_some()) {
                 condition.walk_mut(&mut |part| {

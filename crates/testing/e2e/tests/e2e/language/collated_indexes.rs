@@ -33,7 +33,7 @@ fn insert(from: u64, to: u64) -> String {
 }
 
 /// Each needs few rows, if an index has the order of its collation.
-const QUERIES: [&str; 22] = [
+const QUERIES: [&str; 24] = [
     "SELECT name FROM people ORDER BY name LIMIT 9",
     "SELECT name FROM people ORDER BY name DESC LIMIT 9",
     "SELECT name FROM people ORDER BY name NULLS FIRST LIMIT 9",
@@ -55,6 +55,8 @@ const QUERIES: [&str; 22] = [
     "SELECT raw FROM people ORDER BY raw LIMIT 9",
     "SELECT raw FROM people ORDER BY raw COLLATE \"default\" DESC LIMIT 9",
     "SELECT lower(name) FROM people WHERE lower(name) > 'd' ORDER BY lower(name) LIMIT 9",
+    "SELECT label FROM (SELECT name AS label FROM people) renamed ORDER BY label DESC LIMIT 9",
+    "SELECT p.name FROM people p JOIN people other USING (code) ORDER BY p.name LIMIT 9",
     "SELECT tag FROM people WHERE active AND tag > 'n' ORDER BY tag LIMIT 9",
 ];
 
