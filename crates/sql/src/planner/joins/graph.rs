@@ -33,6 +33,16 @@ pub(super) fn column_of(operand: &Expr) -> Option<ColumnId> {
     }
 }
 
+/// Returns true if a relation has only tables, and operators through which a condition can reach them.
+pub(super) fn passes_conditions(relation: &Relation) -> bool {
+    use Relation::{Aggregate, Filter, Map, Project, Scan};
+    let mut passes = true;
+    relation.walk(&mut |own| {
+        passes &= matches!(own, Scan(_) | Filter(..) | Map(..) | Project(..) | Relation::Join(_) | Aggregate(..))
+    });
+    passes
+}
+
 pub(super) struct Graph<'r> {
     /// The inputs in the written order. The first one is free.
     pub inputs: Vec<Input<'r>>,
@@ -160,11 +170,18 @@ impl<'r> Builder<'r> {
                 self.conditions.extend(condition.conjuncts().into_iter().cloned());
                 self.add(input);
             }
-            Relation::Project(input, _) => match self.merge_select_list(input) {
-                Some(source) => self.add(source),
-                None => self.graph.push(relation, None),
-            },
-            _ => self.graph.push(relation, None),
+            _ => {
+                let select_list: Option<&'r Relation> = match relation {
+                    Relation::Project(input, _) if self.merges_subqueries => Some(&**input),
+                    // This computes the columns that USING merges.
+                    Relation::Map(..) if self.merges_outer_joins => Some(relation),
+                    _ => None,
+                };
+                match select_list.and_then(|list| self.merge_select_list(list)) {
+                    Some(source) => self.add(source),
+                    None => self.graph.push(relation, None),
+                }
+            }
         });
     }
 
@@ -209,9 +226,11 @@ impl<'r> Builder<'r> {
             Relation::Map(input, columns) => (input, columns),
             _ => (relation, &[]),
         };
-        let is_simple =
-            matches!(source, Relation::Scan(_) | Relation::Filter(..) | Relation::Join(_) | Relation::Project(..));
-        if !self.merges_subqueries || !is_simple || columns.iter().any(|(_, expr)| expr.is_volatile()) {
+        let is_simple = matches!(
+            source,
+            Relation::Scan(_) | Relation::Filter(..) | Relation::Join(_) | Relation::Project(..) | Relation::Map(..)
+        );
+        if !is_simple || columns.iter().any(|(_, expr)| expr.is_volatile()) {
             return None;
         }
         let definition = |column: ColumnId| columns.iter().find(|(own, _)| *own == column).map(|(_, expr)| expr);

@@ -1,7 +1,7 @@
 //! The conditions between an input and those before it, and the cost of joining it by each method.
 
-use super::graph::{Graph, InputSet, keeps_order, only};
-use crate::algebra::{self, ColumnId, Cost, Estimate, Expr, JoinKind, Relation, Subplan};
+use super::graph::{Graph, InputSet, keeps_order, only, passes_conditions};
+use crate::algebra::{self, ColumnId, Cost, Estimate, Executor, Expr, JoinKind, Relation, Subplan};
 use crate::planner::context::{Goal, Location, Planner};
 use crate::planner::{cost, operators};
 
@@ -110,6 +110,19 @@ impl Link {
             (self.lateral || value.is_some()).then_some(())?;
         }
         Some(conditions.into_iter().cloned().collect())
+    }
+
+    /// Returns a lateral copy of a right input with joins of its own, in which the equalities restrict its tables.
+    pub fn lateral_copy(&self, p: &Planner<'_>, right: &Relation) -> Option<Relation> {
+        let is_possible = p.executor == Executor::Row && keeps_order(self.kind) && self.key_selectivity.is_some();
+        if !is_possible || !passes_conditions(right) || right.has_effects() {
+            return None;
+        }
+        let is_plain = |condition: &&Expr| condition.as_equality().is_some() && !condition.may_wait();
+        let equalities = self.condition.conjuncts().into_iter().filter(is_plain).filter(|own| !own.is_volatile());
+        let mut copy = right.clone();
+        copy.restrict(equalities.cloned().collect(), p.bound.has_barrier());
+        Some(copy)
     }
 
     /// Returns what the join costs beyond its left rows, if `right` runs for each of them.

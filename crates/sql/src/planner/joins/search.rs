@@ -63,9 +63,19 @@ struct Step {
     link: usize,
     /// The right input, as an index into [`Search::plans`].
     right: usize,
-    is_lookup: bool,
+    method: Method,
     /// The estimate of the join, before the link's filter.
     estimate: Estimate,
+}
+
+/// How a join finds the right rows.
+#[derive(Clone, Copy, PartialEq)]
+enum Method {
+    Hash,
+    /// The evaluator passes the join's condition to the right input.
+    Lookup,
+    /// The right input reads the left columns itself.
+    Lateral,
 }
 
 struct Search<'s> {
@@ -81,7 +91,7 @@ struct Search<'s> {
     /// For each input, the plan that reads all its rows.
     whole_plans: Vec<Option<usize>>,
     /// The plans that look rows up, by their link and the magnitude of the number of runs.
-    lookup_plans: HashMap<(usize, u32), Option<usize>>,
+    lookup_plans: HashMap<(usize, u32), Option<(usize, Method)>>,
     links: Vec<Link>,
     /// The index of each link, by its input and the neighbors on its left.
     link_indexes: HashMap<(usize, InputSet), usize>,
@@ -239,15 +249,15 @@ impl<'s> Search<'s> {
     fn extend(&mut self, p: &mut Planner<'_>, left: &Pipeline, input: usize) -> Pipeline {
         p.effort += 1;
         let index = self.link(p, left.inputs, input);
-        let (right, is_lookup, cost) = self.choose_method(p, left.estimate, index, input);
+        let (right, method, cost) = self.choose_method(p, left.estimate, index, input);
         let link = &self.links[index];
         let rows = link.joined_rows(left.estimate.rows, self.rows[input]);
         let sorted_keys = if keeps_order(link.kind) { left.estimate.sorted_keys } else { 0 };
         let estimate = Estimate { sorted_keys, ..Estimate::new(rows, left.estimate.cost + cost) };
         let mut steps = left.steps.clone();
-        steps.push(Step { link: index, right, is_lookup, estimate });
+        steps.push(Step { link: index, right, method, estimate });
         // Many lookups in a small table end in a hash table too.
-        let whole = self.whole_plans[input].filter(|_| !is_lookup || left.may_grow);
+        let whole = self.whole_plans[input].filter(|_| method == Method::Hash || left.may_grow);
         let gained_rows = whole.map_or(0.0, |whole| gained_rows(p, &self.plans[whole]));
         Pipeline {
             inputs: left.inputs | only(input),
@@ -258,40 +268,44 @@ impl<'s> Search<'s> {
         }
     }
 
-    /// Returns the plan of the right input, whether it is looked up, and the cost beyond that of the left rows.
+    /// Returns the plan of the right input, the method, and the cost beyond that of the left rows.
     fn choose_method(
         &mut self,
         p: &mut Planner<'_>,
         left: Estimate,
         index: usize,
         input: usize,
-    ) -> (usize, bool, Cost) {
+    ) -> (usize, Method, Cost) {
         let share = self.read_share(left);
         let lookup = self.lookup_plan(p, index, input, self.goal.runs * (left.rows * share).max(1.0));
-        if let Some(right) = lookup.filter(|_| self.links[index].lateral) {
-            return (right, false, self.links[index].lookup_cost(p, left.rows, &self.plans[right]));
+        if let Some((right, method)) = lookup.filter(|_| self.links[index].lateral) {
+            return (right, method, self.links[index].lookup_cost(p, left.rows, &self.plans[right]));
         }
         let whole = self.whole_plan(p, input);
         let link = &self.links[index];
         let hash_cost = link.hash_cost(p, self.goal, left.rows, &self.plans[whole]);
-        let Some(right) = lookup else { return (whole, false, hash_cost) };
+        let Some((right, method)) = lookup else { return (whole, Method::Hash, hash_cost) };
         let run_cost = |plan: usize| self.plans[plan].estimate().cost.total;
         let is_useful = run_cost(right) < MAX_LOOKUP_SHARE * run_cost(whole)
             || searches_further(&self.plans[right], &self.plans[whole])
             || (link.has_shared_values && is_bounded(&self.plans[right]));
         if !is_useful && p.inputs.switches.hashjoin {
-            return (whole, false, hash_cost);
+            return (whole, Method::Hash, hash_cost);
         }
         let lookup_cost = link.lookup_cost(p, left.rows, &self.plans[right]);
         let paid = |cost: Cost| Estimate::new(1.0, cost).cost_of_first(share);
         if paid(lookup_cost) <= paid(hash_cost) {
-            return (right, true, lookup_cost);
+            return (right, method, lookup_cost);
         }
         // Lookups in a small table are safe, since they switch to a hash table once they have cost as much.
         let is_safe = left.rows <= cost::SMALL_ROWS
             && is_small(p, &self.plans[right])
             && scan_of(&self.plans[right]).is_some_and(|scan| scan.hashed_rows.is_none());
-        if is_safe && p.inputs.switches.nestloop { (right, true, hash_cost) } else { (whole, false, hash_cost) }
+        if is_safe && p.inputs.switches.nestloop {
+            (right, method, hash_cost)
+        } else {
+            (whole, Method::Hash, hash_cost)
+        }
     }
 
     /// Returns the index of the link by which an input joins a set.
@@ -314,7 +328,7 @@ impl<'s> Search<'s> {
     }
 
     /// Returns the plan of an input that runs for each left row, if it can.
-    fn lookup_plan(&mut self, p: &mut Planner<'_>, link: usize, input: usize, runs: f64) -> Option<usize> {
+    fn lookup_plan(&mut self, p: &mut Planner<'_>, link: usize, input: usize, runs: f64) -> Option<(usize, Method)> {
         let key = (link, runs.log2() as u32 / 2);
         if let Some(known) = self.lookup_plans.get(&key) {
             return *known;
@@ -323,10 +337,18 @@ impl<'s> Search<'s> {
         let simpler = input.without_shared_values.as_deref().filter(|_| self.links[link].has_shared_values);
         let relation: &Relation = simpler.unwrap_or(&input.relation);
         let has_time = self.links[link].lateral || !p.is_hurried() || is_plain_scan(relation);
-        let conditions = has_time.then(|| self.links[link].lookup_conditions(relation)).flatten();
-        let planned =
-            conditions.map(|conditions| operators::plan(p, relation, &Goal { conditions, ..Goal::all(runs) }));
-        let index = planned.map(|planned| self.keep(planned));
+        let link = &self.links[link];
+        let method = if link.lateral { Method::Lateral } else { Method::Lookup };
+        let planned = match has_time.then(|| link.lookup_conditions(relation)) {
+            Some(Some(conditions)) => {
+                Some((operators::plan(p, relation, &Goal { conditions, ..Goal::all(runs) }), method))
+            }
+            Some(None) => link
+                .lateral_copy(p, relation)
+                .map(|copy| (operators::plan(p, &copy, &Goal::all(runs)), Method::Lateral)),
+            None => None,
+        };
+        let index = planned.map(|(planned, method)| (self.keep(planned), method));
         self.lookup_plans.insert(key, index);
         index
     }
@@ -345,8 +367,8 @@ impl<'s> Search<'s> {
                 left: joined,
                 right: mem::take(&mut self.plans[step.right]),
                 condition: mem::take(&mut link.condition),
-                lateral: link.lateral,
-                lookup: step.is_lookup,
+                lateral: step.method == Method::Lateral,
+                lookup: step.method == Method::Lookup,
             };
             joined = Subplan::new(Relation::Join(Box::new(join)), step.estimate);
             if let Some(filter) = link.filter.take() {

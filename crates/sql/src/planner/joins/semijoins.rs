@@ -6,7 +6,7 @@
 //! Invariant: only a conjunct of a filter changes its form, because IN can be NULL where EXISTS is false.
 
 use super::equalities::equality;
-use super::graph::{column_of, keeps_order};
+use super::graph::{column_of, keeps_order, passes_conditions};
 use crate::algebra::{
     ColumnId, Estimate, Executor, Expr, ExprKind, JoinKind, Relation, Subplan, Subquery, SubqueryKind,
 };
@@ -70,16 +70,6 @@ fn as_exists(subquery: &Subquery, has_barrier: bool) -> Option<Subquery> {
     relation.restrict(test.conjuncts().into_iter().cloned().collect(), has_barrier);
     let value = Expr::constant(true, TypeId::BOOL);
     Some(Subquery { kind: SubqueryKind::Exists, relation, value, outer_columns, correlated: true, digest: None })
-}
-
-/// Returns true if a relation has only tables, and operators through which a condition can reach them.
-fn passes_conditions(relation: &Relation) -> bool {
-    use Relation::{Aggregate, Filter, Join, Map, Project, Scan};
-    let mut passes = true;
-    relation.walk(&mut |own| {
-        passes &= matches!(own, Scan(_) | Filter(..) | Map(..) | Project(..) | Join(_) | Aggregate(..))
-    });
-    passes
 }
 
 /// Turns EXISTS into an uncorrelated IN, if all that it needs from enclosing queries is one equality of columns.

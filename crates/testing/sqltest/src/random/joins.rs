@@ -47,7 +47,7 @@ fn item(g: &mut Generator) -> String {
 
 fn subquery(g: &mut Generator) -> String {
     let table = g.table().name;
-    match g.below(8) {
+    match g.below(9) {
         0 => format!("(SELECT count(*) AS id, a FROM {table} GROUP BY a)"),
         1 => format!("(SELECT p.id, coalesce(q.a, 1) AS a FROM {table} p LEFT JOIN t0 q ON q.id = p.a)"),
         2 => format!("(SELECT p.id, q.a FROM {table} p JOIN t1 q ON q.id = p.a)"),
@@ -55,6 +55,9 @@ fn subquery(g: &mut Generator) -> String {
         4 => format!("(SELECT id, a FROM {table} {} SELECT a, id FROM t1)", g.pick(&["UNION ALL", "UNION", "EXCEPT"])),
         5 => format!("(SELECT DISTINCT ON (a) id, a FROM {table} ORDER BY a, id)"),
         6 => format!("(SELECT count(*) OVER (PARTITION BY a) AS id, a FROM {table})"),
+        7 => {
+            format!("(SELECT p.id, a FROM {table} p LEFT JOIN t1 USING (a) JOIN (SELECT id FROM t0) q ON q.id = p.id)")
+        }
         _ => format!("(SELECT a AS id, id AS a FROM {table} WHERE id <> 2)"),
     }
 }

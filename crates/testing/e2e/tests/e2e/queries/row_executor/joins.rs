@@ -19,7 +19,7 @@ const SCHEMA: &str = "
     ANALYZE";
 
 /// Queries with the most rows that they may read.
-const QUERIES: [(&str, u64); 20] = [
+const QUERIES: [(&str, u64); 21] = [
     // An index has the order, or a filter leaves few rows to sort.
     ("SELECT o.id, u.name FROM users u JOIN orders o ON u.id = o.user_id ORDER BY o.at DESC LIMIT 20", 100),
     ("SELECT o.id FROM orders o JOIN users u ON u.id = o.user_id WHERE org = 7 ORDER BY o.at DESC LIMIT 20", 150),
@@ -34,6 +34,7 @@ const QUERIES: [(&str, u64); 20] = [
     ("SELECT count(*) FROM orders o RIGHT JOIN users u ON o.user_id = u.id WHERE org = 7", 150),
     // Neither are views and common tables.
     ("SELECT s.name FROM profiles p JOIN sales s ON s.id = p.user_id WHERE code = 9", 20),
+    ("SELECT s.name FROM profiles p LEFT JOIN sales s ON s.id = p.code WHERE p.user_id = 9", 20),
     ("WITH o AS (SELECT * FROM orders) SELECT count(*) FROM o JOIN users u ON u.id = user_id WHERE org = 7", 150),
     // A comparison passes set operations, and the keys of DISTINCT and of windows.
     ("SELECT count(*) FROM (SELECT id FROM users UNION SELECT user_id FROM orders) t WHERE id = 9", 20),
