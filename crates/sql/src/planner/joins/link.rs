@@ -142,6 +142,11 @@ impl Link {
         placement.location == Location::Remote && placement.fragments > 1 && has_one_key && !self.lateral
     }
 
+    /// Returns true if the condition has an equality by which the rows can be hashed.
+    pub fn has_keys(&self) -> bool {
+        self.key_selectivity.is_some()
+    }
+
     /// Returns what the join costs beyond its left rows, if `right` is read into a hash table.
     pub fn hash_cost(&self, p: &Planner<'_>, goal: &Goal, left_rows: f64, right: &Subplan) -> Cost {
         let Estimate { rows, cost: read, .. } = right.estimate();

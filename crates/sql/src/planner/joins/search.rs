@@ -289,7 +289,11 @@ impl<'s> Search<'s> {
         let is_useful = run_cost(right) < MAX_LOOKUP_SHARE * run_cost(whole)
             || searches_further(&self.plans[right], &self.plans[whole])
             || (link.has_shared_values && is_bounded(&self.plans[right]));
-        if !is_useful && p.inputs.switches.hashjoin {
+        // Unlike a join's hash table, a temporary index cannot spill. Each row would then scan the whole table.
+        let is_only_hashed = link.has_keys()
+            && scan_of(&self.plans[right]).is_some_and(|scan| scan.hashed_rows.is_some())
+            && !is_bounded(&self.plans[right]);
+        if (!is_useful || is_only_hashed) && p.inputs.switches.hashjoin {
             return (whole, Method::Hash, hash_cost);
         }
         let lookup_cost = link.lookup_cost(p, left.rows, &self.plans[right]);
