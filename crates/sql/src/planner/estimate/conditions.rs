@@ -2,6 +2,7 @@
 
 use super::estimator::{Estimator, Operand, Scope, Spread};
 use super::formula::{Formula, SMALL_SHARE, UNKNOWN_SHARE};
+use super::restrictions::time_comparison;
 use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall, Scan, Subquery, SubqueryKind, Test};
 use crate::planner::statistics::Matches;
 use crate::stack;
@@ -162,9 +163,8 @@ impl Estimator<'_> {
             "=" => equal(),
             "<>" => 1.0 - equal(),
             "<" | "<=" | ">" | ">=" => UNKNOWN_SHARE,
+            _ if time_comparison(call).is_some() => UNKNOWN_SHARE,
             _ if name.ends_with("nlike") || name.ends_with("regexne") => 1.0 - SMALL_SHARE,
-            // These compare different types, as `date_lt_timestamp` does.
-            _ if ["_lt_", "_le_", "_gt_", "_ge_"].into_iter().any(|part| name.contains(part)) => UNKNOWN_SHARE,
             _ => SMALL_SHARE,
         }
     }

@@ -5,6 +5,7 @@ use super::formula::{Edge, Formula, MAX_LIST_VALUES, SMALL_SHARE, UNKNOWN_SHARE,
 use crate::algebra::{
     Bound, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, KeySearch, Prover, Scan, Test, index_bounds,
 };
+use crate::catalog::TypeId;
 use crate::types::Datum;
 use std::collections::BTreeSet;
 
@@ -67,7 +68,7 @@ impl Estimator<'_> {
             ExprKind::Call(call) if is_outermost && is_inequality(call) => comparison(call, "=", scope)?,
             ExprKind::All(call) if is_outermost && is_inequality(call) => membership(call, scope)?,
             ExprKind::Any(call) if call.comparison() == Some("=") => membership(call, scope)?,
-            ExprKind::Call(call) => match call.comparison() {
+            ExprKind::Call(call) => match call.comparison().or_else(|| time_comparison(call)) {
                 Some(operator) => comparison(call, operator, scope)?,
                 None => prefix(call, scope)?,
             },
@@ -284,7 +285,8 @@ impl Estimator<'_> {
             BoundKind::Below(value, is_inclusive) => Check::Edge(value, Edge { is_lower: false, is_inclusive }),
             BoundKind::IsNull | BoundKind::IsNotNull => Check::IsNull,
             BoundKind::StartsWith(pattern) => Check::Like(pattern, 1.0),
-            BoundKind::Time(..) | BoundKind::Matches(..) => return None,
+            BoundKind::Time(value, _, is_lower) => Check::Edge(value, Edge { is_lower, is_inclusive: true }),
+            BoundKind::Matches(..) => return None,
         })
     }
 
@@ -315,6 +317,21 @@ impl Estimator<'_> {
 
 fn is_inequality(call: &FunctionCall) -> bool {
     call.function.implementation == "<>" && call.has_comparable_keys()
+}
+
+/// Returns the operator of a comparison between different types of time, such as `date_lt_timestamp`.
+pub(super) fn time_comparison(call: &FunctionCall) -> Option<&'static str> {
+    let is_time = |ty: &TypeId| matches!(*ty, TypeId::DATE | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ);
+    if call.routine.is_some() || !call.argument_types.iter().all(is_time) {
+        return None;
+    }
+    match call.function.name.split('_').nth(1)? {
+        "lt" => Some("<"),
+        "le" => Some("<="),
+        "gt" => Some(">"),
+        "ge" => Some(">="),
+        _ => None,
+    }
 }
 
 /// Splits a comparison into the operand that reads the tested row and a check with the other.

@@ -42,6 +42,7 @@ fn estimates_are_within_a_factor_of_two() -> Result<()> {
         ("id > 10 AND id > 90000 AND 95000 > id", 5000),
         ("(id, customer) > (99000, 5)", 1000),
         ("placed > now() - interval '1 day'", 1440),
+        ("placed >= date '1969-12-30' AND placed < date '1969-12-31'", 1440),
         ("note IS NULL", 75_000),
         ("note IS NOT NULL", 25_000),
         ("note IS DISTINCT FROM 'note 1'", 100_000),

@@ -168,8 +168,10 @@ impl Distribution {
     }
 }
 
+/// Compares values. Times of different types are compared as if they were in UTC.
 fn order(sampled: &Datum, value: &Datum) -> Ordering {
-    sampled.compare(value).unwrap_or(Ordering::Less)
+    let by_position = || scale::number(sampled)?.partial_cmp(&scale::number(value)?);
+    sampled.compare(value).ok().or_else(by_position).unwrap_or(Ordering::Less)
 }
 
 /// Returns for each value whether its count in the sample is more than chance explains.
