@@ -32,6 +32,12 @@ use metrics::describe_counter;
 use rounds::POLL_INTERVAL;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The pause after the statistics have been matched with the catalog, which visits every table.
+const STATISTICS_PAUSE_PER_TABLE: Duration = Duration::from_micros(500);
+const MAX_STATISTICS_PAUSE: Duration = Duration::from_secs(10);
 
 /// The jobs that the scheduler has started. They are cancelled with it, so that its restart does not duplicate them.
 struct RunningJobs {
@@ -109,6 +115,8 @@ async fn schedule(engine: Weak<EngineShared>) {
     let mut previous_catalog = Arc::new(Catalog::initial());
     let mut catalog_version = None;
     let mut subscribed = vec![];
+    let mut statistics_version = None;
+    let mut statistics_due_at = Instant::now();
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
@@ -116,10 +124,16 @@ async fn schedule(engine: Weak<EngineShared>) {
             log_disabled_endpoints(&mut previous_catalog, &catalog);
             engine.statement_stats.history.tick(clock::now(), &engine.resources());
             if catalog_version.replace(catalog.version()) != Some(catalog.version()) {
-                engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
                 subscribed = subscriptions::list(&catalog);
+            }
+            if Instant::now() >= statistics_due_at
+                && statistics_version.replace(catalog.version()) != Some(catalog.version())
+            {
+                engine.statement_stats.retain(&catalog);
                 counters::synchronize(|| engine.cluster.catalog());
+                let tables = u32::try_from(catalog.tables().len()).unwrap_or(u32::MAX);
+                statistics_due_at = Instant::now() + (STATISTICS_PAUSE_PER_TABLE * tables).min(MAX_STATISTICS_PAUSE);
             }
             if let Ok(services) = engine.external.services() {
                 services.retain(&catalog.services().values().map(|site| &**site).collect::<Vec<_>>());
