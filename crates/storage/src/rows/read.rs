@@ -17,6 +17,12 @@ use atoll_model::{Column, Error, Result, Row, Value, effort};
 use std::ops::Bound;
 use std::sync::Arc;
 
+/// The size from which the effort of reading a row depends on the columns that are read.
+const LARGE_ROW_BYTES: usize = 4 << 10;
+
+/// The number of bytes of other columns that count like one byte that is copied.
+const SKIPPED_BYTES_PER_COPIED: usize = 1024;
+
 /// The rows and columns to read from a fragment.
 #[derive(Clone, Debug)]
 pub struct ScanPlan {
@@ -238,6 +244,18 @@ fn count_row(stored: &StoredValue) {
     effort::add_bytes(stored.payload().len());
 }
 
+/// Like [`count_row`], for some columns of a row. The large values of the others are not copied, and cost little.
+#[inline]
+fn count_projection(stored: &StoredValue, row: &[Value]) {
+    let stored_bytes = stored.payload().len();
+    if stored_bytes < LARGE_ROW_BYTES {
+        return count_row(stored);
+    }
+    let copied_bytes: usize = row.iter().map(Value::size).sum();
+    effort::add_rows_read(1);
+    effort::add_bytes(copied_bytes.max(stored_bytes / SKIPPED_BYTES_PER_COPIED));
+}
+
 fn as_bytes(bound: &Bound<fjall::Slice>) -> Bound<&[u8]> {
     bound.as_ref().map(|slice| slice.as_ref())
 }
@@ -343,8 +361,8 @@ impl DecodedRows {
             return Ok(Some((row, key.len() + stored.payload().len())));
         }
         let Some(stored) = self.source.next_row()? else { return Ok(None) };
-        count_row(&stored);
         let row = if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? };
+        count_projection(&stored, &row);
         Ok(Some((row, stored.payload().len())))
     }
 
