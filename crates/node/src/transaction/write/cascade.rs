@@ -359,6 +359,21 @@ fn removed_values(table: &Table, key: &ForeignKey, parent_change: &ParentChange)
     Some(values_of(table, key.compared_parent_columns(), &parent_change.old))
 }
 
+/// Appends those of `further` that `keys` lacks. A parent row can have very many children.
+fn add_missing_keys(keys: &mut Vec<Vec<Value>>, mut further: Vec<Vec<Value>>) {
+    if *keys == further {
+        return;
+    }
+    let mut known: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
+    known.sort_by(|a, b| rows::compare_keys(a, b));
+    further.retain(|key| {
+        let first = known.partition_point(|own| rows::compare_keys(own, key).is_lt());
+        let mut equal = known[first..].iter().take_while(|own| rows::compare_keys(own, key).is_eq());
+        !equal.any(|own| *own == key.as_slice() || rows::same_values(own, key))
+    });
+    keys.append(&mut further);
+}
+
 fn values_of(table: &Table, columns: &[ColumnId], row: &Row) -> Vec<Value> {
     columns.iter().filter_map(|column| Some(row[table.position(*column)?].clone())).collect()
 }
@@ -412,11 +427,8 @@ impl<'a> ChildSearch<'a> {
             let mut keys = foreign_keys::matching_keys(&*txn_branch, &replica, &positions, columns, values).await?;
             // Release this branch before waiting for any lock, because it uses its own connection.
             let latest_branch = self.open_latest(&lock_participants, &replica).await?;
-            for key in foreign_keys::matching_keys(&*latest_branch, &replica, &positions, columns, values).await? {
-                if !keys.contains(&key) && !keys.iter().any(|known| rows::same_values(known, &key)) {
-                    keys.push(key);
-                }
-            }
+            let latest = foreign_keys::matching_keys(&*latest_branch, &replica, &positions, columns, values).await?;
+            add_missing_keys(&mut keys, latest);
             drop(latest_branch);
             if keys.is_empty() {
                 continue;
