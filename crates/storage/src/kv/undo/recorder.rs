@@ -34,9 +34,11 @@ const EVENT_BYTES: u64 = 16 << 10;
 /// The number of keys per fragment from which a commit that only inserts is recorded as a load.
 const MIN_LOAD_KEYS: usize = 128;
 
-/// The number of keys whose previous values are first sought with one scan, and the entries that it may pass.
+/// The number of keys whose previous values are first sought with one scan.
 const SCAN_KEYS: usize = 128;
-const SCAN_ENTRIES: usize = 4 * SCAN_KEYS;
+/// That scan may pass this many entries, and further ones for each key that it reaches.
+const FREE_SCAN_ENTRIES: usize = 16;
+const SCAN_ENTRIES_PER_KEY: usize = 4;
 
 /// The length of the longest key that is listed in memory.
 const MAX_RECENT_KEY_BYTES: usize = 1024;
@@ -179,11 +181,14 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         if keys.len() == SCAN_KEYS && self.skipped != Some((source.replica(), source.time)) {
             let range = (Bound::Included(Slice::new(keys[0])), Bound::Included(Slice::new(keys[SCAN_KEYS - 1])));
             let mut entries = cursor::open(source.space, &self.before, range, false);
-            for _ in 0..SCAN_ENTRIES {
+            let mut budget = FREE_SCAN_ENTRIES;
+            while budget > 0 {
+                budget -= 1;
                 let entry = entries.next();
                 are_absent = entry.is_none();
                 let Some(Ok((found, value))) = entry else { break };
                 while let Some(key) = remaining.next_if(|key| **key <= found[..]) {
+                    budget += SCAN_ENTRIES_PER_KEY;
                     self.add_record(source, key, Some((*key == found[..]).then(|| value.clone())))?;
                 }
             }
