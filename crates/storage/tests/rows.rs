@@ -754,13 +754,13 @@ async fn collated_scans_agree_with_sorting() -> TestResult {
     ] {
         let mut ids: Vec<usize> = (1..ranks.len()).filter(|id| *id != 3 && range.contains(&ranks[*id])).collect();
         ids.sort_by_key(|id| ranks[*id]);
-        let mut expected: Vec<Row> = ids.into_iter().map(|id| vec![Value::Int4(id as i32)]).collect();
+        let mut expected: Vec<Row> = ids.into_iter().map(row).collect();
         for reverse in [false, true] {
             let lower = range.0.map(values);
             let upper = range.1.map(values);
-            let plan = ScanPlan { index: 2, lower, upper, reverse, ..full_scan_plan(1) };
+            let plan = ScanPlan { index: 2, lower, upper, reverse, ..full_scan_plan(3) };
             let found: Vec<Vec<Row>> = codec.scan_rows(&view, FRAGMENT, &plan)?.collect::<Result<_, _>>()?;
-            assert_eq!(found.concat(), expected, "{range:?}, {reverse}");
+            assert!(found.concat() == expected, "{range:?}, {reverse}");
             expected.reverse();
         }
     }

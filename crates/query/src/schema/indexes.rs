@@ -97,7 +97,15 @@ impl Describer<'_> {
         };
         let keys: Vec<IndexKey> = columns.iter().map_while(key).collect();
         let ids: Vec<ColumnId> = columns.iter().map(|(id, _)| *id).collect();
-        let covered = table.entry_positions(owner.filter(|own| own.covering).unwrap_or(index));
+        let covering = owner.filter(|own| own.covering);
+        let mut covered = table.entry_positions(covering.unwrap_or(index));
+        if covering.is_none() && !covered.is_empty() {
+            let is_decodable = |position: &usize| {
+                let column = &table.columns[*position];
+                column.ty.has_decodable_keys() && !column.hidden
+            };
+            covered.extend(ids.iter().filter_map(|id| table.position(*id)).take_while(is_decodable));
+        }
         Some(algebra::Index {
             id: index.id.0,
             name: table.declared_index_name(order.owner)?.into(),

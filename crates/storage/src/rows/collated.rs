@@ -30,7 +30,7 @@ const MAX_SORTED_BYTES: usize = 8 << 20;
 type Entry = (Slice, StoredValue);
 
 impl IndexCodec {
-    /// Returns true for a collated order. Its keys start with sort keys, and can be truncated.
+    /// Returns true for a collated order. Its keys have sort keys, and are stored truncated if they are long.
     pub(super) fn is_collated(&self) -> bool {
         !self.locales.is_empty()
     }
@@ -91,7 +91,7 @@ impl TableCodec {
     }
 }
 
-/// The entries of a range, in the order of their full keys.
+/// The entries of a range with their full keys, in the order of those keys.
 pub(super) struct CollatedScan {
     codec: Arc<TableCodec>,
     view: View,
@@ -129,8 +129,8 @@ impl CollatedScan {
     pub(super) fn next_entry(&mut self) -> Result<Option<Entry>> {
         loop {
             let sorted = if self.reverse { self.sorted.pop_last() } else { self.sorted.pop_first() };
-            if let Some((_, entry)) = sorted {
-                return Ok(Some(entry));
+            if let Some((full_key, (_, stored))) = sorted {
+                return Ok(Some((Slice::from(full_key), stored)));
             }
             match self.entries.next().transpose()? {
                 Some(entry) if entry.0.len() > MAX_FULL_KEY_BYTES => self.sort_group(entry)?,

@@ -31,8 +31,14 @@ impl EntryDecoder {
         if !own.covered.is_empty() || !codec.key.iter().all(|(_, ty)| ty.has_decodable_keys()) {
             return None;
         }
+        // A collated order has the string of a computed key, and not the bytes of its hidden column.
+        let is_decodable = |nth: &usize| {
+            let (_, ty) = &own.columns[*nth];
+            ty.has_decodable_keys() && !(*ty == SqlType::Bytea && has_sort_key(&own.locales, *nth))
+        };
+        let decodable = (0..own.columns.len()).take_while(is_decodable).count();
         let source = |wanted: &usize| {
-            let mut indexed = own.columns.iter().take_while(|(_, ty)| ty.has_decodable_keys() && !own.is_collated());
+            let mut indexed = own.columns[..decodable].iter();
             let in_key = codec.key.iter().position(|(position, _)| position == wanted).map(Source::RowKey);
             in_key.or_else(|| indexed.position(|(position, _)| position == wanted).map(Source::Indexed))
         };
@@ -41,22 +47,36 @@ impl EntryDecoder {
 
     pub(super) fn decode(&self, codec: &TableCodec, key: &[u8], payload: &[u8]) -> Result<Row> {
         let indexed = key.get(KEY_PREFIX_LEN..).ok_or_else(|| corrupt("index entry"))?;
+        let index = &codec.indexes[self.index];
         let mut row = Vec::with_capacity(self.sources.len());
         for source in &self.sources {
             row.push(match *source {
-                Source::Indexed(nth) => last_value(&codec.indexes[self.index].columns[..=nth], true, indexed)?,
-                Source::RowKey(nth) => last_value(&codec.key[..=nth], false, row_key_in_entry(key, payload)?)?,
+                Source::Indexed(nth) => last_value(&index.columns[..=nth], &index.locales, true, indexed)?,
+                Source::RowKey(nth) => last_value(&codec.key[..=nth], &[], false, row_key_in_entry(key, payload)?)?,
             });
         }
         Ok(row)
     }
 }
 
-/// Decodes the last of the columns with which a key starts.
-fn last_value(columns: &[(usize, SqlType)], nullable: bool, mut key: &[u8]) -> Result<Value> {
+fn has_sort_key(locales: &[Option<String>], nth: usize) -> bool {
+    locales.get(nth).is_some_and(Option::is_some)
+}
+
+/// Decodes the last of the columns with which a key starts. A string that has a locale follows its sort key.
+fn last_value(
+    columns: &[(usize, SqlType)],
+    locales: &[Option<String>],
+    nullable: bool,
+    mut key: &[u8],
+) -> Result<Value> {
     let mut last = None;
-    for (_, ty) in columns {
-        last = split_value(ty, nullable, &mut key)?.map(|bytes| (ty, bytes));
+    for (nth, (_, ty)) in columns.iter().enumerate() {
+        let mut bytes = split_value(ty, nullable, &mut key)?;
+        if bytes.is_some() && has_sort_key(locales, nth) {
+            bytes = split_value(ty, false, &mut key)?;
+        }
+        last = bytes.map(|bytes| (ty, bytes));
     }
     last.map_or(Ok(Value::Null), |(ty, bytes)| decode_value(ty, bytes))
 }
@@ -137,10 +157,10 @@ mod tests {
         let mut key = Vec::new();
         cases.iter().try_for_each(|(ty, value)| encode_value(ty, value, true, &mut key))?;
         for (nth, (_, value)) in cases.iter().enumerate() {
-            assert_eq!(last_value(&columns[..=nth], true, &key)?, *value);
+            assert_eq!(last_value(&columns[..=nth], &[], true, &key)?, *value);
         }
         for length in 0..key.len() {
-            assert!(last_value(&columns, true, &key[..length]).is_err(), "{length}");
+            assert!(last_value(&columns, &[], true, &key[..length]).is_err(), "{length}");
         }
         Ok(())
     }
