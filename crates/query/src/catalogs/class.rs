@@ -130,6 +130,8 @@ pub(super) fn classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
 /// Like [`classes`], with PostgreSQL's system tables. Tools would take the views of the schema `atoll` for the user's.
 pub(super) fn all_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let mut all = classes(cx);
+    // The columns of an index are costly, because its expressions must be bound.
+    all.retain(|class| class.index.is_none() || cx.scope.has_oid_or_name(class.oid, &class.name));
     all.extend(system_classes(cx).into_iter().filter(|class| class.name.schema().0 != def::ATOLL));
     all
 }
@@ -137,7 +139,7 @@ pub(super) fn all_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
 /// Returns the system tables of all schemas.
 pub(super) fn system_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let tables = cx.system_tables.values().map(|table| table.definition());
-    list(tables.filter(|table| cx.scope.has_built_in(table.oid, &table.name)).filter_map(|table| {
+    list(tables.filter(|table| cx.scope.has_oid_or_name(table.oid, &table.name)).filter_map(|table| {
         let (schema, kind) = match table.schema.as_str() {
             super::table::PG_CATALOG => (def::PG_CATALOG, 'r'),
             super::table::INFORMATION_SCHEMA => (def::INFORMATION_SCHEMA, 'v'),

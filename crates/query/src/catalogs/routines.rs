@@ -92,10 +92,10 @@ fn aggregates() -> Declaration {
 
 fn routines<'a>(cx: &Context<'a>) -> Vec<Cow<'a, Routine>> {
     let installed = catalog::extensions().iter().flat_map(|extension| extension.functions());
-    let installed = installed.filter(|own| cx.scope.has_built_in(own.oid, own.name));
+    let installed = installed.filter(|own| cx.scope.has_oid_or_name(own.oid, own.name));
     let installed = installed.filter_map(|own| Some(signatures::built_in(own, cx.reader.extension_schema(own.oid)?)));
     let built_in: &[Routine] = if cx.scope.has_schema(def::PG_CATALOG) { &BUILT_IN } else { &[] };
-    let built_in = built_in.iter().filter(|own| cx.scope.has_built_in(own.id.0, &own.name));
+    let built_in = built_in.iter().filter(|own| cx.scope.has_oid_or_name(own.id.0, &own.name));
     let mut all: Vec<Cow<'a, Routine>> = list(built_in.map(Cow::Borrowed));
     all.extend(installed.map(Cow::Owned).chain(cx.routines().map(Cow::Borrowed)));
     all

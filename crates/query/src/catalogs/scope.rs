@@ -20,7 +20,7 @@ pub struct Scope {
 pub(super) struct Objects {
     /// An OID need not have an object.
     pub oids: BTreeSet<u32>,
-    /// The names of further built-in objects.
+    /// The names that were looked up. They select built-in objects and indexes.
     pub names: BTreeSet<String>,
 }
 
@@ -34,7 +34,7 @@ impl Scope {
         self.oids().is_none_or(|oids| oids.contains(&oid))
     }
 
-    pub(super) fn has_built_in(&self, oid: u32, name: &str) -> bool {
+    pub(super) fn has_oid_or_name(&self, oid: u32, name: &str) -> bool {
         self.objects.as_ref().is_none_or(|objects| objects.oids.contains(&oid) || objects.names.contains(name))
     }
 

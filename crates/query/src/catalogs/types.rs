@@ -97,7 +97,7 @@ pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
     let installed = catalog::extensions().iter().flat_map(|extension| extension.types());
     let installed = installed.filter_map(|info| Some(built_in(info, cx.reader.extension_schema(info.id.oid())?.0)));
     let listed =
-        catalog::types().iter().filter(|info| cx.scope.has_built_in(info.id.oid(), info.name) && is_listed(info.id));
+        catalog::types().iter().filter(|info| cx.scope.has_oid_or_name(info.id.oid(), info.name) && is_listed(info.id));
     let mut all: Vec<Entry<'a>> = listed.map(|info| built_in(info, def::PG_CATALOG)).chain(installed).collect();
     for ty in cx.types() {
         for (name, oid) in ty.names() {
