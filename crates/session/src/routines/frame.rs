@@ -133,12 +133,15 @@ impl<'a> Frame<'a> {
         Ok(())
     }
 
-    /// Occasionally lets other tasks run, and fails if the statement was cancelled or has timed out.
-    pub async fn step(&mut self) -> Result<()> {
+    /// Counts a step. Returns true if it is time to call [`Frame::check_interrupt`].
+    #[inline]
+    pub fn step(&self) -> bool {
         effort::add_steps(1);
-        if self.checked_at.is_some_and(|steps| effort::steps().wrapping_sub(steps) < STEPS_PER_CHECK) {
-            return Ok(());
-        }
+        self.checked_at.is_none_or(|steps| effort::steps().wrapping_sub(steps) >= STEPS_PER_CHECK)
+    }
+
+    /// Occasionally lets other tasks run, and fails if the statement was cancelled or has timed out.
+    pub async fn check_interrupt(&mut self) -> Result<()> {
         tokio::task::coop::consume_budget().await;
         self.run.interrupt.check()?;
         self.checked_at = Some(effort::steps());

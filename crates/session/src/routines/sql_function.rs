@@ -66,7 +66,7 @@ pub(super) async fn run(
     let mut last = Output::default();
     frame.control = None;
     for (index, statement) in body.statements.iter().enumerate() {
-        frame.step().await?;
+        frame.check_interrupt().await?;
         let source = Source {
             statement,
             text: body.text,

@@ -50,18 +50,6 @@ pub(super) struct Source<'a> {
     pub row_ids: RowIds,
 }
 
-impl<'a> Source<'a> {
-    /// Returns true if the variables that a plan reads still have the types with which it was bound.
-    fn has_types_of(&self, plan: &RowPlan) -> bool {
-        plan.algebra.variables.iter().all(|variable| self.values[variable.index].ty == variable.ty)
-    }
-
-    fn value(&self, variable: &VariableUse) -> &'a Datum {
-        let whole = &self.values[variable.index];
-        variable.field.map_or(&whole.value, |index| whole.field_value(index))
-    }
-}
-
 impl Variables for Source<'_> {
     fn find(&self, label: Option<&str>, name: &str) -> Option<(usize, Type)> {
         let index = match self.names {
@@ -143,21 +131,51 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
 /// for other statements. `id` is the number of the expression in its program.
 #[inline]
 pub(super) fn try_evaluate(frame: &mut Frame<'_>, id: usize, source: &Source<'_>) -> Result<Option<Typed>> {
-    effort::add_steps(1);
     frame.revalidate();
-    if !frame.valid_plans.expression(id).is_some_and(|cached| source.has_types_of(&cached.plan)) {
+    if !frame.valid_plans.expression(id).is_some_and(|cached| has_types_of(&cached.plan, source.values)) {
         if !matches!(source.statement, Statement::Dml(Dml::Query(_))) {
             return Ok(None);
         }
         let cached = cached_plan(frame, source)?;
         frame.valid_plans.add_expression(id, cached);
     }
+    let Some((plan, ty)) = frame.valid_plans.expression(id).and_then(single_column) else { return Ok(None) };
+    Ok(evaluate(frame, plan, source.values).transpose()?.map(|value| Typed::new(value, ty.clone())))
+}
+
+/// Like [`try_evaluate`], but also returns `None` unless the expression already has a valid plan whose type is `ty`.
+#[inline]
+pub(super) fn try_evaluate_as(frame: &mut Frame<'_>, id: usize, values: &[Typed], ty: &Type) -> Option<Result<Datum>> {
+    frame.revalidate();
+    let (plan, actual) = single_column(frame.valid_plans.expression(id)?)?;
+    if actual == ty && has_types_of(plan, values) { evaluate(frame, plan, values) } else { None }
+}
+
+/// Returns a plan that has one column and needs no privilege, with the type of that column.
+#[inline]
+fn single_column(cached: &CachedPlan) -> Option<(&RowPlan, &Type)> {
+    let [column] = cached.columns.as_ref()?.fields.as_slice() else { return None };
     // Privileges are checked for each run, even on a table whose scan the plan has lost.
-    let cached = frame.valid_plans.expression(id).filter(|cached| cached.plan.accesses().is_empty());
-    let Some(CachedPlan { plan, columns: Some(columns), .. }) = cached else { return Ok(None) };
-    let [column] = columns.fields.as_slice() else { return Ok(None) };
-    let value = frame.valid_plans.evaluate(plan, &frame.run, &|index| source.value(&plan.algebra.variables[index]));
-    Ok(value.transpose()?.map(|value| Typed::new(value, column.ty.clone())))
+    cached.plan.accesses().is_empty().then_some((&*cached.plan, &column.ty))
+}
+
+#[inline]
+fn evaluate(frame: &Frame<'_>, plan: &RowPlan, values: &[Typed]) -> Option<Result<Datum>> {
+    effort::add_steps(1);
+    let variables = plan.algebra.variables.as_slice();
+    frame.valid_plans.evaluate(plan, &frame.run, &|index| value_of(&variables[index], values))
+}
+
+/// Returns true if the variables that a plan reads still have the types with which it was bound.
+#[inline]
+fn has_types_of(plan: &RowPlan, values: &[Typed]) -> bool {
+    plan.algebra.variables.iter().all(|variable| values[variable.index].ty == variable.ty)
+}
+
+#[inline]
+fn value_of<'v>(variable: &VariableUse, values: &'v [Typed]) -> &'v Datum {
+    let whole = &values[variable.index];
+    variable.field.map_or(&whole.value, |index| whole.field_value(index))
 }
 
 fn non_volatile(command: &str) -> Error {
@@ -176,14 +194,16 @@ pub(super) fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<Cac
         let role = &cx.identity().current_user;
         cached.privilege_check.check(&cx.authorization(), role, || cx.authorize(&cached.plan))?;
     }
-    let parameters = cached.plan.algebra.variables.iter().map(|variable| source.value(variable).clone()).collect();
+    let parameters =
+        cached.plan.algebra.variables.iter().map(|variable| value_of(variable, source.values).clone()).collect();
     Ok((cached, parameters))
 }
 
 /// Returns the plan of a statement, which it binds unless the last one is still valid.
 fn cached_plan(frame: &Frame<'_>, source: &Source<'_>) -> Result<Arc<CachedPlan>> {
     let cx = &frame.cx;
-    let is_valid = |plan: &RowPlan| plan.is_valid_for(&cx.catalog(), cx.identity()) && source.has_types_of(plan);
+    let is_valid =
+        |plan: &RowPlan| plan.is_valid_for(&cx.catalog(), cx.identity()) && has_types_of(plan, source.values);
     let mut slot = source.slot.lock();
     Ok(match &*slot {
         Some(cached) if is_valid(&cached.plan) => cached.clone(),

@@ -31,7 +31,9 @@ pub(super) async fn statements_with<'s>(
     mut list: &'s [Statement],
     pending: &mut Pending<'s>,
 ) -> Result<Flow> {
-    i.frame.step().await?;
+    if i.frame.step() {
+        i.frame.check_interrupt().await?;
+    }
     let outer = i.place;
     pending.clear();
     let flow = loop {
@@ -41,17 +43,38 @@ pub(super) async fn statements_with<'s>(
             continue;
         };
         i.place = Place::Statement(*line, kind.name());
-        list = match statement(i, kind).await? {
-            Next::Flow(Flow::Next) => rest,
-            Next::Flow(flow) => break flow,
-            Next::Branch(branch) => {
-                pending.push(rest);
-                branch
-            }
+        let nested: &[Statement] = match try_statement(i, kind)? {
+            Some(nested) => nested,
+            None => match statement(i, kind).await? {
+                Next::Flow(Flow::Next) => &[],
+                Next::Flow(flow) => break flow,
+                Next::Branch(branch) => branch,
+            },
         };
+        list = rest;
+        if !nested.is_empty() {
+            pending.push(rest);
+            list = nested;
+        }
     };
     i.place = outer;
     Ok(flow)
+}
+
+/// Runs an assignment or a simple IF without a future, if it can. Returns the statements within it that run next.
+#[inline]
+fn try_statement<'s>(i: &mut Interpreter<'_>, kind: &'s StatementKind) -> Result<Option<&'s [Statement]>> {
+    Ok(match kind {
+        StatementKind::Assign(target, value) => i.try_assign(target, value)?.then(Default::default),
+        StatementKind::If(branches, otherwise) => match branches.as_slice() {
+            [only] => {
+                let holds = i.try_holds(&only.condition)?;
+                holds.map(|holds| if holds { only.body.as_slice() } else { otherwise.as_slice() })
+            }
+            _ => None,
+        },
+        _ => None,
+    })
 }
 
 /// Runs one statement. Those with large futures are boxed, so that assignments and conditionals stay cheap.

@@ -12,7 +12,9 @@ use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::bind::variable_field;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{Program, Scope, Sql, Target, VariableId};
-use atoll_sql::types::{Collation, Datum, Settings, Type};
+use atoll_sql::types::{Collation, Datum, NO_MODIFIER, Settings, Type};
+
+static BOOLEAN: Type = Type::with_modifier(TypeId::BOOL, NO_MODIFIER);
 
 #[derive(Clone, Copy)]
 pub(in crate::routines) struct Body<'a> {
@@ -149,9 +151,33 @@ impl<'a> Interpreter<'a> {
         convert::to(&mut self.frame, value, &ty.into()).await
     }
 
+    /// Evaluates a condition, unless it has not run before, may wait, or needs a conversion.
+    #[inline]
+    pub fn try_holds(&mut self, condition: &Sql) -> Result<Option<bool>> {
+        let value = statements::try_evaluate_as(&mut self.frame, condition.id, &self.variables, &BOOLEAN);
+        Ok(value.transpose()?.map(|value| matches!(value, Datum::Bool(true))))
+    }
+
+    /// Like [`Interpreter::try_holds`], for an assignment. Returns true if it has run.
+    #[inline]
+    pub fn try_assign(&mut self, target: &Target, value: &Sql) -> Result<bool> {
+        let declared = &self.body.types[target.variable];
+        let is_required = self.body.program.variables[target.variable].not_null;
+        if target.field.is_some() || declared.id == TypeId::RECORD || is_required {
+            return Ok(false);
+        }
+        let result = statements::try_evaluate_as(&mut self.frame, value.id, &self.variables, declared);
+        let Some(result) = result else { return Ok(false) };
+        self.variables[target.variable].value = result?;
+        Ok(true)
+    }
+
     /// Returns true if the condition is absent or true.
     pub async fn holds(&mut self, condition: Option<&Sql>) -> Result<bool> {
         let Some(condition) = condition else { return Ok(true) };
+        if let Some(holds) = self.try_holds(condition)? {
+            return Ok(holds);
+        }
         Ok(self.evaluate_as(condition, TypeId::BOOL).await? == Datum::Bool(true))
     }
 

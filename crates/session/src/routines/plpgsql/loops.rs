@@ -10,7 +10,6 @@ use crate::statement::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::algebra::RowIds;
-use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{IntegerRange, Loop, LoopKind, OpenCursor, Target};
 use atoll_sql::types::{Array, Datum, RowType};
 use std::collections::VecDeque;
@@ -22,23 +21,21 @@ const PREFETCH_ROWS: usize = 50;
 
 /// The values of the loop variable.
 type Items = Box<dyn Iterator<Item = Result<Typed>> + Send>;
+type Integers = Box<dyn Iterator<Item = i32> + Send>;
 
 pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow> {
     let mut pending = Pending::new();
-    let counter;
     let (targets, items, are_rows) = match &repeated.kind {
         LoopKind::While(condition) => {
             while i.holds(condition.as_ref()).await? {
-                if let Some(flow) = iterate(i, repeated, &mut pending).await? {
+                let flow = control::statements_with(i, &repeated.body, &mut pending).await?;
+                if let Some(flow) = flow_after(repeated, flow) {
                     return Ok(flow);
                 }
             }
             return Ok(Flow::Next);
         }
-        LoopKind::Range(range) => {
-            counter = [Target::from(range.variable)];
-            (counter.as_slice(), integers(i, range).await?, false)
-        }
+        LoopKind::Range(range) => return over_integers(i, repeated, range).await,
         LoopKind::Rows(targets, query) => {
             let (columns, all, tracker) = commands::rows(i, query, RowIds::Locked).await?;
             if all.is_empty() {
@@ -61,13 +58,30 @@ pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow
         } else {
             i.assign(&targets[0], item?).await?;
         }
-        flow = iterate(i, repeated, &mut pending).await?;
+        flow = flow_after(repeated, control::statements_with(i, &repeated.body, &mut pending).await?);
         if flow.is_some() {
             break;
         }
     }
     i.set_found(found);
     Ok(flow.unwrap_or(Flow::Next))
+}
+
+async fn over_integers(i: &mut Interpreter<'_>, repeated: &Loop, range: &IntegerRange) -> Result<Flow> {
+    let mut pending = Pending::new();
+    let mut found = false;
+    let values = integers(i, range).await?;
+    for value in values {
+        found = true;
+        i.variables[range.variable].value = Datum::Int4(value);
+        let flow = control::statements_with(i, &repeated.body, &mut pending).await?;
+        if let Some(flow) = flow_after(repeated, flow) {
+            i.set_found(true);
+            return Ok(flow);
+        }
+    }
+    i.set_found(found);
+    Ok(Flow::Next)
 }
 
 async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, open: &OpenCursor) -> Result<Flow> {
@@ -81,9 +95,9 @@ async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, 
         }
         i.assign(target, Typed::row(&columns, row)?).await?;
         i.loop_rows.push((open.variable, CurrentRow { tracker: tracker.clone(), index }));
-        let result = iterate(i, repeated, &mut pending).await;
+        let result = control::statements_with(i, &repeated.body, &mut pending).await;
         i.loop_rows.pop();
-        flow = result?;
+        flow = flow_after(repeated, result?);
         if flow.is_some() {
             break;
         }
@@ -92,14 +106,15 @@ async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, 
     Ok(flow.unwrap_or(Flow::Next))
 }
 
-/// Runs the body once. Returns how execution continues if the loop ends.
-async fn iterate<'s>(i: &mut Interpreter<'_>, repeated: &'s Loop, pending: &mut Pending<'s>) -> Result<Option<Flow>> {
-    Ok(match control::statements_with(i, &repeated.body, pending).await? {
+/// Returns how execution continues if a run of the body has ended the loop.
+#[inline]
+fn flow_after(repeated: &Loop, flow: Flow) -> Option<Flow> {
+    match flow {
         Flow::Next => None,
         Flow::Continue(label) if label == repeated.label => None,
         Flow::Exit(label) if label == repeated.label => Some(Flow::Next),
         outer => Some(outer),
-    })
+    }
 }
 
 /// Returns the rows of a query. One that has been prefetched is visited even if the loop has changed it since.
@@ -118,7 +133,7 @@ fn rows(columns: Arc<RowType>, rows: Vec<Vec<Datum>>, tracker: Option<Arc<RowTra
     }))
 }
 
-async fn integers(i: &mut Interpreter<'_>, range: &IntegerRange) -> Result<Items> {
+async fn integers(i: &mut Interpreter<'_>, range: &IntegerRange) -> Result<Integers> {
     let first = i.integer(&range.first, "lower bound of FOR loop cannot be null").await?;
     let last = i.integer(&range.last, "upper bound of FOR loop cannot be null").await?;
     let step = match &range.step {
@@ -128,13 +143,12 @@ async fn integers(i: &mut Interpreter<'_>, range: &IntegerRange) -> Result<Items
     let Ok(step @ 1..) = usize::try_from(step) else {
         return Err(Error::invalid_value("BY value of FOR loop must be greater than zero"));
     };
-    let item = |value: i32| Ok(Typed::new(value, TypeId::INT4));
-    let items: Items = if range.reverse {
-        Box::new((last..=first).rev().step_by(step).map(item))
+    let values: Integers = if range.reverse {
+        Box::new((last..=first).rev().step_by(step))
     } else {
-        Box::new((first..=last).step_by(step).map(item))
+        Box::new((first..=last).step_by(step))
     };
-    Ok(items)
+    Ok(values)
 }
 
 /// Returns the elements of an array, or its parts with `slice` dimensions.
