@@ -4,12 +4,12 @@
 
 use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
-use crate::{datums, schema};
+use crate::{datums, row_id, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Result, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
-use atoll_sql::algebra::{Access, IndexKind};
+use atoll_sql::algebra::{Access, IndexKind, ROW_ADDRESS};
 use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,6 +57,7 @@ pub(super) struct KeyLookup {
     /// `None` once the row has been read.
     key: Option<Vec<Value>>,
     columns: Vec<usize>,
+    identifies_rows: bool,
     exact_path: Option<usize>,
 }
 
@@ -70,8 +71,8 @@ impl KeyLookup {
     ) -> Option<Self> {
         let Access::Index(read) = request.paths.first()?.access else { return None };
         let is_by_key = request.table.indexes[read.index].kind == IndexKind::Rows && read.equalities == table.key.len();
-        // A lock reports a concurrent change only for a row that was scanned.
-        if !is_by_key || request.identifies_rows || !table.is_placed_by_key() {
+        let has_address = request.restrictions.iter().any(|(index, _)| *index == ROW_ADDRESS);
+        if !is_by_key || has_address || !table.is_placed_by_key() {
             return None;
         }
         let value_at = |position: &usize| {
@@ -85,6 +86,10 @@ impl KeyLookup {
         };
         let key: Vec<Value> = table.key.iter().map(value_at).collect::<Option<_>>()?;
         let fragment = table.fragment(table.fragments_of(&key).next()?);
+        // On another server, a lock reports a concurrent change only for a row that was scanned.
+        if request.identifies_rows && (cx.is_external(&table.table) || cx.is_remote(&fragment)) {
+            return None;
+        }
         cx.announce(&fragment);
         let columns = request.columns.to_vec();
         let is_on_key =
@@ -96,6 +101,7 @@ impl KeyLookup {
             fragment,
             key: Some(key),
             columns,
+            identifies_rows: request.identifies_rows,
             exact_path,
         })
     }
@@ -122,6 +128,12 @@ impl TableRows for KeyLookup {
             return Ok(Vec::new());
         };
         self.table.hits.fetch_add(1, Ordering::Relaxed);
-        Ok(vec![StoredRow { id: None, values: self.table.stored.project(row, self.columns.iter().copied())? }])
+        let stored = &self.table.stored;
+        let id = if self.identifies_rows {
+            Some(row_id::encode(self.fragment.position, &stored.table.key_of(&row))?)
+        } else {
+            None
+        };
+        Ok(vec![StoredRow { id, values: stored.project(row, self.columns.iter().copied())? }])
     }
 }
