@@ -199,6 +199,20 @@ pub(super) fn within(prefix: &[Value], bound: Bound<&[Value]>) -> Bound<Vec<Valu
     }
 }
 
+/// Returns true if `next` has the entries of one integer, and `earlier` ends with those of the integer before it.
+pub(super) fn are_adjacent(earlier: &KeyRange, next: &KeyRange) -> bool {
+    let (Bound::Included(end), Bound::Included(start)) = (&earlier.upper, &next.lower) else { return false };
+    let (Some((last, prefix)), Some((first, next_prefix))) = (end.split_last(), start.split_last()) else {
+        return false;
+    };
+    let is_successor = match (last, first) {
+        (Value::Int4(last), Value::Int4(first)) => last.checked_add(1) == Some(*first),
+        (Value::Int8(last), Value::Int8(first)) => last.checked_add(1) == Some(*first),
+        _ => false,
+    };
+    is_successor && prefix == next_prefix && next.lower == next.upper
+}
+
 /// Returns ascending and disjoint ranges with the same entries. All their values must be comparable.
 pub(super) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.retain(|range| Edge::start(range).compare(Edge::end(range)).is_lt());
@@ -281,6 +295,15 @@ mod tests {
             }
             assert_eq!(found, expected, "{ranges:?}");
         }
+    }
+
+    #[test]
+    fn only_consecutive_integers_with_one_prefix_are_adjacent() {
+        let range = |prefix: i32, last: i32| KeyRange::prefix(vec![Value::Int4(prefix), Value::Int4(last)]);
+        assert!(are_adjacent(&range(1, 7), &range(1, 8)));
+        assert!(!are_adjacent(&range(1, 7), &range(1, 9)));
+        assert!(!are_adjacent(&range(1, 7), &range(2, 8)));
+        assert!(!are_adjacent(&range(1, i32::MAX), &range(1, i32::MIN)));
     }
 
     #[test]

@@ -37,6 +37,8 @@ const MIN_LOCAL_BATCH_ROWS: usize = 4;
 const MAX_BATCH_ROWS: usize = 1024;
 /// Maximum number of rows that the parts of a merge hold together, unless each has only the minimum.
 const MAX_MERGED_ROWS: usize = 64 * MAX_BATCH_ROWS;
+/// The number of key ranges from which it pays to look for adjacent ones.
+const MIN_JOINED_RANGES: usize = 8;
 /// The number of skipped rows from which only their index entries are read.
 const MIN_DEFERRED_ROWS: usize = 64;
 /// Maximum size of the IDs that a [`Union`] remembers, and of the rows that it sorts together.
@@ -91,6 +93,9 @@ impl TableScan {
         let expected_rows = request.expected_rows;
         let is_remote = (route.ranges.len() > 1 || expected_rows.is_some())
             && fragments.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
+        if route.ranges.len() >= MIN_JOINED_RANGES && !is_remote && !cx.is_external(&stored.table) {
+            route.join_adjacent_ranges();
+        }
         let (parts, order) = arrange(&mut route, is_remote, expected_rows.is_some());
         let is_mixed = order.is_some_and(ScanOrder::is_mixed);
         let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&[][..], |order| order.keys.as_slice());

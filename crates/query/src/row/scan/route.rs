@@ -74,6 +74,20 @@ impl<'r> Route<'r> {
         fragments
     }
 
+    /// Joins the ranges of consecutive integers in one index, unless an order counts on one value in each range.
+    pub fn join_adjacent_ranges(&mut self) {
+        if self.order.is_some() {
+            return;
+        }
+        self.ranges.dedup_by(|next, last| {
+            let is_adjacent = (next.0, next.1) == (last.0, last.1) && key_ranges::are_adjacent(&last.2, &next.2);
+            if is_adjacent {
+                last.2.upper = next.2.upper.clone();
+            }
+            is_adjacent
+        });
+    }
+
     /// Takes the ranges as one part each.
     pub fn take_parts(&mut self) -> VecDeque<Part> {
         self.ranges.drain(..).map(|(fragment, index, range)| Part::new(fragment, index, range)).collect()
