@@ -279,14 +279,17 @@ impl Backend for TransactionBackend<'_> {
         self.plan.hash_switches.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn batches_lookups(&self, table: &algebra::Table) -> bool {
+    fn may_read_ahead(&self, table: &algebra::Table) -> bool {
         let plan = self.plan;
         let Ok(Source::Table(table)) = plan.source(table) else { return false };
-        let may_read_ahead = !(self.is_cursor || plan.locks_rows || plan.has_effects || plan.summary.locks_ahead());
-        table.fragments.len() > 1
-            && may_read_ahead
-            && plan.reads_remote_site(&*self.cx.cluster)
+        !(self.is_cursor || plan.locks_rows || plan.has_effects || plan.summary.locks_ahead())
             && crate::schema::is_embedded(&plan.catalog, table)
+    }
+
+    fn batches_lookups(&self, table: &algebra::Table) -> bool {
+        matches!(self.plan.source(table), Ok(Source::Table(stored)) if stored.fragments.len() > 1)
+            && self.plan.reads_remote_site(&*self.cx.cluster)
+            && self.may_read_ahead(table)
     }
 
     fn scan(&mut self, mut request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {

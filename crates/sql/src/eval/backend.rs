@@ -231,6 +231,11 @@ pub trait Backend: Send {
     /// Records that a scan has built a temporary index because it has run far more often than planned.
     fn record_switch_to_hash(&mut self) {}
 
+    /// Returns true if a join may look up rows in this table before they are needed.
+    fn may_read_ahead(&self, _table: &Table) -> bool {
+        false
+    }
+
     /// Returns true if a join should read its left rows ahead, and look up their keys in this table together.
     fn batches_lookups(&self, _table: &Table) -> bool {
         false

@@ -1,5 +1,5 @@
 //! Joins, as nested loops. As the plan says, the right rows come from a lookup or from a hash table of all of them.
-//! Where a lookup takes a round trip, the matches of several left rows are read into a hash table together.
+//! On other nodes and in a recursion, the matches of several left rows are looked up together, into a hash table.
 //! A join that runs repeatedly keeps its hash table, if the right rows are the same each time.
 //!
 //! Invariant: lookups and hash tables only narrow the candidates. The whole condition is evaluated for each of them.
@@ -11,7 +11,7 @@ use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
-use crate::algebra::{self, ColumnId, Expr, Join, JoinKind};
+use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
@@ -83,10 +83,13 @@ struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Returns `None` unless the join's lookups can be batched, and take round trips.
+    /// Returns `None` unless the join's lookups can be batched, and either take round trips or are those of one
+    /// iteration of a recursion. Its rows are at hand, and their keys are often adjacent.
     fn new(m: &Machine<'a>, join: &'a Join, expected_rows: Option<usize>) -> Option<Self> {
         let (scan, _) = join.lookup.then(|| algebra::filtered_scan(&join.right))??;
-        if !m.backend.batches_lookups(&scan.table) || join.condition.conjuncts().len() != 1 || join.left.has_effects() {
+        let is_wanted = m.backend.batches_lookups(&scan.table)
+            || (is_iteration(&join.left) && m.backend.may_read_ahead(&scan.table));
+        if !is_wanted || join.condition.conjuncts().len() != 1 || join.left.has_effects() {
             return None;
         }
         let (values, keys) = join.hash_keys();
@@ -112,6 +115,14 @@ impl<'a> Batch<'a> {
         self.size = MAX_BATCH_ROWS.min(2 * self.size);
         Ok(values)
     }
+}
+
+/// Returns true for the rows of a recursion's previous iteration, with or without filters.
+fn is_iteration(mut relation: &Relation) -> bool {
+    while let Relation::Filter(input, _) = relation {
+        relation = input;
+    }
+    matches!(relation, Relation::CommonTableScan { correlated: true, .. })
 }
 
 /// Returns true if the values of a row have caused an error, and not a cancel request, a limit or a site.

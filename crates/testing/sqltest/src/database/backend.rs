@@ -64,6 +64,10 @@ impl Backend for StatementBackend<'_> {
         LookupCost { min_lookups: 0, ..LookupCost::LOCAL }
     }
 
+    fn may_read_ahead(&self, _: &Table) -> bool {
+        true
+    }
+
     fn batches_lookups(&self, _: &Table) -> bool {
         planning::batches_lookups(self.scope)
     }
