@@ -75,9 +75,9 @@ fn begin_command(table: &Table, request: LayoutRequest) -> CatalogCommand {
     CatalogCommand::Layout { table: table.name.clone(), step: LayoutStep::Begin(Box::new(request)) }
 }
 
-/// Binds the conversion of object IDs to names. It commits before the layout changes, so the layout must be valid.
+/// Binds the conversion of columns and indexes. It commits before the layout changes, so the layout must be valid.
 fn bind_conversion(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
-    let bound = layout::store_object_names(binder, change)?;
+    let bound = layout::convert_storage(binder, change)?;
     if !bound.steps.is_empty() {
         let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
         let converted = preview.after(&bound)?;

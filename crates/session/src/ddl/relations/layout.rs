@@ -4,13 +4,13 @@
 
 use super::object_names;
 use crate::ddl::admin::dependents;
-use crate::ddl::clauses::leaderless;
 use crate::ddl::clauses::options::{self, TableOptions, invalid};
-use crate::ddl::table_parts::{column, fragment, placement};
+use crate::ddl::clauses::{leaderless, validation};
+use crate::ddl::table_parts::{column, fragment, index, placement};
 use crate::ddl::{Binder, BoundDdl, names, object, undefined_table, user_relation_name};
 use atoll_model::{
-    BLOBS_TABLE, Conflict, Error, ErrorKind, Fragmentation, LayoutRequest, NewFragment, NewFragmentation, ObjectId,
-    Replication, Result, SYSTEM_SCHEMA, Table,
+    BLOBS_TABLE, CatalogCommand, Conflict, Error, ErrorKind, Fragmentation, IndexId, KeyEncoding, LayoutRequest,
+    NewFragment, NewFragmentation, ObjectId, Replication, Result, SYSTEM_SCHEMA, Table, TableChange, choose_name,
 };
 use atoll_query::references;
 use atoll_query::schema::Definitions;
@@ -63,8 +63,8 @@ fn is_internal(table: &Table) -> bool {
     table.name.starts_with(SYSTEM_SCHEMA) && table.name.as_str() != BLOBS_TABLE
 }
 
-/// Binds the conversion of the columns whose object IDs the new layout cannot hold.
-pub(crate) fn store_object_names(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
+/// Binds the conversion of what the new layout cannot hold: columns of object IDs, and the hidden columns of indexes.
+pub(crate) fn convert_storage(binder: &Binder<'_>, change: &ChangeLayout) -> Result<BoundDdl> {
     let table = owned_table(binder, change.kind, &change.table)?;
     let mut bound = BoundDdl::empty("ALTER TABLE");
     let is_leaderless = options::pairs(&change.options)
@@ -74,12 +74,35 @@ pub(crate) fn store_object_names(binder: &Binder<'_>, change: &ChangeLayout) -> 
         Some(Partitioning::By(key, _)) if key.strategy != PartitionStrategy::Hash => placement::partition_columns(key)?,
         _ => vec![],
     };
+    if is_leaderless {
+        record_indexes(binder, &table, &mut bound);
+    }
     // The query of a materialized view decides the types of its columns.
     if !binder.catalog.materialized().contains_key(&table.id) {
         let columns = column::visible(&table).filter(|own| is_leaderless || key.contains(&own.name));
         object_names::convert(binder, columns.map(|own| (&*table, own)).collect(), &mut bound)?;
     }
     Ok(bound)
+}
+
+/// Replaces the indexes with hidden columns that a leaderless table would only record, such as GiST on ranges.
+fn record_indexes(binder: &Binder<'_>, table: &Table, bound: &mut BoundDdl) {
+    let target = Table { replication: Replication::Leaderless(Box::default()), ..table.clone() };
+    let is_taken = |name: &str| binder.catalog.names().contains_key(&table.name.sibling(name));
+    let mut next_id = table.next_index;
+    for old in table.valid_indexes().filter(|own| !own.hidden.is_empty()) {
+        let mut recorded = table.new_index(old);
+        let is_bound =
+            validation::with_stored_path(binder, |binder| index::bind(binder, &target, &mut recorded)).is_ok();
+        if !is_bound || recorded.declared().keys.iter().any(|key| key.encoding != KeyEncoding::Omitted) {
+            continue;
+        }
+        recorded.name = Some(choose_name(&old.name, "", "ccnew", is_taken));
+        bound.cascade(CatalogCommand::CreateIndex { table: table.name.clone(), index: recorded });
+        bound.alter(table, TableChange::ReplaceIndex { old: old.id, new: IndexId(next_id) });
+        bound.notice("00000", format!("index \"{}\" is only recorded while its table is leaderless", old.name));
+        next_id = next_id.saturating_add(1);
+    }
 }
 
 /// Returns the request, and whether the statement waits for the change.

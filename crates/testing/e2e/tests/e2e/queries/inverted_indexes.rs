@@ -154,8 +154,11 @@ fn leaderless_tables_only_record_gist_indexes() {
     run(client, "CREATE TABLE model (id int PRIMARY KEY, slot int4range); CREATE INDEX ON model USING gist (slot)");
     run(client, "CREATE TABLE copy (LIKE model INCLUDING ALL) WITH (replication = 'leaderless')");
     run(client, "CREATE INDEX later ON copy USING spgist (slot)");
+    run(client, "INSERT INTO model VALUES (1, '[1,5)')");
+    run(client, "ALTER TABLE model SET (replication = 'leaderless')");
+    assert_eq!(rows(client, "SELECT id FROM model WHERE slot @> 2"), ["1"]);
     let recorded = rows(client, "SELECT name FROM atoll.outdated_indexes WHERE reason = 'only recorded' ORDER BY 1");
-    assert_eq!(recorded, ["copy_slot_idx", "later"]);
+    assert_eq!(recorded, ["copy_slot_idx", "later", "model_slot_idx"]);
 }
 
 #[test]
