@@ -1,7 +1,7 @@
 //! The planner: chooses by cost how a bound statement runs.
 //!
 //! The result is a copy of the algebra. Its scans name their access paths, its joins their methods, and each
-//! [`Subplan`](crate::algebra::Subplan) has its estimated rows and cost. `operators` descends the tree with a `Goal`,
+//! [`Subplan`] has its estimated rows and cost. `operators` descends the tree with a `Goal`,
 //! which says in which order the rows are wanted, and how many. It leaves tables to `paths`, and joins to `joins`.
 //! If the plan is costly enough, `executor` then looks for parts that the batch executor would run faster.
 //!
