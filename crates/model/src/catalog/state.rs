@@ -30,7 +30,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// - 10 adds cluster settings and default groups.
 /// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
 ///   IDs, and more role attributes, membership options and privileges.
-/// - 12 adds passwords that are stored as MD5 hashes, and the collated orders of indexes.
+/// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, and `spread_threshold = auto`.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 12;

@@ -19,7 +19,7 @@ pub(crate) fn table_to_spread(plan: &RowPlan, txn: &dyn Transaction, cluster: &d
     let ([table], Command::Insert, false) = (plan.targets.as_slice(), plan.algebra.command, plan.is_point()) else {
         return None;
     };
-    let is_large = row::load_bytes(plan, cluster)? > txn.catalog().cluster_settings().spread_threshold?;
+    let is_large = row::load_bytes(plan, cluster)? > txn.catalog().placement().spread_size()?;
     (is_large && may_spread_first(table, txn, cluster)).then_some(table.id)
 }
 
@@ -35,7 +35,7 @@ pub(super) fn copy_threshold(
         |column: &Column| column.default.is_some() || column.generated.is_some() || column.declared.is_some();
     let mut omitted = table.columns.iter().enumerate().filter(|(at, column)| !column.hidden && !positions.contains(at));
     let is_repeatable = !omitted.any(|(_, column)| may_have_default(column));
-    txn.catalog().cluster_settings().spread_threshold.filter(|_| is_repeatable && may_spread_first(table, txn, cluster))
+    txn.catalog().placement().spread_size().filter(|_| is_repeatable && may_spread_first(table, txn, cluster))
 }
 
 fn may_spread_first(table: &Table, txn: &dyn Transaction, cluster: &dyn Cluster) -> bool {
@@ -47,7 +47,7 @@ fn may_spread_first(table: &Table, txn: &dyn Transaction, cluster: &dyn Cluster)
 
 /// Makes a new table start spread if its first rows are large.
 pub(super) fn choose_layout(create: &mut BoundDdl, rows: &[Vec<Datum>], catalog: &Catalog) {
-    let Some(threshold) = catalog.cluster_settings().spread_threshold else { return };
+    let Some(threshold) = catalog.placement().spread_size() else { return };
     let bytes: usize = rows.iter().flatten().map(|value| value.memory_size() - size_of::<Datum>() + VALUE_BYTES).sum();
     for step in &mut create.steps {
         if let DdlStep::Apply(CatalogCommand::CreateTable(table) | CatalogCommand::CreateMaterialized { table, .. }) =

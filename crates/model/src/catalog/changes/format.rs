@@ -17,6 +17,7 @@ impl Catalog {
         let mut defaults = self.session_defaults.iter().map(|default| default.name.as_str());
         let minimum = newest(&[
             (12, self.roles.values().any(|role| role.has_md5_password())),
+            (12, self.cluster_settings.need_format_12()),
             (11, self.cluster_settings.need_format_11()),
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.roles.values().any(|role| role.connection_limit.is_some())),

@@ -146,6 +146,12 @@ impl<'a> Placement<'a> {
         self.catalog.cluster_settings.default_layout == DefaultLayout::Together
     }
 
+    /// Returns the size above which an unspread table spreads, unless its size is no cause.
+    pub fn spread_size(self) -> Option<u64> {
+        let nodes = self.groups_for_new_fragments().map_or(0, |groups| groups.len());
+        self.catalog.cluster_settings.spread_size(nodes)
+    }
+
     /// Returns true for an unspread table, even while it is spreading.
     pub fn is_unspread(self, table: &Table) -> bool {
         self.unspread_group(table).is_some()

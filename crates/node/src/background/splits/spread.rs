@@ -10,7 +10,9 @@ use super::{SplitManager, execute, layout, load};
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, SiteId, SpreadCause, Table, clock};
+use atoll_model::{
+    Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, SiteId, SpreadCause, SpreadThreshold, Table, clock,
+};
 use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
 use atoll_ports::site::Isolation;
 use atoll_ports::supervisor::JobHandle;
@@ -105,10 +107,10 @@ impl Spreader {
 
     fn is_due(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
         let Some(group) = catalog.placement().unspread_group(table) else { return false };
-        let is_large_or_busy = |threshold: u64| {
-            stored_bytes(node, catalog, table, group) > threshold || self.busy_tables.contains(&table.id)
-        };
-        (table.repartitioning.auto || catalog.cluster_settings().spread_threshold.is_some_and(is_large_or_busy))
+        let size = catalog.placement().spread_size();
+        let is_large = size.is_some_and(|size| stored_bytes(node, catalog, table, group) > size);
+        let is_enabled = catalog.cluster_settings().spread_threshold != SpreadThreshold::Off;
+        (table.repartitioning.auto || is_large || (is_enabled && self.busy_tables.contains(&table.id)))
             && self.backoffs.get(&table.id).is_none_or(|backoff| backoff.since.elapsed() >= backoff.delay)
             && can_begin(node, catalog, table)
     }

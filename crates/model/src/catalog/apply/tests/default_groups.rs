@@ -73,9 +73,12 @@ fn table_is_rejected_rather_than_unreplicated_without_default_groups() {
     assert_eq!(script.error_of(second), "42710 node 1 already has default replica group \"default_1\"");
     script.ok(CatalogCommand::DropSite { name: "default_1".into() });
     assert_eq!(script.create_error(plain("t")), "55000 there is no default replica group");
+    assert_eq!(script.catalog.format, 12);
+    let together = ClusterSettings { default_layout: DefaultLayout::Together, ..ClusterSettings::default() };
+    script.ok(CatalogCommand::SetClusterSettings(together));
     assert_eq!(script.catalog.format, 11);
-    let spread = ClusterSettings { default_layout: DefaultLayout::Spread, ..ClusterSettings::NEW_CLUSTER };
-    script.ok(CatalogCommand::SetClusterSettings(spread));
+    let replicated = ClusterSettings { default_replication: DefaultReplication::Quorum, ..ClusterSettings::default() };
+    script.ok(CatalogCommand::SetClusterSettings(replicated));
     assert_eq!(script.catalog.format, CLUSTER_SETTINGS_FORMAT);
     script.ok(CatalogCommand::SetClusterSettings(ClusterSettings::default()));
     assert_eq!(script.catalog.format, 2);
@@ -158,10 +161,29 @@ fn restore_uses_the_default_groups_of_the_target() -> Result<()> {
 }
 
 #[test]
+fn size_spreads_tables_on_three_nodes_only_if_it_is_stored() -> serde_json::Result<()> {
+    let default = Some(SpreadThreshold::DEFAULT_BYTES);
+    // All forms but the first are also those of release 0.4.0.
+    for (stored, on_three_nodes, on_four_nodes) in [
+        (r#"{"spread_threshold":"auto"}"#, None, default),
+        ("{}", default, default),
+        (r#"{"spread_threshold":500}"#, Some(500), Some(500)),
+        (r#"{"spread_threshold":null}"#, None, None),
+    ] {
+        let settings: ClusterSettings = serde_json::from_str(stored)?;
+        assert_eq!([3, 4].map(|nodes| settings.spread_size(nodes)), [on_three_nodes, on_four_nodes], "{stored}");
+        let original: serde_json::Value = serde_json::from_str(stored)?;
+        assert_eq!(serde_json::to_value(&settings)?.get("spread_threshold"), original.get("spread_threshold"));
+    }
+    assert_eq!([3, 4].map(|nodes| cluster(nodes).catalog.placement().spread_size()), [None, default]);
+    Ok(())
+}
+
+#[test]
 fn settings_accept_their_own_text_and_reject_invalid_values() -> Result<()> {
     let unusual = ClusterSettings {
         default_replicas: 5,
-        spread_threshold: Some(1536 << 10),
+        spread_threshold: SpreadThreshold::Size(1536 << 10),
         replace_after: Some(std::time::Duration::from_millis(1500)),
         max_concurrent_repairs: 7,
         drained_nodes: [NodeId(2), NodeId(5)].into(),

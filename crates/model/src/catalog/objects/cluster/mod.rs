@@ -10,6 +10,8 @@ mod sites;
 pub use change_log::ChangeLog;
 pub use group::{GroupOptions, Quorum, name_in_option};
 pub use repository::{Repositories, Repository, RepositoryChange, normalize_prefix};
-pub use settings::{ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings};
+pub use settings::{
+    ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings, SpreadThreshold,
+};
 pub use site::{OptionChange, Site, SiteEngine};
 pub use sites::{DEFAULT_SITE, Services, Sites};

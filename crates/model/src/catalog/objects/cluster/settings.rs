@@ -43,6 +43,26 @@ pub enum DefaultLayout {
     Spread,
 }
 
+/// The condition on its size under which an unspread table spreads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SpreadThreshold {
+    /// [`SpreadThreshold::DEFAULT_BYTES`] if there are more nodes than replicas. Otherwise every node stores every row,
+    /// and spreading saves no space.
+    Auto,
+    /// No table spreads because of its size or its load.
+    #[serde(untagged)]
+    Off,
+    /// This many bytes, with any number of nodes.
+    #[serde(untagged)]
+    Size(u64),
+}
+
+impl SpreadThreshold {
+    /// The size that applies unless one is set.
+    pub const DEFAULT_BYTES: u64 = 256 << 20;
+}
+
 /// The values of the cluster settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -52,9 +72,9 @@ pub struct ClusterSettings {
     /// The fragments of new default tables.
     #[serde(skip_serializing_if = "is_unset_layout")]
     pub default_layout: DefaultLayout,
-    /// The size in bytes above which an unspread table spreads. `None` means never.
+    /// The size above which an unspread table spreads.
     #[serde(skip_serializing_if = "is_unset_threshold")]
-    pub spread_threshold: Option<u64>,
+    pub spread_threshold: SpreadThreshold,
     /// The number of members of each default group, if there are enough nodes.
     pub default_replicas: u32,
     /// How long a node may be down before its replicas are rebuilt elsewhere. `None` means forever.
@@ -93,7 +113,7 @@ impl ClusterSettings {
     pub const NEW_CLUSTER: ClusterSettings = ClusterSettings {
         default_replication: DefaultReplication::Quorum,
         default_layout: DefaultLayout::Together,
-        spread_threshold: Some(256 << 20),
+        spread_threshold: SpreadThreshold::Auto,
         default_replicas: 3,
         replace_after: Some(Duration::from_secs(300)),
         max_concurrent_repairs: 2,
@@ -107,6 +127,15 @@ impl ClusterSettings {
         *self != ClusterSettings { snapshots: self.snapshots, ..ClusterSettings::default() }
     }
 
+    /// Returns the size above which a table spreads, if that many nodes receive new fragments.
+    pub fn spread_size(&self, nodes: usize) -> Option<u64> {
+        match self.spread_threshold {
+            SpreadThreshold::Auto => (nodes > self.default_replicas as usize).then_some(SpreadThreshold::DEFAULT_BYTES),
+            SpreadThreshold::Off => None,
+            SpreadThreshold::Size(bytes) => Some(bytes),
+        }
+    }
+
     pub(crate) fn are_unset(&self) -> bool {
         *self == ClusterSettings::default()
     }
@@ -116,13 +145,17 @@ impl ClusterSettings {
             || !is_unset_threshold(&self.spread_threshold)
             || !self.snapshots.are_unset()
     }
+
+    pub(crate) fn need_format_12(&self) -> bool {
+        self.spread_threshold == SpreadThreshold::Auto
+    }
 }
 
 fn is_unset_layout(layout: &DefaultLayout) -> bool {
     *layout == ClusterSettings::default().default_layout
 }
 
-fn is_unset_threshold(threshold: &Option<u64>) -> bool {
+fn is_unset_threshold(threshold: &SpreadThreshold) -> bool {
     *threshold == ClusterSettings::default().spread_threshold
 }
 
@@ -132,6 +165,7 @@ impl Default for ClusterSettings {
         ClusterSettings {
             default_replication: DefaultReplication::None,
             default_layout: DefaultLayout::Spread,
+            spread_threshold: SpreadThreshold::Size(SpreadThreshold::DEFAULT_BYTES),
             replace_after: None,
             auto_rebalance: false,
             ..ClusterSettings::NEW_CLUSTER
@@ -216,12 +250,13 @@ impl ClusterSetting {
         ClusterSetting {
             name: "spread_threshold",
             description: "The size above which a table that started as one fragment spreads over all nodes.",
-            valid_values: "off, or a size such as '256MB'",
-            format: |settings| settings.spread_threshold.map_or_else(|| "off".to_owned(), format_size),
-            parse: |settings, text| {
-                settings.spread_threshold = if text == "off" { None } else { Some(parse_size(text)?) };
-                Some(())
+            valid_values: "auto, off, or a size such as '256MB'",
+            format: |settings| match settings.spread_threshold {
+                SpreadThreshold::Auto => "auto".to_owned(),
+                SpreadThreshold::Off => "off".to_owned(),
+                SpreadThreshold::Size(bytes) => format_size(bytes),
             },
+            parse: |settings, text| threshold(text).map(|value| settings.spread_threshold = value),
         },
         ClusterSetting {
             name: "snapshot_retention",
@@ -290,6 +325,14 @@ fn layout(text: &str) -> Option<DefaultLayout> {
         "together" => Some(DefaultLayout::Together),
         "spread" => Some(DefaultLayout::Spread),
         _ => None,
+    }
+}
+
+fn threshold(text: &str) -> Option<SpreadThreshold> {
+    match text {
+        "auto" => Some(SpreadThreshold::Auto),
+        "off" => Some(SpreadThreshold::Off),
+        _ => parse_size(text).map(SpreadThreshold::Size),
     }
 }
 

@@ -47,7 +47,13 @@ fn existing_cluster_adopts_the_default_only_on_request() -> TestResult {
     let changed = "SELECT name, value FROM atoll.cluster_settings WHERE value <> default_value ORDER BY name";
     assert_eq!(
         rows(client, changed),
-        ["auto_rebalance,off", "default_layout,spread", "default_replication,none", "replace_after,off"]
+        [
+            "auto_rebalance,off",
+            "default_layout,spread",
+            "default_replication,none",
+            "replace_after,off",
+            "spread_threshold,256MB"
+        ]
     );
     assert_eq!(expect_sql_error(client, "ALTER TABLE old SET (replication = 'default')").0, "55000");
     assert_eq!(expect_sql_error(client, "ALTER CLUSTER SET default_replicas = 2").0, "22023");
