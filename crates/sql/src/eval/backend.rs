@@ -14,7 +14,7 @@ use std::task::Poll;
 pub type RowId = Arc<[u8]>;
 
 /// A row of a table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct StoredRow {
     /// The identity. A scan returns it only if [`ScanRequest::identifies_rows`] is true.
     pub id: Option<RowId>,
@@ -102,6 +102,15 @@ pub trait TableRows: Send {
     /// Returns true if the scan is known to have no further rows.
     fn is_finished(&self) -> bool {
         false
+    }
+
+    /// Overwrites `row` with the next row, and returns false if there is none. Returns `None` if the caller must call
+    /// [`TableRows::next_rows`] instead, as when the scan has to wait.
+    ///
+    /// # Errors
+    /// Those of the storage.
+    fn try_next(&mut self, _row: &mut StoredRow) -> Result<Option<bool>> {
+        Ok(self.is_finished().then_some(false))
     }
 
     /// Returns further rows, or none at the end of the scan.

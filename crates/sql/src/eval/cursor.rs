@@ -326,4 +326,14 @@ impl<'a> Operator<'a> for Chain<'a> {
         }
         Ok(false)
     }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        while let Some(cursor) = self.0.front_mut() {
+            if cursor.try_advance(m)? {
+                return Some(true);
+            }
+            self.0.pop_front();
+        }
+        Some(false)
+    }
 }

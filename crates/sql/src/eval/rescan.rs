@@ -215,17 +215,31 @@ struct Counted {
     count: Arc<AtomicU64>,
 }
 
+impl Counted {
+    fn add(&mut self, rows: u64) {
+        let free_rows = self.free_rows.min(rows);
+        self.free_rows -= free_rows;
+        self.count.fetch_add(rows - free_rows, Ordering::Relaxed);
+    }
+}
+
 #[dyn_async]
 impl TableRows for Counted {
     fn is_finished(&self) -> bool {
         self.rows.is_finished()
     }
 
+    fn try_next(&mut self, row: &mut StoredRow) -> Result<Option<bool>> {
+        let found = self.rows.try_next(row)?;
+        if found == Some(true) {
+            self.add(1);
+        }
+        Ok(found)
+    }
+
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let rows = self.rows.next_rows().await?;
-        let free_rows = self.free_rows.min(rows.len() as u64);
-        self.free_rows -= free_rows;
-        self.count.fetch_add(rows.len() as u64 - free_rows, Ordering::Relaxed);
+        self.add(rows.len() as u64);
         Ok(rows)
     }
 }

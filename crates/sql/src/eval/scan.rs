@@ -261,36 +261,56 @@ fn one_of(mut values: Vec<Datum>) -> Restriction {
 
 /// Returns a cursor that writes rows from the backend to the given columns.
 pub(super) fn read<'a>(columns: Vec<ColumnId>, row_id: Option<ColumnId>, rows: Box<dyn TableRows>) -> Cursor<'a> {
-    Cursor::new(Scanned { columns, row_id, rows, batch: Vec::new().into_iter() })
+    let batch = Vec::new().into_iter();
+    Cursor::new(Scanned { columns, row_id, rows, batch, row: StoredRow::default(), error: None })
 }
 
 struct Scanned {
     columns: Vec<ColumnId>,
     row_id: Option<ColumnId>,
     rows: Box<dyn TableRows>,
+    /// The rest of the rows that were waited for.
     batch: std::vec::IntoIter<StoredRow>,
+    /// The buffer through which each row reaches its registers.
+    row: StoredRow,
+    /// The error that [`Operator::try_next`] has left for [`Operator::next`].
+    error: Option<Box<Error>>,
 }
 
 #[dyn_async]
 impl<'a> Operator<'a> for Scanned {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if let Some(error) = self.error.take() {
+            return Err(*error);
+        }
         if self.batch.len() == 0 {
             self.batch = self.rows.next_rows().await?.into_iter();
         }
-        Ok(self.try_next(m).unwrap_or(false))
+        Ok(self.batch.len() > 0 && self.try_next(m) == Some(true))
     }
 
     fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
-        let Some(row) = self.batch.next() else { return self.rows.is_finished().then_some(false) };
-        self.columns.iter().zip(row.values).for_each(|(column, value)| m.set(*column, value));
+        match self.batch.next() {
+            Some(row) => self.row = row,
+            None if self.error.is_some() => return None,
+            None => match self.rows.try_next(&mut self.row) {
+                Ok(Some(true)) => {}
+                Ok(other) => return other,
+                Err(error) => {
+                    self.error = Some(Box::new(error));
+                    return None;
+                }
+            },
+        }
+        self.columns.iter().zip(self.row.values.drain(..)).for_each(|(column, value)| m.set(*column, value));
         if let Some(column) = self.row_id {
-            m.set(column, row.id.map_or(Datum::Null, Datum::Bytea));
+            m.set(column, self.row.id.take().map_or(Datum::Null, Datum::Bytea));
         }
         Some(true)
     }
 
     async fn skip(&mut self, count: usize) -> Result<usize> {
-        if self.batch.len() == 0 { self.rows.skip_rows(count).await } else { Ok(0) }
+        if self.batch.len() == 0 && self.error.is_none() { self.rows.skip_rows(count).await } else { Ok(0) }
     }
 }
 

@@ -173,12 +173,29 @@ impl TableScan {
         }
     }
 
-    /// Counts a scan of the whole table, and finds the ranges that need a search.
-    async fn begin(&mut self) -> Result<()> {
+    /// Returns true if [`TableScan::begin`] has yet to find some of the parts.
+    fn needs_search(&self) -> bool {
+        self.search.is_some()
+    }
+
+    /// Returns true if the result consists of the rows of each part in turn, as they are read.
+    fn is_sequential(&self) -> bool {
+        let is_merged = !self.reader.order.is_empty() && self.parts.len() > 1;
+        let is_combined = is_merged || self.is_concurrent || self.union.is_some();
+        !is_combined && !self.is_eager && self.deferred.is_empty() && !self.needs_search()
+    }
+
+    /// Records the start of a run, and counts it if it reads the whole table.
+    fn mark_started(&mut self) {
         self.has_started = true;
         if let subject @ Subject::Table(_) = self.reader.subject(None) {
             self.reader.source.counters().add_scans(subject, 1, 0);
         }
+    }
+
+    /// Starts a run, and finds the ranges that need a search.
+    async fn begin(&mut self) -> Result<()> {
+        self.mark_started();
         if let Some(search) = self.search.take() {
             let (search, fragments) = *search;
             for fragment in fragments {
@@ -324,7 +341,7 @@ impl TableRows for TableScan {
     }
 
     fn is_finished(&self) -> bool {
-        self.search.is_none() && self.parts.iter().all(Part::is_consumed)
+        !self.needs_search() && self.parts.iter().all(Part::is_consumed)
     }
 
     async fn skip_rows(&mut self, count: usize) -> Result<usize> {
@@ -341,6 +358,26 @@ impl TableRows for TableScan {
         self.expected_rows = self.expected_rows.map(|rows| rows.saturating_sub(skipped));
         self.max_rows = self.expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(MIN_BATCH_ROWS, MAX_BATCH_ROWS));
         Ok(skipped)
+    }
+
+    fn try_next(&mut self, row: &mut StoredRow) -> Result<Option<bool>> {
+        if !self.is_sequential() {
+            return Ok(self.is_finished().then_some(false));
+        }
+        if !self.has_started {
+            self.mark_started();
+        }
+        while let Some(part) = self.parts.front_mut() {
+            if let Some(next) = part.rows.pop_front() {
+                self.reader.convert(part.fragment, next, row)?;
+                return Ok(Some(true));
+            }
+            let Some(has_rows) = self.reader.try_fill(part)? else { return Ok(None) };
+            if !has_rows {
+                self.parts.pop_front();
+            }
+        }
+        Ok(Some(false))
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
@@ -364,7 +401,9 @@ impl TableRows for TableScan {
                 if self.is_eager {
                     usage.add(&row)?;
                 }
-                rows.push(self.reader.convert(fragment, row)?);
+                let mut converted = StoredRow::default();
+                self.reader.convert(fragment, row, &mut converted)?;
+                rows.push(converted);
             }
             if is_last {
                 return Ok(rows);

@@ -12,7 +12,7 @@ use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
 use atoll_ports::site::{KeyRange, RowChunk, RowStream, ScanRequest};
 use atoll_sql::eval::{RowId, StoredRow};
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -103,10 +103,7 @@ impl Reader {
                 },
                 PartState::Open(mut chunks) => {
                     let Some(chunk) = chunks.try_next().await? else { continue };
-                    if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
-                        part.state = PartState::Open(chunks);
-                    }
-                    part.rows = self.sortable_rows(part.index, chunk)?.into();
+                    self.accept(part, chunk, chunks)?;
                 }
                 PartState::Finished => {
                     if let Some(run) = part.runs.next(&self.order) {
@@ -120,6 +117,44 @@ impl Reader {
             }
         }
         Ok(true)
+    }
+
+    /// Like [`Reader::fill`], but returns `None` if that function must continue, because a read may have to wait.
+    pub fn try_fill(&self, part: &mut Part) -> Result<Option<bool>> {
+        while part.rows.is_empty() {
+            match std::mem::replace(&mut part.state, PartState::Finished) {
+                PartState::Unopened(range) if self.mixed.is_none() && self.only_key(part.index, &range).is_none() => {
+                    part.state = PartState::Open(self.open(part, range, self.reverse, None)?);
+                }
+                PartState::Open(mut chunks) => {
+                    // A stream that is not ready keeps its progress, and gets its waker when `fill` polls it.
+                    let Some(next) = chunks.try_next().now_or_never() else {
+                        part.state = PartState::Open(chunks);
+                        return Ok(None);
+                    };
+                    let Some(chunk) = next? else { continue };
+                    self.accept(part, chunk, chunks)?;
+                }
+                PartState::Finished if part.runs.is_empty() => {
+                    let Some(range) = part.rest.pop_front() else { return Ok(Some(false)) };
+                    part.state = PartState::Unopened(range);
+                }
+                state => {
+                    part.state = state;
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(true))
+    }
+
+    /// Gives a part the rows of a chunk, and the stream that may have more.
+    fn accept(&self, part: &mut Part, chunk: RowChunk, rest: RowStream) -> Result<()> {
+        if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
+            part.state = PartState::Open(rest);
+        }
+        part.rows = self.sortable_rows(part.index, chunk)?.into();
+        Ok(())
     }
 
     /// Returns the primary key of a range that has only that, because a lookup is cheaper than a scan.
@@ -217,12 +252,14 @@ impl Reader {
         row_id::encode(fragment, self.key(row))
     }
 
-    pub fn convert(&self, fragment: usize, row: Row) -> Result<StoredRow> {
-        let id = self.identifies_rows.then(|| self.id(fragment, &row)).transpose()?;
-        let mut values = Vec::with_capacity(self.requested.len());
+    /// Overwrites `converted` with the ID and the requested columns of a row.
+    pub fn convert(&self, fragment: usize, row: Row, converted: &mut StoredRow) -> Result<()> {
+        converted.id = self.identifies_rows.then(|| self.id(fragment, &row)).transpose()?;
+        converted.values.clear();
+        converted.values.reserve_exact(self.requested.len());
         for (value, index) in row.into_iter().skip(self.first_value).zip(&self.requested) {
-            values.push(self.stored.datum(*index, value)?);
+            converted.values.push(self.stored.datum(*index, value)?);
         }
-        Ok(StoredRow { id, values })
+        Ok(())
     }
 }
