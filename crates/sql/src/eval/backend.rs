@@ -118,6 +118,17 @@ pub trait TableRows: Send {
     /// # Errors
     /// Those of the storage.
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>>;
+
+    /// Releases the remaining rows and the open reads. Returns false if the scan cannot run again, and is dropped.
+    fn end_run(&mut self) -> bool {
+        false
+    }
+
+    /// Starts another run after [`TableRows::end_run`], with the same columns, order and exactness. `request` has other
+    /// values in its restrictions. Returns false if those need a new scan.
+    fn rebind(&mut self, _request: &ScanRequest<'_>) -> bool {
+        false
+    }
 }
 
 /// The size of a table.

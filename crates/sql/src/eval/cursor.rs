@@ -5,6 +5,7 @@
 //! Invariant: after its last row or an error, a cursor returns no more rows until it is rebound, and holds neither rows
 //! nor an open scan.
 
+use super::backend::ScanRequest;
 use super::buffer::Usage;
 use super::expression::{compute, compute_now, is_true, is_true_now};
 use super::lock::RowLocks;
@@ -44,6 +45,11 @@ pub(super) trait Operator<'a>: Send {
     /// the relation must be opened again, as when this run would not have the order of the first.
     fn rebind(&mut self, _m: &mut Machine<'a>) -> Result<bool> {
         Ok(false)
+    }
+
+    /// Like [`Operator::rebind`], for the rows of a backend, which needs the request of the new run.
+    fn rescan(&mut self, _request: &ScanRequest<'_>) -> bool {
+        false
     }
 }
 
@@ -250,6 +256,13 @@ impl<'a> Cursor<'a> {
         let is_rebound = stack::grow(|| operator.rebind(m))?;
         self.has_ended = !is_rebound;
         Ok(is_rebound)
+    }
+
+    /// Like [`Cursor::rebind`], for a cursor that may be over the rows of a backend.
+    pub fn rescan(&mut self, request: &ScanRequest<'_>) -> bool {
+        let is_rebound = self.end_run() && self.operator.as_mut().is_some_and(|operator| operator.rescan(request));
+        self.has_ended = !is_rebound;
+        is_rebound
     }
 
     async fn find(&mut self, m: &mut Machine<'a>) -> Result<bool> {

@@ -74,9 +74,17 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cu
     read(m, run)
 }
 
-/// Like [`open`], but returns `None` instead of building an index.
-pub(super) fn try_open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Option<Cursor<'a>>> {
-    let Some(max_rows) = plan_build(m, &run) else { return read(m, run).map(Some) };
+/// Like [`open`], but returns `None` instead of building an index. It may reuse the cursor of the previous run.
+pub(super) fn try_open<'a>(
+    m: &mut Machine<'a>,
+    run: Run<'_, 'a>,
+    mut previous: Cursor<'a>,
+) -> Result<Option<Cursor<'a>>> {
+    let Some(max_rows) = plan_build(m, &run) else {
+        // The cursor of a run that has not started here does not count its rows.
+        let may_reuse = applies(run.scan, run.number - 1) && m.rescans[&run.key].index().is_none();
+        return if may_reuse && previous.rescan(&run.request) { Ok(Some(previous)) } else { read(m, run).map(Some) };
+    };
     if let Some(Rescan::Counting(cost)) = m.rescans.get_mut(&run.key) {
         cost.postponed = Some(max_rows);
     }
@@ -98,7 +106,7 @@ fn read<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
         let Some((count, is_remote)) = counter else { return rows };
         let ends_early = has_limit && (is_unordered || rows.sorted_prefix() > 0);
         let free_rows = if ends_early && !is_remote { READ_AHEAD_ROWS } else { 0 };
-        Box::new(Counted { rows, free_rows, count })
+        Box::new(Counted { rows, free_rows_per_run: free_rows, free_rows, count })
     };
     scan::stored(m, run.scan, Some(run.path), run.request, counted)
 }
@@ -210,6 +218,7 @@ impl Cost {
 /// Counts the rows that the backend returns, whether or not they are needed.
 struct Counted {
     rows: Box<dyn TableRows>,
+    free_rows_per_run: u64,
     /// The number of further rows that are not counted.
     free_rows: u64,
     count: Arc<AtomicU64>,
@@ -241,6 +250,15 @@ impl TableRows for Counted {
         let rows = self.rows.next_rows().await?;
         self.add(rows.len() as u64);
         Ok(rows)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.free_rows = self.free_rows_per_run;
+        self.rows.end_run()
+    }
+
+    fn rebind(&mut self, request: &ScanRequest<'_>) -> bool {
+        self.rows.rebind(request)
     }
 }
 

@@ -97,8 +97,9 @@ impl<'a> Requests<'a> {
         rescan::Run { key: self.key, scan: self.scan, path: &self.path, request, number }
     }
 
-    /// Starts another run, unless that would have to wait or a bound fails.
-    fn start(&self, m: &mut Machine<'a>) -> Result<Option<Cursor<'a>>> {
+    /// Starts another run, with the cursor of the previous one if possible. Returns `None` if that would have to wait or
+    /// a bound fails.
+    fn start(&self, m: &mut Machine<'a>, mut previous: Cursor<'a>) -> Result<Option<Cursor<'a>>> {
         let restrictions = try_restrictions(m, &self.path.bounds);
         let entry = m.scans.get_mut(&self.key).filter(|_| restrictions.len() == self.path.bounds.len());
         let Some((_, runs)) = entry else { return Ok(None) };
@@ -106,7 +107,10 @@ impl<'a> Requests<'a> {
         let number = *runs;
         let request = self.request(m, restrictions);
         if rescan::applies(self.scan, number) {
-            return rescan::try_open(m, self.run(request, number));
+            return rescan::try_open(m, self.run(request, number), previous);
+        }
+        if previous.rescan(&request) {
+            return Ok(Some(previous));
         }
         stored(m, self.scan, Some(&self.path), request, |rows| rows).map(Some)
     }
@@ -141,14 +145,15 @@ impl<'a> Operator<'a> for Repeated<'a> {
     }
 
     fn end_run(&mut self) -> bool {
-        self.rows = Cursor::default();
+        self.rows.end_run();
         true
     }
 
     fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let previous = std::mem::take(&mut self.rows);
         let is_alike =
             |rows: &Cursor<'a>| rows.sorted_keys == self.sorted_keys && rows.exact_path.is_some() == self.is_exact;
-        let Some(rows) = self.requests.start(m)?.filter(is_alike) else { return Ok(false) };
+        let Some(rows) = self.requests.start(m, previous)?.filter(is_alike) else { return Ok(false) };
         self.rows = rows;
         Ok(true)
     }
@@ -311,6 +316,16 @@ impl<'a> Operator<'a> for Scanned {
 
     async fn skip(&mut self, count: usize) -> Result<usize> {
         if self.batch.len() == 0 && self.error.is_none() { self.rows.skip_rows(count).await } else { Ok(0) }
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.batch = Vec::new().into_iter();
+        self.error = None;
+        self.rows.end_run()
+    }
+
+    fn rescan(&mut self, request: &ScanRequest<'_>) -> bool {
+        self.rows.rebind(request)
     }
 }
 

@@ -26,7 +26,7 @@ use atoll_ports::work::try_join_all;
 use atoll_sql::algebra::{Access, Index, IndexKind, Order, Path, ScanOrder};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
 use reader::{Part, Reader};
-use route::Route;
+use route::{Route, SingleRange};
 use searches::Search;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -52,6 +52,8 @@ pub(super) struct TableScan {
     search: Option<Box<(Search, Vec<usize>)>>,
     /// Present if several parts can have the same row.
     union: Option<Box<Union>>,
+    /// Present if the scan can be rebound.
+    single_range: Option<SingleRange>,
     exact_path: Option<usize>,
     sorted_keys: usize,
     /// True if all rows are read by the first call.
@@ -158,6 +160,7 @@ impl TableScan {
             reader,
             parts,
             search: route.search,
+            single_range: route.single_range,
             exact_path: route.exact_path,
             sorted_keys: order.map_or(0, |order| order.requested.len()),
             is_eager,
@@ -409,5 +412,22 @@ impl TableRows for TableScan {
                 return Ok(rows);
             }
         }
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.parts.clear();
+        self.single_range.is_some()
+    }
+
+    fn rebind(&mut self, request: &ScanRequest<'_>) -> bool {
+        let Some(part) = self.single_range.and_then(|form| form.part(&self.reader.stored, request)) else {
+            return false;
+        };
+        self.parts.push_back(part);
+        self.reader.positions.append(&mut self.deferred);
+        self.expected_rows = request.expected_rows;
+        self.max_rows = MAX_BATCH_ROWS;
+        self.has_started = false;
+        true
     }
 }

@@ -45,6 +45,57 @@ pub(super) struct Route<'r> {
     pub fixed_columns: usize,
     /// False if it reads all rows of its fragments by the primary key.
     pub uses_key: bool,
+    /// Present if later runs may differ only in the bounds of the only range.
+    pub single_range: Option<SingleRange>,
+}
+
+/// The form of a run that reads one range of a B-tree by its first path, in a table with one fragment.
+#[derive(Clone, Copy)]
+pub(super) struct SingleRange {
+    read: IndexRead,
+    index: Option<IndexId>,
+    equalities: usize,
+    is_exact: bool,
+    is_ordered: bool,
+}
+
+impl SingleRange {
+    /// Returns what another run reads, if it has the same form.
+    pub fn part(self, stored: &StoredTable, request: &ScanRequest<'_>) -> Option<Part> {
+        if has_no_rows(request) || (self.is_ordered && requested_order(request.paths.first()?, request).is_none()) {
+            return None;
+        }
+        let restrictions = Restrictions { table: stored, lists: [&request.restrictions, &[]], max_ranges: &|| 1 };
+        let mut ranges = btree_ranges(&restrictions, &request.table.indexes[self.read.index], self.read, 0)?;
+        let is_alike = ranges.equalities == self.equalities && ranges.is_exact == self.is_exact;
+        let range = ranges.list.pop().filter(|_| is_alike && ranges.list.is_empty())?;
+        Some(Part::new(0, self.index, range))
+    }
+}
+
+/// Returns true if a comparison with NULL has left an empty list, which it also does where the path expects a range.
+fn has_no_rows(request: &ScanRequest<'_>) -> bool {
+    request.restrictions.iter().any(|(_, own)| matches!(own, Restriction::OneOf(values) if values.is_empty()))
+}
+
+/// Returns the ranges of the keys after the first `skipped`, unless they should be bounded and are not.
+fn btree_ranges(restrictions: &Restrictions<'_>, index: &Index, read: IndexRead, skipped: usize) -> Option<Ranges> {
+    let prefix = Vec::from_iter(index.member.map(|_| Value::Bool(true)));
+    let ranges = restrictions.ranges(prefix, &index.keys[skipped..], read.equalities - skipped, read.has_range);
+    (ranges.is_bounded || !read.is_bounded()).then_some(ranges)
+}
+
+/// Returns the order of a path, if it is requested and its constants have a single value.
+fn requested_order<'p>(path: &'p Path, request: &ScanRequest<'_>) -> Option<&'p ScanOrder> {
+    let order = &path.order;
+    let is_constant = |column: &usize| {
+        request.restrictions.iter().any(|(own, restriction)| match restriction {
+            Restriction::OneOf(values) => own == column && values.len() <= 1,
+            other => own == column && *other == Restriction::IsNull,
+        })
+    };
+    let is_requested = !order.requested.is_empty() && request.order.starts_with(&order.requested);
+    (is_requested && order.constants.iter().all(is_constant)).then_some(order)
 }
 
 impl<'r> Route<'r> {
@@ -52,9 +103,7 @@ impl<'r> Route<'r> {
         let table = &*stored.table;
         let is_whole =
             table.fragments.len() == 1 && matches!(table.fragmentation, Fragmentation::None | Fragmentation::Hash(_));
-        // A comparison with NULL leaves an empty list, also where the path expects a range.
-        let is_empty = |(_, own): &(usize, Restriction)| matches!(own, Restriction::OneOf(values) if values.is_empty());
-        let fragments = if request.restrictions.iter().any(is_empty) {
+        let fragments = if has_no_rows(request) {
             Vec::new()
         } else if is_whole {
             vec![0]
@@ -152,8 +201,9 @@ impl<'r> Router<'_, 'r> {
             Access::Index(read) => {
                 let ranges = self.ranges(*read, &[], 0)?;
                 route.exact_path = ranges.is_exact.then_some(position);
-                route.order = self.order(path).filter(|_| ranges.equalities == read.equalities);
+                route.order = requested_order(path, self.request).filter(|_| ranges.equalities == read.equalities);
                 route.fixed_columns = ranges.equalities + usize::from(self.index(*read).member.is_some());
+                route.single_range = self.single_range(*read, &ranges, route.order.is_some()).filter(|_| position == 0);
                 route.ranges = self.place_read(*read, ranges, &self.fragments);
             }
             Access::Skip(read) => {
@@ -170,7 +220,7 @@ impl<'r> Router<'_, 'r> {
                     is_complete &= ranges.equalities == read.equalities;
                     all.extend(ranges.list);
                 }
-                route.order = self.order(path).filter(|_| is_complete);
+                route.order = requested_order(path, self.request).filter(|_| is_complete);
                 route.ranges = self.place(self.id(*reads.first()?), key_ranges::merged(all), &[], &self.fragments);
             }
             Access::Union(reads) => {
@@ -200,7 +250,7 @@ impl<'r> Router<'_, 'r> {
         Route { ranges: self.place(None, access.ranges, &fixed, &self.fragments), uses_key, ..Route::default() }
     }
 
-    /// Returns the ranges of the keys after the first `skipped`, unless they should be bounded and are not.
+    /// Like [`btree_ranges`], for any index.
     fn ranges(&self, read: IndexRead, alternative: &[(usize, Restriction)], skipped: usize) -> Option<Ranges> {
         let index = self.index(read);
         let max_ranges = || self.max_ranges();
@@ -210,22 +260,16 @@ impl<'r> Router<'_, 'r> {
             let range = restrictions.term_range(self.request.table, index.keys.first()?.column)?;
             return Some(Ranges { list: vec![range], equalities: 0, is_bounded: true, is_exact: false });
         }
-        let prefix = Vec::from_iter(index.member.map(|_| Value::Bool(true)));
-        let ranges = restrictions.ranges(prefix, &index.keys[skipped..], read.equalities - skipped, read.has_range);
-        (ranges.is_bounded || !read.is_bounded()).then_some(ranges)
+        btree_ranges(&restrictions, index, read, skipped)
     }
 
-    /// Returns the order of a path, if it is requested and its constants have a single value.
-    fn order(&self, path: &'r Path) -> Option<&'r ScanOrder> {
-        let order = &path.order;
-        let is_constant = |column: &usize| {
-            self.request.restrictions.iter().any(|(own, restriction)| match restriction {
-                Restriction::OneOf(values) => own == column && values.len() <= 1,
-                other => own == column && *other == Restriction::IsNull,
-            })
-        };
-        let is_requested = !order.requested.is_empty() && self.request.order.starts_with(&order.requested);
-        (is_requested && order.constants.iter().all(is_constant)).then_some(order)
+    fn single_range(&self, read: IndexRead, ranges: &Ranges, is_ordered: bool) -> Option<SingleRange> {
+        let is_single = self.stored.table.fragments.len() == 1
+            && self.fragments.len() == 1
+            && ranges.list.len() == 1
+            && self.index(read).kind != IndexKind::Inverted;
+        let Ranges { equalities, is_exact, .. } = *ranges;
+        is_single.then(|| SingleRange { read, index: self.id(read), equalities, is_exact, is_ordered })
     }
 
     fn place_read(
