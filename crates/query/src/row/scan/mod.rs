@@ -39,8 +39,10 @@ const MAX_BATCH_ROWS: usize = 1024;
 const MAX_MERGED_ROWS: usize = 64 * MAX_BATCH_ROWS;
 /// The number of key ranges from which it pays to look for adjacent ones.
 const MIN_JOINED_RANGES: usize = 8;
-/// The number of skipped rows from which only their index entries are read.
+/// The number of skipped rows from which only their keys are read.
 const MIN_DEFERRED_ROWS: usize = 64;
+/// The number of rows whose columns cost as much to decode as one row costs to look up.
+const DECODED_ROWS_PER_LOOKUP: usize = 32;
 /// Maximum size of the IDs that a [`Union`] remembers, and of the rows that it sorts together.
 const MAX_UNION_BYTES: usize = 16 << 20;
 
@@ -60,8 +62,8 @@ pub(super) struct TableScan {
     is_eager: bool,
     /// True if parts are opened together, so that their requests to other nodes share a round trip.
     is_concurrent: bool,
-    /// True if it pays to read only the entries of the rows that are skipped.
-    may_defer: bool,
+    /// The number of rows that must be skipped for each returned one, if it can pay to read only the keys of those.
+    min_skips_per_row: Option<usize>,
     /// The positions of the columns that are then looked up for each returned row.
     deferred: Vec<usize>,
     /// The number of further rows that will probably be skipped or requested.
@@ -110,11 +112,14 @@ impl TableScan {
         let is_union = route.path.is_some_and(|path| matches!(path.access, Access::Union(_)));
         let index = route.path.and_then(|path| only_index(path, request));
         let needs_rows = |index: &Index| !request.columns.iter().all(|column| index.covered.contains(column));
-        let may_defer = !is_remote
-            && expected_rows.is_some_and(|rows| rows > MIN_DEFERRED_ROWS)
-            && index.is_some_and(|index| !index.covered.is_empty() && needs_rows(index));
+        let min_skips_per_row = match index {
+            _ if is_remote || expected_rows.is_none_or(|rows| rows <= MIN_DEFERRED_ROWS) => None,
+            // Each returned row is looked up anyway.
+            Some(index) => (!index.covered.is_empty() && needs_rows(index)).then_some(0),
+            None => (request.columns.len() > stored.key.len()).then_some(DECODED_ROWS_PER_LOOKUP),
+        };
         let mut positions: Vec<usize> = compared.iter().map(|(number, _)| stored.position(*number)).collect();
-        positions.extend(stored.key.iter().filter(|_| request.identifies_rows || is_union || may_defer));
+        positions.extend(stored.key.iter().filter(|_| request.identifies_rows || is_union));
         let first_value = positions.len();
         positions.extend(request.columns.iter().map(|index| stored.visible[*index]));
         if let Some(index) = index.filter(|index| route.path.is_some_and(|path| path.reads_rows) && !needs_rows(index))
@@ -165,7 +170,7 @@ impl TableScan {
             sorted_keys: order.map_or(0, |order| order.requested.len()),
             is_eager,
             is_concurrent,
-            may_defer,
+            min_skips_per_row,
             deferred: Vec::new(),
             expected_rows,
             max_rows: MAX_BATCH_ROWS,
@@ -352,8 +357,11 @@ impl TableRows for TableScan {
             return Ok(0);
         }
         if !self.has_started {
-            if self.may_defer && count >= MIN_DEFERRED_ROWS {
-                self.deferred = self.reader.positions.split_off(self.reader.first_value);
+            let returned = self.expected_rows.map_or(usize::MAX, |rows| rows.saturating_sub(count));
+            if count >= MIN_DEFERRED_ROWS
+                && self.min_skips_per_row.is_some_and(|min| count >= returned.saturating_mul(min))
+            {
+                self.deferred = self.reader.defer_columns();
             }
             self.begin().await?;
         }

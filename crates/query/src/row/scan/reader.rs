@@ -243,6 +243,15 @@ impl Reader {
         Ok(rows)
     }
 
+    /// Reads the key instead of the requested columns, and returns the positions of those. No row may have been read.
+    pub fn defer_columns(&mut self) -> Vec<usize> {
+        let deferred = self.positions.split_off(self.first_value);
+        self.positions.truncate(self.order.len());
+        self.positions.extend(&self.stored.key);
+        self.first_value = self.positions.len();
+        deferred
+    }
+
     /// Returns the primary key of a row, if it has been read.
     pub fn key<'r>(&self, row: &'r Row) -> &'r [Value] {
         &row[self.order.len()..self.first_value]
