@@ -99,23 +99,13 @@ impl AccessPath {
     /// Returns the access path over the key `columns` that the domains select, or `None` if they do not restrict that
     /// key.
     pub(crate) fn for_key(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
-        Self::for_key_within(columns, index, domains, MAX_RANGES)
-    }
-
-    /// Like [`AccessPath::for_key`], with at most `max_ranges` key ranges.
-    pub(crate) fn for_key_within(
-        columns: &[ColumnId],
-        index: Option<IndexId>,
-        domains: &Domains,
-        max_ranges: usize,
-    ) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
         let mut equality_columns = 0;
         let mut trailing_range = None;
         for column in columns {
             match domains.iter().find(|(c, _)| c == column).map(|(_, d)| d) {
                 Some(Domain::Values(values))
-                    if values.iter().all(|v| !v.is_null()) && prefixes.len() * values.len() <= max_ranges =>
+                    if values.iter().all(|v| !v.is_null()) && prefixes.len() * values.len() <= MAX_RANGES =>
                 {
                     let mut values = values.clone();
                     values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));

@@ -52,7 +52,6 @@ mod workspace;
 mod zeros;
 
 pub use crate::explain::ExplainOptions;
-pub(crate) use access::AccessPath;
 pub(crate) use complexity::check as check_complexity;
 pub use engine::Engine;
 pub(crate) use engine::PhysicalPlan;

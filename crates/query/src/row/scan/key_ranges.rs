@@ -79,6 +79,66 @@ pub(super) struct Ranges {
     pub is_exact: bool,
 }
 
+/// The combinations of values for the leading keys of a B-tree, in ascending order.
+struct Prefixes {
+    list: Vec<Vec<Value>>,
+    /// The number of keys that have been appended.
+    equalities: usize,
+}
+
+impl Prefixes {
+    fn new(start: Vec<Value>) -> Self {
+        Prefixes { list: vec![start], equalities: 0 }
+    }
+
+    /// Adds a key with ascending values. Returns false instead if that would make too many combinations.
+    fn append(&mut self, values: &[Value], max_ranges: &dyn Fn() -> usize) -> bool {
+        match values {
+            [only] => self.list.iter_mut().for_each(|prefix| prefix.push(only.clone())),
+            [_, _, ..] if self.list.len() * values.len() > max_ranges() => return false,
+            _ => {
+                let extensions =
+                    self.list.iter().flat_map(|prefix| values.iter().map(move |value| extended(prefix, value)));
+                self.list = extensions.collect();
+            }
+        }
+        self.equalities += 1;
+        true
+    }
+
+    /// Returns the ranges of all entries that start with a prefix.
+    fn whole(self, is_exact: bool) -> Ranges {
+        let range = |prefix: Vec<Value>| if prefix.is_empty() { KeyRange::ALL } else { KeyRange::prefix(prefix) };
+        let list = self.list.into_iter().map(range).collect();
+        Ranges { list, equalities: self.equalities, is_bounded: self.equalities > 0, is_exact }
+    }
+
+    /// Returns the ranges in which the next key is within some bounds.
+    fn bounded(self, lower: &Bound<Value>, upper: &Bound<Value>, is_exact: bool) -> Ranges {
+        let range = |prefix: &Vec<Value>| KeyRange {
+            lower: within(prefix, lower.as_ref().map(std::slice::from_ref)),
+            upper: within(prefix, upper.as_ref().map(std::slice::from_ref)),
+        };
+        Ranges { list: self.list.iter().map(range).collect(), equalities: self.equalities, is_bounded: true, is_exact }
+    }
+}
+
+/// Returns the ranges of a primary key that cover some [`domains`].
+pub(super) fn of_primary_key(key: &[ColumnId], domains: &Domains, max_ranges: &dyn Fn() -> usize) -> Ranges {
+    let mut prefixes = Prefixes::new(Vec::new());
+    for column in key {
+        let is_searched = match domains.iter().find(|(own, _)| own == column).map(|(_, domain)| domain) {
+            Some(Domain::Values(values)) => !values.iter().any(Value::is_null) && prefixes.append(values, max_ranges),
+            Some(Domain::Range(Bound::Unbounded, Bound::Unbounded)) | None => false,
+            Some(Domain::Range(lower, upper)) => return prefixes.bounded(lower, upper, false),
+        };
+        if !is_searched {
+            break;
+        }
+    }
+    prefixes.whole(false)
+}
+
 /// The restrictions of a scan, together with those of one alternative.
 pub(super) struct Restrictions<'r> {
     pub table: &'r StoredTable,
@@ -90,35 +150,23 @@ pub(super) struct Restrictions<'r> {
 impl Restrictions<'_> {
     /// Returns the ranges that start with `prefix`, and continue with values of `equalities` keys and perhaps a range.
     pub fn ranges(&self, prefix: Vec<Value>, keys: &[IndexKey], equalities: usize, has_range: bool) -> Ranges {
-        let mut prefixes = vec![prefix];
-        let mut found = 0;
+        let mut prefixes = Prefixes::new(prefix);
         let mut is_exact = true;
         for key in &keys[..equalities] {
             let Some((values, is_whole)) = self.points(key) else { break };
-            match values.as_slice() {
-                [only] => prefixes.iter_mut().for_each(|prefix| prefix.push(only.clone())),
-                several if !several.is_empty() && prefixes.len() * several.len() > (self.max_ranges)() => break,
-                several => {
-                    let extensions =
-                        |prefix: &Vec<Value>| several.iter().map(|value| extended(prefix, value)).collect::<Vec<_>>();
-                    prefixes = prefixes.iter().flat_map(extensions).collect();
-                }
+            if !prefixes.append(&values, self.max_ranges) {
+                break;
             }
-            found += 1;
             is_exact &= is_whole;
         }
+        let found = prefixes.equalities;
         let next = keys.get(found).filter(|_| has_range || found < equalities);
-        let Some((lower, upper, is_whole)) = next.and_then(|key| self.range(key)) else {
-            let range = |prefix: Vec<Value>| if prefix.is_empty() { KeyRange::ALL } else { KeyRange::prefix(prefix) };
-            let list = prefixes.into_iter().map(range).collect();
-            return Ranges { list, equalities: found, is_bounded: found > 0, is_exact: is_exact && next.is_none() };
-        };
-        let range = |prefix: &Vec<Value>| KeyRange {
-            lower: within(prefix, lower.as_ref().map(std::slice::from_ref)),
-            upper: within(prefix, upper.as_ref().map(std::slice::from_ref)),
-        };
-        let is_exact = is_exact && is_whole && found == equalities;
-        Ranges { list: prefixes.iter().map(range).collect(), equalities: found, is_bounded: true, is_exact }
+        match next.and_then(|key| self.range(key)) {
+            Some((lower, upper, is_whole)) => {
+                prefixes.bounded(&lower, &upper, is_exact && is_whole && found == equalities)
+            }
+            None => prefixes.whole(is_exact && next.is_none()),
+        }
     }
 
     /// Returns a range of an inverted index that has each row with the required terms once, and possibly others.

@@ -6,7 +6,6 @@
 use super::key_ranges::{self, Domains, Ranges, Restrictions, domains};
 use super::reader::Part;
 use super::searches::Search;
-use crate::read::AccessPath;
 use crate::row::row_source::ScanContext;
 use crate::row::stored_table::StoredTable;
 use atoll_model::{ColumnId, Domain, Fragmentation, IndexId, Table, Value};
@@ -243,11 +242,10 @@ impl<'r> Router<'_, 'r> {
     fn by_primary_key(&self) -> Route<'r> {
         let key = &self.stored.table.key;
         let domains = domains(self.stored, &self.request.restrictions);
-        let access =
-            AccessPath::for_key_within(key, None, &domains, self.max_ranges()).unwrap_or_else(AccessPath::full_scan);
-        let uses_key = access.is_bounded();
-        let fixed: Vec<Option<ColumnId>> = key[..access.equality_columns].iter().copied().map(Some).collect();
-        Route { ranges: self.place(None, access.ranges, &fixed, &self.fragments), uses_key, ..Route::default() }
+        let ranges = key_ranges::of_primary_key(key, &domains, &|| self.max_ranges());
+        let uses_key = ranges.is_bounded;
+        let fixed: Vec<Option<ColumnId>> = key[..ranges.equalities].iter().copied().map(Some).collect();
+        Route { ranges: self.place(None, ranges.list, &fixed, &self.fragments), uses_key, ..Route::default() }
     }
 
     /// Like [`btree_ranges`], for any index.
