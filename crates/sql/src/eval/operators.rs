@@ -65,49 +65,58 @@ pub(super) fn open_unmeasured<'a, 'm>(
     relation: &'a Relation,
     mut hints: Hints<'a>,
 ) -> Growing<'m, Result<Cursor<'a>>> {
-    Growing(Box::pin(async move {
-        if let Some((columns, rows)) = m.backend.compute(relation) {
-            return Ok(scan::read(columns, None, rows));
+    if let Some((columns, rows)) = m.backend.compute(relation) {
+        return opened(Ok(scan::read(columns, None, rows)));
+    }
+    // A future for all operators would be as large as the largest one, and every level of every plan allocates one.
+    match relation {
+        Relation::Unit => opened(Ok(Cursor::over(Vec::new(), vec![Vec::new()]))),
+        Relation::Scan(operator) => opening(scan::open(m, operator, hints)),
+        Relation::Values { columns, rows } => opened(Ok(source::values(columns, rows))),
+        Relation::Functions { calls, ordinality } => opening(source::functions(m, calls, *ordinality)),
+        Relation::Filter(input, condition) => opening(async move {
+            hints.conditions.push(condition);
+            Ok(open(m, input, Hints { is_exact: false, ..hints }).await?.keep_if(condition))
+        }),
+        Relation::Map(input, columns) => {
+            opening(async move { Ok(open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns))) })
         }
-        Ok(match relation {
-            Relation::Unit => Cursor::over(Vec::new(), vec![Vec::new()]),
-            Relation::Scan(operator) => scan::open(m, operator, hints).await?,
-            Relation::Values { columns, rows } => source::values(columns, rows),
-            Relation::Functions { calls, ordinality } => source::functions(m, calls, *ordinality).await?,
-            Relation::Filter(input, condition) => {
-                hints.conditions.push(condition);
-                open(m, input, Hints { is_exact: false, ..hints }).await?.keep_if(condition)
-            }
-            Relation::Map(input, columns) => open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns)),
-            Relation::Project(input, _) => open(m, input, hints.below_map(&[])).await?,
-            Relation::Join(operator) => join::open(m, operator, hints).await?,
-            Relation::Aggregate(input, operator) => {
-                let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
-                let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
-                aggregate::open(input, operator)
-            }
-            Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
-            Relation::Distinct(input, columns) => {
-                let rows = open(m, input, Hints::default()).await?;
-                rows.then(Step::Match(Matcher::new(Rule::Distinct, columns, Some(&**input), m.usage())))
-            }
-            Relation::Sort(input, keys) => sort::open(m, input, keys, hints).await?,
-            Relation::Limit(input, operator) => limit::open(m, input, operator).await?,
-            Relation::Lock(input, locks) => {
-                let hints = Hints { expected_rows: hints.expected_rows, ..Hints::default() };
-                open(m, input, hints).await?.then(Step::Lock(RowLocks::new(input, locks)))
-            }
-            Relation::SetOperation(operator) => sets::operation(m, operator).await?,
-            Relation::With(input, tables) => with(m, input, tables)?,
-            Relation::CommonTableScan { id, columns, .. } => spool::read_common_table(m, *id, columns)?,
-            Relation::Recursion(operator) => sets::recursion(m, operator),
-            Relation::Modify(input, operator) => {
-                let rows = open(m, input, Hints::default()).await?;
-                let rows = modify::locking(m, rows, input, operator).await?;
-                identities::reserving(m, rows, input, operator).then(Step::Modify(operator))
-            }
-        })
-    }))
+        Relation::Project(input, _) => opening(async move { open(m, input, hints.below_map(&[])).await }),
+        Relation::Join(operator) => opening(join::open(m, operator, hints)),
+        Relation::Aggregate(input, operator) => opening(async move {
+            let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
+            let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
+            Ok(aggregate::open(input, operator))
+        }),
+        Relation::Window(input, operator) => opening(window::open(m, input, operator)),
+        Relation::Distinct(input, columns) => opening(async move {
+            let rows = open(m, input, Hints::default()).await?;
+            Ok(rows.then(Step::Match(Matcher::new(Rule::Distinct, columns, Some(&**input), m.usage()))))
+        }),
+        Relation::Sort(input, keys) => opening(sort::open(m, input, keys, hints)),
+        Relation::Limit(input, operator) => opening(limit::open(m, input, operator)),
+        Relation::Lock(input, locks) => {
+            let hints = Hints { expected_rows: hints.expected_rows, ..Hints::default() };
+            opening(async move { Ok(open(m, input, hints).await?.then(Step::Lock(RowLocks::new(input, locks)))) })
+        }
+        Relation::SetOperation(operator) => opening(sets::operation(m, operator)),
+        Relation::With(input, tables) => opened(with(m, input, tables)),
+        Relation::CommonTableScan { id, columns, .. } => opened(spool::read_common_table(m, *id, columns)),
+        Relation::Recursion(operator) => opened(Ok(sets::recursion(m, operator))),
+        Relation::Modify(input, operator) => opening(async move {
+            let rows = open(m, input, Hints::default()).await?;
+            let rows = modify::locking(m, rows, input, operator).await?;
+            Ok(identities::reserving(m, rows, input, operator).then(Step::Modify(operator)))
+        }),
+    }
+}
+
+fn opening<'a, 'm>(future: impl Future<Output = Result<Cursor<'a>>> + Send + 'm) -> Growing<'m, Result<Cursor<'a>>> {
+    Growing(Box::pin(future))
+}
+
+fn opened<'a: 'm, 'm>(result: Result<Cursor<'a>>) -> Growing<'m, Result<Cursor<'a>>> {
+    opening(std::future::ready(result))
 }
 
 /// Returns a cursor that opens the relation when its first row is requested.
