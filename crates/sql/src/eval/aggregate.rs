@@ -408,7 +408,7 @@ impl Running {
         }
     }
 
-    fn add_built_in(&mut self, m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], ty: &Type) -> Result<()> {
+    pub fn add_built_in(&mut self, m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], ty: &Type) -> Result<()> {
         match self {
             Running::BuiltIn { accepts_nulls: false, .. } if arguments.iter().any(Datum::is_null) => {}
             Running::BuiltIn { accumulator, .. } => accumulator.add(&scalar::invocation(m, call, arguments, ty))?,
@@ -440,8 +440,21 @@ impl Running {
         ty: &Type,
     ) -> Result<Datum> {
         match self {
-            Running::BuiltIn { accumulator, .. } => accumulator.finish(&scalar::invocation(m, call, direct, ty)),
+            Running::BuiltIn { .. } => self.finish_built_in(m, call, direct, ty),
             Running::Defined(defined) => Box::pin(defined.finish(m, steps_of(call)?)).await,
+        }
+    }
+
+    pub fn finish_built_in(
+        &mut self,
+        m: &Machine<'_>,
+        call: &FunctionCall,
+        direct: &[Datum],
+        ty: &Type,
+    ) -> Result<Datum> {
+        match self {
+            Running::BuiltIn { accumulator, .. } => accumulator.finish(&scalar::invocation(m, call, direct, ty)),
+            Running::Defined(_) => Err(Error::internal("a user-defined aggregate may have to wait")),
         }
     }
 }

@@ -32,6 +32,7 @@ mod merge_join;
 mod modify;
 mod operators;
 mod percentile;
+mod plain_aggregate;
 mod program;
 mod rescan;
 mod routine;

@@ -7,7 +7,7 @@ use super::lock::RowLocks;
 use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::spool::{self, Spool};
-use super::{aggregate, identities, join, limit, measure, modify, scan, sets, sort, source, window};
+use super::{aggregate, identities, join, limit, measure, modify, plain_aggregate, scan, sets, sort, source, window};
 use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
 use crate::types::Datum;
@@ -86,6 +86,9 @@ pub(super) fn open_unmeasured<'a, 'm>(
         Relation::Aggregate(input, operator) => opening(async move {
             let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
             let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
+            if plain_aggregate::applies(operator) {
+                return Ok(plain_aggregate::open(input, operator));
+            }
             Ok(aggregate::open(input, operator))
         }),
         Relation::Window(input, operator) => opening(window::open(m, input, operator)),
