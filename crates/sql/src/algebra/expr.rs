@@ -24,6 +24,8 @@ pub struct Expr {
     pub position: Position,
     /// See [`Expr::may_wait`].
     may_wait: bool,
+    /// See [`Expr::seems_constant`].
+    seems_constant: bool,
 }
 
 /// The operation of an [`Expr`].
@@ -250,12 +252,18 @@ impl Expr {
     /// Creates an expression.
     pub fn new(kind: ExprKind, ty: impl Into<Type>, position: Position) -> Self {
         let may_wait = !matches!(kind, ExprKind::Constant(_) | ExprKind::Column(_) | ExprKind::Parameter(_));
-        Expr { kind, ty: ty.into(), position, may_wait }
+        let seems_constant = matches!(kind, ExprKind::Constant(_) | ExprKind::Parameter(_));
+        Expr { kind, ty: ty.into(), position, may_wait, seems_constant }
     }
 
     /// Returns false if the expression is known to have no subquery and no call that needs the session.
     pub fn may_wait(&self) -> bool {
         self.may_wait
+    }
+
+    /// Guesses [`Expr::is_constant`] without visiting the operands. The guess can be wrong after one has been replaced.
+    pub(crate) fn seems_constant(&self) -> bool {
+        self.seems_constant
     }
 
     /// Makes [`Expr::may_wait`] exact, also within subqueries. Call this again after replacing an operand.
@@ -268,13 +276,19 @@ impl Expr {
             ExprKind::Call(call) => call.code.is_none(),
             kind => matches!(kind, ExprKind::NextIdentity(_)),
         };
+        let mut seems_constant = match &self.kind {
+            ExprKind::Call(call) => call.function.volatility != Volatility::Volatile,
+            kind => !matches!(kind, ExprKind::Column(_) | ExprKind::Operand),
+        };
         stack::grow(|| {
             self.for_each_operand_mut(&mut |operand| {
                 operand.mark_waiting();
                 may_wait |= operand.may_wait;
+                seems_constant &= operand.seems_constant;
             })
         });
         self.may_wait = may_wait;
+        self.seems_constant = seems_constant && !may_wait;
     }
 
     /// Returns true if the expression has one value throughout a statement, which can be computed without waiting.

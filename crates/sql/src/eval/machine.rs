@@ -2,6 +2,7 @@
 
 use super::backend::{Backend, RowId};
 use super::buffer::{self, Usage, ValueSet};
+use super::constant_cache::ConstantCache;
 use super::cursor::Cursor;
 use super::join::HashedInput;
 use super::memo::Memo;
@@ -47,6 +48,7 @@ pub(super) struct Machine<'a> {
     pub members: BTreeMap<usize, Members>,
     /// The lists of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: BTreeMap<usize, Option<ValueSet>>,
+    pub constants: ConstantCache,
     /// The path of each scan that has been opened, and the number of its runs.
     pub scans: BTreeMap<ScanKey, (Arc<BoundPath<'a>>, u64)>,
     /// The scans that have or may get a temporary index.
@@ -78,6 +80,7 @@ impl<'a> Machine<'a> {
             subqueries: BTreeMap::new(),
             results: BTreeMap::new(),
             value_sets: BTreeMap::new(),
+            constants: ConstantCache::default(),
             idle_cursors: BTreeMap::new(),
             memos: BTreeMap::new(),
             members: BTreeMap::new(),

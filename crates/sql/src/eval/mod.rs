@@ -9,6 +9,7 @@
 mod aggregate;
 mod backend;
 mod buffer;
+mod constant_cache;
 mod cursor;
 mod detached;
 mod evaluator;

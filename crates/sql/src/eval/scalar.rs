@@ -35,6 +35,27 @@ fn operation(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
     Ok(value)
 }
 
+/// Like [`evaluate`], but does not compute a constant operand again for each row.
+#[inline]
+fn operand_of(m: &mut impl Values, parent: &Expr, operand: &Expr) -> Result<Datum> {
+    let is_leaf = matches!(operand.kind, ExprKind::Constant(_) | ExprKind::Parameter(_));
+    if operand.seems_constant() && !is_leaf && !parent.seems_constant() {
+        return cached(m, operand);
+    }
+    evaluate(m, operand)
+}
+
+fn cached(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
+    if let Some(value) = m.constants().and_then(|cache| cache.get(expr)) {
+        return Ok(value.clone());
+    }
+    let value = evaluate(m, expr)?;
+    if let Some(cache) = m.constants() {
+        cache.offer(expr, &value);
+    }
+    Ok(value)
+}
+
 /// Evaluates the most common condition without copying its operands. Returns `None` for any other call, and for NULL.
 fn compare_integers(m: &impl Values, call: &FunctionCall) -> Option<bool> {
     let integer = |operand: &Expr| {
@@ -109,12 +130,12 @@ fn compound(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
             invoke(m, call, &[only], &expr.ty)
         }
         ExprKind::Call(call) if let [left, right] = call.arguments.as_slice() => {
-            let operands = [evaluate(m, left)?, evaluate(m, right)?];
+            let operands = [operand_of(m, expr, left)?, operand_of(m, expr, right)?];
             m.count_value(&operands[0])?;
             invoke(m, call, &operands, &expr.ty)
         }
         _ => {
-            let values = expr.operands().into_iter().map(|operand| evaluate(m, operand));
+            let values = expr.operands().into_iter().map(|operand| operand_of(m, expr, operand));
             values.collect::<Result<Vec<_>>>().and_then(|values| combine(m, expr, &values))
         }
     }

@@ -1,6 +1,7 @@
 //! What an expression that does not wait can read: the state of a running statement, or only parameters.
 
 use super::buffer::ValueSet;
+use super::constant_cache::ConstantCache;
 use super::machine::{INTERRUPT_BYTES, Machine, processed_bytes};
 use crate::algebra::ColumnId;
 use crate::functions::Environment;
@@ -26,6 +27,9 @@ pub(super) trait Values {
 
     /// Returns `None` if an expression is evaluated only once, so that hashing a list would not pay.
     fn value_sets(&mut self) -> Option<&mut ValueSets>;
+
+    /// Returns `None` if an expression is evaluated only once.
+    fn constants(&mut self) -> Option<&mut ConstantCache>;
 
     /// See [`Machine::count_operands`].
     fn count_operands(&mut self, operands: usize);
@@ -60,6 +64,10 @@ impl Values for Machine<'_> {
 
     fn value_sets(&mut self) -> Option<&mut ValueSets> {
         Some(&mut self.value_sets)
+    }
+
+    fn constants(&mut self) -> Option<&mut ConstantCache> {
+        Some(&mut self.constants)
     }
 
     fn count_operands(&mut self, operands: usize) {
@@ -108,6 +116,10 @@ impl Values for Parameters<'_, '_> {
     }
 
     fn value_sets(&mut self) -> Option<&mut ValueSets> {
+        None
+    }
+
+    fn constants(&mut self) -> Option<&mut ConstantCache> {
         None
     }
 
