@@ -106,6 +106,24 @@ async fn work_of_the_last_run_decides_whether_a_statement_runs_inline() -> TestR
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lookups_in_catalogs_and_short_arrays_run_inline() -> TestResult {
+    let (server, _client) = server_with_table().await?;
+    let mut session = connect(&server).await?;
+    for (sql, is_short) in [
+        ("SELECT attname FROM pg_attribute WHERE attrelid = 't'::regclass", true),
+        ("SELECT count(*) FROM pg_attribute", false),
+        ("SELECT count(*) FROM generate_series(1, 100) i WHERE ARRAY[i, 0] @> ARRAY[0]", true),
+        ("SELECT count(*) FROM generate_series(1, 100) i WHERE jsonb_build_array(i, 0) @> '[0]'", true),
+    ] {
+        let prepared = prepare(&mut *session, sql).await?;
+        session.execute(&prepared, Vec::new()).await?;
+        session.sync(false).await?;
+        assert_eq!(session.can_execute_inline(&prepared), is_short, "{sql}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unsupported_session_statements_are_rejected() -> TestResult {
     let (_server, mut client) = server_with_table().await?;
     client.run("PREPARE p (bigint) AS SELECT $1").await?;

@@ -281,6 +281,11 @@ impl SystemTable {
         Some((scope, cost))
     }
 
+    /// Returns true if the rows come from this node's memory.
+    pub fn is_local(&self) -> bool {
+        !matches!(self.rows, RowGenerator::Fallible(_) | RowGenerator::Remote(_))
+    }
+
     /// Generates the rows, each with a value for every column.
     ///
     /// # Errors

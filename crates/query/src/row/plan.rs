@@ -299,7 +299,7 @@ impl RowPlan {
 
     /// Returns true if the next run is unlikely to delay the other connections of its thread.
     pub fn is_likely_short(&self) -> bool {
-        self.is_always_short || (self.sources.are_all_stored() && self.history.is_likely_short())
+        self.is_always_short || (self.sources.count_their_effort() && self.history.is_likely_short())
     }
 
     /// Returns false if only the row executor keeps the guarantees of the statement's routines, triggers or policies.

@@ -122,6 +122,11 @@ impl Sources {
         self.tables.values().all(|(source, _)| matches!(source, Source::Table(_) | Source::Fragment(..)))
     }
 
+    /// Returns true if the [effort](atoll_model::effort) of a run includes that of producing the rows of all tables.
+    pub(super) fn count_their_effort(&self) -> bool {
+        !self.tables.values().any(|(source, _)| matches!(source, Source::Broker(_) | Source::Input))
+    }
+
     pub(super) fn has_system_table(&self) -> bool {
         self.tables.values().any(|(source, _)| matches!(source, Source::System(_)))
     }

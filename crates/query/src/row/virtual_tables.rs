@@ -17,6 +17,9 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The effort for each unit of a [lookup's cost](SystemTable::scope).
+const STEPS_PER_ROW: u64 = 16;
+
 type GeneratedRows = Shared<BoxFuture<'static, Result<Arc<SystemRows>>>>;
 
 /// The scans of system tables in one statement, by object ID and columns.
@@ -49,10 +52,15 @@ impl SystemTables {
         let rows = match may_look_up.then(|| table.scope(&plan.catalog, plan.identity.database, &request)).flatten() {
             Some((scope, cost)) => {
                 scans.lookup_cost += cost;
+                effort::add_steps(if table.is_local() { cost as u64 * STEPS_PER_ROW } else { effort::MILLISECOND });
                 generate(table, oid, columns.clone(), scope, plan, cx)
             }
             None => {
-                let generate_all = || generate(table, oid, columns.clone(), Scope::default(), plan, cx);
+                let generate_all = || {
+                    // The work depends on the catalog or on other nodes, so the statement is not short.
+                    effort::add_steps(effort::MILLISECOND);
+                    generate(table, oid, columns.clone(), Scope::default(), plan, cx)
+                };
                 scans.all_rows.get_or_insert_with(generate_all).clone()
             }
         };
@@ -70,8 +78,6 @@ fn generate(
     plan: &RowPlan,
     cx: &RunContext,
 ) -> GeneratedRows {
-    // The work depends on the catalog or on other nodes, so a routine that reads a system table is not short.
-    effort::add_steps(effort::MILLISECOND);
     let rights = cx.session.latest_catalog();
     let visible = plan.definitions.visible_part(&plan.identity, || rights.clone());
     let definitions = visible.unwrap_or_else(|| plan.definitions.clone());

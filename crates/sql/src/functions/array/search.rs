@@ -5,6 +5,7 @@
 use super::build::list;
 use crate::catalog::TypeId;
 use crate::functions::Environment;
+use crate::functions::pattern::interrupt::InterruptTimer;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Array, Datum};
 use atoll_model::{Error, ErrorKind, Result};
@@ -87,8 +88,10 @@ fn replace(array: &Array, old: &Datum, new: &Datum) -> Result<Array> {
 /// Returns true if some element of `array` occurs in `other` (if `occurring`), or is missing from it (otherwise).
 fn has_element(array: &Array, occurring: bool, other: &Array, environment: &dyn Environment) -> Result<bool> {
     array.require_equality()?;
+    let mut timer = InterruptTimer::new(environment);
+    let searched_bytes: usize = other.elements().iter().map(Datum::memory_size).sum();
     for element in array.elements() {
-        environment.check_interrupt()?;
+        timer.tick(searched_bytes)?;
         if occurs(element, other)? == occurring {
             return Ok(true);
         }

@@ -11,10 +11,13 @@ use crate::types::{Array, Datum, Jsonb};
 use atoll_model::{Error, Result};
 use smol_str::SmolStr;
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::HashSet;
 
 /// The maximum number of keys for each of which `?|` and `?&` search an array. More keys use a hash set.
 const MAX_ARRAY_SEARCHES: usize = 8;
+/// The number of elements that `@>` searches for before it checks for interrupts. A check counts as long work.
+const UNCHECKED_SEARCHES: usize = 4;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -149,7 +152,12 @@ fn array_length(kind: Kind, items: usize) -> Result<i32> {
 }
 
 fn contains(call: &Call<'_>, outer: &Jsonb, inner: &Jsonb) -> Result<bool> {
-    order::contains(Cursor::new(outer), inner, &|| call.environment.check_interrupt())
+    let searches = Cell::new(0);
+    let check_interrupt = || {
+        searches.set(searches.get() + 1);
+        if searches.get() > UNCHECKED_SEARCHES { call.environment.check_interrupt() } else { Ok(()) }
+    };
+    order::contains(Cursor::new(outer), inner, &check_interrupt)
 }
 
 /// Returns true if `key` is a key of an object, a string in an array, or the string itself.
