@@ -109,6 +109,12 @@ impl CachedEntries {
         let position = if reverse { self.positions.next_back() } else { self.positions.next() };
         self.entries.as_ref()?.get(position?).cloned()
     }
+
+    /// Discards the entries whose keys precede `key`.
+    pub(super) fn skip_below(&mut self, key: &[u8]) {
+        let remaining = self.entries.as_ref().and_then(|entries| entries.get(self.positions.clone()));
+        self.positions.start += remaining.map_or(0, |entries| entries.partition_point(|(own, _)| own[..] < *key));
+    }
 }
 
 impl RangeCache {
@@ -373,6 +379,22 @@ mod tests {
                 actual.push((key.to_vec(), value.payload()[0]));
             }
             assert_eq!(actual, expected, "{prefix:?}");
+        }
+        check_skips(view, model, random)
+    }
+
+    /// Skips ahead between the steps of a scan, within its cached entries and beyond them.
+    fn check_skips(view: &View, model: &Model, random: &mut SmallRng) -> Result<()> {
+        let prefix = [0_u8, 0, 0, 1, 0, 0];
+        let mut scan = view.scan_prefix(&prefix, false);
+        let mut expected: Vec<Vec<u8>> = model.keys().filter(|key| key.starts_with(&prefix)).cloned().collect();
+        for _ in 0..4 {
+            let target = random_key(random);
+            if scan.skip_cached(&target) {
+                expected.retain(|key| key.as_slice() >= target.as_slice());
+            }
+            let actual = scan.next().transpose()?.map(|(key, _)| key.to_vec());
+            assert_eq!(actual, (!expected.is_empty()).then(|| expected.remove(0)), "{target:?}");
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! owns its sources, so it can outlive the transaction and move to another thread. Test: `model::behaves_as_a_map`.
 
 use super::cursor::{self, Entries};
-use super::keys::is_empty;
+use super::keys::{MAX_KEY, is_empty};
 use super::load::Merge;
 use super::range_cache::{self, CachedEntries, Recording};
 use super::site_writes::{SiteWriteSet, spill_read_error};
@@ -71,6 +71,26 @@ impl Scan {
             bounds => Base::Tree(cursor::open(space, snapshot, bounds, reverse), None),
         };
         Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None }
+    }
+
+    /// Returns true if the scan is ascending, and takes all its entries from the range cache at present.
+    pub(crate) fn is_cached(&self) -> bool {
+        matches!(self.base, Base::Cached(..)) && !self.reverse && self.overlay.is_none() && self.own_writes.is_none()
+    }
+
+    /// Moves a [cached](Scan::is_cached) scan past the keys that precede `key`. Returns false for any other scan.
+    pub(crate) fn skip_cached(&mut self, key: &[u8]) -> bool {
+        let may_skip = self.is_cached() && key.len() <= MAX_KEY;
+        match &mut self.base {
+            Base::Cached(entries, keys, _) if may_skip => {
+                entries.skip_below(key);
+                if keys.start[..] < *key {
+                    keys.start = Slice::new(key);
+                }
+                true
+            }
+            _ => false,
+        }
     }
 
     fn committed(&mut self) -> Option<Result<(Slice, Slice)>> {

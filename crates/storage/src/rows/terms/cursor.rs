@@ -95,10 +95,18 @@ impl Cursor {
         Ok(())
     }
 
+    fn precedes(&self, target: &[u8]) -> bool {
+        self.entry.as_ref().is_some_and(|entry| *entry.key < *target)
+    }
+
     /// Moves forward to the first entry whose key does not precede `target`. Returns the cost, in steps.
     pub(super) fn seek(&mut self, target: &[u8]) -> Result<usize> {
+        if self.precedes(target) && self.scan.as_mut().is_some_and(|scan| scan.skip_cached(target)) {
+            self.step()?;
+            return Ok(if self.scan.as_ref().is_some_and(Scan::is_cached) { 1 } else { SEEK_COST });
+        }
         let mut steps = 0;
-        while self.scan.is_none() || self.entry.as_ref().is_some_and(|entry| *entry.key < *target) {
+        while self.scan.is_none() || self.precedes(target) {
             if self.scan.is_none() || steps == self.max_steps {
                 if steps > 0 {
                     self.max_steps = (steps / 2).max(MIN_STEPS);
