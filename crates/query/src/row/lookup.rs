@@ -75,16 +75,7 @@ impl KeyLookup {
         if !is_by_key || has_address || !table.is_placed_by_key() {
             return None;
         }
-        let value_at = |position: &usize| {
-            let ty = &Some(&table.table.columns[*position]).filter(|column| schema::is_searchable(column))?.ty;
-            request.restrictions.iter().find_map(|(index, restriction)| match restriction {
-                Restriction::OneOf(values) if table.visible.get(*index) == Some(position) && values.len() == 1 => {
-                    datums::equal_stored(&values[0], ty)
-                }
-                _ => None,
-            })
-        };
-        let key: Vec<Value> = table.key.iter().map(value_at).collect::<Option<_>>()?;
+        let key = requested_key(table, request)?;
         let fragment = table.fragment(table.fragments_of(&key).next()?);
         // On another server, a lock reports a concurrent change only for a row that was scanned.
         if request.identifies_rows && (cx.is_external(&table.table) || cx.is_remote(&fragment)) {
@@ -107,6 +98,20 @@ impl KeyLookup {
     }
 }
 
+/// Returns the primary key, if the restrictions give each of its columns one value.
+fn requested_key(table: &StoredTable, request: &ScanRequest<'_>) -> Option<Vec<Value>> {
+    let value_at = |position: &usize| {
+        let ty = &Some(&table.table.columns[*position]).filter(|column| schema::is_searchable(column))?.ty;
+        request.restrictions.iter().find_map(|(index, restriction)| match restriction {
+            Restriction::OneOf(values) if table.visible.get(*index) == Some(position) && values.len() == 1 => {
+                datums::equal_stored(&values[0], ty)
+            }
+            _ => None,
+        })
+    };
+    table.key.iter().map(value_at).collect()
+}
+
 #[dyn_async]
 impl TableRows for KeyLookup {
     fn sorted_prefix(&self) -> usize {
@@ -119,6 +124,18 @@ impl TableRows for KeyLookup {
 
     fn is_finished(&self) -> bool {
         self.key.is_none()
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.key = None;
+        true
+    }
+
+    fn rebind(&mut self, request: &ScanRequest<'_>) -> bool {
+        let stored = &self.table.stored;
+        let is_in_same_fragment = |key: &Vec<Value>| stored.fragments_of(key).next() == Some(self.fragment.position);
+        self.key = requested_key(stored, request).filter(is_in_same_fragment);
+        self.key.is_some()
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
