@@ -135,7 +135,8 @@ impl TableScan {
             count if is_merged => (MAX_MERGED_ROWS / count).min(MAX_BATCH_ROWS),
             _ => MAX_BATCH_ROWS,
         };
-        let has_short_batches = !is_remote && !is_mixed && (index.is_some() || route.fixed_columns > 0);
+        let has_short_batches =
+            !is_remote && !is_mixed && (index.is_some() || route.fixed_columns > 0 || order.is_some());
         // An incremental sort needs one further row, to see that no more are tied.
         let batch_size = match expected_rows
             .map(|rows| if is_merged && !is_remote { rows.min(rows / parts.len() * 2 + 1) } else { rows })
