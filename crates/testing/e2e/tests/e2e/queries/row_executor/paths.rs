@@ -36,7 +36,7 @@ fn create_events(client: &mut Client, layout: &str) {
 }
 
 /// Queries with a part of their plan, and the most rows that they may read in one fragment.
-const QUERIES: [(&str, &str, u64); 42] = [
+const QUERIES: [(&str, &str, u64); 45] = [
     // Keys, lists and ranges.
     ("SELECT note FROM events WHERE id = 7 AND id > 7", "events_pkey", 1),
     ("SELECT note FROM events WHERE id = ANY ('{2900,5,NULL,5,1200,9999}') ORDER BY id DESC", "events_pkey", 3),
@@ -83,7 +83,7 @@ const QUERIES: [(&str, &str, u64); 42] = [
     ("SELECT note FROM events WHERE a = 7 AND b = 7 ORDER BY note", "by_a, by_b", 290),
     ("SELECT note FROM events WHERE price = 12.34 ORDER BY id", "by_kind", 10),
     // Extremes.
-    ("SELECT min(id), max(id) FROM events", "Backward", 40),
+    ("SELECT min(id), max(id) FROM events", "Backward", 10),
     ("SELECT max(score), min(at), max(upper(name)) FROM events", "by_upper", 60),
     ("SELECT max(score) FROM events", "by_score", 10),
     ("SELECT min(price), max(price) FROM events WHERE kind = 1 AND note <> 'note 1'", "by_kind", 10),
@@ -100,6 +100,24 @@ const QUERIES: [(&str, &str, u64); 42] = [
          WHERE id BETWEEN 269 AND 272 ORDER BY id",
         "by_kind",
         3100,
+    ),
+    (
+        "SELECT (SELECT note FROM events WHERE id > e.a ORDER BY id OFFSET 70 LIMIT 1) FROM events e
+         WHERE id BETWEEN 21 AND 25 ORDER BY id",
+        "events_pkey",
+        900,
+    ),
+    (
+        "SELECT ARRAY(SELECT id FROM events WHERE owner = ANY (ARRAY[e.a + 1, e.a + 1 + e.id / 6 % 2])
+         ORDER BY at, id LIMIT 3) FROM events e WHERE id BETWEEN 1 AND 18 ORDER BY id",
+        "by_owner",
+        400,
+    ),
+    (
+        "SELECT (SELECT ARRAY[count(*) FILTER (WHERE b > 2 + 3), sum(b)] FROM events WHERE owner = nullif(e.a, 4))
+         FROM events e WHERE id BETWEEN 1 AND 20 ORDER BY id",
+        "by_owner",
+        250,
     ),
     ("SELECT id FROM events WHERE owner = 7 ORDER BY at LIMIT 2 FOR UPDATE", "by_owner", 10),
     ("SELECT note FROM events WHERE tags && '{3,4}' AND kind = 1 ORDER BY id", "by_tags", 60),
