@@ -517,7 +517,8 @@ impl Branch for EmbeddedBranch {
         let Some(past) = self.past_view(&space, replica) else {
             return codec.get(&self.txn, &space, replica.fragment.0, key);
         };
-        let view = self.open_past(past).await?;
+        // The future of every lookup would otherwise have room for this wait.
+        let view = Box::pin(self.open_past(past)).await?;
         codec.get_in_view(&view, replica.fragment.0, key)
     }
 
