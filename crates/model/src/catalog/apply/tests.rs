@@ -7,6 +7,7 @@ mod access;
 mod default_groups;
 mod default_sites;
 mod exact_types;
+mod families;
 mod groups;
 mod incremental;
 mod losses;

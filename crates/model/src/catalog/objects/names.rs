@@ -104,7 +104,7 @@ impl Table {
     }
 
     /// Returns the names of the given columns.
-    pub(crate) fn column_names(&self, ids: &[ColumnId]) -> Vec<&str> {
+    pub fn column_names(&self, ids: &[ColumnId]) -> Vec<&str> {
         ids.iter().filter_map(|id| self.position(*id)).map(|p| self.columns[p].name.as_str()).collect()
     }
 

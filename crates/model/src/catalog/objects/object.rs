@@ -139,6 +139,9 @@ pub struct NewLayout {
     pub primary_key: Option<(Option<String>, Vec<String>)>,
     /// All secondary indexes.
     pub indexes: Vec<NewIndex>,
+    /// True if the whole key replaces a [chosen shard key](crate::Families::has_chosen_key).
+    #[serde(default)]
+    pub resets_shard_key: bool,
 }
 
 /// Descriptions that have no effect on queries.

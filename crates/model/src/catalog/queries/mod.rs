@@ -18,19 +18,23 @@ macro_rules! queries {
     };
 }
 
+mod families;
 mod logging;
 mod lookups;
 mod objects;
 mod placement;
 mod routes;
 mod security;
+mod shard_keys;
 pub(super) mod tags;
 mod texts;
 
+pub use families::{Families, Family, FamilyId, FamilyMember, Realignment};
 pub use logging::Logging;
 pub use lookups::Tags;
 pub use objects::Objects;
 pub use placement::Placement;
 pub use routes::Routes;
 pub use security::Security;
+pub use shard_keys::{ShardKey, ShardKeys};
 pub use texts::{StoredTexts, Texts};

@@ -11,7 +11,7 @@
 //! *Unspread tables*: default tables that have a single fragment, in the *home group* of their database. A transaction
 //! on such tables involves only that group. To *spread* a table is to give it hash fragments in all default groups.
 //!
-//! Invariant: a table spreads at most once, and never after a statement has chosen its layout.
+//! Invariant: a table never spreads after a statement has chosen its layout.
 
 use super::tags;
 use crate::catalog::objects::tables::layout::can_mark_stale;
@@ -79,7 +79,10 @@ impl<'a> Placement<'a> {
 
     /// Returns the default groups that receive new fragments, in the order of their nodes. The groups of drained and
     /// replaced nodes are used only if no other is left.
-    pub(crate) fn groups_for_new_fragments(self) -> Result<Vec<SiteId>> {
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if there is no default group.
+    pub fn groups_for_new_fragments(self) -> Result<Vec<SiteId>> {
         let has_own_member = |group: &&Site| {
             let node = group.default_for().filter(|node| !self.catalog.cluster_settings.drained_nodes.contains(node));
             node.is_some()

@@ -191,7 +191,10 @@ fn drop_one(binder: &Binder<'_>, object: &ObjectId, bound: &mut BoundDdl) -> Res
         }
         (ObjectId::Constraint(_, name), Some(_)) => alter_table(TableChange::DropConstraint { name }),
         (ObjectId::Constraint(_, name), None) => alter_type(TypeChange::DropCheck(name)),
-        (ObjectId::Column(_, column), Some(_)) => {
+        (ObjectId::Column(_, column), Some(table)) => {
+            if rebuild::is_in_chosen_key(binder, table, column) {
+                rebuild::reset_shard_key(binder, table, bound);
+            }
             alter_table(TableChange::DropColumn { name: column_name(column), cascade: true })
         }
         (ObjectId::Column(_, column), None) => alter_type(TypeChange::DropAttribute(column_name(column))),

@@ -224,7 +224,8 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
         TableAction::DropColumn { name, cascade, .. } => {
             let column = [object::column(binder.catalog, table.id, name)?];
             // If CASCADE would not help, as for a partition key, report that instead of the dependents.
-            if table.position_of(name).is_some_and(|position| !table.key_positions().contains(&position)) {
+            let needs_rewrite = |id| table.key.contains(&id) || rebuild::is_in_chosen_key(binder, table, id);
+            if table.position_of(name).is_some_and(|position| !needs_rewrite(table.columns[position].id)) {
                 let change = TableChange::DropColumn { name: name.to_string(), cascade: true };
                 binder.catalog.apply(&CatalogCommand::AlterTable { table: table.name.clone(), change })?;
             }

@@ -8,7 +8,8 @@ use crate::ddl::clauses::types;
 use crate::ddl::names::column_names;
 use crate::ddl::{Binder, BoundDdl, CopyRole, DdlStep, table_name};
 use atoll_model::{
-    CatalogCommand, Column, NewColumn, NewLayout, NewTable, ObjectCommand, RelationName, Result, Table, choose_name,
+    CatalogCommand, Column, ColumnId, NewColumn, NewLayout, NewTable, ObjectCommand, RelationName, Result, Table,
+    choose_name,
 };
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, Expr, Insert, Overriding};
@@ -19,6 +20,7 @@ pub(crate) fn layout_of(table: &Table) -> NewLayout {
         columns: vec![],
         primary_key: table.primary_key.clone().map(|name| (Some(name), column_names(table, &table.key))),
         indexes: table.declared_indexes().map(|index| table.new_index(index)).collect(),
+        resets_shard_key: false,
     }
 }
 
@@ -103,6 +105,16 @@ pub(crate) fn set_primary_key(
         bound,
     );
     Ok(())
+}
+
+/// Returns true if a column cannot be dropped until [`reset_shard_key`] has run.
+pub(crate) fn is_in_chosen_key(binder: &Binder<'_>, table: &Table, column: ColumnId) -> bool {
+    binder.catalog.families().has_chosen_key(table) && table.fragmentation.columns().contains(&column)
+}
+
+/// Replaces the shard key that Atoll has chosen with the table's whole key.
+pub(crate) fn reset_shard_key(binder: &Binder<'_>, table: &Table, bound: &mut BoundDdl) {
+    rebuild(binder, table, NewLayout { resets_shard_key: true, ..layout_of(table) }, &[], CopyRole::Owner, bound);
 }
 
 /// Moves the indexes that directly follow a rebuild into its layout. That saves a scan, and a MySQL site cannot index a

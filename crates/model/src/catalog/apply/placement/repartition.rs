@@ -108,7 +108,8 @@ fn switch_to_targets(catalog: &mut Catalog, id: RelationId) -> Result<()> {
     table.repartitioning.generation += 1;
     let undoable = &mut table.repartitioning.by_load;
     undoable.retain(|bounds| targets.iter().all(|target| target.bounds != *bounds));
-    if by_load && sources.len() == 1 && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
+    let is_split = sources.len() == 1 && targets.len() > 1;
+    if by_load && is_split && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
         undoable.push(old.fragments[first].bounds.clone());
         undoable.drain(..undoable.len().saturating_sub(limits::MAX_FRAGMENTS));
     }

@@ -2,7 +2,7 @@
 //! are the new fragments that replace the source fragments. Salting spreads the rows of one hot key over several
 //! fragments, called buckets.
 //!
-//! Invariants, except for a move, which names its site:
+//! Invariants, except for a move, which names its site, and a split that follows the table's [family](crate::Family):
 //! - The first target fragment stays on the sites of the first source fragment.
 //! - The rows of a fragment declared with `PARTITION OF` stay on the declared sites.
 //! - Other targets use site sets that the table already uses. They therefore have as many replicas as the table's other
@@ -74,9 +74,15 @@ pub(super) fn plan_repartition(
             check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
         }
     }
-    let mut sites = choose_target_sites(catalog, table, sources[0], targets.len(), down_sites).into_iter();
-    let targets =
-        targets.into_iter().zip(&mut sites).map(|((bounds, name), sites)| PlannedTarget { bounds, name, sites });
+    let family_groups = match operation {
+        RepartitionOp::Split { .. } => catalog.families().groups_of_halves(table, &table.fragments[sources[0]]),
+        _ => None,
+    };
+    let sites = match family_groups {
+        Some(groups) => groups.into_iter().map(|group| vec![group]).collect(),
+        None => choose_target_sites(catalog, table, sources[0], targets.len(), down_sites),
+    };
+    let targets = targets.into_iter().zip(sites).map(|((bounds, name), sites)| PlannedTarget { bounds, name, sites });
     Ok(RepartitionPlan { targets: targets.collect(), sources })
 }
 

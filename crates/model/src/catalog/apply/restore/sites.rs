@@ -126,7 +126,7 @@ impl<'a> Placer<'a> {
         let source = self.source;
         let Some(old) = source.allocations.get(&table.id) else { return Allocation::new(vec![], 1) };
         if old.on_default_groups && self.target.catalog.sites.default_groups().next().is_some() {
-            return Allocation { may_spread: old.may_spread, ..Allocation::DEFAULT_GROUPS };
+            return Allocation { may_spread: old.may_spread, family: old.family, ..Allocation::DEFAULT_GROUPS };
         }
         // A site that stores no rows need not exist.
         let sites = distinct(old.sites.iter().filter_map(|site| self.map(*site).ok()).collect());

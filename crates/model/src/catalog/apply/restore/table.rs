@@ -6,8 +6,9 @@
 use crate::catalog::apply::user_types;
 use crate::catalog::objects::names;
 use crate::{
-    Catalog, Collation, CollationRef, DatabaseId, Error, ErrorKind, FragmentBounds, Fragmentation, Generated,
-    NamedObject, RelationId, RelationName, Result, Sequence, Table, TypeCommand, TypeKind, TypeRef, multirange_oid,
+    Allocation, Catalog, Collation, CollationRef, DatabaseId, Error, ErrorKind, FragmentBounds, Fragmentation,
+    Generated, NamedObject, RelationId, RelationName, Result, Sequence, Table, TypeCommand, TypeKind, TypeRef,
+    multirange_oid,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -93,7 +94,10 @@ pub(super) fn install(
     }
     importer.copy_owner(old_id, id);
     let catalog = importer.catalog;
-    catalog.allocations.extend(source.allocations.get(&old_id).map(|allocation| (id, allocation.clone())));
+    if let Some(old) = source.allocations.get(&old_id) {
+        // In its old family, the copy would lead the other tables back to the groups of the backup.
+        catalog.allocations.insert(id, Allocation { family: old.family.and(Some(id)), ..old.clone() });
+    }
     catalog.comments.extend(source.comments.get(&old_id).map(|comments| (id, comments.clone())));
     // Without policies, row-level security hides all rows, so that a later GRANT exposes none by accident.
     catalog.row_security.get_or_default(id).enabled = source.row_security.get(&old_id).is_some_and(|s| s.enabled);

@@ -45,7 +45,8 @@ pub(crate) fn create_table(catalog: &mut Catalog, new: &NewTable) -> Result<()> 
     let sites = catalog.placement().sites_named(&new.sites)?;
     let allocation = if catalog.placement().places_on_default_groups(new) {
         let may_spread = new.may_start_unspread && catalog.placement().starts_tables_together();
-        Allocation { may_spread, ..Allocation::DEFAULT_GROUPS }
+        let family = (new.may_start_unspread && !may_spread).then_some(table.id);
+        Allocation { may_spread, family, ..Allocation::DEFAULT_GROUPS }
     } else {
         Allocation::new(sites, new.replicas)
     };

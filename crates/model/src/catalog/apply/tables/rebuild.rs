@@ -9,8 +9,8 @@ use super::foreign_keys::check_key_types;
 use super::{columns, create, fragments, indexes};
 use crate::catalog::apply::errors;
 use crate::{
-    Catalog, Column, ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, NamedObject, NewColumn,
-    NewLayout, RelationId, RelationName, Replication, Result, SIBLINGS_COLUMN, Table, Value,
+    Allocation, Catalog, Column, ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, NamedObject,
+    NewColumn, NewLayout, RelationId, RelationName, Replication, Result, SIBLINGS_COLUMN, ShardKey, Table, Value,
 };
 use std::sync::Arc;
 
@@ -61,6 +61,9 @@ pub(crate) fn begin_rebuild(
     }
     create::add_key(catalog, &mut new, layout.primary_key.as_ref())?;
     layout.indexes.iter().try_for_each(|index| indexes::add_index(&mut catalog.names, &mut new, index))?;
+    if catalog.families().has_chosen_key(&old) && (layout.resets_shard_key || !suits_shard_key(catalog, &new)) {
+        replace_chosen_key(catalog, &old, &mut new);
+    }
     adapt_fragmentation(catalog, &old, &mut new, &changed)?;
     for fragment in &mut new.fragments {
         fragment.id = FragmentId(catalog.fresh_id()?);
@@ -75,6 +78,20 @@ pub(crate) fn begin_rebuild(
     catalog.names.insert(staging.clone(), NamedObject::Table(id));
     catalog.tables.insert(id, Arc::new(new));
     Ok(())
+}
+
+/// Returns true if Atoll could have chosen the shard key of a rebuilt table.
+fn suits_shard_key(catalog: &Catalog, table: &Table) -> bool {
+    let columns = table.fragmentation.columns();
+    catalog.shard_keys().is_usable(ShardKey { table, columns })
+        && (table.has_hidden_key() || table.key.starts_with(columns))
+}
+
+/// Shards a table by its whole key again. A shard key on which a statement has relied stays, like a declared one.
+fn replace_chosen_key(catalog: &Catalog, old: &Table, new: &mut Table) {
+    if !old.fragments.are_salted() && catalog.tags().derived_from(old.id).is_empty() {
+        new.fragmentation = Fragmentation::Hash(new.key.clone());
+    }
 }
 
 /// Lets default fragmentation follow the key. Rejects changes that would invalidate bounds or co-location.
@@ -160,6 +177,10 @@ pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging
         ..(*staging).clone()
     });
     catalog.tables.insert(id, new.clone());
+    let allocation = catalog.allocations.get(&id).filter(|own| own.family.is_some()).cloned();
+    if let Some(allocation) = allocation.filter(|_| new.fragmentation != old.fragmentation) {
+        catalog.allocations.insert(id, Allocation { family: Some(id), ..allocation });
+    }
     for child in catalog.tags().derived_from(id) {
         let mut child = (*child).clone();
         for fragment in &mut child.fragments {

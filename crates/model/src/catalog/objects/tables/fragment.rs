@@ -1,6 +1,8 @@
 //! Fragments, their replicas, and the state of the changes to them that are in progress.
 
-use crate::{CatalogVersion, FragmentBounds, FragmentId, Fragmentation, LeaderlessOptions, Revision, SiteId};
+use crate::{
+    CatalogVersion, FragmentBounds, FragmentId, Fragmentation, LeaderlessOptions, RelationId, Revision, SiteId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -85,16 +87,20 @@ pub struct Allocation {
     /// [`Placement::is_unspread`](crate::Placement::is_unspread).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_spread: bool,
+    /// The founder of the table's [family](crate::Family), if Atoll chooses its shard key. Release 0.4.0 discards this,
+    /// and the table then keeps its layout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub family: Option<RelationId>,
 }
 
 impl Allocation {
     /// The allocation of a default table.
     pub const DEFAULT_GROUPS: Allocation =
-        Allocation { sites: Vec::new(), replicas: 1, on_default_groups: true, may_spread: false };
+        Allocation { sites: Vec::new(), replicas: 1, on_default_groups: true, may_spread: false, family: None };
 
     /// Creates an allocation to the given sites, or to all embedded sites if there are none.
     pub fn new(sites: Vec<SiteId>, replicas: u32) -> Self {
-        Allocation { sites, replicas, on_default_groups: false, may_spread: false }
+        Allocation { sites, replicas, on_default_groups: false, may_spread: false, family: None }
     }
 }
 

@@ -6,8 +6,8 @@
 //! Invariant: a group of co-located tables has at most one of the two in progress.
 
 use crate::{
-    Fragment, FragmentId, NewFragment, NewFragmentation, OnReplicaDown, ReplicaChange, Replication, SiteId, Table,
-    TargetLayout,
+    ColumnId, Fragment, FragmentBounds, FragmentId, NewFragment, NewFragmentation, OnReplicaDown, RelationId,
+    ReplicaChange, Replication, SiteId, Table, TargetLayout,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,9 +37,12 @@ pub struct LayoutRequest {
     pub group: BTreeMap<String, String>,
     /// The behavior of writes while a replica's site is down.
     pub on_replica_down: Option<OnReplicaDown>,
-    /// Set if the request spreads an unspread table. It then fails for any other table.
+    /// Set if the request spreads a table. It then fails if a statement has chosen the table's layout.
     #[serde(default)]
     pub spread: Option<SpreadCause>,
+    /// The layout that Atoll has chosen. Without one, only an unspread table can spread, by its whole key.
+    #[serde(default)]
+    pub plan: Option<SpreadPlan>,
     /// Unavailable sites, which are the last choice for a replica.
     pub down_sites: Vec<SiteId>,
 }
@@ -137,6 +140,16 @@ impl Table {
         self.repartitioning.in_progress.as_ref().is_some_and(|change| change.by_load && change.layout.is_some())
     }
 
+    /// Returns true while an unspread table moves with its database, to relieve a node.
+    pub fn is_moving_automatically(&self) -> bool {
+        self.is_moving_by_repartition() && self.repartitioning.in_progress.as_ref().is_some_and(|change| change.by_load)
+    }
+
+    /// Returns true if the change in progress was not requested, and must therefore not disturb clients.
+    pub fn yields_to_clients(&self) -> bool {
+        self.is_spreading_automatically() || self.is_moving_automatically()
+    }
+
     /// Returns the prefix of the fragment names that an unspread table will have. Renaming a table does not change it.
     pub(crate) fn spread_prefix(&self) -> &str {
         self.fragments.first().and_then(|only| only.name.strip_suffix("_0")).unwrap_or(self.name.as_str())
@@ -150,6 +163,17 @@ pub enum SpreadCause {
     Statement,
     /// The background job has chosen the table. The change yields to all statements.
     Automatic,
+}
+
+/// The shard key and the fragments that Atoll has chosen for a table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SpreadPlan {
+    /// The shard key.
+    pub key: Vec<ColumnId>,
+    /// The founder of the table's [family](crate::Family).
+    pub family: RelationId,
+    /// The bounds and the default group of each hash fragment.
+    pub fragments: Vec<(FragmentBounds, SiteId)>,
 }
 
 impl LayoutRequest {

@@ -23,7 +23,7 @@ pub use exclusion::Exclusion;
 pub use fragment::*;
 pub use fragments::Fragments;
 pub use index_definition::{HiddenValue, IndexDefinition, IndexKey, KeyEncoding, KeySource};
-pub use layout::{LayoutRequest, LayoutStep, SpreadCause};
+pub use layout::{LayoutRequest, LayoutStep, SpreadCause, SpreadPlan};
 pub use leaderless::{Conflict, LeaderlessChange, LeaderlessOptions, Merge, SIBLINGS_COLUMN, Topology};
 pub use repartition::{RepartitionOp, RepartitionStep};
 pub use repartition_state::{Repartition, RepartitionState};

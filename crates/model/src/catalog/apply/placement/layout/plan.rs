@@ -11,8 +11,9 @@ use crate::catalog::apply::placement::repartition_plan;
 use crate::catalog::apply::tables::fragments::{check_bounds, check_partition_key};
 use crate::catalog::objects::{limits, names};
 use crate::{
-    Catalog, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, Fragments, LayoutRequest,
-    NewFragmentation, OnReplicaDown, Replication, Result, Table, Tables, TargetLayout,
+    Allocation, Catalog, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, Fragments,
+    LayoutRequest, NewFragmentation, OnReplicaDown, Replication, Result, SpreadCause, SpreadPlan, Table, Tables,
+    TargetLayout,
 };
 
 /// Returns the target layout and its fragments, which have no IDs yet.
@@ -23,9 +24,12 @@ pub(crate) fn plan(
     request: &LayoutRequest,
 ) -> Result<(TargetLayout, Vec<Fragment>)> {
     check_can_change(catalog, table)?;
+    if let Some(chosen) = &request.plan {
+        return plan_chosen(catalog, table, chosen);
+    }
     let spread_count = catalog.sites.spread_fragment_count().filter(|_| catalog.placement().is_unspread(table));
     if request.spread.is_some() && spread_count.is_none() {
-        return Err(super::prerequisite_error(format!("the layout of table \"{}\" has already changed", table.name)));
+        return Err(already_changed_error(table));
     }
     if let Some(NewFragmentation::Derived { parent, column }) = &request.fragmentation {
         catalog.placement().check_may_be_split(table)?;
@@ -63,6 +67,7 @@ pub(crate) fn plan(
     }
     let mut allocation = allocator.allocate(groups, &mut fragments, keeps_bounds)?;
     allocation.may_spread = stays_unspread;
+    allocation.family = (request.spread == Some(SpreadCause::Automatic)).then_some(table.id);
     let on_replica_down = match allocator.replication {
         Replication::All => table.on_replica_down,
         Replication::Quorum | Replication::Leaderless(_) => OnReplicaDown::Refuse,
@@ -78,6 +83,40 @@ pub(crate) fn plan(
         blocks_writers: table.leaderless().is_some(),
     };
     Ok((layout, fragments))
+}
+
+/// Plans the layout that Atoll has chosen, unless a concurrent change has ruled it out.
+fn plan_chosen(catalog: &Catalog, table: &Table, chosen: &SpreadPlan) -> Result<(TargetLayout, Vec<Fragment>)> {
+    if catalog.shard_keys().candidates(table).iter().all(|key| key.columns != chosen.key) {
+        return Err(already_changed_error(table));
+    }
+    let fragmentation = Fragmentation::Hash(chosen.key.clone());
+    let keeps_bounds = fragmentation == table.fragmentation
+        && chosen.fragments.iter().map(|(bounds, _)| bounds).eq(table.fragments.iter().map(|old| &old.bounds));
+    let mut fragments = vec![];
+    for (position, (bounds, group)) in chosen.fragments.iter().enumerate() {
+        let name = match bounds {
+            _ if !catalog.sites.is_default_group(*group) => return Err(already_changed_error(table)),
+            _ if keeps_bounds => table.fragments[position].name.clone(),
+            FragmentBounds::Hash { remainder, .. } => format!("{}_{remainder}", table.spread_prefix()),
+            _ => return Err(Error::internal("a table spreads only to hash fragments")),
+        };
+        fragments.push(Fragment::serving(FragmentId(0), name, bounds.clone(), vec![*group]));
+    }
+    let layout = TargetLayout {
+        fragmentation,
+        replication: table.replication.clone(),
+        on_replica_down: table.on_replica_down,
+        allocation: Allocation { family: Some(chosen.family), ..Allocation::DEFAULT_GROUPS },
+        is_declared: false,
+        keeps_bounds,
+        blocks_writers: false,
+    };
+    Ok((layout, fragments))
+}
+
+fn already_changed_error(table: &Table) -> Error {
+    super::prerequisite_error(format!("the layout of table \"{}\" has already changed", table.name))
 }
 
 fn check_can_change(catalog: &Catalog, table: &Table) -> Result<()> {
