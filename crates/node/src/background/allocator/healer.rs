@@ -1,4 +1,5 @@
-//! The coordinator's task that maintains the default groups, replaces lost replicas, and gives new nodes their share.
+//! The coordinator's task that maintains the default groups, replaces lost replicas, keeps related tables together,
+//! and gives new nodes their share.
 //!
 //! The task only starts changes. The catalog records them, so they continue under the next coordinator.
 //!
@@ -7,11 +8,11 @@
 use super::default_groups::ClusterSnapshot;
 use super::move_plan::{MovePlanner, MoveStep, MoveUnit, Trigger};
 use super::topology::{Liveness, Topology};
-use super::{Allocator, POLL_INTERVAL, change_catalog, moves, node_of, units};
+use super::{Allocator, POLL_INTERVAL, change_catalog, families, moves, node_of, units};
 use crate::background::replicas::{self, ReplicaManager};
 use crate::background::splits::SplitManager;
 use crate::shared::context::NodeContext;
-use atoll_model::{Catalog, CatalogCommand, CatalogVersion, FragmentId, NodeId, Result};
+use atoll_model::{Catalog, CatalogCommand, CatalogVersion, FragmentId, NodeId, Realignment, RepartitionStep, Result};
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
 use parking_lot::Mutex;
@@ -88,7 +89,11 @@ impl Healer {
             let running = snapshot.planner().running_changes()
                 + usize::from(has_changed.is_err())
                 + running_moves(allocator, &snapshot.catalog);
-            if let Some(step) = self.next_move(node, &snapshot, running) {
+            let is_allowed = |fragment: FragmentId| running == 0 && !self.attempts.contains_key(&fragment);
+            if let Some(step) = families::next_realignment(node, &snapshot, is_allowed) {
+                self.attempts.insert(step.fragment.id, Instant::now());
+                start_realignment(node, step).await?;
+            } else if let Some(step) = self.next_move(node, &snapshot, running) {
                 self.attempts.insert(step.unit.id, Instant::now());
                 start_move(node, &snapshot, step).await?;
             } else if let Some(cancel) = move_to_lost_node(&snapshot) {
@@ -172,6 +177,18 @@ async fn start_move(node: &Arc<NodeContext>, snapshot: &ClusterSnapshot, step: M
     // A move would abort a layout change that has started since the snapshot.
     change_catalog(node, |latest| {
         Ok(Vec::from_iter(latest.placement().changing_tables(id).is_empty().then_some(command)))
+    })
+    .await
+}
+
+async fn start_realignment(node: &Arc<NodeContext>, step: Realignment<'_>) -> Result<()> {
+    let Realignment { table, operation, .. } = step;
+    tracing::info!(table = %table.name, ?operation, "following a related table");
+    let step = RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] };
+    let command = CatalogCommand::Repartition { table: table.name.clone(), step };
+    change_catalog(node, |latest| {
+        let is_unchanged = latest.tables().get(&table.id).is_some_and(|current| **current == *table);
+        Ok(Vec::from_iter(is_unchanged.then_some(command)))
     })
     .await
 }

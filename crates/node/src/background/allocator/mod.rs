@@ -3,7 +3,7 @@
 //! | Concern | Modules |
 //! |---|---|
 //! | Decisions, without I/O | [`topology`], [`group_plan`], [`move_plan`] |
-//! | Their inputs and catalog commands | [`default_groups`], [`units`] |
+//! | Their inputs and catalog commands | [`default_groups`], [`units`], [`families`] |
 //! | The coordinator's background task | [`healer`] |
 //! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`] |
 //!
@@ -13,6 +13,7 @@
 mod default_groups;
 mod drain;
 mod evacuate;
+mod families;
 mod group_plan;
 mod healer;
 mod move_plan;

@@ -26,7 +26,7 @@ pub(super) struct MoveUnit {
     pub(super) replicas: BTreeMap<NodeId, SiteId>,
     /// True if the unit may move now.
     pub(super) is_movable: bool,
-    /// True for a hash fragment. Only these move for balance, because they have no explicit placement.
+    /// True for a hash fragment that follows no other. Only these move for balance, because nothing else places them.
     pub(super) is_hashed: bool,
     pub(super) bytes: u64,
     /// For an unspread table, the home group of its database. Such a unit never moves for balance.

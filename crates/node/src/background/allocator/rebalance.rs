@@ -5,7 +5,9 @@
 
 use super::default_groups::ClusterSnapshot;
 use super::move_plan::{MovePlanner, MoveStep, Trigger};
-use super::{Allocator, POLL_INTERVAL, change_catalog, drain, embedded_sites_of, evacuate, healer, moves, units};
+use super::{
+    Allocator, POLL_INTERVAL, change_catalog, drain, embedded_sites_of, evacuate, families, healer, moves, units,
+};
 use crate::background::replicas;
 use crate::cluster::term::{NodeRequest, term_ended};
 use crate::shared::context::NodeContext;
@@ -138,8 +140,14 @@ impl Rebalance {
         update_drained_nodes(node, BTreeSet::clear).await?;
         loop {
             let snapshot = evacuate::settle_default_groups(allocator, self.epoch, true).await?;
-            if snapshot.catalog.tables().values().any(|table| moves::is_repartition_running(node, table)) {
+            if snapshot.catalog.tables().values().any(|table| moves::is_repartition_running(node, table))
+                || families::is_splitting(&snapshot.catalog)
+            {
                 self.pause().await?;
+                continue;
+            }
+            if let Some(step) = families::next_realignment(node, &snapshot, |_| true) {
+                Box::pin(allocator.splits.run(&step.table.name, step.operation, true)).await?;
                 continue;
             }
             let Some(step) = next_balance_step(node, &snapshot) else { return Ok(()) };

@@ -4,8 +4,8 @@
 //! replica that is down may hold writes that no other replica has.
 
 use super::move_plan::{MoveUnit, Trigger};
-use super::node_of;
 use super::topology::Topology;
+use super::{families, node_of};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, Fragment, Fragmentation, NodeId, RelationId, SiteId, Table};
 use atoll_ports::cluster::SiteInfo as _;
@@ -18,18 +18,19 @@ const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 pub(super) fn in_default_groups(node: &NodeContext, catalog: &Catalog) -> Vec<MoveUnit> {
     let mut units = vec![];
     let homes = catalog.placement().home_groups().unwrap_or_default();
-    for family in families(catalog).iter().filter(|family| catalog.placement().is_default_table(family.root)) {
-        let database = catalog.schemas().database_of(family.root.name.schema());
-        let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(family.root));
+    for set in co_located_sets(catalog).iter().filter(|set| catalog.placement().is_default_table(set.root)) {
+        let database = catalog.schemas().database_of(set.root.name.schema());
+        let home = homes.get(&database).copied().filter(|_| catalog.placement().is_unspread(set.root));
         let is_serving = |fragment: &Fragment| fragment.joining.is_empty() && fragment.stale_replicas.is_empty();
-        let is_idle = family.is_idle() && family.root.fragments.iter().all(is_serving);
-        for (position, fragment) in family.root.fragments.iter().enumerate() {
+        let is_idle = set.is_idle() && set.root.fragments.iter().all(is_serving);
+        for (position, fragment) in set.root.fragments.iter().enumerate() {
             let [group] = fragment.replicas[..] else { continue };
             let Some(owner) = catalog.sites().get(&group).and_then(|group| group.default_for()) else { continue };
-            let unit = family.unit(node, position, [(owner, group)].into(), is_idle && !node.sites.is_down(group));
+            let unit = set.unit(node, position, [(owner, group)].into(), is_idle && !node.sites.is_down(group));
             units.push(MoveUnit { home, ..unit });
         }
     }
+    families::combine_units(catalog, &mut units);
     units
 }
 
@@ -43,9 +44,9 @@ pub(super) fn on_embedded_sites(
 ) -> Vec<MoveUnit> {
     let is_site_lost = |site: &SiteId| node_of(catalog, *site).is_some_and(&is_lost);
     let mut units = vec![];
-    for family in families(catalog) {
-        let root = family.root;
-        let is_automatic = family.is_idle()
+    for set in co_located_sets(catalog) {
+        let root = set.root;
+        let is_automatic = set.is_idle()
             && root.leaderless().is_none()
             && !catalog.schemas().is_temporary(root.name.schema())
             && catalog.allocations().get(&root.id).is_some_and(|own| own.sites.is_empty() && !own.on_default_groups);
@@ -60,7 +61,7 @@ pub(super) fn on_embedded_sites(
             let is_declared = catalog.fragment(root.name.sibling(&fragment.name)).is_some();
             let has_source = !fragment.lost && !fragment.replicas.iter().all(is_site_lost);
             let is_movable = trigger == Trigger::Statement || (is_automatic && !is_declared && has_source);
-            units.push(family.unit(node, position, replicas, is_movable));
+            units.push(set.unit(node, position, replicas, is_movable));
         }
     }
     units
@@ -72,21 +73,21 @@ pub(super) fn target_sites(topology: &Topology) -> BTreeMap<NodeId, SiteId> {
 }
 
 /// A set of co-located tables.
-struct TableFamily<'a> {
+struct CoLocatedTables<'a> {
     root: &'a Table,
     tables: Vec<&'a Table>,
 }
 
-fn families(catalog: &Catalog) -> Vec<TableFamily<'_>> {
-    let mut families: BTreeMap<RelationId, TableFamily<'_>> = BTreeMap::new();
+fn co_located_sets(catalog: &Catalog) -> Vec<CoLocatedTables<'_>> {
+    let mut sets: BTreeMap<RelationId, CoLocatedTables<'_>> = BTreeMap::new();
     for table in catalog.tables().values() {
         let root: &Table = catalog.tables().root_of(table);
-        families.entry(root.id).or_insert_with(|| TableFamily { root, tables: vec![] }).tables.push(table);
+        sets.entry(root.id).or_insert_with(|| CoLocatedTables { root, tables: vec![] }).tables.push(table);
     }
-    families.into_values().collect()
+    sets.into_values().collect()
 }
 
-impl TableFamily<'_> {
+impl CoLocatedTables<'_> {
     /// Returns true unless a move would interrupt a repartition, a layout change or an index build.
     fn is_idle(&self) -> bool {
         self.tables.iter().all(|table| table.change_id().is_none() && table.indexes.iter().all(|index| !index.invalid))
