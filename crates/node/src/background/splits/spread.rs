@@ -5,8 +5,8 @@
 //! table aborts it, and the job tries again later.
 
 use super::drain::{CHECK_INTERVAL, Drain};
-use super::saturation::{self, Saturation};
-use super::{SplitManager, execute, layout, load};
+use super::{SplitManager, execute, layout, load, saturation};
+use crate::cluster::saturation::Saturation;
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
