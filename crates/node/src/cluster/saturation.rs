@@ -53,6 +53,8 @@ impl Usage {
 #[derive(Default)]
 pub(crate) struct Saturation {
     counters: BTreeMap<NodeId, CpuCounters>,
+    /// The averages of the last period.
+    usages: Vec<(NodeId, Usage)>,
     /// The time for which each node has needed relief.
     seconds: BTreeMap<NodeId, f64>,
 }
@@ -69,8 +71,16 @@ impl Saturation {
             .filter(|(_, usage)| usages.iter().any(|(_, other)| usage.is_relieved_by(other)))
             .map(|(node, usage)| (*node, usage.seconds + self.seconds.get(node).copied().unwrap_or_default()))
             .collect();
-        *self = Saturation { counters, seconds };
+        *self = Saturation { counters, usages, seconds };
         self.seconds.iter().filter(|(_, seconds)| **seconds >= MIN_SECONDS).map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the node with the most time to spare, and the share of a saturated node's load that it can take without
+    /// becoming saturated itself.
+    pub(crate) fn spare_capacity(&self, saturated: NodeId) -> Option<(NodeId, f64)> {
+        let (_, busy) = self.usages.iter().find(|(node, _)| *node == saturated)?;
+        let (node, idlest) = self.usages.iter().max_by(|a, b| a.1.spare.total_cmp(&b.1.spare))?;
+        Some((*node, (idlest.spare - MAX_SPARE * idlest.cores) / busy.used))
     }
 }
 
@@ -88,7 +98,7 @@ mod tests {
     /// Returns the saturated nodes after periods of five seconds.
     fn saturated_after(periods: &[[Rates; 2]]) -> Vec<NodeId> {
         let mut saturation = Saturation::default();
-        let mut saturated = vec![];
+        let mut saturated: Vec<NodeId> = vec![];
         let mut all = [(); 2].map(|()| CpuCounters { clock: 0.0, used: 0.0, limits: vec![] });
         for period in periods {
             for (counters, &(used, limits)) in all.iter_mut().zip(period) {
@@ -100,6 +110,10 @@ mod tests {
                 }
             }
             saturated = saturation.step([NodeId(1), NodeId(2)].into_iter().zip(all.clone()).collect());
+        }
+        for node in &saturated {
+            let capacity = saturation.spare_capacity(*node);
+            assert!(capacity.is_some_and(|(other, share)| other == NodeId(2) && share > 0.7 && share < 0.9));
         }
         saturated
     }

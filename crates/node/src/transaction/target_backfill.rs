@@ -38,7 +38,7 @@ impl TargetFiller<'_> {
     ) -> Result<Vec<Key>> {
         let source = route::first_replica(table, fragment_index)?;
         // A change that no one has asked for must not wait for the writers of rows that only refer to this one.
-        let mode = if table.is_spreading_automatically() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
+        let mode = if table.yields_to_clients() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let locked = self.branches.branch_at(source.site).await?.lock(&source, &keys, mode, wait).await?;
         let mut skipped = vec![];
         let mut changes = TargetWrites::default();

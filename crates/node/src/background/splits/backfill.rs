@@ -241,7 +241,7 @@ impl RepartitionTask {
             }
             Some(TaskStep::Switch) | None => {
                 self.set_phase(manager, "switching");
-                if self.root.is_spreading_automatically() {
+                if self.root.yields_to_clients() {
                     return self.try_switch_between_clients(&manager.node).await;
                 }
                 return self.switch(&manager.node).await;
@@ -273,7 +273,7 @@ impl RepartitionTask {
         txn.lock_table(&table, TableLock::Write).await?;
         let source = route::first_replica(&table, fragment_index)?;
         let branch = txn.branches().branch_at(source.site).await?;
-        let min_rows = if self.root.is_spreading_automatically() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
+        let min_rows = if self.root.yields_to_clients() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
         let avoid_damage = |error: Error| txn.branches().avoid_damage(source.site, error);
         let run =
             rows::read_run_in(&*branch, &source, &range, sizer.rows().max(min_rows)).await.map_err(avoid_damage)?;
@@ -315,7 +315,7 @@ impl RepartitionTask {
 
     /// Begins a transaction that holds the catalog lock, and checks that the repartition is still in progress.
     async fn begin_with_catalog_lock(&self, node: &Arc<NodeContext>) -> Result<Arc<Txn>> {
-        let txn = if self.root.is_spreading_automatically() {
+        let txn = if self.root.yields_to_clients() {
             Txn::begin_yielding(node)
         } else {
             Txn::begin(node, BranchOptions { lock_timeout: SWITCH_LOCK_TIMEOUT, ..maintenance_options() })

@@ -13,8 +13,9 @@
 //! - [`load`] sums those counts over all nodes.
 //! - [`policy`] decides which fragments to split or merge, without I/O.
 //! - [`hot`] executes those decisions.
-//! - [`spread`] spreads the unspread tables that are large or busy. [`saturation`] decides which are busy, and
-//!   [`drain`] finds a gap between their writers.
+//! - [`spread`] spreads the tables that are large or busy, and those related to them. [`spread_plan`] chooses their
+//!   shard keys, and [`drain`] finds a gap between their writers.
+//! - [`saturation`] decides what would relieve a busy node. [`relocation`] moves a database off it.
 //!
 //! Invariants:
 //!
@@ -33,8 +34,10 @@ mod service;
 
 mod execute;
 mod policy;
+mod relocation;
 mod saturation;
 mod spread;
+mod spread_plan;
 
 pub(crate) use load::cpu_counters;
 

@@ -1,23 +1,27 @@
-//! The coordinator's job that spreads the unspread tables that exceed `spread_threshold`, saturate their leader or have
-//! `auto_split`.
+//! The coordinator's job that places default tables. It spreads those that are large, saturate their leader, have
+//! `auto_split` or are related to a spread table, and moves whole databases off a saturated leader.
 //!
 //! Invariant: spreading yields to clients. It requests a table's lock only while the table has no writers. DDL on the
 //! table aborts it, and the job tries again later.
 
 use super::drain::{CHECK_INTERVAL, Drain};
-use super::{SplitManager, execute, layout, load, saturation};
+use super::relocation::Relocation;
+use super::saturation::{self, LedFragment, Relief};
+use super::spread_plan::{Sample, SpreadPlanner};
+use super::{SplitManager, execute, layout, load};
 use crate::cluster::saturation::Saturation;
 use crate::cluster::term::NodeRequest;
 use crate::shared::context::NodeContext;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, SiteId, SpreadCause, SpreadThreshold, Table, clock,
+    Catalog, CatalogVersion, Error, ErrorKind, Fragment, LayoutRequest, NodeId, RelationId, Result, SiteId,
+    SpreadCause, SpreadPlan, SpreadThreshold, Table, clock,
 };
-use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
-use atoll_ports::site::Isolation;
+use atoll_ports::cluster::{Release, SiteInfo as _, TransactionInfo};
+use atoll_ports::site::{FragmentStatistics, Isolation};
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,8 +29,15 @@ use tokio::time::Instant;
 /// The longest pause after an aborted attempt. The pause doubles with each attempt.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// Interval between readings of the nodes' processor counters.
-const CPU_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between readings of the nodes' processor counters, and of the sizes of sharded tables.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The size from which the shard key of a sharded table is judged, unless `spread_threshold` is lower. Such a table has
+/// enough rows to tell, and is still cheap to copy.
+const JUDGED_BYTES: u64 = 64 << 20;
+
+/// The pause after a sharded table has been found to have no better key.
+const JUDGEMENT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The longest time for which a load waits for the switch of its empty table.
 const MAX_LOAD_DELAY: Duration = Duration::from_secs(5);
@@ -44,16 +55,34 @@ struct Backoff {
     since: Instant,
 }
 
+/// A change of one table.
+enum Change {
+    /// Without a plan, the table spreads by its whole key.
+    Spread(Option<SpreadPlan>),
+    Move(Relocation),
+}
+
 /// The state of the job.
 #[derive(Default)]
 struct Spreader {
     backoffs: BTreeMap<RelationId, Backoff>,
     /// The tables that are due, but have writers.
     drains: BTreeMap<RelationId, Drain>,
+    /// The size above which an unspread table spreads.
+    spread_size: Option<u64>,
     saturation: Saturation,
     measured_at: Option<Instant>,
     /// The tables that saturated their leaders at that time.
     busy_tables: Vec<RelationId>,
+    /// The tables of families that exceeded [`JUDGED_BYTES`] at that time.
+    large_tables: BTreeSet<RelationId>,
+    /// Those that have recently been found to have no better key.
+    judged_at: BTreeMap<RelationId, Instant>,
+    /// The tables that are related to another family.
+    followers: BTreeSet<RelationId>,
+    /// The catalog for which `followers` is valid.
+    followers_version: Option<CatalogVersion>,
+    relocation: Option<Relocation>,
 }
 
 /// Runs the job until the node is dropped.
@@ -63,32 +92,29 @@ pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
     loop {
         ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
-        if spreader.measured_at.is_none_or(|time| time.elapsed() >= CPU_INTERVAL) {
-            spreader.busy_tables = spreader.find_busy_tables(&manager.node).await;
+        if spreader.measured_at.is_none_or(|time| time.elapsed() >= MEASUREMENT_INTERVAL) {
+            spreader.find_large_tables(&manager.node);
+            spreader.plan_relief(&manager.node).await;
             spreader.measured_at = Some(Instant::now());
         }
-        delay = job.record_round(spreader.start_due_tables(&manager.node).await, CHECK_INTERVAL);
+        delay = job.record_round(Box::pin(spreader.start_due_tables(&manager.node)).await, CHECK_INTERVAL);
     }
 }
 
 impl Spreader {
     async fn start_due_tables(&mut self, node: &Arc<NodeContext>) -> Result<()> {
         let catalog = node.catalog.latest();
-        self.backoffs
-            .retain(|id, _| catalog.tables().get(id).is_some_and(|table| catalog.placement().is_unspread(table)));
-        let mut running = 0;
-        for table in catalog.tables().values().filter(|table| table.is_spreading_automatically()) {
-            self.backoffs.entry(table.id).and_modify(|backoff| backoff.since = Instant::now());
-            running += 1;
-        }
+        self.observe(node, &catalog);
+        let mut running = catalog.tables().values().filter(|table| table.yields_to_clients()).count();
         let mut drains = std::mem::take(&mut self.drains);
         let mut outcome = Ok(());
         for table in catalog.tables().values() {
-            if running >= catalog.cluster_settings().max_concurrent_repairs || !self.is_due(node, &catalog, table) {
-                continue;
+            if running >= catalog.cluster_settings().max_concurrent_repairs as usize {
+                break;
             }
+            let Some(change) = self.due_change(node, &catalog, table).await else { continue };
             let mut drain = drains.remove(&table.id).unwrap_or_default();
-            let has_begun = drain.try_run(node, &[table.id], Box::pin(begin(node, table))).await;
+            let has_begun = drain.try_run(node, &[table.id], Box::pin(begin(node, table, change))).await;
             match has_begun {
                 Ok(true) => running += 1,
                 Ok(false) => {
@@ -105,62 +131,199 @@ impl Spreader {
         outcome
     }
 
-    fn is_due(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
-        let Some(group) = catalog.placement().unspread_group(table) else { return false };
-        let size = catalog.placement().spread_size();
-        let is_large = size.is_some_and(|size| stored_bytes(node, catalog, table, group) > size);
-        let is_enabled = catalog.cluster_settings().spread_threshold != SpreadThreshold::Off;
-        (table.repartitioning.auto || is_large || (is_enabled && self.busy_tables.contains(&table.id)))
-            && self.backoffs.get(&table.id).is_none_or(|backoff| backoff.since.elapsed() >= backoff.delay)
-            && can_begin(node, catalog, table)
+    /// Brings the state up to date with a catalog.
+    fn observe(&mut self, node: &NodeContext, catalog: &Catalog) {
+        self.backoffs.retain(|id, backoff| {
+            if catalog.tables().get(id).is_some_and(|table| table.yields_to_clients()) {
+                backoff.since = Instant::now();
+            }
+            backoff.since.elapsed() < 2 * MAX_RETRY_DELAY
+        });
+        self.spread_size = catalog.placement().spread_size();
+        self.judged_at.retain(|_, time| time.elapsed() < JUDGEMENT_INTERVAL);
+        let relocation = self.relocation.or_else(|| Relocation::in_progress(catalog));
+        self.relocation = relocation.filter(|relocation| !relocation.is_over(catalog));
+        if !chooses_keys(node, catalog) {
+            self.followers.clear();
+        } else if self.followers_version.replace(catalog.version()) != Some(catalog.version()) {
+            let planner = SpreadPlanner::new(catalog, &self.large_tables);
+            let followers = catalog.tables().values().filter(|table| planner.follow(table).is_some());
+            self.followers = followers.map(|table| table.id).collect();
+        }
     }
 
-    /// Returns the table to spread for each saturated node.
-    async fn find_busy_tables(&mut self, node: &Arc<NodeContext>) -> Vec<RelationId> {
+    /// Returns the change that a table needs, if it can begin now.
+    async fn due_change(&mut self, node: &Arc<NodeContext>, catalog: &Catalog, table: &Arc<Table>) -> Option<Change> {
+        let is_paused = self.backoffs.get(&table.id).is_some_and(|backoff| backoff.since.elapsed() < backoff.delay);
+        if is_paused || table.change_id().is_some() {
+            return None;
+        }
+        let is_unspread = catalog.placement().is_unspread(table);
+        let is_due = if is_unspread {
+            self.must_spread(node, catalog, table)
+        } else {
+            self.large_tables.contains(&table.id) && !self.judged_at.contains_key(&table.id)
+        };
+        if is_due && can_begin(node, catalog, table) {
+            return self.choose_key(node, table, is_unspread).await;
+        }
+        // An empty table may not have its keys yet.
+        let follows = self.followers.contains(&table.id)
+            && !self.large_tables.contains(&table.id)
+            && (!is_unspread || stored_size(node, catalog, table).rows > 0);
+        if follows && can_begin(node, catalog, table) {
+            let latest = node.catalog.latest();
+            return SpreadPlanner::new(&latest, &self.large_tables)
+                .follow(table)
+                .map(|plan| Change::Spread(Some(plan)));
+        }
+        self.relocation.filter(|relocation| relocation.is_due(node, catalog, table)).map(Change::Move)
+    }
+
+    fn must_spread(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
+        table.repartitioning.auto
+            || self.busy_tables.contains(&table.id)
+            || self.spread_size.is_some_and(|size| stored_size(node, catalog, table).bytes > size)
+    }
+
+    /// Judges the keys of a table. Returns `None` while there is no sample, or if a sharded table has no better key.
+    async fn choose_key(&mut self, node: &Arc<NodeContext>, table: &Arc<Table>, is_unspread: bool) -> Option<Change> {
+        // This has the tables that have begun to spread in the same round.
+        let catalog = node.catalog.latest();
+        let planner = SpreadPlanner::new(&catalog, &self.large_tables);
+        let choices = if node.role.all_nodes_run(Release::V0_5) { planner.choices(table) } else { vec![] };
+        let mut plan = None;
+        if !choices.is_empty() {
+            let statistics = node.sites.load_statistics(table).await?;
+            // The sample of a table that was just loaded may still be that of its first rows.
+            if statistics.rows < node.sites.table_estimate(table).rows / 2 {
+                return None;
+            }
+            let loads = load::gather(node, Some(vec![table.id])).await;
+            let recent_keys: Vec<_> = loads.into_values().flat_map(|load| load.sample).collect();
+            plan = planner.choose(&choices, Sample { rows: &statistics.sample, recent_keys: &recent_keys });
+        }
+        if plan.is_none() && !is_unspread {
+            self.judged_at.insert(table.id, Instant::now());
+            return None;
+        }
+        Some(Change::Spread(plan))
+    }
+
+    fn find_large_tables(&mut self, node: &NodeContext) {
+        let catalog = node.catalog.latest();
+        let min_bytes = catalog.placement().spread_size().map_or(JUDGED_BYTES, |size| size.min(JUDGED_BYTES));
+        let is_large = |table: &&Arc<Table>| {
+            chooses_keys(node, &catalog)
+                && catalog.families().member(table).is_some()
+                && stored_size(node, &catalog, table).bytes > min_bytes
+        };
+        let large_tables = catalog.tables().values().filter(is_large).map(|table| table.id).collect();
+        if self.large_tables != large_tables {
+            self.large_tables = large_tables;
+            self.followers_version = None;
+        }
+    }
+
+    /// Chooses a database to move or a table to spread for each saturated node.
+    async fn plan_relief(&mut self, node: &Arc<NodeContext>) {
+        self.busy_tables.clear();
         let catalog = node.catalog.latest();
         // A copy in progress would count as load.
-        let is_needed = catalog.tables().values().any(|table| catalog.placement().is_unspread(table))
-            && !catalog.tables().values().any(|table| table.is_spreading_automatically());
+        let is_needed = catalog.cluster_settings().spread_threshold != SpreadThreshold::Off
+            && catalog.tables().values().any(|table| catalog.placement().is_unspread(table))
+            && !catalog.tables().values().any(|table| table.yields_to_clients());
         let mut counters = if is_needed { load::cpu_counters(node) } else { vec![] };
         if !counters.is_empty() {
             counters = node.role.gather_from_peers(counters, &NodeRequest::CpuCounters).await;
         }
         let saturated = self.saturation.step(counters.into_iter().collect());
         if saturated.is_empty() {
-            return vec![];
+            return;
         }
-        let loads = load::gather(node, None).await;
-        let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for table in catalog.tables().values() {
-            for fragment in &table.fragments {
-                let leader = fragment.replicas.first().and_then(|group| node.sites.hosts.routed_node(*group));
-                let Some((leader, load)) = leader.zip(loads.get(&fragment.id)) else { continue };
-                let is_divisible = load.dominant_key().is_none() && catalog.placement().can_spread(table);
-                by_leader.entry(leader).or_default().push((is_divisible.then_some(table.id), load.per_second));
+        let by_leader = led_fragments(node, &catalog).await;
+        for leader in saturated {
+            let Some(fragments) = by_leader.get(&leader) else { continue };
+            let Some((idlest, room)) = self.saturation.spare_capacity(leader) else { continue };
+            let target = Relocation::target(node, &catalog, idlest);
+            // Without a group to receive it, no database can move.
+            match saturation::choose_relief(fragments, if target.is_some() { room } else { 0.0 }) {
+                Some(Relief::Spread(table)) => self.busy_tables.push(table),
+                Some(Relief::Move(database)) => {
+                    let planned = target.and_then(|to| Relocation::plan(node, &catalog, database, leader, to));
+                    self.relocation = planned.or(self.relocation);
+                }
+                None => {}
             }
         }
-        saturated.iter().filter_map(|leader| saturation::choose_table(by_leader.get(leader)?)).collect()
     }
 }
 
+/// Returns the fragments that have had any load, by their leader's node.
+async fn led_fragments(node: &Arc<NodeContext>, catalog: &Catalog) -> BTreeMap<NodeId, Vec<LedFragment>> {
+    let loads = load::gather(node, None).await;
+    let mut by_leader: BTreeMap<NodeId, Vec<LedFragment>> = BTreeMap::new();
+    for table in catalog.tables().values() {
+        let database = catalog.schemas().database_of(table.name.schema());
+        for fragment in &table.fragments {
+            let leader = fragment.replicas.first().and_then(|group| node.sites.hosts.routed_node(*group));
+            let Some((leader, load)) = leader.zip(loads.get(&fragment.id)) else { continue };
+            let is_divisible = load.dominant_key().is_none() && catalog.placement().can_spread(table);
+            by_leader.entry(leader).or_default().push(LedFragment {
+                per_second: load.per_second,
+                database: catalog.placement().is_unspread(table).then_some(database),
+                divisible_table: is_divisible.then_some(table.id),
+            });
+        }
+    }
+    by_leader
+}
+
+/// Returns true if tables that are neither large nor busy may get another layout. Release 0.4.0 would discard their
+/// families.
+fn chooses_keys(node: &NodeContext, catalog: &Catalog) -> bool {
+    catalog.cluster_settings().spread_threshold != SpreadThreshold::Off && node.role.all_nodes_run(Release::V0_5)
+}
+
 fn can_begin(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
+    let is_reshardable = || catalog.shard_keys().may_choose(table) && table.indexes.iter().all(|index| !index.invalid);
     table.change_id().is_none()
-        && catalog.placement().can_spread(table)
+        && (catalog.placement().can_spread(table) || is_reshardable())
         && catalog.sites().default_groups().all(|group| !node.sites.is_down(group.id))
 }
 
-/// Returns the size of an unspread table. A member on this node knows it without a request.
-fn stored_bytes(node: &NodeContext, catalog: &Catalog, table: &Table, group: SiteId) -> u64 {
+/// Estimates the size of a table from the fragments with a member on this node, which knows them without a request. If
+/// there are none, uses what it knows of the first fragment.
+fn stored_size(node: &NodeContext, catalog: &Catalog, table: &Table) -> FragmentStatistics {
     let me = node.coordinator.me().node;
     let is_local = |member: &SiteId| catalog.sites().get(member).is_some_and(|site| site.node() == Some(me));
-    let site = catalog.sites().storage_sites(group).into_iter().find(is_local).unwrap_or(group);
-    node.sites.get(site).map_or(0, |open| open.site.statistics(table.fragments[0].id).bytes)
+    let local_replica = |fragment: &Fragment| {
+        let members = catalog.sites().storage_sites(*fragment.replicas.first()?);
+        Some((members.into_iter().find(is_local)?, fragment.id))
+    };
+    let mut replicas: Vec<_> = table.fragments.iter().filter_map(local_replica).collect();
+    if replicas.is_empty() {
+        replicas.extend(table.fragments.first().and_then(|first| Some((*first.replicas.first()?, first.id))));
+    }
+    let mut size = FragmentStatistics::default();
+    for (site, fragment) in &replicas {
+        let Ok(open) = node.sites.get(*site) else { continue };
+        let own = open.site.statistics(*fragment);
+        size.rows += own.rows * table.fragments.len() as u64 / replicas.len() as u64;
+        size.bytes += own.bytes * table.fragments.len() as u64 / replicas.len() as u64;
+    }
+    size
 }
 
-async fn begin(node: &Arc<NodeContext>, table: &Table) -> Result<()> {
-    let txn = Txn::begin_yielding(node);
-    layout::begin_in(node, txn, table, LayoutRequest::spreading(SpreadCause::Automatic)).await?;
-    tracing::info!(table = %table.name, "spreading a table over all nodes");
+async fn begin(node: &Arc<NodeContext>, table: &Table, change: Change) -> Result<()> {
+    let plan = match change {
+        Change::Spread(plan) => plan,
+        Change::Move(relocation) => return relocation.begin(node, table).await,
+    };
+    let request = LayoutRequest { plan, ..LayoutRequest::spreading(SpreadCause::Automatic) };
+    let started = layout::begin_in(node, Txn::begin_yielding(node), table, request).await?;
+    let layout = node.catalog.latest().placement().describe_layout(&started.with_target_layout());
+    tracing::info!(table = %table.name, layout, "spreading a table over all nodes");
     Ok(())
 }
 
@@ -172,8 +335,12 @@ pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Resul
     let Some(table) = catalog.tables().get(&id) else { return Ok(()) };
     // If the switch had to wait, the load would write every row to both layouts.
     check_snapshots(node, Instant::now()).await?;
-    if can_begin(node, &catalog, table) && node.deadlocks().writers(&tables_of_switch(&catalog, id)).await.is_empty() {
-        outcome = begin(node, table).await;
+    if catalog.placement().is_unspread(table)
+        && can_begin(node, &catalog, table)
+        && node.deadlocks().writers(&tables_of_switch(&catalog, id)).await.is_empty()
+    {
+        let plan = SpreadPlanner::new(&catalog, &BTreeSet::new()).follow(table);
+        outcome = begin(node, table, Change::Spread(plan.filter(|_| chooses_keys(node, &catalog)))).await;
     }
     // A concurrent load may have begun the change instead.
     let started = node.catalog.latest().tables().get(&id).filter(|table| table.is_spreading_automatically()).cloned();
