@@ -7,9 +7,10 @@ use super::objects::namespace::{are_initial_databases, are_initial_schemas, init
 use crate::{
     AccessControl, Allocation, Annotations, BOOTSTRAP_ROLE, CatalogVersion, ChangeLog, Changefeeds, ClusterSettings,
     Collations, Consumers, DEFAULT_SITE, DatabaseId, Databases, Dependents, Endpoint, Endpoints, Error, ErrorKind,
-    Extension, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap, Policies, RelationId, RelationName,
-    RelationNames, Repositories, Result, Role, Roles, Routines, Schemas, Sequence, Sequences, Services, SessionDefault,
-    Site, SiteEngine, SiteId, Sites, Table, Tables, Tag, Topics, Triggers, UserTypes, View, ViewOptions, Views,
+    Extension, GlobalIndexState, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap, Policies, RelationId,
+    RelationName, RelationNames, Repositories, Result, Role, Roles, Routines, Schemas, Sequence, Sequences, Services,
+    SessionDefault, Site, SiteEngine, SiteId, Sites, Table, Tables, Tag, Topics, Triggers, UserTypes, View,
+    ViewOptions, Views,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// - 10 adds cluster settings and default groups.
 /// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
 ///   IDs, and more role attributes, membership options and privileges.
-/// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, and `spread_threshold = auto`.
+/// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, global indexes, and
+///   `spread_threshold = auto`.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 12;
@@ -102,6 +104,9 @@ catalog! {
     unlogged: BTreeSet<RelationId>,
     /// Tables by id.
     tables: Tables,
+    /// The states of the global indexes, by the IDs of their entry tables.
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    global_index_states: PersistentMap<RelationId, GlobalIndexState>,
     /// Views by id.
     views: Views,
     /// Sequences by id.

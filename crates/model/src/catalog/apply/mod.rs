@@ -45,7 +45,9 @@ pub use tables::{check_can_rebuild, check_mergeable};
 use crate::{Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
 use placement::{groups, layout, losses, repartition, replica_moves, sites};
 use services::{blobs, changefeeds, endpoints, topics};
-use tables::{alter, create, fragments, indexes, key_comparison, leaderless, materialized, partition_oids};
+use tables::{
+    alter, create, fragments, global_indexes, indexes, key_comparison, leaderless, materialized, partition_oids,
+};
 
 impl Catalog {
     /// Applies `command` and returns the resulting catalog.
@@ -79,6 +81,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     apply_in_place(&mut next, command)?;
     indexes::make_needed_keys_immediate(&mut next, checked)?;
     key_comparison::link(&mut next, checked)?;
+    global_indexes::reconcile(&mut next, catalog, command);
     if !matches!(command, CatalogCommand::Repartition { .. }) {
         repartition::abort_invalidated_repartitions(&mut next, catalog);
     }

@@ -23,11 +23,14 @@ impl Catalog {
     /// Returns a catalog in which the given databases are empty.
     pub fn without_contents(&self, databases: &BTreeSet<DatabaseId>) -> Catalog {
         let keeps_schema = |schema: SchemaId| !databases.contains(&self.schemas.database_of(schema));
-        // The tables of the schema `atoll` belong to every database, except those of large objects.
-        let large_objects: BTreeSet<_> =
+        // The tables of the schema `atoll` belong to every database, except those of large objects and global indexes.
+        let mut hidden: BTreeSet<_> =
             databases.iter().copied().flat_map(crate::large_object_tables).map(|table| table.name).collect();
+        let mut entry_tables = self.global_indexes().all();
+        entry_tables.retain(|entries| !keeps_schema(entries.indexed.name.schema()));
+        hidden.extend(entry_tables.iter().map(|entries| entries.stored.name.clone()));
         let keeps = |name: &RelationName| {
-            !large_objects.contains(name) && (name.system_name().is_some() || keeps_schema(name.schema()))
+            !hidden.contains(name) && (name.system_name().is_some() || keeps_schema(name.schema()))
         };
         let mut part = self.clone();
         let mut removed = BTreeSet::new();
@@ -44,6 +47,7 @@ impl Catalog {
         retain(&mut part.consumers, &mut removed, |_| keeps_schema(SchemaId::PUBLIC));
         for id in &removed {
             part.topics.remove(id);
+            part.global_index_states.remove(id);
             part.materialized.remove(id);
             part.triggers.remove(id);
             part.row_security.remove(id);

@@ -68,6 +68,7 @@ compared_maps! {
     databases: DatabaseId,
     schemas: SchemaId,
     tables: RelationId,
+    global_index_states: RelationId,
     views: RelationId,
     sequences: RelationId,
     types: RelationId,

@@ -72,6 +72,7 @@ impl Footprint {
         defined.extend(changed_ids!(
             view_options,
             allocations,
+            global_index_states,
             comments,
             annotations.parameters,
             annotations.properties
@@ -103,7 +104,10 @@ impl Footprint {
             footprint.lock_object(before, *id, false);
         }
         for (name, ..) in after.names.changes_since(&before.names) {
-            footprint.lock(name_lock(name), true);
+            // Such a name contains a new ID, which two transactions may expect but only one gets.
+            if !name.belongs_to_entry_table() {
+                footprint.lock(name_lock(name), true);
+            }
         }
         if before.roles != after.roles || before.access.members != after.access.members {
             footprint.lock(DdlLock::Roles, true);
@@ -302,7 +306,7 @@ fn name_lock(name: &RelationName) -> DdlLock {
 /// Returns the names of an object, each with the ID of its schema or database.
 fn names_of(catalog: &Catalog, id: RelationId) -> BTreeSet<(u32, &str)> {
     let extension = catalog.extensions.get(&id).map(|own| &own.name);
-    let member = (catalog.relation_name(id).or(extension))
+    let member = (catalog.relation_name(id).filter(|name| !name.belongs_to_entry_table()).or(extension))
         .or_else(|| Some(&catalog.routines.get(&id)?.name))
         .or_else(|| Some(&catalog.collations.get(&id)?.name));
     let mut names = BTreeSet::from_iter(member.map(|name| (name.schema().0, name.as_str())));

@@ -11,6 +11,7 @@ impl Logging<'_> {
     /// Returns true if the changes of a table are captured while the log is on.
     pub fn is_logged(self, table: &Table) -> bool {
         table.leaderless().is_none()
+            && !table.is_entry_table()
             && !self.catalog.schemas.is_temporary(table.name.schema())
             && self.catalog.topics.broker_topic(table.id).is_none()
             && !self.catalog.changefeeds.contains_key(&table.id)

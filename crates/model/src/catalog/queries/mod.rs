@@ -19,6 +19,7 @@ macro_rules! queries {
 }
 
 mod families;
+mod global_indexes;
 mod logging;
 mod lookups;
 mod objects;
@@ -30,6 +31,7 @@ pub(super) mod tags;
 mod texts;
 
 pub use families::{Families, Family, FamilyId, FamilyMember, Realignment};
+pub use global_indexes::GlobalIndexes;
 pub use logging::Logging;
 pub use lookups::Tags;
 pub use objects::Objects;

@@ -301,7 +301,9 @@ impl<'a> Placement<'a> {
             return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
                 .detail(format!("Its fragment \"{fragment}\" has triggers.")));
         }
-        let is_special = |t: &Arc<Table>| self.catalog.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
+        let is_special = |t: &Arc<Table>| {
+            self.catalog.topics.contains_key(&t.id) || (t.name.starts_with(SYSTEM_SCHEMA) && !t.is_entry_table())
+        };
         match self.co_located_tables(root.id).into_iter().find(is_special) {
             Some(table) => Err(Error::unsupported(format!("cannot repartition \"{}\"", table.name))
                 .detail("Topics and system tables keep the fragments that they were created with.")),

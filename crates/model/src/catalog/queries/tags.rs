@@ -116,7 +116,7 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     let allocation = catalog.allocations.get(&table.id);
     let repartitioning = &table.repartitioning;
     newest(&[
-        (12, table.indexes.iter().any(Index::needs_format_12)),
+        (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
         (11, table.columns.iter().any(|column| column.not_null_name.is_some() || column.holds_object_ids())),
         (11, table.has_subpartitions() || table.has_key_expressions()),
         (11, allocation.is_some_and(|allocation| allocation.may_spread)),

@@ -5,7 +5,7 @@
 use super::create::add_check;
 use super::foreign_keys::is_derivation_key;
 use super::indexes::take_number;
-use super::{columns, create, foreign_keys, indexes, leaderless, rebuild};
+use super::{columns, create, foreign_keys, global_indexes, indexes, leaderless, rebuild};
 use crate::catalog::apply::dependencies::dependent_objects_error;
 use crate::catalog::apply::errors::duplicate_constraint_error;
 use crate::catalog::apply::{remove, rename, sequences};
@@ -85,6 +85,10 @@ pub(crate) fn alter_table(catalog: &mut Catalog, name: &RelationName, change: &T
             table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
         }
         TableChange::AdvanceIndex(index) => indexes::advance_index(catalog, &mut table, *index)?,
+        TableChange::RebuildGlobalIndex(index) => table.global_indexes.retain(|global| global.index != *index),
+        TableChange::SetGlobalIndexState(entries, state) => {
+            return global_indexes::set_state(catalog, *entries, *state);
+        }
         TableChange::SetCollatedOrder { order, concurrently } => {
             indexes::set_collated_order(&mut table, order, *concurrently)?
         }

@@ -6,6 +6,7 @@ pub(super) mod columns;
 pub(super) mod create;
 mod foreign_keys;
 pub(super) mod fragments;
+pub(super) mod global_indexes;
 pub(super) mod indexes;
 pub(super) mod key_comparison;
 pub(super) mod leaderless;

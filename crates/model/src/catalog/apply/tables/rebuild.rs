@@ -43,7 +43,7 @@ pub(crate) fn begin_rebuild(
         return Err(cannot_rebuild(&old, &format!("its replicas merge the values of column \"{}\"", column.name)));
     }
     // The copy has the table's ID and name until it is complete, so new indexes and sequences belong to the table.
-    let mut new = Table { primary_key: None, indexes: vec![], ..(*old).clone() };
+    let mut new = Table { primary_key: None, indexes: vec![], global_indexes: vec![], ..(*old).clone() };
     new.columns.retain(|column| !column.hidden || column.key_expression().is_some());
     let mut changed = vec![];
     for column in &layout.columns {
@@ -174,6 +174,7 @@ pub(crate) fn finish_rebuild(catalog: &mut Catalog, name: &RelationName, staging
         partition_members,
         repartitioning,
         replication,
+        global_indexes: vec![],
         ..(*staging).clone()
     });
     catalog.tables.insert(id, new.clone());

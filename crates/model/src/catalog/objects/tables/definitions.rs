@@ -333,6 +333,10 @@ pub enum TableChange {
     PromoteIndex(String),
     /// Ends the current phase of an index's concurrent build.
     AdvanceIndex(crate::IndexId),
+    /// Replaces the entry table of a global index with an empty one. `None` stands for the primary key.
+    RebuildGlobalIndex(Option<crate::IndexId>),
+    /// Completes or invalidates the entry table with this ID.
+    SetGlobalIndexState(RelationId, crate::GlobalIndexState),
     /// ALTER CONSTRAINT
     SetDeferral {
         /// The foreign key's name.

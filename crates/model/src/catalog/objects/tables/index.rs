@@ -72,7 +72,7 @@ impl Index {
 
     pub(crate) fn needs_format_12(&self) -> bool {
         let mut keys = self.definition.iter().flat_map(|definition| &definition.keys);
-        self.collated.is_some() || keys.any(|key| key.encoding.needs_format_12())
+        self.collated.is_some() || self.global_parameter().is_some() || keys.any(|key| key.encoding.needs_format_12())
     }
 
     pub(crate) fn needs_format_9(&self) -> bool {

@@ -3,8 +3,8 @@
 
 use crate::{
     Check, CollatedOrder, CollationRef, ColumnId, DeclaredType, ForeignKey, FragmentId, Fragmentation, Fragments,
-    HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance, RelationId,
-    RelationName, RepartitionState, Replication, SqlType, StoredComparison, Value,
+    GlobalIndex, HiddenValue, IndexDefinition, IndexId, LeaderlessOptions, OnReplicaDown, PartitionMember, ReadBalance,
+    RelationId, RelationName, RepartitionState, Replication, SqlType, StoredComparison, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -34,6 +34,9 @@ pub struct Table {
     pub primary_key: Option<String>,
     /// Secondary indexes, including those of unique constraints, and [collated orders](Index::collated).
     pub indexes: Vec<Index>,
+    /// The indexes that also have an entry table.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub global_indexes: Vec<GlobalIndex>,
     /// CHECK constraints.
     pub checks: Vec<Check>,
     /// The foreign keys in which this table is the referencing table.
@@ -197,6 +200,7 @@ impl Table {
             key: vec![],
             primary_key: None,
             indexes: vec![],
+            global_indexes: vec![],
             checks: vec![],
             foreign_keys: vec![],
             partition_members: vec![],
