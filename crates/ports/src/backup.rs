@@ -73,7 +73,9 @@ pub struct BackupMoment {
 
 /// Returns true if a backup has the rows of a table.
 pub fn has_backed_up_rows(catalog: &Catalog, table: &Table) -> bool {
-    !catalog.schemas().is_temporary(table.name.schema()) && catalog.topics().broker_topic(table.id).is_none()
+    !catalog.schemas().is_temporary(table.name.schema())
+        && catalog.topics().broker_topic(table.id).is_none()
+        && !table.is_entry_table()
 }
 
 /// The state of the backups in a repository, for metrics and views.

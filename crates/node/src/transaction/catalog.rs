@@ -11,7 +11,9 @@ use crate::shared::context::NodeContext;
 use crate::shared::private_storage;
 use crate::sites::route::{self, Route};
 use crate::snapshots::definitions::{check_readable, with_layout_of};
-use atoll_model::{Catalog, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table};
+use atoll_model::{
+    Catalog, EntryTable, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table,
+};
 use atoll_ports::cluster::PrivateObjects;
 use atoll_ports::site::ScanRequest;
 use parking_lot::Mutex;
@@ -109,6 +111,7 @@ impl CatalogState {
                 && is_kept(newer, own)
                 && !newer.relations_with_changed_rules(own).any(is_in_both)
                 && own.sites() == newer.sites()
+                && own.global_index_states() == newer.global_index_states()
                 && newer.types().changes_since(own.types()).all(|(_, old, new)| old == new))
     }
 }
@@ -323,6 +326,14 @@ impl CatalogView<'_> {
             let committed = snapshot.later_catalog.tables().get(&table).and_then(|table| table.index(index));
             committed.is_some_and(|index| !index.invalid) && !snapshot.predates(table, TablePart::Indexes)
         })
+    }
+
+    /// See [`atoll_ports::cluster::Transaction::global_index`].
+    pub(super) fn readable_entries(&self, table: &Arc<Table>, index: Option<IndexId>) -> Option<EntryTable> {
+        let entries = self.definitions().global_indexes().complete_entry_table(table, index)?;
+        let may_predate_catalog = self.snapshot_state.catalog.get().is_some()
+            || self.snapshot_state.current().is_some_and(|snapshot| snapshot.is_adopted());
+        (!may_predate_catalog && self.latest().global_indexes().has_same_state(&entries)).then_some(entries)
     }
 
     /// Checks, after a snapshot is taken, that the replica is complete. A remote replica is checked at commit.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
-//! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
+//! | writes | `placement`, `entry_lookups`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit and change log | `commit`, `outcomes`, `prepared`, `capture` |
 //!
@@ -25,6 +25,7 @@ mod catalog;
 mod commit;
 mod constraints;
 mod ddl_locks;
+mod entry_lookups;
 mod foreign_keys;
 mod formats;
 mod guest;

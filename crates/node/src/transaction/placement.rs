@@ -214,7 +214,13 @@ impl Placement<'_> {
                 (0..table.fragments.len()).filter(|fragment_index| is_derived && Some(*fragment_index) != in_snapshot);
             return Ok(in_snapshot.into_iter().chain(others).collect());
         }
-        Ok((0..table.fragments.len()).collect())
+        let likely = if table.global_indexes.is_empty() {
+            None
+        } else {
+            Box::pin(self.likely_fragment(table, index, values)).await?
+        };
+        let others = (0..table.fragments.len()).filter(|position| Some(*position) != likely);
+        Ok(likely.into_iter().chain(others).collect())
     }
 }
 

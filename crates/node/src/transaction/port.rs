@@ -17,8 +17,8 @@ use crate::concurrency::snapshot_registry::ExportedSnapshot;
 use crate::shared::transaction_status::Status;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, CatalogCommand, CatalogVersion, CommitTime, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row,
-    SiteId, Table, Timestamp, Value, clock,
+    Catalog, CatalogCommand, CatalogVersion, CommitTime, EntryTable, Error, ErrorKind, IndexId, NodeId, Outcome,
+    Result, Row, SiteId, Table, Timestamp, Value, clock,
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
@@ -119,6 +119,11 @@ impl Transaction for Txn {
             || self.catalog_view().can_use_index(table, index)
     }
 
+    fn global_index(&self, table: &Arc<Table>, index: Option<IndexId>) -> Option<EntryTable> {
+        // A cached result depends on the versions of the table's own fragments.
+        if self.usage().is_recording() { None } else { self.catalog_view().readable_entries(table, index) }
+    }
+
     fn earlier_layout(&self, table: &Arc<Table>) -> Option<Arc<Table>> {
         if self.options.read_only { self.catalog_view().earlier_layout(table) } else { None }
     }
@@ -192,6 +197,9 @@ impl Transaction for Txn {
         // The checks of foreign keys would notice this only after the statement can no longer start again.
         if lock == TableLock::Write && self.options.isolation == atoll_ports::site::Isolation::ReadCommitted {
             self.catalog_view().check_parents(table).map_err(Error::before_any_effect)?;
+        }
+        if lock == TableLock::Write && !table.global_indexes.is_empty() {
+            Box::pin(self.writer().lock_entry_tables(table)).await?;
         }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
@@ -522,6 +530,11 @@ impl Transaction for Txn {
 }
 
 impl Txn {
+    /// Inserts entries of a global index, and deletes locked ones. The caller must have locked the indexed table.
+    pub(crate) async fn apply_entries(&self, entries: &EntryTable, changes: Vec<RowChange>) -> Result<()> {
+        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().apply_entries(entries, changes)).await
+    }
+
     /// Commits a transaction that has passed its deferred checks.
     async fn commit_checked(&self) -> Result<Timestamp> {
         let (mut branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;

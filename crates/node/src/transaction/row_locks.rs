@@ -96,7 +96,7 @@ impl RowLocker<'_> {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
-        let fragments = self.placement.fragments_of_unique(table, index, values).await?;
+        let fragments = self.fragments_to_search(table, index, values).await?;
         let Some((first, others)) = fragments.split_first() else { return Ok(None) };
         // Transactions that search for the same values queue at the first fragment. They would otherwise deadlock.
         let found = self.find_unique_in(table, std::slice::from_ref(first), index, values).await?;
@@ -109,6 +109,22 @@ impl RowLocker<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the fragments in which [`RowLocker::find_unique`] must lock unique values, the most likely first.
+    async fn fragments_to_search(
+        &self,
+        table: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+    ) -> Result<Vec<usize>> {
+        if table.global_index(index).is_some() {
+            let lookup = Box::pin(self.placement.lock_entry(table, index, values));
+            if let Some(fragments) = self.node.deadlocks().with_deadlock_detection(self.id, lookup).await? {
+                return Ok(fragments);
+            }
+        }
+        self.placement.fragments_of_unique(table, index, values).await
     }
 
     /// Searches fragments concurrently.

@@ -16,7 +16,7 @@ use crate::scan::{BatchStream, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 use crate::site::{RowChange, RowStream};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
+use atoll_model::{Catalog, CatalogCommand, EntryTable, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
 
 /// The mode of a table lock.
@@ -128,6 +128,11 @@ pub trait Transaction: Send + Sync {
 
     /// Returns false if an index is newer than the snapshot, which therefore lacks its entries.
     fn can_use_index(&self, table: atoll_model::RelationId, index: IndexId) -> bool;
+
+    /// Returns the entry table of a global index, if it is complete in the snapshot. `None` stands for the primary key.
+    /// The caller must ask again after it has read entries, because the index may have been dropped or invalidated
+    /// before the snapshot was taken.
+    fn global_index(&self, table: &Arc<Table>, index: Option<IndexId>) -> Option<EntryTable>;
 
     /// Returns the definition through which AS OF SYSTEM TIME must read a table that has since been moved or split. It
     /// has the same columns, but other fragments.

@@ -70,7 +70,7 @@ pub(super) struct PendingChecks<'t> {
 
 impl<'t> PendingChecks<'t> {
     pub(super) fn new(table: &'t Arc<Table>, definitions: &'t IndexedCatalog) -> Result<Self> {
-        let indexes = global_unique_indexes(table);
+        let indexes = global_unique_indexes(table, definitions);
         let references = foreign_key_references(table, definitions)?;
         let exclusions =
             table.indexes.iter().filter_map(|index| Some((Exclusion::of(table, index)?, vec![]))).collect();
@@ -294,7 +294,8 @@ fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result
     table.foreign_keys.iter().enumerate().map(reference).collect()
 }
 
-fn global_unique_indexes(table: &Table) -> Vec<GlobalUniqueIndex<'_>> {
+/// Returns the unique indexes that neither one fragment nor a complete entry table enforces.
+fn global_unique_indexes<'t>(table: &'t Table, definitions: &IndexedCatalog) -> Vec<GlobalUniqueIndex<'t>> {
     if table.fragments.len() == 1 {
         return vec![];
     }
@@ -304,6 +305,9 @@ fn global_unique_indexes(table: &Table) -> Vec<GlobalUniqueIndex<'_>> {
     key.into_iter()
         .chain(indexes)
         .filter(|(_, _, columns)| !table.is_fragment_local(columns))
+        .filter(|(index, ..)| {
+            !table.global_index(*index).is_some_and(|own| definitions.global_indexes().is_complete(own))
+        })
         .map(|(index, name, columns)| GlobalUniqueIndex {
             index,
             invalid: index.and_then(|id| table.index(id)).filter(|index| index.invalid),

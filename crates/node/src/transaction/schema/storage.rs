@@ -13,11 +13,13 @@ use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteEngine, SiteId, Table,
-    Value,
+    Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, RowPlacement,
+    SiteEngine, SiteId, Table, Value,
 };
-use atoll_ports::site::{BranchOptions, LockMode};
+use atoll_ports::join::join_all;
+use atoll_ports::site::{BranchOptions, LockMode, RowChange};
 use futures::TryStreamExt as _;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Updates the storage on the sites to match a new catalog.
@@ -109,9 +111,39 @@ impl StorageChange<'_> {
                     }
                 }
                 // Hidden columns are still NULL. Their values are checked when they are written.
-                if index.unique && index.hidden.is_empty() && !table.is_fragment_local(&index.columns) {
+                if let Some(entries) = next.global_indexes().complete_entry_table(table, Some(index.id)) {
+                    let filled = self.fill_entry_table(&entries).await;
+                    filled.map_err(|error| error.while_building_index(&index.name, &table.name))?;
+                } else if index.unique && index.hidden.is_empty() && !table.is_fragment_local(&index.columns) {
                     self.check_unique_over_fragments(table, index.id).await?;
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the entries of all rows to a new entry table, whose key rejects the duplicates of a unique index.
+    async fn fill_entry_table(&self, entries: &EntryTable) -> Result<()> {
+        let EntryTable { indexed, stored, .. } = entries;
+        let located = stored.fragmentation_positions();
+        for position in 0..indexed.fragments.len() {
+            let mut chunks = self.stored_columns(indexed, position, None, entries.positions()).await?;
+            while let Some(chunk) = chunks.try_next().await? {
+                let mut batches: BTreeMap<usize, Vec<RowChange>> = BTreeMap::new();
+                for entry in chunk {
+                    if located.iter().all(|offset| !entry[*offset].is_null())
+                        && let RowPlacement::Fragment(target) = stored.place(&entry)
+                    {
+                        batches.entry(target).or_default().push(RowChange::Insert(entry));
+                    }
+                }
+                let mut writes = Vec::with_capacity(batches.len());
+                for (target, changes) in batches {
+                    let replica = route::first_replica(stored, target)?;
+                    let branch = self.branches.branch_at(replica.site).await?;
+                    writes.push(async move { branch.apply(&replica, changes).await });
+                }
+                join_all(writes).await.into_iter().collect::<Result<()>>()?;
             }
         }
         Ok(())

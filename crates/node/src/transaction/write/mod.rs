@@ -5,6 +5,7 @@
 
 pub(super) mod backfill;
 mod cascade;
+mod entries;
 pub(super) mod event_buffer;
 mod parents;
 pub(super) mod repartition;
@@ -150,7 +151,7 @@ impl<'w> Writer<'w> {
         self.catalog.check_current(table)?;
         let mut changes: Vec<RowChange> = rows.into_iter().map(RowChange::Insert).collect();
         self.row_version.stamp(table, &mut changes);
-        if table.repartition_of(*position).is_some() || self.capture.covers(table) {
+        if table.repartition_of(*position).is_some() || self.capture.covers(table) || !table.global_indexes.is_empty() {
             return Box::pin(self.write_images(table, changes)).await;
         }
         self.apply_to_fragment(table, *position, changes).await
@@ -226,6 +227,10 @@ impl<'w> Writer<'w> {
     }
 
     fn check_writes(&self, table: &Table) -> Result<()> {
+        if table.is_entry_table() {
+            return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change table \"{}\"", table.name))
+                .detail("It stores the entries of a global index."));
+        }
         if !self.is_read_only || self.catalog.definitions().schemas().is_temporary(table.name.schema()) {
             return self.leaderless.check_supports_request_id(table);
         }
@@ -295,6 +300,7 @@ impl<'w> Writer<'w> {
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
         let captured = self.capture.encode(table, &placed)?;
+        let entry_changes = self.entry_changes(table, &definitions, &placed)?;
         match self.parents_to_lock(table, &placed, &checks) {
             Some(lookups) => Box::pin(self.insert_with_parents(table, placed, lookups)).await?,
             None => self.apply_placed(table, placed).await?,
@@ -303,6 +309,9 @@ impl<'w> Writer<'w> {
             Box::pin(self.capture.record(table, captured)).await?;
         }
         self.constraints.check_unique(&checks).await?;
+        if !entry_changes.is_empty() {
+            Box::pin(self.write_entries(entry_changes)).await?;
+        }
         // Write to the target fragments of a split or merge only after the uniqueness check, because the target of a
         // merge cannot hold two rows with the same unique value from its two sources.
         if let Some(changes) = target_changes {
@@ -454,14 +463,15 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// Returns true if updating a column needs further work, because it determines placement or is subject to a unique,
-/// foreign key, NOT NULL or CHECK constraint.
+/// Returns true if updating a column needs further work, because it determines placement, is in a global index, or is
+/// subject to a unique, foreign key, NOT NULL or CHECK constraint.
 fn needs_constraint_checks(table: &Table, position: usize) -> bool {
     let column = &table.columns[position];
-    let unique = table.indexes.iter().filter(|i| i.unique).any(|i| i.columns.contains(&column.id));
+    let mut checked = table.indexes.iter().filter(|index| index.unique || table.global_index(Some(index.id)).is_some());
+    let is_indexed = checked.any(|index| index.columns.contains(&column.id));
     let is_foreign_key = table.foreign_keys.iter().any(|key| key.columns.contains(&column.id));
     let affects_placement = table.fragmentation_positions().contains(&position) || table.key.contains(&column.id);
-    unique || is_foreign_key || affects_placement || column.not_null || !table.checks.is_empty()
+    is_indexed || is_foreign_key || affects_placement || column.not_null || !table.checks.is_empty()
 }
 
 /// Returns the fragment and the single-column key of each inserted row.

@@ -1,0 +1,162 @@
+//! Keeps the entries of global indexes in step with the rows.
+//!
+//! The key of an entry table enforces a unique constraint, once that table is complete. Until then, any entry may be
+//! missing or stale, so writers replace what they find, and still check all fragments.
+//!
+//! Invariant: the entries are written after the rows, one index at a time. Two writers of the same values therefore
+//! take their locks in the same order.
+
+use super::Writer;
+use super::repartition::target_writes;
+use crate::rows;
+use crate::transaction::placement::PlacedChange;
+use atoll_model::{Catalog, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_ports::work::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The changes that a write makes to one entry table.
+pub(super) struct EntryChanges {
+    entries: EntryTable,
+    removed: Vec<Row>,
+    added: Vec<Row>,
+}
+
+impl EntryChanges {
+    fn add(&mut self, placed: &PlacedChange) {
+        let (old, new) = match &placed.change {
+            RowChange::Insert(new) => (None, self.entries.entry_of(new)),
+            RowChange::Update { old, new } => (self.entries.entry_of(old), self.entries.entry_of(new)),
+            RowChange::Delete(old) => (self.entries.entry_of(old), None),
+        };
+        // A row that follows its parent may move to a fragment that the build has already read.
+        let may_lack_entry = !self.entries.state.is_complete && placed.from != placed.to;
+        let is_unchanged = old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| rows::identical_rows(old, new));
+        if may_lack_entry || !is_unchanged {
+            self.removed.extend(old);
+            self.added.extend(new);
+        }
+    }
+}
+
+impl Writer<'_> {
+    /// Locks the entry tables of a table at the start of a statement, which can still start again if one has moved.
+    /// A guest has only the locks that were predicted, and needs these only if it changes an entry.
+    pub(in crate::transaction) async fn lock_entry_tables(&self, table: &Table) -> Result<()> {
+        if self.branches.branch_set.guest().is_some() {
+            return Ok(());
+        }
+        let definitions = self.catalog.definitions();
+        for global in &table.global_indexes {
+            let Some(stored) = definitions.tables().get(&global.entries) else { continue };
+            self.locks.acquire_table_lock(stored.id, TableLock::Write).await?;
+            self.catalog.check_current(stored).map_err(Error::before_any_effect)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the changes to the entry tables of `table`, for those that have any.
+    pub(super) fn entry_changes(
+        &self,
+        table: &Arc<Table>,
+        catalog: &Catalog,
+        placed: &[PlacedChange],
+    ) -> Result<Vec<EntryChanges>> {
+        let mut all = vec![];
+        for global in &table.global_indexes {
+            let entries = catalog.global_indexes().entry_table(table, global.index);
+            let entries = entries.ok_or_else(|| changed_index_error(table))?;
+            let mut changes = EntryChanges { entries, removed: vec![], added: vec![] };
+            placed.iter().for_each(|change| changes.add(change));
+            if !changes.removed.is_empty() || !changes.added.is_empty() {
+                all.push(changes);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Writes the result of [`Writer::entry_changes`].
+    pub(super) async fn write_entries(&self, all: Vec<EntryChanges>) -> Result<()> {
+        for EntryChanges { entries, removed, added } in all {
+            self.locks.acquire_table_lock(entries.stored.id, TableLock::Write).await?;
+            self.catalog.check_current(&entries.stored)?;
+            let replaced = if entries.state.is_complete { &[][..] } else { added.as_slice() };
+            let stored = self.lock_entries(&entries.stored, &removed, replaced).await?;
+            let changes = stored.into_iter().map(RowChange::Delete).chain(added.into_iter().map(RowChange::Insert));
+            self.apply_entries(&entries, changes.collect()).await?;
+            // Entries that have been invalidated meanwhile prove no uniqueness.
+            if entries.state.is_complete && !self.catalog.latest().global_indexes().has_same_state(&entries) {
+                return Err(changed_index_error(&entries.indexed));
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks the keys of some entries, and returns the stored entries that have them.
+    async fn lock_entries(&self, stored: &Arc<Table>, removed: &[Row], replaced: &[Row]) -> Result<Vec<Row>> {
+        let mut keys: BTreeMap<usize, Vec<rows::Key>> = BTreeMap::new();
+        for entry in removed.iter().chain(replaced) {
+            keys.entry(fragment_of(stored, entry)?).or_default().push(stored.key_of(entry));
+        }
+        let mut requests = Vec::with_capacity(keys.len());
+        for (position, keys) in &mut keys {
+            keys.sort_by(|a, b| rows::compare_keys(a, b));
+            keys.dedup_by(|a, b| rows::same_values(a, b));
+            requests.push(self.row_locks.lock_rows(stored, *position, keys, LockMode::Exclusive, LockWait::Wait));
+        }
+        let mut found = vec![];
+        for locked in join_all(requests).await {
+            found.extend(locked?.into_iter().filter_map(|locked| locked.row));
+        }
+        Ok(found)
+    }
+
+    /// Inserts entries, and deletes locked ones. A duplicate violates the constraint of the indexed table.
+    pub(in crate::transaction) async fn apply_entries(
+        &self,
+        entries: &EntryTable,
+        changes: Vec<RowChange>,
+    ) -> Result<()> {
+        let mut placed = Vec::with_capacity(changes.len());
+        for change in changes {
+            let (from, to) = match &change {
+                RowChange::Insert(entry) => (None, Some(fragment_of(&entries.stored, entry)?)),
+                RowChange::Delete(entry) => (Some(fragment_of(&entries.stored, entry)?), None),
+                RowChange::Update { .. } => return Err(Error::internal("an index entry is never updated")),
+            };
+            placed.push(PlacedChange { change, from, to });
+        }
+        let target_changes = target_writes(&entries.stored, &placed)?;
+        self.apply_placed(&entries.stored, placed).await.map_err(|error| as_violation_of(entries, error))?;
+        match target_changes {
+            Some(changes) => Box::pin(self.targets.write_targets(&entries.stored, changes)).await,
+            None => Ok(()),
+        }
+    }
+}
+
+fn fragment_of(stored: &Table, entry: &Row) -> Result<usize> {
+    match stored.place(entry) {
+        RowPlacement::Fragment(position) => Ok(position),
+        _ => Err(Error::internal(format!("table \"{}\" has no fragment for an entry", stored.name))),
+    }
+}
+
+/// Returns the error that the local index would have raised for a duplicate. Any other error is unchanged.
+fn as_violation_of(entries: &EntryTable, error: Error) -> Error {
+    if error.kind() != ErrorKind::UniqueViolation {
+        return error;
+    }
+    let name = entries.name();
+    Error::new(ErrorKind::UniqueViolation, format!("duplicate key value violates unique constraint \"{name}\""))
+        .detail(error.detail_text().unwrap_or_default().to_owned())
+        .constraint(name)
+        .table(&entries.indexed.name)
+}
+
+fn changed_index_error(table: &Table) -> Error {
+    let message = format!("a global index of table \"{}\" has changed since the statement began", table.name);
+    Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.").table(&table.name)
+}
