@@ -8,6 +8,7 @@ pub(crate) mod cluster_coordinator;
 pub(crate) mod damaged_node;
 pub(crate) mod dropped_indexes;
 pub(crate) mod dropped_sites;
+pub(crate) mod global_indexes;
 pub(crate) mod job_store;
 pub(crate) mod purge;
 pub(crate) mod replicas;

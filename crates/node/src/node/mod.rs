@@ -17,7 +17,7 @@ use crate::background::job_store::HomeJobStore;
 use crate::background::replicas::{self, ReplicaManager};
 use crate::background::scrub::Scrub;
 use crate::background::splits::SplitManager;
-use crate::background::{dropped_indexes, dropped_sites, purge};
+use crate::background::{dropped_indexes, dropped_sites, global_indexes, purge};
 use crate::cluster::minority::MinorityState;
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::wire::Access;
@@ -227,6 +227,12 @@ impl Node {
         context.role.in_background(|| {
             supervisor::spawn("dropped indexes", move |job| dropped_indexes::run(weak_context.clone(), job));
         });
+        if context.role.term.is_some() {
+            let weak_context = Arc::downgrade(&context);
+            context.role.spawn_while_coordinator("global indexes", move |job, _| {
+                global_indexes::run(weak_context.clone(), job)
+            });
+        }
         if context.role.minority.is_none() {
             let weak_context = Arc::downgrade(&context);
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));

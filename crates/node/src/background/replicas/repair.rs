@@ -4,6 +4,7 @@
 
 use super::leaderless;
 use super::{ReplicaManager, moves, stale};
+use crate::background::global_indexes;
 use crate::cluster::term::NodeRequest;
 use crate::rows::scan_columns;
 use crate::shared::context::NodeContext;
@@ -77,10 +78,23 @@ pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<V
                 Some(site_named(&catalog, &group)?).filter(|id| catalog.sites().is_group(*id)).ok_or_else(|| {
                     Error::new(ErrorKind::WrongObjectType, format!("site \"{group}\" is not a replica group"))
                 })?;
-            manager.node.sites.hosts.reopen(site, site_named(&catalog, &member)?, accepts_loss).await
+            let reopen = manager.node.sites.hosts.reopen(site, site_named(&catalog, &member)?, accepts_loss);
+            if accepts_loss { with_loss_at(&manager.node, &BTreeSet::from([site]), reopen).await } else { reopen.await }
         }
         Repair::AcceptLoss(scope) => accept_losses(&manager.node, &catalog, &scope).await,
     }
+}
+
+/// Runs a repair after which `sites` may lack commits. Global indexes are invalidated before those sites serve again,
+/// and afterwards, because a build may meanwhile have read the earlier rows.
+async fn with_loss_at<T>(
+    node: &Arc<NodeContext>,
+    sites: &BTreeSet<SiteId>,
+    repair: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    global_indexes::invalidate(node, sites).await?;
+    let outcome = repair.await;
+    global_indexes::invalidate(node, sites).await.and(outcome)
 }
 
 async fn rebuild(
@@ -139,9 +153,26 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
             (on_site.collect(), format!("site \"{name}\" has no lost fragment"))
         }
     };
+    let sites: BTreeSet<SiteId> =
+        fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas()).collect();
+    let outcomes = with_loss_at(node, &sites, resume_all(node, catalog, &sites, fragments, keep)).await?;
+    if outcomes.is_empty() {
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, not_lost_message));
+    }
+    Ok(outcomes)
+}
+
+/// Returns the groups among `sites` and the lost ones among `fragments` to service, and describes what it has done.
+async fn resume_all(
+    node: &Arc<NodeContext>,
+    catalog: &Catalog,
+    sites: &BTreeSet<SiteId>,
+    fragments: Vec<(&Arc<Table>, usize)>,
+    keep: Option<SiteId>,
+) -> Result<Vec<String>> {
     let mut outcomes = vec![];
-    let replica_sites = fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas());
-    for group in replica_sites.filter(|site| catalog.sites().is_group(*site)).collect::<BTreeSet<_>>() {
+    let groups: Vec<SiteId> = sites.iter().copied().filter(|site| catalog.sites().is_group(*site)).collect();
+    for group in groups {
         if node.sites.hosts.accept_loss(group).await? {
             let name = catalog.sites().name_of(group);
             tracing::warn!(group = name, "accepted the loss of data in a replica group");
@@ -150,9 +181,6 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
     }
     for (table, position) in fragments {
         outcomes.extend(accept_loss(node, table, position, keep).await?);
-    }
-    if outcomes.is_empty() {
-        return Err(Error::new(ErrorKind::NotInPrerequisiteState, not_lost_message));
     }
     Ok(outcomes)
 }

@@ -11,6 +11,7 @@ mod checked_replica;
 mod differences;
 mod orphans;
 
+use crate::background::global_indexes::compare;
 use crate::rows::Describe;
 use crate::rows::misplaced::{ParentReplica, find_misplaced};
 use crate::shared::context::NodeContext;
@@ -164,8 +165,37 @@ impl<'t> Verifier<'t> {
                 self.compare(replicas).await;
             }
         }
+        if self.unreachable.is_empty() {
+            self.check_global_indexes().await;
+        }
         self.summary.findings = self.findings.len() as u64;
         self.findings.into_iter().map(VerifyEvent::Finding).chain([VerifyEvent::Table(self.summary)]).collect()
+    }
+
+    /// Compares the complete global indexes with the rows.
+    async fn check_global_indexes(&mut self) {
+        let catalog = self.txn.catalog();
+        let table = self.table.clone();
+        for global in &table.global_indexes {
+            let Some(entries) = self.txn.global_index(&table, global.index) else { continue };
+            let (kind, detail) = match compare::difference(self.txn, &entries).await {
+                Ok(None) => continue,
+                Ok(Some(_)) if self.txn.global_index(&table, global.index).is_none() => continue,
+                Ok(Some(difference)) => (FindingKind::Drift, format!("{difference}; REINDEX builds it again")),
+                Err(error) => (kind_of_failure(&error), checked_replica::error_line(&error)),
+            };
+            let sites = entries.stored.fragments.iter().flat_map(|fragment| &fragment.replicas);
+            let sites: BTreeSet<String> = sites.map(|site| catalog.sites().name_of(*site)).collect();
+            self.findings.push(Finding {
+                table: Some(table.name.to_string()),
+                fragment: None,
+                site: Vec::from_iter(sites).join(", "),
+                kind,
+                object: Some(format!("index {}", entries.name())),
+                rows: None,
+                detail,
+            });
+        }
     }
 
     /// Updates the summary for a replica that is stored in a replica group. Each member that
@@ -383,11 +413,7 @@ the key differently"
 
     /// Reports a replica that could not be read. Returns false, so that its rows are not compared.
     fn report_unreadable(&mut self, checked_replica: &CheckedReplica, error: &Error) -> bool {
-        let kind = match error.kind() {
-            ErrorKind::SiteUnavailable => FindingKind::Unavailable,
-            _ => FindingKind::Unreadable,
-        };
-        self.report(checked_replica, kind, None, None, checked_replica::error_line(error));
+        self.report(checked_replica, kind_of_failure(error), None, None, checked_replica::error_line(error));
         false
     }
 
@@ -414,6 +440,13 @@ the key differently"
             rows,
             detail,
         });
+    }
+}
+
+fn kind_of_failure(error: &Error) -> FindingKind {
+    match error.kind() {
+        ErrorKind::SiteUnavailable => FindingKind::Unavailable,
+        _ => FindingKind::Unreadable,
     }
 }
 
