@@ -19,6 +19,7 @@ mod damage;
 mod declare;
 mod dependencies;
 mod fragments;
+mod global_indexes;
 mod groups;
 mod index_usage;
 mod information_schema;
@@ -161,6 +162,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, progress::tables()),
         (ATOLL, damage::tables()),
         (ATOLL, vec![index_usage::outdated_indexes()]),
+        (ATOLL, vec![global_indexes::definition()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

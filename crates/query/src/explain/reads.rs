@@ -19,6 +19,8 @@ pub(crate) struct TableFragments {
     pub total: usize,
     /// The predicates that were used for pruning.
     pub predicates: Vec<String>,
+    /// The global index that selects among the remaining fragments at run time.
+    pub global_index: Option<String>,
 }
 
 impl TableFragments {
@@ -35,6 +37,9 @@ impl TableFragments {
         let mut line = format!("Fragments of {name}: {} of {} ({list})", kept.len(), self.total);
         if kept.len() < self.total && !self.predicates.is_empty() {
             line.push_str(&format!(", others pruned by {}", self.predicates.join(" AND ")));
+        }
+        if let Some(index) = &self.global_index {
+            line.push_str(&format!(", narrowed by global index {index}"));
         }
         line
     }
@@ -93,10 +98,14 @@ impl Reads {
     /// Returns the value of the field `Fragments`.
     pub(crate) fn fragments_json(&self) -> serde_json::Value {
         let entry = |own: &TableFragments| {
-            json!({
+            let mut entry = json!({
                 "Table": own.table.name, "Alias": own.alias, "Of": own.total, "Reduced By": own.predicates,
                 "Kept": own.kept_names(),
-            })
+            });
+            if let Some(index) = &own.global_index {
+                entry["Global Index"] = json!(index);
+            }
+            entry
         };
         self.tables.iter().map(entry).collect()
     }

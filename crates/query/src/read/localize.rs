@@ -38,6 +38,7 @@ impl Reduction {
     /// Describes the reduction, given the text of each filter.
     pub(super) fn fragments(&self, filters: impl Iterator<Item = String>) -> TableFragments {
         TableFragments {
+            global_index: None,
             table: self.table.clone(),
             alias: self.name.clone(),
             kept: self.kept.clone(),

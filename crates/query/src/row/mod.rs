@@ -129,6 +129,14 @@ async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -
     if plan.is_point() && !cx.nesting.records_writes() {
         return run_point(plan, PointContext::of(&cx), &parameters).await;
     }
+    if let Some(lookup) = plan.global_lookup.as_deref().filter(|_| !cx.nesting.records_writes()) {
+        let result = Box::pin(point::run_global_lookup(plan, lookup, PointContext::of(&cx), &parameters)).await?;
+        if let Some(execution) = result {
+            // The next run can stay on its connection's thread.
+            plan.history.record_steps(0);
+            return Ok(execution);
+        }
+    }
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if !plan.writes_or_locks() {
         return run_query(plan, cx, parameters).await;

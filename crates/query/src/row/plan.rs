@@ -4,7 +4,7 @@
 
 use super::history::History;
 use super::literals::LiteralSettings;
-use super::point_plan::{self, Point};
+use super::point_plan::{self, GlobalLookup, Point};
 use super::program::Programs;
 use super::reach::{MAX_LOOKUPS, reach, stored_scans};
 use super::rounding;
@@ -115,6 +115,7 @@ pub struct RowPlan {
     pub(super) writes_in_with: bool,
     pub(super) write_timing: WriteTiming,
     pub(super) point: Option<Point>,
+    pub(super) global_lookup: Option<Box<GlobalLookup>>,
     pub(super) history: History,
     /// See [`RowPlan::take_hash_switches`].
     pub(super) hash_switches: AtomicU64,
@@ -235,6 +236,8 @@ impl RowPlan {
         let is_indirect = |access: &TableAccess| !targets.is_empty() && (access.is_barrier || access.view.is_some());
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
         let point = Point::of(&algebra.root, &sources).filter(|_| is_plain && algebra.system_times.is_empty());
+        let may_look_up = point.is_none() && is_plain && algebra.system_times.is_empty();
+        let global_lookup = may_look_up.then(|| GlobalLookup::of(&algebra.root, &sources)).flatten().map(Box::new);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
@@ -258,6 +261,7 @@ impl RowPlan {
             summary,
             literals,
             point,
+            global_lookup,
             algebra: Arc::new(algebra),
             settings,
             sources,

@@ -9,12 +9,12 @@ use super::constraints::Constraints;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::point_plan::{Operation, Point, Update};
+use super::point_plan::{GlobalLookup, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Cause, Error, Result, Row, SqlType, Value};
-use atoll_ports::cluster::{Cluster, TableLock, Transaction};
+use atoll_model::{Cause, Error, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -73,6 +73,26 @@ pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum
     Ok(Execution::Done { tag, rows: Some(count) })
 }
 
+/// Runs a query for one row by a global index, without a timestamp. Returns `None` if the evaluator must run it.
+pub(super) async fn run_global_lookup(
+    plan: &RowPlan,
+    lookup: &GlobalLookup,
+    cx: PointContext<'_>,
+    parameters: &[Datum],
+) -> Result<Option<Execution>> {
+    let GlobalLookup { index, point } = lookup;
+    let Operation::Select(positions) = &point.operation else { return Ok(None) };
+    if parameters.len() != plan.algebra.parameters.len() {
+        return Ok(None);
+    }
+    let run = Run { plan, point, cx, parameters };
+    let Some(rows) = run.select_by_entry(*index, positions).await? else { return Ok(None) };
+    cx.txn.counters().add_scans(Subject::Index(point.table.table.id, *index), 1, rows.len() as u64);
+    metrics::record_statement(rows.len());
+    let tag = super::output::tag(plan.algebra.command);
+    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
+}
+
 /// One execution of a point plan.
 struct Run<'a> {
     plan: &'a RowPlan,
@@ -97,24 +117,64 @@ impl Run<'_> {
                 1 => self.cx.txn.get_single_row(&fragment, &key, positions).await?,
                 _ => self.cx.txn.get(&fragment, &key).await?,
             };
-            if let Some(mut row) = found {
-                let mut result = Vec::with_capacity(positions.len());
-                let outputs = self.plan.algebra.output.iter().flatten();
-                let settings = &self.plan.settings;
-                for ((at, column), output) in positions.iter().zip(&self.plan.columns).zip(outputs) {
-                    let value = std::mem::replace(&mut row[*at], Value::Null);
-                    let own = &fragment.table.columns[*at];
-                    result.push(match own.declared {
-                        None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
-                        Some(_) => {
-                            datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?
-                        }
-                    });
-                }
-                return Ok(vec![result]);
+            if let Some(row) = found {
+                return Ok(vec![self.result_row(&fragment.table, row, positions)?]);
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Reads an entry and then its row, each at its own time. Returns `None` if that does not decide the result.
+    ///
+    /// A missing entry shows that no row had the values at the first time. A row that has them is the only one at the
+    /// second time. Otherwise the values may have moved to another row in between.
+    async fn select_by_entry(&self, index: Option<IndexId>, positions: &[usize]) -> Result<Option<Vec<Row>>> {
+        let table = &self.point.table.table;
+        let txn = self.cx.txn;
+        let Some(entries) = txn.global_index(table, index) else { return Ok(None) };
+        let located = entries.located_positions();
+        let mut values = Vec::with_capacity(located.len());
+        for (value, position) in self.point.key.iter().zip(located) {
+            let Some(value) = self.value(value, &table.columns[*position].ty)? else { return Ok(None) };
+            values.push(value);
+        }
+        let position = entries.fragment_with(&values).filter(|_| !values.iter().any(Value::is_null));
+        let Some(position) = position else { return Ok(None) };
+        let all_columns: Vec<usize> = (0..entries.stored.columns.len()).collect();
+        let fragment = FragmentRef { table: entries.stored.clone(), position };
+        let entry = txn.get_single_row(&fragment, &values, &all_columns).await?;
+        if entry.is_none() && txn.global_index(table, index).is_some() {
+            return Ok(Some(Vec::new()));
+        }
+        if let Some((position, key)) = entry.and_then(|entry| entries.locate(entry)) {
+            let mut columns = [positions, located].concat();
+            columns.sort_unstable();
+            columns.dedup();
+            let row = txn.get_single_row(&self.point.table.fragment(position), &key, &columns).await?;
+            let has_values = |row: &Row| located.iter().zip(&values).all(|(at, value)| row[*at].matches(value));
+            if let Some(row) = row.filter(has_values) {
+                return Ok(Some(vec![self.result_row(table, row, positions)?]));
+            }
+        }
+        // The reads may have opened a snapshot without a timestamp.
+        txn.begin_statement().await?;
+        Ok(None)
+    }
+
+    /// Converts the columns at `positions` of a stored row to the statement's result.
+    fn result_row(&self, table: &Table, mut row: Row, positions: &[usize]) -> Result<Row> {
+        let mut result = Vec::with_capacity(positions.len());
+        let outputs = self.plan.algebra.output.iter().flatten();
+        let settings = &self.plan.settings;
+        for ((at, column), output) in positions.iter().zip(&self.plan.columns).zip(outputs) {
+            let value = std::mem::replace(&mut row[*at], Value::Null);
+            let own = &table.columns[*at];
+            result.push(match own.declared {
+                None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
+                Some(_) => datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?,
+            });
+        }
+        Ok(result)
     }
 
     async fn insert(&self, values: &[Vec<Expr>], constraints: &Constraints) -> Result<u64> {

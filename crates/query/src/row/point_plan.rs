@@ -10,7 +10,7 @@ use super::sources::Sources;
 use super::stored_table::StoredTable;
 use crate::datums;
 use crate::schema::Source;
-use atoll_model::SqlType;
+use atoll_model::{IndexId, SqlType};
 use atoll_sql::algebra::{
     self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, Modify, Relation, Scan,
 };
@@ -55,10 +55,38 @@ impl Point {
         let Relation::Project(input, output) = root else { return None };
         let point = match &**input {
             Relation::Modify(input, modify) if output.is_empty() => change(input, modify, sources),
-            _ => select(input, output, sources),
+            _ => select(input, output, sources, None),
         };
-        point.filter(|_| all_exprs(root, |expr| !expr.may_wait() && is_cheap(expr)))
+        // Without its global index, a lookup by key would ask each fragment in turn.
+        let has_global_key = |point: &Point| {
+            let table = &point.table.table;
+            !point.key.is_empty() && table.global_index(None).is_some() && table.is_placed_by_values()
+        };
+        point.filter(|point| !has_global_key(point) && has_cheap_exprs(root))
     }
+}
+
+/// A query for one row by the values of a unique global index.
+pub(super) struct GlobalLookup {
+    /// The index, or `None` for the primary key.
+    pub(super) index: Option<IndexId>,
+    /// An [`Operation::Select`] whose key has the value of each column of that index.
+    pub(super) point: Point,
+}
+
+impl GlobalLookup {
+    pub(super) fn of(root: &Relation, sources: &Sources) -> Option<GlobalLookup> {
+        let Relation::Project(input, output) = root else { return None };
+        let (scan, _) = algebra::scans(root).into_iter().next()?;
+        let table = &sources.stored(&scan.table).ok()?.table;
+        let lookup = |index| Some(GlobalLookup { index, point: select(input, output, sources, index)? });
+        let found = table.global_indexes.iter().find_map(|global| lookup(global.index));
+        found.filter(|_| table.is_placed_by_values() && has_cheap_exprs(root))
+    }
+}
+
+fn has_cheap_exprs(root: &Relation) -> bool {
+    all_exprs(root, |expr| !expr.may_wait() && is_cheap(expr))
 }
 
 /// Returns true for an INSERT that would have a point plan if it needed no identity values.
@@ -68,7 +96,7 @@ pub(super) fn is_short_insert(root: &Relation) -> bool {
         && all_exprs(root, is_cheap)
 }
 
-fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources) -> Option<Point> {
+fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources, index: Option<IndexId>) -> Option<Point> {
     let mut output = output.to_vec();
     while let Relation::Map(below, columns) = input {
         for (column, expr) in columns.iter().rev() {
@@ -77,7 +105,7 @@ fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources) -> Optio
         }
         input = below;
     }
-    let (scan, table, key) = keyed_scan(input, sources)?;
+    let (scan, table, key) = keyed_scan(input, sources, index)?;
     let mut positions = Vec::new();
     for column in output {
         let position = table.visible[scan.columns.iter().position(|own| *own == column)?];
@@ -97,7 +125,7 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
         let operation = Operation::Insert(rows.to_vec(), Constraints::of(modify));
         return Some(Point { table: sources.stored(&modify.table).ok()?.clone(), key: Vec::new(), operation });
     }
-    let (scan, table, key) = keyed_scan(input, sources)?;
+    let (scan, table, key) = keyed_scan(input, sources, None)?;
     let operation = match modify.actions.as_slice() {
         [(None, Action::Update(assignments))] => Operation::Update(update(assignments, modify, scan, &table)?),
         [(None, Action::Delete)] => Operation::Delete,
@@ -146,16 +174,28 @@ fn inserted_rows<'a>(input: &'a Relation, modify: &'a Modify) -> Option<&'a [Vec
     }
 }
 
-/// Returns the scan, the table and the key of a relation whose only conditions give each key column one value.
-fn keyed_scan<'a>(relation: &'a Relation, sources: &Sources) -> Option<(&'a Scan, Arc<StoredTable>, Vec<Expr>)> {
+/// Returns the scan, the table and the key of a relation whose only conditions give one value to each column of a unique
+/// index, or else of the primary key.
+fn keyed_scan<'a>(
+    relation: &'a Relation,
+    sources: &Sources,
+    index: Option<IndexId>,
+) -> Option<(&'a Scan, Arc<StoredTable>, Vec<Expr>)> {
     let (scan, conditions) = algebra::filtered_scan(relation).filter(|(scan, _)| scan.sample.is_none())?;
     let Ok(Source::Table(_)) = sources.source(&scan.table) else { return None };
     let table = sources.stored(&scan.table).ok().filter(|table| table.names.is_none())?;
-    if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != table.key.len() {
+    let positions: Vec<usize> = match index {
+        Some(id) => {
+            let index = table.table.index(id).filter(|index| index.unique && index.hidden.is_empty())?;
+            index.columns.iter().filter_map(|column| table.table.position(*column)).collect()
+        }
+        None => table.key.clone(),
+    };
+    if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != positions.len() {
         return None;
     }
     // Equal `jsonb` values, such as 1 and 1.0, have different keys on some sites.
-    let mut key = table.key.iter().map(|position| &table.table.columns[*position]);
+    let mut key = positions.iter().map(|position| &table.table.columns[*position]);
     if key.any(|column| datums::element_type(&column.ty).base() == SqlType::Jsonb || !column.has_stored_equality()) {
         return None;
     }
@@ -165,7 +205,7 @@ fn keyed_scan<'a>(relation: &'a Relation, sources: &Sources) -> Option<(&'a Scan
         BoundKind::OneOf(values) if values.len() == 1 => Some(values[0].clone()),
         _ => None,
     };
-    let key = table.key.iter().map(value_at).collect::<Option<_>>()?;
+    let key = positions.iter().map(value_at).collect::<Option<_>>()?;
     Some((scan, table.clone(), key))
 }
 

@@ -6,8 +6,8 @@
 
 use super::definitions::has_declared_fragments;
 use atoll_model::{
-    Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, IndexDefinition, KeySource, ObjectId, RelationId,
-    RelationName, Table, TableProperties, Tag, Trigger, choose_name,
+    Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, GLOBAL_PARAMETER, IndexDefinition, KeySource, ObjectId,
+    RelationId, RelationName, Table, TableProperties, Tag, Trigger, choose_name,
 };
 use std::borrow::Cow;
 
@@ -87,6 +87,14 @@ pub(crate) enum ConstraintKind<'a> {
     Index(Box<IndexEntry<'a>>),
     Check(&'a Check),
     Foreign(&'a ForeignKey),
+}
+
+/// Removes the parameter that PostgreSQL lacks, so that a dump can be restored there.
+fn without_global(mut definition: Cow<'_, IndexDefinition>) -> Cow<'_, IndexDefinition> {
+    if definition.options.iter().any(|(name, _)| name == GLOBAL_PARAMETER) {
+        definition.to_mut().options.retain(|(name, _)| name != GLOBAL_PARAMETER);
+    }
+    definition
 }
 
 /// Returns true if the relation with this OID has the `relkind` of a partitioned table.
@@ -187,7 +195,7 @@ impl<'a> TableEntry<'a> {
             table.primary_key.iter().map(|name| (0, name, Cow::Owned(IndexDefinition::plain(&table.key, true)), true));
         let others = table.declared_indexes().map(|index| {
             let number = 1 + u32::from(index.id.0).saturating_sub(1) % (OIDS_PER_RELATION - 1);
-            (number, &index.name, index.declared(), index.constraint)
+            (number, &index.name, without_global(index.declared()), index.constraint)
         });
         let mut all: Vec<IndexEntry<'a>> = vec![];
         for (number, name, definition, is_constraint) in key.chain(others) {

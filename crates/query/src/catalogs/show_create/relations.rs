@@ -13,7 +13,7 @@ use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry, Trigge
 use crate::system::print::{self, clause, commas, when};
 use crate::system::reader::type_ref;
 use atoll_model::{
-    EVENT_AT, EVENT_ID, Generated, MaterializedView, RelationId, Sequence, SqlType, Table, Topic, TriggerFiring,
+    EVENT_AT, EVENT_ID, Generated, Index, MaterializedView, RelationId, Sequence, SqlType, Table, Topic, TriggerFiring,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -77,6 +77,7 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         for own in constraints.filter(|own| own.parent.is_none() && !is_inline(own)) {
             all.push(format!("ALTER TABLE {} ADD {}", reader.relation(&own.owner.name()), constraint(cx, &own)));
         }
+        all.extend(global_parameters(cx, table));
         all.extend(policies(cx, table));
         let own = catalog.annotations().properties_of(id);
         all.extend(own.of_type.map(|ty| format!("ALTER TABLE {name} OF {}", reader.plain_type(type_ref(ty.0)))));
@@ -95,6 +96,15 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         all.push(format!("ALTER TABLE {name} {action} TRIGGER {}", quote_identifier(trigger.declared_name())));
     }
     all
+}
+
+/// Returns the statements that make indexes global or keep them local, where the user has chosen.
+fn global_parameters(cx: &Context<'_>, table: &Table) -> Vec<String> {
+    let statement = |index: &Index| {
+        let name = cx.reader.relation(&table.name.sibling(&index.name));
+        Some(format!("ALTER INDEX {name} SET (global = {})", index.global_parameter()?))
+    };
+    table.declared_indexes().filter(|index| !index.invalid).filter_map(statement).collect()
 }
 
 fn policies(cx: &Context<'_>, table: &Table) -> Vec<String> {

@@ -56,7 +56,7 @@ pub(super) async fn explain(
     };
     let program = record.program.take().unwrap_or_else(|| plan.program(&cx, parameters, Executors::Rows));
     if let Some((duration, count)) = outcome {
-        add_point_change(plan, &program, &mut record, duration, count);
+        add_point_run(plan, &program, &mut record, duration, count);
         add_shipped_query(&program, &mut record, duration);
     }
     let execution = outcome.map(|(duration, _)| duration.saturating_sub(record.planning));
@@ -94,7 +94,7 @@ fn count_sources(plan: &RowPlan) -> usize {
         .count()
 }
 
-/// Runs a statement to its end, and returns how long that took and the number of changed rows.
+/// Runs a statement to its end, and returns how long that took and the number of changed or returned rows.
 async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<(Duration, u64)> {
     let started_at = Instant::now();
     // A point plan has no operators to measure. The evaluator makes the same lookup, but a change in more requests.
@@ -107,17 +107,21 @@ async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Res
     match execution {
         Execution::Batches { mut stream, .. } => while stream.try_next().await?.is_some() {},
         Execution::Done { rows: Some(rows), .. } => count = rows,
+        Execution::Rows { rows, .. } => count = rows.len() as u64,
         _ => {}
     }
     Ok((started_at.elapsed(), count))
 }
 
-/// Measures a change that has run as a point plan. Each operator below the root stands for the `count` changed rows.
-fn add_point_change(plan: &RowPlan, program: &Program, record: &mut Record, duration: Duration, count: u64) {
-    if !(plan.is_point() && plan.writes() && record.actuals.is_empty()) {
+/// Measures a change that has run as a point plan, or a lookup in a global index. Each operator that reads stands for
+/// its `count` rows.
+fn add_point_run(plan: &RowPlan, program: &Program, record: &mut Record, duration: Duration, count: u64) {
+    let is_change = plan.is_point() && plan.writes();
+    let is_lookup = plan.global_lookup.is_some() && record.shipped_to.is_none() && record.parts.is_empty();
+    if !(is_change || is_lookup) || !record.actuals.is_empty() {
         return;
     }
-    record.point_rows = Some(count as usize);
+    record.point_rows = is_change.then_some(count as usize);
     for operator in program.algebra.root.operators() {
         let rows = if matches!(operator, Relation::Modify(..)) { 0 } else { count };
         let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };

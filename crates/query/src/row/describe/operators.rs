@@ -281,7 +281,8 @@ impl<'a> Describer<'a> {
         if scan.identifies_rows {
             self.name_column(scan.row_id, &alias, "ctid");
         }
-        let mut node = self.access(scan, &ScanAccess::new(scan, narrowing, self.statement.parameters), &alias);
+        let access = ScanAccess::new(scan, narrowing, self.statement.parameters);
+        let mut node = self.access(scan, &access, &alias);
         node.set(Property::RelationName, scan.table.name.as_str());
         node.set(Property::Alias, alias.as_str());
         if let Some(sample) = &scan.sample {
@@ -292,6 +293,7 @@ impl<'a> Describer<'a> {
             let fragments = TableFragments {
                 table: table.table.clone(),
                 alias: alias.clone(),
+                global_index: access.global_index(self.statement.plan, scan, &table.table).filter(|_| kept.len() > 1),
                 kept,
                 total: table.reduce(&[]).len(),
                 predicates: conditions.into_iter().map(|condition| self.print(condition, None)).collect(),

@@ -1,11 +1,13 @@
 //! Table scans of the row executor, along the path that the planner has chosen.
 //!
 //! `route` finds the fragments and the key ranges of one run, with `key_ranges`. Some paths first need one of the
-//! `searches`. `reader` reads each part, and this file combines the parts: in turn, merged into an order, or as a union.
+//! `searches`, and `locate` asks global indexes. `reader` reads each part, and this file combines the parts: in turn,
+//! merged into an order, or as a union.
 //!
 //! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
 
 mod key_ranges;
+mod locate;
 mod reader;
 mod route;
 mod searches;
@@ -25,6 +27,7 @@ use atoll_ports::site::KeyRange;
 use atoll_ports::work::try_join_all;
 use atoll_sql::algebra::{Access, Index, IndexKind, Order, Path, ScanOrder};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
+use locate::Locator;
 use reader::{Part, Reader};
 use route::{Route, SingleRange};
 use searches::Search;
@@ -52,6 +55,8 @@ pub(super) struct TableScan {
     parts: VecDeque<Part>,
     /// See [`Route::search`]. It runs when the first rows are requested.
     search: Option<Box<(Search, Vec<usize>)>>,
+    /// Present until a global index has shown which parts have rows.
+    locator: Option<Box<Locator>>,
     /// Present if several parts can have the same row.
     union: Option<Box<Union>>,
     /// Present if the scan can be rebound.
@@ -94,6 +99,7 @@ impl TableScan {
         let mut route = Route::of(cx, stored, request);
         let fragments = route.fragments();
         fragments.iter().for_each(|position| cx.announce(&stored.fragment(*position)));
+        let locator = Locator::new(cx, stored, &route.ranges, &fragments);
         let expected_rows = request.expected_rows;
         let is_remote = (route.ranges.len() > 1 || expected_rows.is_some())
             && fragments.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
@@ -166,6 +172,7 @@ impl TableScan {
             reader,
             parts,
             search: route.search,
+            locator,
             single_range: route.single_range,
             exact_path: route.exact_path,
             sorted_keys: order.map_or(0, |order| order.requested.len()),
@@ -184,7 +191,7 @@ impl TableScan {
 
     /// Returns true if [`TableScan::begin`] has yet to find some of the parts.
     fn needs_search(&self) -> bool {
-        self.search.is_some()
+        self.search.is_some() || self.locator.is_some()
     }
 
     /// Returns true if the result consists of the rows of each part in turn, as they are read.
@@ -205,6 +212,11 @@ impl TableScan {
     /// Starts a run, and finds the ranges that need a search.
     async fn begin(&mut self) -> Result<()> {
         self.mark_started();
+        if let Some(locator) = self.locator.take()
+            && let Some(fragments) = Box::pin(locator.run()).await?
+        {
+            self.parts.retain(|part| fragments.contains(&part.fragment));
+        }
         if let Some(search) = self.search.take() {
             let (search, fragments) = *search;
             for fragment in fragments {
