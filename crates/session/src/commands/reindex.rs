@@ -35,8 +35,24 @@ pub(super) async fn run(cx: &StatementContext, reindex: &Reindex) -> Result<Exec
         if let Some(upgrade) = find_upgrade(cx, id, &name)? {
             upgrade_at_once(cx, id, upgrade, &progress).await?;
         }
+        rebuild_global(cx, id, &name).await?;
     }
     Ok(Execution::Done { tag: "REINDEX", rows: None })
+}
+
+/// Returns the global indexes that have a name. That of a primary key can stand for two.
+pub(super) fn global_indexes_named(table: &Table, name: &str) -> Vec<Option<IndexId>> {
+    let indexes = table.global_indexes.iter().map(|global| global.index);
+    indexes.filter(|index| table.declared_index_name(*index) == Some(name)).collect()
+}
+
+/// Gives a global index an empty entry table, which a background job fills after the commit.
+pub(super) async fn rebuild_global(cx: &StatementContext, id: RelationId, name: &str) -> Result<()> {
+    let table = current_table(&cx.catalog(), id)?;
+    for index in global_indexes_named(&table, name) {
+        alter(cx, id, TableChange::RebuildGlobalIndex(index)).await?;
+    }
+    Ok(())
 }
 
 /// Gives their collated orders to the indexes that the catalog `before` lacks, and to the primary keys of the tables

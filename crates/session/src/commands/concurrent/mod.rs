@@ -139,8 +139,20 @@ async fn reindex_all(cx: &StatementContext, statement: &Reindex) -> Result<()> {
         if reindex::find_upgrade(cx, id, &name)?.is_some() {
             Box::pin(upgrade(cx, id, &name, &progress)).await?;
         }
+        if !reindex::global_indexes_named(&table, &name).is_empty() {
+            rebuild_global(cx, id, &name).await?;
+        }
     }
     Ok(())
+}
+
+async fn rebuild_global(cx: &StatementContext, table: RelationId, name: &str) -> Result<()> {
+    let replace = |cx: StatementContext| async move {
+        cx.txn.wait_for_writers(table).await?;
+        locks::lock_relations(&cx, &[table]).await?;
+        reindex::rebuild_global(&cx, table, name).await
+    };
+    phase::exclusive(cx, replace).await
 }
 
 /// Builds the new part of an outdated index. Queries use the old one meanwhile.

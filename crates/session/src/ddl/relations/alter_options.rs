@@ -5,7 +5,9 @@
 use crate::ddl::clauses::{leaderless, options};
 use crate::ddl::table_parts::{column, index};
 use crate::ddl::{Binder, BoundDdl};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectId, Result, Table, TableChange, TableProperties};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, GLOBAL_PARAMETER, ObjectId, Result, Table, TableChange, TableProperties,
+};
 use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::syntax::tree::{ColumnAction, TableAction, TableToggle};
 
@@ -63,15 +65,16 @@ pub(super) fn set_options(
     let (TableAction::SetOptions(changes) | TableAction::ResetOptions(changes)) = action else { return Ok(()) };
     let is_reset = matches!(action, TableAction::ResetOptions(_));
     let index = if let ObjectId::Index(_, name) = object { Some(name) } else { None };
+    let mut pairs = options::pairs(changes);
     let old = match table.declared_indexes().find(|other| Some(&other.name) == index) {
         Some(index) => {
-            index::storage_options(&index.declared().method, changes, None)?;
+            pairs = index::storage_options(&index.declared().method, changes, None)?;
             index.declared().options.clone()
         }
         None => catalog.annotations().storage_parameters(table.id).to_vec(),
     };
     let mut parameters = old.clone();
-    for (name, value) in options::pairs(changes) {
+    for (name, value) in pairs {
         if index.is_some() || options::is_storage_parameter(&name) {
             parameters.retain(|(other, _)| *other != name);
             parameters.extend((!is_reset).then_some((name, value)));
@@ -82,9 +85,16 @@ pub(super) fn set_options(
         }
     }
     match object {
+        // A primary key stores no parameters, but this one has an effect.
+        ObjectId::Index(_, index) if table.primary_key.as_ref() == Some(index) => {
+            if let Some((name, value)) = parameters.iter().find(|(name, _)| name == GLOBAL_PARAMETER) {
+                let parameters = vec![(name.clone(), options::parse_boolean(name, value)?.to_string())];
+                bound.alter(table, TableChange::SetIndexParameters { index: index.clone(), parameters });
+            }
+        }
         _ if parameters == old => {}
         ObjectId::Relation(_) => bound.alter(table, TableChange::SetParameters(parameters)),
-        ObjectId::Index(_, index) if table.primary_key.as_ref() != Some(index) => {
+        ObjectId::Index(_, index) => {
             bound.alter(table, TableChange::SetIndexParameters { index: index.clone(), parameters });
         }
         _ => {}

@@ -4,13 +4,13 @@
 
 use super::column;
 use super::index_method::{self, KeyValues};
-use crate::ddl::clauses::options::{pairs, unrecognized};
+use crate::ddl::clauses::options::{pairs, parse_boolean, unrecognized};
 use crate::ddl::clauses::{collation, generated, validation};
 use crate::ddl::names::wrong_kind;
 use crate::ddl::{Binder, BoundDdl, undefined_table};
 use atoll_model::{
-    CatalogCommand, Deferral, Error, ErrorKind, IndexDefinition, IndexKey, KeyEncoding, KeySource, NamedObject,
-    NewIndex, NewTable, RelationId, Replication, Result, Table,
+    CatalogCommand, Deferral, Error, ErrorKind, GLOBAL_PARAMETER, IndexDefinition, IndexKey, KeyEncoding, KeySource,
+    NamedObject, NewIndex, NewTable, RelationId, Replication, Result, Table,
 };
 use atoll_query::schema;
 use atoll_query::system::check_operator_class;
@@ -86,11 +86,16 @@ pub(crate) fn storage_options(
             .detail("An index is stored with the rows of its table."));
     }
     let known = index_method::parameters(method)?;
-    let options = pairs(options);
-    match options.iter().find(|(name, _)| !known.contains(&name.as_str())) {
-        Some((name, _)) => Err(unrecognized(name)),
-        None => Ok(options),
+    let mut options = pairs(options);
+    for (name, value) in &mut options {
+        if !known.contains(&name.as_str()) {
+            return Err(unrecognized(name));
+        }
+        if name == GLOBAL_PARAMETER {
+            *value = parse_boolean(name, value)?.to_string();
+        }
     }
+    Ok(options)
 }
 
 /// Binds an index of an existing table, and appends the step that creates it.

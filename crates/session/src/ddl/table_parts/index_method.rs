@@ -2,7 +2,7 @@
 //!
 //! Invariant: a key is omitted only from an index that enforces no constraint.
 
-use atoll_model::{Column, Error, ErrorKind, IndexDefinition, IndexKey, KeyEncoding, Result};
+use atoll_model::{Column, Error, ErrorKind, GLOBAL_PARAMETER, IndexDefinition, IndexKey, KeyEncoding, Result};
 use atoll_query::datums;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Type;
@@ -10,7 +10,7 @@ use atoll_sql::types::Type;
 /// Returns the storage parameters of an access method.
 pub(super) fn parameters(method: &str) -> Result<&'static [&'static str]> {
     Ok(match method {
-        "btree" => &["fillfactor", "deduplicate_items", "vacuum_cleanup_index_scale_factor"],
+        "btree" => &["fillfactor", "deduplicate_items", "vacuum_cleanup_index_scale_factor", GLOBAL_PARAMETER],
         "hash" | "spgist" => &["fillfactor"],
         "gist" => &["fillfactor", "buffering"],
         "gin" => &["fastupdate", "gin_pending_list_limit"],
