@@ -12,7 +12,7 @@
 //! * [`snapshot`]: ensures that a read across several sites sees either all or none of each commit.
 //! * [`group`]: the replicated log of a replica group, whose members are passive storage.
 //! * [`reset`]: decides when a node with a damaged store may discard it.
-//! * [`timestamp`]: unique timestamps in real-time order, issued by servers without a leader.
+//! * [`timestamp`]: unique timestamps in real-time order, issued by servers without a leader or under a lease.
 //! * [`membership`]: tracks the nodes and their liveness with heartbeats, a phi-accrual failure detector and gossip.
 //! * [`view`]: agreement on the set of nodes that run transactions together.
 //! * [`lease`]: the leases of those nodes, which a majority of the [`voters`] grants.

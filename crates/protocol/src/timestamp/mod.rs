@@ -18,7 +18,8 @@
 //!   the candidate.
 //!
 //! If all N servers reply, M replies are at or above the M-th smallest, so a session takes one round trip to the
-//! slowest server. If some servers are down, it takes at most two round trips to the M-th fastest.
+//! slowest server. If some servers are down, it takes at most two round trips to the M-th fastest. A node that makes
+//! nearly all requests needs none, because it obtains a [`lease`].
 //!
 //! # Guarantees
 //!
@@ -59,6 +60,7 @@
 //! Test: `timestamps_are_unique_and_in_real_time_order_through_all_faults`.
 
 pub mod client;
+pub mod lease;
 pub mod server;
 mod session;
 
