@@ -138,6 +138,7 @@ fn describe_metrics() {
     describe_counter!("atoll_statements_total", "Successful statements, by kind");
     describe_histogram!("atoll_statement_seconds", Unit::Seconds, "Time from a statement's arrival to its last row");
     describe_counter!("atoll_cluster_requests_total", "Requests sent to other nodes, by service");
+    describe_counter!("atoll_timestamp_leases_total", "Times that this node has obtained the lease on the timestamps");
     describe_counter!("atoll_rows_sent_total", "Result rows sent to clients");
     describe_counter!("atoll_errors_total", "Errors reported to clients, by SQLSTATE");
     describe_gauge!("atoll_connections", "Open connections, by listener");

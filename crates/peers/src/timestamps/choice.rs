@@ -6,7 +6,8 @@
 //! about to leave, or when more voters allow more servers. The coordinator takes three steps:
 //!
 //! 1. It stores the new servers as the *plan*.
-//! 2. It *seals* a majority of the old servers: each durably stops replying and reports its clock.
+//! 2. It *seals* a majority of the old servers: each durably stops replying, waits for the end of any lease that it
+//!    has granted, and reports its clock.
 //! 3. It stores the new generation, which starts above those clocks, at its *floor*.
 //!
 //! If the change is interrupted, a sealed server asks the coordinator to repeat it. Too few voters may respond by then
@@ -16,7 +17,7 @@
 //! Invariant: timestamps stay unique and ordered across generations. Every completed client session of the old
 //! generation received replies at or above its result from a majority of servers. That majority includes a sealed
 //! server, so the result is below the new generation's floor. An old-generation session that starts after the seal
-//! cannot reach a majority.
+//! cannot reach a majority, and neither can the holder of a lease.
 
 use super::router::TimestampRequest;
 use super::server_list::{Generation, ServerList};
@@ -27,6 +28,7 @@ use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, Meta};
 use atoll_ports::transport::Transport;
+use atoll_protocol::timestamp::lease;
 use atoll_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -308,6 +310,8 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         if bounds.len() >= quorum {
             return Ok(highest);
         }
+        // The lost servers may have granted a lease.
+        tokio::time::sleep(lease::MAX_WAIT).await;
         Ok(Timestamp(highest.0.max(self.context.members.cluster_time()).saturating_add(LOST_GENERATION_GAP)))
     }
 }

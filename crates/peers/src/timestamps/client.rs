@@ -1,5 +1,5 @@
 //! The driver of the timestamp client, which asks all servers and retries. It serves the waiters for which `quorum.rs`
-//! has failed.
+//! has failed. Its requests end any lease.
 //!
 //! Invariant: the state machine is notified whenever a waiter stops waiting, for any reason.
 
@@ -93,7 +93,7 @@ impl Client {
 
 /// Sends one request. These tasks are bounded, because each has a timeout.
 async fn send_request(client: Weak<Client>, router: Arc<ServerRouter>, server: ServerId, request: Request) {
-    let input = match router.call(server, request, router.members.cluster_time(), REPLY_TIMEOUT).await {
+    let input = match router.tick(server, request, router.members.cluster_time(), REPLY_TIMEOUT).await {
         Ok(reply) => Input::Reply(reply),
         Err(error) => {
             tracing::debug!(%server, %error, "timestamp server did not respond");

@@ -16,9 +16,11 @@ use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
+use atoll_ports::cluster::Release;
 use atoll_ports::task::{TaskScope, spawn_essential};
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, Service};
+use atoll_protocol::timestamp::lease::holder;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -54,6 +56,7 @@ pub struct ClusterTimestamps {
     context: TimestampContext,
     /// The random ID of this node's store.
     store_id: u64,
+    started_at: Instant,
     choosing: tokio::sync::Mutex<()>,
     /// Held while a generation is opened, so that its server is opened only once.
     opening: parking_lot::Mutex<()>,
@@ -83,6 +86,7 @@ impl ClusterTimestamps {
             options,
             context,
             store_id,
+            started_at: Instant::now(),
             choosing: tokio::sync::Mutex::default(),
             opening: parking_lot::Mutex::default(),
             current: parking_lot::RwLock::default(),
@@ -110,12 +114,27 @@ impl ClusterTimestamps {
     /// # Errors
     /// See [`ClusterTimestamps::generate`].
     pub async fn next(&self) -> Result<Timestamp> {
-        if let Some(current) = self.current_if_at_least(Generation::FIRST.number)
-            && let Some(timestamp) = current.quorum.next().await
-        {
-            return Ok(timestamp);
+        if let Some(current) = self.current_if_at_least(Generation::FIRST.number) {
+            if !current.uses_leases() && self.context.consensus.all_nodes_run(Release::V0_5) {
+                current.enable_leases();
+            }
+            if let Some(timestamp) = current.quorum.next().await {
+                return Ok(timestamp);
+            }
         }
         Box::pin(self.next_from_any_servers()).await
+    }
+
+    /// Returns the node that has the lease on the timestamps, if this node is that one or a timestamp server.
+    pub fn lease_holder(&self) -> Option<NodeId> {
+        self.current_if_at_least(Generation::FIRST.number)?.lease_holder()
+    }
+
+    /// Gives up the lease before a shutdown, so that the other nodes need not wait for it to expire.
+    pub fn resign(&self) {
+        if let Some(current) = self.current_if_at_least(Generation::FIRST.number) {
+            current.holder.step(holder::Input::Stop);
+        }
     }
 
     async fn next_from_any_servers(&self) -> Result<Timestamp> {
@@ -189,8 +208,9 @@ impl ClusterTimestamps {
         let _runtime_guard = self.runtime.enter();
         let TimestampContext { store, transport, members, .. } = &self.context;
         let store = (stores.get(&members.me().node) == Some(&self.store_id)).then_some(store);
+        let uptime = self.started_at.elapsed();
         let timestamps =
-            Timestamps::open(self.options, store, transport.clone(), members.clone(), server_list, generation)?;
+            Timestamps::open(self.options, store, transport.clone(), members.clone(), server_list, generation, uptime)?;
         let timestamps = Arc::new(timestamps);
         *self.current.write() = Some(timestamps.clone());
         Ok(timestamps)
@@ -312,6 +332,9 @@ impl RpcHandler for ClusterTimestamps {
             }
             TimestampRequest::TickIn { generation, server_list, request } => {
                 self.generation_at_least(generation).await?.tick(generation, &server_list, request).await
+            }
+            TimestampRequest::Lease { generation, server_list, request } => {
+                self.generation_at_least(generation).await?.handle_lease(generation, &server_list, request).await
             }
             TimestampRequest::Store => wire::encode(&self.store_id),
             TimestampRequest::Servers => match self.choose(Occasion::Demand).await? {

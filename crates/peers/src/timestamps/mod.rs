@@ -7,6 +7,14 @@
 //! close to the microseconds since the Unix epoch, which `AS OF SYSTEM TIME` uses. The order of timestamps does not
 //! depend on that.
 //!
+//! # Ways to a timestamp
+//!
+//! | A waiter tries in turn | Round trips | Module |
+//! |---|---|---|
+//! | This node's lease | 0 | `holder.rs` |
+//! | The holder on another node, or else the nearest majority of the servers | 1 | `quorum.rs` |
+//! | All servers, with retries. That ends any lease | 1 or more | `client.rs` |
+//!
 //! # Choice of servers
 //!
 //! The protocol requires a fixed list of servers ([`ServerList`]). Each server stores the list together with its
@@ -19,6 +27,7 @@
 mod choice;
 mod client;
 mod cluster;
+mod holder;
 mod quorum;
 mod router;
 mod server;
@@ -40,18 +49,22 @@ use atoll_protocol::timestamp::Request;
 use atoll_storage::Store;
 use bytes::Bytes;
 use client::Client;
+use holder::Holder;
 use quorum::QuorumClient;
-use router::{ServerRouter, TimestampRequest};
+use router::{LeaseRequest, ServerRouter, TimestampRequest};
 use server::Server;
 use server_list::Generation;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// A source of unique timestamps in real-time order. A timestamp that is requested after another was received, on any
 /// node, is greater.
 pub struct Timestamps {
     quorum: QuorumClient,
     client: Arc<Client>,
+    holder: Arc<Holder>,
     router: Arc<ServerRouter>,
 }
 
@@ -67,10 +80,13 @@ impl Timestamps {
         members: Arc<Members>,
         server_list: ServerList,
     ) -> Result<Timestamps> {
-        Timestamps::open(options, Some(store), transport, members, server_list, Generation::FIRST)
+        let timestamps =
+            Timestamps::open(options, Some(store), transport, members, server_list, Generation::FIRST, Duration::ZERO)?;
+        timestamps.enable_leases();
+        Ok(timestamps)
     }
 
-    /// Opens one generation. Without a store, this node acts only as a client.
+    /// Opens one generation. Without a store, this node acts only as a client. `uptime` is that of the process.
     fn open(
         options: Options,
         store: Option<&Arc<Store>>,
@@ -78,16 +94,29 @@ impl Timestamps {
         members: Arc<Members>,
         server_list: ServerList,
         generation: Generation,
+        uptime: Duration,
     ) -> Result<Timestamps> {
         let me = members.me();
         let servers = server_list.server_count()?;
         let server = store
             .zip(server_list.server_id(me.node))
-            .map(|(store, id)| Server::open(store, generation, &server_list, id));
+            .map(|(store, id)| Server::open(store, generation, &server_list, id, uptime));
         let server = server.transpose()?;
-        let router = Arc::new(ServerRouter { generation, server_list, server, transport, members, servers });
-        let quorum = QuorumClient::new(router.clone());
-        Ok(Timestamps { quorum, client: Client::begin(me, servers, options, router.clone()), router })
+        let uses_leases = AtomicBool::new(false);
+        let router =
+            Arc::new(ServerRouter { generation, server_list, server, transport, members, servers, uses_leases });
+        let holder = Holder::begin(me, router.clone());
+        let quorum = QuorumClient::new(router.clone(), holder.clone());
+        Ok(Timestamps { quorum, client: Client::begin(me, servers, options, router.clone()), holder, router })
+    }
+
+    fn uses_leases(&self) -> bool {
+        self.router.uses_leases.load(Ordering::Relaxed)
+    }
+
+    /// Lets this node obtain the lease and ask its holder. All nodes must support that.
+    fn enable_leases(&self) {
+        self.router.uses_leases.store(true, Ordering::Relaxed);
     }
 
     fn generation(&self) -> Generation {
@@ -129,15 +158,47 @@ impl Timestamps {
         }
     }
 
-    /// Handles a request from a client, after checking that the client uses the same server list.
-    async fn tick(&self, generation: u64, server_list: &ServerList, request: Request) -> Result<Bytes> {
-        let server = self.server_of(generation)?;
+    /// Returns the node that has the lease, if this node is that one or a server.
+    fn lease_holder(&self) -> Option<NodeId> {
+        let me = self.router.members.me().node;
+        if self.holder.has_lease() {
+            return Some(me);
+        }
+        self.router.server.as_ref()?.holder().filter(|holder| *holder != me)
+    }
+
+    /// Checks that a client uses the same servers.
+    fn check_servers(&self, generation: u64, server_list: &ServerList) -> Result<()> {
+        if generation != self.generation().number {
+            let message = format!("this node does not use the timestamp servers of generation {generation}");
+            return Err(Error::new(ErrorKind::SiteUnavailable, message));
+        }
         if *server_list != self.router.server_list {
             let message = format!("the timestamp servers are {:?}, not {:?}", self.router.server_list.0, server_list.0);
             return Err(Error::new(ErrorKind::CantChangeParameter, message)
                 .hint("All nodes of a cluster must use the same timestamp servers, in the same order."));
         }
-        wire::encode(&server.handle_request(request, self.router.members.cluster_time()).await?)
+        Ok(())
+    }
+
+    async fn tick(&self, generation: u64, server_list: &ServerList, request: Request) -> Result<Bytes> {
+        self.check_servers(generation, server_list)?;
+        wire::encode(&self.server_of(generation)?.tick(request, self.router.members.cluster_time()).await?)
+    }
+
+    async fn handle_lease(&self, generation: u64, server_list: &ServerList, request: LeaseRequest) -> Result<Bytes> {
+        self.check_servers(generation, server_list)?;
+        let server = || self.server_of(generation);
+        let time = || self.router.members.cluster_time();
+        match request {
+            LeaseRequest::Try(request) => wire::encode(&server()?.try_tick(request, time()).await?),
+            LeaseRequest::Claim(claim) => wire::encode(&server()?.claim(claim, time())?),
+            LeaseRequest::Release(release) => {
+                server()?.release(release);
+                wire::encode(&())
+            }
+            LeaseRequest::Issue(request) => wire::encode(&self.holder.issue(request).await),
+        }
     }
 }
 
@@ -147,6 +208,9 @@ impl RpcHandler for Timestamps {
         match wire::decode(&message)? {
             TimestampRequest::Tick { server_list, request } => {
                 self.tick(Generation::FIRST.number, &server_list, request).await
+            }
+            TimestampRequest::Lease { generation, server_list, request } => {
+                self.handle_lease(generation, &server_list, request).await
             }
             _ => Err(Error::unsupported("choosing timestamp servers is not supported")),
         }

@@ -1,14 +1,15 @@
 //! The driver of a timestamp server: persists its *limit*, an upper bound on the clock values that it has issued, in
-//! the node's store, and tracks the requests that wait for that write.
+//! the node's store, and tracks the requests that wait for that write or for the end of a lease.
 //!
 //! Invariant: only one task writes the limit at a time, so a lower limit never replaces a higher one.
 
 use super::server_list::{Generation, ServerList};
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::task::TaskScope;
 use atoll_protocol::Time;
+use atoll_protocol::timestamp::lease::{Claim, Promise, Release};
 use atoll_protocol::timestamp::server::{Effect, Input, Options};
 use atoll_protocol::timestamp::{self, Reply, Request, ServerCount, ServerId, SessionId};
 use atoll_storage::Store;
@@ -20,8 +21,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Maximum time that a request waits for the disk. The client will have retried by then.
-const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a request waits for the disk or a lease. The client will have retried by then.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Interval at which a sealed server checks whether its lease has ended.
+const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum number of waiting requests.
 const MAX_WAITING_REQUESTS: usize = 4096;
@@ -41,6 +45,17 @@ const RESERVE_VALUES: u64 = 1 << 15;
 struct StoredLimit {
     server_list: ServerList,
     limit: u64,
+}
+
+/// The response to a request whose client knows of leases.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum TickResponse {
+    Reply {
+        reply: Reply,
+        offers_lease: bool,
+    },
+    /// The client should ask this holder of the lease.
+    Redirect(NodeId),
 }
 
 /// A timestamp server.
@@ -77,16 +92,18 @@ fn seal_record(generation: Generation) -> String {
 }
 
 impl Server {
+    /// Opens a server. No earlier process of this node has run for at least `uptime`.
     pub(super) fn open(
         store: &Arc<Store>,
         generation: Generation,
         server_list: &ServerList,
         id: ServerId,
+        uptime: Duration,
     ) -> Result<Arc<Server>> {
         let records = Records::open(store)?;
         let servers = server_list.server_count()?;
         let is_sealed = records.read::<bool>(&seal_record(generation))?.is_some();
-        let limit = match records.read::<StoredLimit>(&limit_record(generation))? {
+        let stored_limit = match records.read::<StoredLimit>(&limit_record(generation))? {
             Some(stored) if stored.server_list != *server_list => {
                 let message = format!(
                     "this node belongs to the timestamp server set {:?}, not {:?}",
@@ -94,12 +111,15 @@ impl Server {
                 );
                 return Err(Error::new(ErrorKind::CantChangeParameter, message));
             }
-            Some(stored) => stored.limit,
-            None => servers.clock_at(generation.floor),
+            stored => stored.map(|stored| stored.limit),
         };
+        let limit = stored_limit.unwrap_or_else(|| servers.clock_at(generation.floor));
         let alarm = Alarm::new();
-        let options = Options { lease: RESERVE_VALUES, ..Options::default() };
-        let (machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, options);
+        let options = Options { reserve: RESERVE_VALUES, ..Options::default() };
+        let (mut machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, options);
+        if stored_limit.is_some() {
+            machine.await_earlier_lease(alarm.now(), uptime);
+        }
         let server = Arc::new_cyclic(|this| Server {
             this: this.clone(),
             generation,
@@ -112,6 +132,9 @@ impl Server {
             state: Mutex::new(State { machine, waiting: VecDeque::new() }),
         });
         server.execute_effects(effects);
+        if is_sealed {
+            server.step(Input::Seal);
+        }
         Alarm::spawn(&server);
         Ok(server)
     }
@@ -120,51 +143,102 @@ impl Server {
         self.is_sealed.load(Ordering::SeqCst)
     }
 
+    /// Returns the node to which this server has granted the lease.
+    pub(super) fn holder(&self) -> Option<NodeId> {
+        self.state.lock().machine.holder()
+    }
+
     /// Stops replying permanently, and returns an upper bound on the timestamps issued.
     pub(super) async fn seal(&self) -> Result<Timestamp> {
         self.is_sealed.store(true, Ordering::SeqCst);
+        self.step(Input::Seal);
         self.records.write(&seal_record(self.generation), &true).await?;
-        Ok(self.servers.timestamp(ServerId(0), self.state.lock().machine.clock() + 1))
+        loop {
+            let clock = self.state.lock().machine.final_clock();
+            match clock {
+                Some(clock) => return Ok(self.servers.timestamp(ServerId(0), clock + 1)),
+                None => tokio::time::sleep(SEAL_POLL_INTERVAL).await,
+            }
+        }
     }
 
-    /// Handles a request at the given wall time, in microseconds since the Unix epoch.
-    pub(super) async fn handle_request(&self, request: Request, time: u64) -> Result<Reply> {
-        let reply = self.advance(request, time).await?;
-        // Check the seal after obtaining the reply. Any reply that passes the check is then at or below the clock that
-        // `seal` reads.
+    /// Handles a request at the given wall time, in microseconds since the Unix epoch. It waits for the end of a lease.
+    pub(super) async fn tick(&self, request: Request, time: u64) -> Result<Reply> {
+        match self.advance(request.session, Input::Request(request), time).await? {
+            TickResponse::Reply { reply, .. } => Ok(reply),
+            TickResponse::Redirect(_) => Err(Error::internal("a timestamp request was redirected unexpectedly")),
+        }
+    }
+
+    /// Like [`Server::tick`], but names the holder of a lease instead of waiting.
+    pub(super) async fn try_tick(&self, request: Request, time: u64) -> Result<TickResponse> {
+        self.advance(request.session, Input::Try(request), time).await
+    }
+
+    /// Answers a claim with a promise or a rejection.
+    pub(super) fn claim(&self, claim: Claim, time: u64) -> Result<Option<Promise>> {
+        let effects = self.step_at(&mut self.state.lock(), Input::Claim(claim), time);
+        let answer = effects.iter().find_map(|effect| match effect {
+            Effect::Answer(_, promise) => Some(*promise),
+            _ => None,
+        });
+        self.alarm.reset();
+        self.execute_effects(effects);
+        answer.ok_or_else(just_started)
+    }
+
+    pub(super) fn release(&self, release: Release) {
+        self.step(Input::Release(release));
+    }
+
+    /// Processes an input, and keeps the limit ahead of the wall clock.
+    fn step_at(&self, state: &mut State, input: Input, time: u64) -> Vec<Effect> {
+        let clock_in = |micros: u64| self.servers.clock_at(Timestamp(time.saturating_add(micros)));
+        state.machine.reserve(clock_in(MIN_RESERVE_MICROS), clock_in(RESERVE_MICROS));
+        state.machine.step(self.alarm.now(), input)
+    }
+
+    async fn advance(&self, session: SessionId, input: Input, time: u64) -> Result<TickResponse> {
         if self.is_sealed() {
             return Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are being replaced"));
         }
-        Ok(reply)
-    }
-
-    async fn advance(&self, request: Request, time: u64) -> Result<Reply> {
-        let clock_in = |micros: u64| self.servers.clock_at(Timestamp(time.saturating_add(micros)));
         let (effects, reply) = {
             let mut state = self.state.lock();
             state.waiting.retain(|(_, request)| !request.is_closed());
             if state.waiting.len() >= MAX_WAITING_REQUESTS {
-                let message =
-                    format!("too many timestamp requests ({MAX_WAITING_REQUESTS}) are waiting for this node's disk");
+                let message = format!("too many timestamp requests ({MAX_WAITING_REQUESTS}) are waiting at this node");
                 return Err(Error::new(ErrorKind::ProgramLimit, message));
             }
-            state.machine.reserve(clock_in(MIN_RESERVE_MICROS), clock_in(RESERVE_MICROS));
-            let effects = state.machine.step(self.alarm.now(), Input::Request(request));
-            if let [Effect::Reply(reply)] = effects.as_slice() {
-                return Ok(*reply);
+            let effects = self.step_at(&mut state, input, time);
+            // The reply can also be for another session, which has waited for the end of a lease.
+            if let [Effect::Reply(reply)] = effects.as_slice()
+                && reply.session == session
+            {
+                return Ok(self.response(&state, *reply));
             }
             let (sender, reply) = oneshot::channel();
-            state.waiting.push_back((request.session, sender));
+            state.waiting.push_back((session, sender));
             (effects, reply)
         };
+        let redirect = effects.iter().find_map(|effect| match effect {
+            Effect::Redirect(_, holder) => Some(*holder),
+            _ => None,
+        });
         self.execute_effects(effects);
-        match tokio::time::timeout(PERSIST_TIMEOUT, reply).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(_)) | Err(_) => Err(Error::new(
-                ErrorKind::SiteUnavailable,
-                "timed out waiting for the timestamp limit to become durable",
-            )),
+        if let Some(holder) = redirect {
+            return holder.map(TickResponse::Redirect).ok_or_else(just_started);
         }
+        match tokio::time::timeout(WAIT_TIMEOUT, reply).await {
+            Ok(Ok(reply)) => Ok(self.response(&self.state.lock(), reply?)),
+            Ok(Err(_)) | Err(_) => {
+                Err(Error::new(ErrorKind::SiteUnavailable, "timed out waiting for the disk of a timestamp server"))
+            }
+        }
+    }
+
+    fn response(&self, state: &State, reply: Reply) -> TickResponse {
+        let offers_lease = state.machine.offers_lease(self.alarm.now(), reply.session.client.node);
+        TickResponse::Reply { reply, offers_lease }
     }
 
     fn step(&self, input: Input) {
@@ -180,6 +254,8 @@ impl Server {
         for effect in effects {
             match effect {
                 Effect::Reply(reply) => self.reply(reply.session, Ok(reply)),
+                // These are the immediate results of a step, which its caller takes.
+                Effect::Redirect(..) | Effect::Answer(..) => {}
                 Effect::Persist(limit) => {
                     self.tasks.spawn(persist(self.this.clone(), limit));
                 }
@@ -202,6 +278,10 @@ impl Server {
             let _ = request.send(reply);
         }
     }
+}
+
+fn just_started() -> Error {
+    Error::new(ErrorKind::SiteUnavailable, "the timestamp server has just started")
 }
 
 async fn persist(server: Weak<Server>, limit: u64) {

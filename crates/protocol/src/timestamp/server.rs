@@ -1,43 +1,58 @@
 //! A timestamp server: a monotonic clock, and a durable limit that bounds all values issued so far.
 //!
-//! The limit is persisted well ahead of the clock ([`Options::lease`]) and advanced when half of that range is used, so
-//! replies rarely wait for the disk. At most one write is in flight. A reply above the durable limit waits for a write
-//! that covers it. The clock itself may exceed the limit, because no client has seen those values.
+//! The limit is persisted well ahead of the clock ([`Options::reserve`]) and advanced when half of that range is used,
+//! so replies rarely wait for the disk. At most one write is in flight. A reply above the durable limit waits for a
+//! write that covers it. The clock itself may exceed the limit, because no client has seen those values.
 //!
-//! Invariant: every [`Effect::Reply`] is at or below the highest limit that was reported by [`Input::Persisted`] or
-//! that the server was opened with. A server that is reopened with that limit therefore continues above every value
-//! that it sent. Checked in `step`.
+//! Invariants:
+//!
+//! - Every reply and every promise is at or below the highest limit that was reported by [`Input::Persisted`] or that
+//!   the server was opened with. A server that is reopened with that limit therefore continues above every value that
+//!   it sent. Checked in `step`.
+//! - The server issues no value while it has granted a [lease](super::lease). Checked in `tick_clock`.
 
+use super::lease::{Claim, Grantor, MAX_WAIT, Promise, Release};
 use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::time::{Backoff, Time};
-use atoll_model::{Error, ErrorKind, invariant};
+use atoll_model::{Error, ErrorKind, NodeId, invariant};
 use std::collections::VecDeque;
 use std::fmt;
+use std::time::Duration;
 
 /// Persistence and queueing settings of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// How far ahead of the clock the limit is persisted. A crash skips at most this many values. 0 is treated as 1.
-    pub lease: u64,
+    pub reserve: u64,
     /// Backoff after a failed write.
     pub retry: Backoff,
     /// Maximum number of replies that wait for the disk. Further requests are dropped, and the client resends them. 0
     /// is treated as 1. Otherwise a request that moves the clock past the durable limit would always be dropped, and
     /// could never advance the limit.
     pub max_waiting: usize,
+    /// The time for which a node must have made nearly all requests before it is offered the lease.
+    pub offer_delay: Duration,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { lease: 1 << 20, retry: Backoff::default(), max_waiting: 4096 }
+        Options { reserve: 1 << 20, retry: Backoff::default(), max_waiting: 4096, offer_delay: Duration::from_secs(1) }
     }
 }
 
 /// An event for the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A request from a client.
+    /// A request from a client. During a lease it is deferred, and recalls the lease.
     Request(Request),
+    /// A request from a client that would rather ask the holder of a lease.
+    Try(Request),
+    /// A node claims the lease.
+    Claim(Claim),
+    /// A node gives the lease back.
+    Release(Release),
+    /// The server must accept no more requests and claims, because other servers replace it.
+    Seal,
     /// The limit is durable.
     Persisted(u64),
     /// The write of the limit failed. It may still have reached the disk, which is harmless because a higher limit is
@@ -52,6 +67,10 @@ pub enum Input {
 pub enum Effect {
     /// Send the reply to the client.
     Reply(Reply),
+    /// Tell the session's client that there is a lease, and its holder if that is known.
+    Redirect(SessionId, Option<NodeId>),
+    /// Answer a claim with a promise or a rejection.
+    Answer(Claim, Option<Promise>),
     /// Durably replace the limit. Responses: `Persisted` or `NotPersisted`.
     Persist(u64),
     /// Log that the session's request was rejected, because it is corrupt or the clock is exhausted.
@@ -72,6 +91,10 @@ pub struct Server {
     failures: u32,
     /// Replies that wait for the disk, in clock order.
     pending_replies: VecDeque<Reply>,
+    grantor: Grantor,
+    /// Requests that wait for the end of the lease, at most [`Options::max_waiting`].
+    deferred: VecDeque<Request>,
+    is_sealed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,7 +111,7 @@ impl Server {
     /// Starts a server with its durable limit. A new server starts with 0 or with the result of
     /// [`ServerCount::clock_at`].
     pub fn open(now: Time, servers: ServerCount, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
-        let options = Options { lease: options.lease.max(1), max_waiting: options.max_waiting.max(1), ..options };
+        let options = Options { reserve: options.reserve.max(1), max_waiting: options.max_waiting.max(1), ..options };
         let write = Write::Idle;
         let pending_replies = VecDeque::new();
         let mut server = Server {
@@ -101,15 +124,46 @@ impl Server {
             write,
             failures: 0,
             pending_replies,
+            grantor: Grantor::default(),
+            deferred: VecDeque::new(),
+            is_sealed: false,
         };
         let mut out = vec![];
         server.persist_limit_if_due(now, &mut out);
         (server, out)
     }
 
-    /// Returns the clock. No reply so far is above it, including those before a restart.
-    pub fn clock(&self) -> u64 {
-        self.clock
+    /// Waits for any lease that an earlier process has granted. Call it right after opening a stored limit. That
+    /// process must have been gone for at least `downtime`.
+    pub fn await_earlier_lease(&mut self, now: Time, downtime: Duration) {
+        if self.grants_leases() && downtime < MAX_WAIT {
+            self.grantor.assume_grant(now + (MAX_WAIT - downtime));
+        }
+    }
+
+    /// Returns the clock once the server is sealed and its lease has ended. No reply is above it, and no value that a
+    /// holder has issued with its promise.
+    pub fn final_clock(&self) -> Option<u64> {
+        (self.is_sealed && !self.is_leased()).then_some(self.clock)
+    }
+
+    /// Returns the node to which the server has granted the lease.
+    pub fn holder(&self) -> Option<NodeId> {
+        self.grantor.holder()
+    }
+
+    /// Returns true if a reply to this node should offer it the lease.
+    pub fn offers_lease(&self, now: Time, node: NodeId) -> bool {
+        self.grants_leases() && self.grantor.offers_to(now, node, self.options.offer_delay)
+    }
+
+    /// A single server grants none, so that it serves at once after a restart.
+    fn grants_leases(&self) -> bool {
+        self.servers.number() > 1
+    }
+
+    fn is_leased(&self) -> bool {
+        self.grantor.expires_at().is_some()
     }
 
     /// Announces that the clock will soon reach `expected`. Unless the limit covers that, the next step raises it to
@@ -123,8 +177,26 @@ impl Server {
     /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
+        if let Some(ceiling) = self.grantor.expire(now) {
+            self.resume_above(now, ceiling, &mut out);
+        }
         match input {
-            Input::Request(request) => self.tick_clock(request, &mut out),
+            Input::Request(_) | Input::Try(_) if self.is_sealed => {}
+            Input::Request(request) if self.is_leased() => self.defer(request),
+            Input::Try(request) if self.is_leased() => out.push(Effect::Redirect(request.session, self.holder())),
+            Input::Request(request) | Input::Try(request) => self.tick_clock(now, request, &mut out),
+            // A rejection would end a lease that the other servers still support.
+            Input::Claim(_) if self.is_leased() && self.holder().is_none() => {}
+            Input::Claim(claim) => out.push(Effect::Answer(claim, self.promise(now, &claim))),
+            Input::Release(release) => {
+                if let Some(last) = self.grantor.release(release) {
+                    self.resume_above(now, last, &mut out);
+                }
+            }
+            Input::Seal => {
+                self.is_sealed = true;
+                self.deferred.clear();
+            }
             Input::Persisted(limit) if self.write == Write::InFlight(limit) => {
                 self.write = Write::Idle;
                 self.failures = 0;
@@ -138,20 +210,53 @@ impl Server {
             Input::Persisted(_) | Input::NotPersisted(_) | Input::Tick => {}
         }
         self.persist_limit_if_due(now, &mut out);
-        let is_unsafe = |effect: &Effect| matches!(effect, Effect::Reply(reply) if reply.clock > self.durable_limit);
+        let is_unsafe = |effect: &Effect| match effect {
+            Effect::Reply(reply) => reply.clock > self.durable_limit,
+            Effect::Answer(_, Some(promise)) => promise.ceiling > self.durable_limit,
+            _ => false,
+        };
         invariant!(!out.iter().any(is_unsafe), "timestamps stay within the stored limit {}", self.durable_limit);
         out
     }
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        match self.write {
+        let retry_at = match self.write {
             Write::Retry { retry_at } => Some(retry_at),
             Write::Idle | Write::InFlight(_) => None,
+        };
+        retry_at.into_iter().chain(self.grantor.expires_at()).min()
+    }
+
+    fn promise(&mut self, now: Time, claim: &Claim) -> Option<Promise> {
+        let floor = self.clock.max(claim.clock).min(self.servers.max_clock());
+        // The clock can be ahead of the wall clock, which the claim's ceiling follows.
+        let ceiling = claim.ceiling.max(floor.saturating_add(self.options.reserve.div_ceil(2))).min(self.durable_limit);
+        if self.is_sealed || !self.grants_leases() || !self.grantor.grant(now, claim, ceiling) {
+            return None;
+        }
+        self.clock = floor;
+        Some(Promise { floor, ceiling })
+    }
+
+    fn defer(&mut self, request: Request) {
+        self.grantor.recall();
+        if self.deferred.len() < self.options.max_waiting {
+            self.deferred.push_back(request);
         }
     }
 
-    fn tick_clock(&mut self, request: Request, out: &mut Vec<Effect>) {
+    /// Continues after a lease whose holder has issued no value above `last` with this server's promise.
+    fn resume_above(&mut self, now: Time, last: u64, out: &mut Vec<Effect>) {
+        self.clock = self.clock.max(last);
+        for request in std::mem::take(&mut self.deferred) {
+            self.tick_clock(now, request, out);
+        }
+    }
+
+    fn tick_clock(&mut self, now: Time, request: Request, out: &mut Vec<Effect>) {
+        invariant!(!self.is_leased(), "timestamp server {} issues nothing during a lease", self.id);
+        self.grantor.record_request(now, request.session.client.node);
         let max_clock = self.servers.max_clock();
         let ticked = self.clock.max(request.above).checked_add(u64::from(request.count.get()));
         let Some(clock) = ticked.filter(|clock| *clock <= max_clock) else {
@@ -182,9 +287,9 @@ impl Server {
             Write::InFlight(_) => false,
             Write::Retry { retry_at } => retry_at <= now,
             Write::Idle if self.durable_limit < self.reserved => true,
-            Write::Idle => self.durable_limit.saturating_sub(self.clock) < self.options.lease.div_ceil(2),
+            Write::Idle => self.durable_limit.saturating_sub(self.clock) < self.options.reserve.div_ceil(2),
         };
-        let limit = self.clock.saturating_add(self.options.lease).max(self.reserved).min(self.servers.max_clock());
+        let limit = self.clock.saturating_add(self.options.reserve).max(self.reserved).min(self.servers.max_clock());
         if due && limit > self.durable_limit {
             self.write = Write::InFlight(limit);
             out.push(Effect::Persist(limit));
@@ -196,6 +301,12 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::Reply(reply) => write!(f, "{reply}"),
+            Effect::Redirect(session, Some(holder)) => write!(f, "redirect {session} to {holder}"),
+            Effect::Redirect(session, None) => write!(f, "redirect {session}"),
+            Effect::Answer(claim, Some(Promise { floor, ceiling })) => {
+                write!(f, "promise {floor} to {ceiling} for {}", claim.lease)
+            }
+            Effect::Answer(claim, None) => write!(f, "reject {}", claim.lease),
             Effect::Persist(limit) => write!(f, "persist {limit}"),
             Effect::Reject(session, error) => write!(f, "reject {session} {} {error}", error.kind().sqlstate()),
         }
@@ -210,7 +321,7 @@ mod tests {
     fn reservation_raises_the_limit_before_the_clock_needs_it() {
         let now = Time(0);
         let servers = ServerCount::new(1).expect("one server should be valid");
-        let options = Options { lease: 100, max_waiting: 2, retry: Backoff::default() };
+        let options = Options { reserve: 100, max_waiting: 2, ..Options::default() };
         let (mut server, _) = Server::open(now, servers, ServerId(0), 0, options);
         server.step(now, Input::Persisted(100));
 
@@ -219,6 +330,6 @@ mod tests {
         server.reserve(101, 500);
         assert!(matches!(server.step(now, Input::Tick)[..], [Effect::Persist(500)]));
         assert!(server.step(now, Input::Persisted(500)).is_empty());
-        assert_eq!(server.clock(), 0);
+        assert_eq!(server.clock, 0);
     }
 }

@@ -1,6 +1,6 @@
 //! The script adapter for the timestamp [`Server`] and [`Client`].
 //!
-//! - `begin server 1 of 3 limit 0` creates a server with a lease of 100. Its inputs are `tick by 2 above 0 for 7-1.1`,
+//! - `begin server 1 of 3 limit 0` creates a server that reserves 100. Its inputs are `tick by 2 above 0 for 7-1.1`,
 //!   `persisted 50` and `not persisted 50`.
 //! - `begin client 7-1 of 3` creates a client with at most two sessions, three waiters per session and five waiters in
 //!   total. Its inputs are `ask 1`, `leave 1`, `clock 7 of 0 for 7-1.1` and `lost 0 for 7-1.1`.
@@ -62,8 +62,8 @@ impl Subject {
         };
         match words {
             ["server", id, "of", number, "limit", limit] => {
-                let (lease, max_waiting) = if zero_limits { (0, 0) } else { (100, 2) };
-                let options = server::Options { lease, max_waiting, retry: Backoff::default() };
+                let (reserve, max_waiting) = if zero_limits { (0, 0) } else { (100, 2) };
+                let options = server::Options { reserve, max_waiting, ..server::Options::default() };
                 let id = ServerId(parse(Some(id))?);
                 let limit = parse(Some(limit))?;
                 let (server, effects) = Server::open(self.now, servers(number)?, id, limit, options);

@@ -303,6 +303,7 @@ impl RunningNode {
     pub async fn shutdown(self) {
         let terms = self.process.terms.get();
         if let Some(terms) = terms {
+            terms.timestamps.resign();
             terms.leave().await;
         }
         self.startup_task.abort();

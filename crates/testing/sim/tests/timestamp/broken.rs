@@ -290,7 +290,7 @@ fn detects_server_that_never_syncs() {
 
 #[test]
 fn detects_server_that_replies_before_sync() {
-    // Use slow syncs and a tiny lease (the range of timestamps that one disk write reserves), so that a server needs
+    // Use slow syncs and a tiny reserve (the range of timestamps that one disk write reserves), so that a server needs
     // its next range immediately but the reservation becomes durable late.
     let schedule = FaultSchedule {
         mean_interval: Duration::from_millis(20),
@@ -302,7 +302,7 @@ fn detects_server_that_replies_before_sync() {
         Faults { crashes: Some(schedule), min_sync_duration: max_sync_duration, max_sync_duration, ..Faults::none() };
     let error = (0..MAX_SEEDS).find_map(|seed| {
         let mut settings = run::random_settings(&mut Rng::new(seed ^ run::CONFIG_SEED_SALT));
-        settings.iter_mut().for_each(|settings| settings.server_options.lease = 2);
+        settings.iter_mut().for_each(|settings| settings.server_options.reserve = 2);
         run::run_with_faults::<RepliesBeforeSync>(Run { seed, trace: Trace::Off }, faults, settings).err()
     });
     assert!(is_violation(error));

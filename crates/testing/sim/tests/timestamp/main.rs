@@ -23,6 +23,7 @@ pub(crate) struct RunStats {
     sessions: usize,
     timestamps: usize,
     failed: usize,
+    leases: usize,
     counts: SimulationStats,
     /// See [`Simulation::fingerprint`](atoll_sim::Simulation::fingerprint).
     fingerprint: Option<u64>,
@@ -33,6 +34,7 @@ impl std::ops::AddAssign for RunStats {
         self.sessions += other.sessions;
         self.timestamps += other.timestamps;
         self.failed += other.failed;
+        self.leases += other.leases;
         self.counts += other.counts;
         // A fingerprint is meaningful only for a single run.
         self.fingerprint = None;

@@ -31,11 +31,19 @@ pub(crate) struct Service<P: Process> {
     latencies: Vec<Duration>,
     sessions: usize,
     failed: usize,
+    leases: usize,
+    quorum: usize,
+    /// The upper bounds that sealed servers have reported.
+    seals: BTreeMap<NodeId, Timestamp>,
+    /// The time at which a majority had reported, and the highest of its bounds.
+    sealed: Option<(SimTime, Timestamp)>,
+    highest: Timestamp,
 }
 
 impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>> Service<P> {
     /// Creates the cluster. The first nodes are the servers.
     pub(crate) fn new(seed: u64, faults: Faults, settings: Vec<Settings>, trace: Trace) -> Service<P> {
+        let quorum = settings[0].servers.quorum();
         let settings = settings.into_iter().zip(0..).map(|(settings, node)| Settings {
             server: settings.servers.ids().find(|id| *id == ServerId(node)),
             ..settings
@@ -49,6 +57,11 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
             latencies: vec![],
             sessions: 0,
             failed: 0,
+            leases: 0,
+            quorum,
+            seals: BTreeMap::new(),
+            sealed: None,
+            highest: Timestamp(0),
         }
     }
 
@@ -96,6 +109,13 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
                     self.history.record_failure(request).map_err(|e| e.to_string())?;
                 }
             },
+            Observation::Report(_, Report::Leased) => self.leases += 1,
+            Observation::Report(node, Report::Sealed(bound)) => {
+                self.seals.insert(node, bound);
+                if self.sealed.is_none() && self.seals.len() == self.quorum {
+                    self.sealed = self.seals.values().max().map(|bound| (self.simulation.now(), *bound));
+                }
+            }
             Observation::Crashed(node) => {
                 let lost: Vec<u64> = self
                     .open
@@ -110,16 +130,50 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
             }
             Observation::Started(_) => {}
         }
-        Ok(())
+        match self.sealed {
+            Some((_, bound)) if self.highest > bound => Err(format!("{} exceeds the seal at {bound}", self.highest)),
+            _ => Ok(()),
+        }
     }
 
     fn issued(&mut self, node: NodeId, request: u64, timestamp: Timestamp) -> Result<(), String> {
         self.history.record_response(request, timestamp).map_err(|e| e.to_string())?;
         *self.issued.entry(node).or_default() += 1;
+        self.highest = self.highest.max(timestamp);
         if let Some((_, requested_at)) = self.open.remove(&request) {
+            if self.sealed.is_some_and(|(sealed_at, _)| sealed_at < requested_at) {
+                return Err(format!("request {request} began after the seal, and got timestamp {timestamp}"));
+            }
             self.latencies.push(self.simulation.now() - requested_at);
         }
         Ok(())
+    }
+
+    /// Stops the faults, and checks that all open requests complete and new ones succeed.
+    pub(crate) fn check_recovery(&mut self) -> Result<(), String> {
+        self.simulation.heal();
+        let recovery_end = self.simulation.now() + RECOVERY_TIME;
+        self.run_until(recovery_end)?;
+        let open: Vec<u64> = self.history.open_requests().collect();
+        if !open.is_empty() {
+            return Err(format!("requests {open:?} have no response {RECOVERY_TIME:?} after healing"));
+        }
+        // Request one timestamp at a time, because the random settings may reserve only one value per disk write,
+        // queue only one reply per server, and time out after a few syncs.
+        for node in (0..u16::from(NODES)).map(NodeId) {
+            let issued_before = self.issued_at(node);
+            self.request_timestamp(node);
+            self.run_until(self.simulation.now() + Duration::from_secs(1))?;
+            if self.issued_at(node) != issued_before + 1 {
+                return Err(format!("could not get a timestamp at {node} after healing"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true once a majority of the servers has reported its seal.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.sealed.is_some()
     }
 
     /// Returns the number of requests without a response.
@@ -142,6 +196,7 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
             sessions: self.sessions,
             timestamps: self.history.issued(),
             failed: self.failed,
+            leases: self.leases,
             counts: self.simulation.stats(),
             fingerprint: self.simulation.fingerprint(),
         }
@@ -169,34 +224,19 @@ where
 {
     let mut service = Service::<P>::new(seed, faults, settings, trace);
     service.request_until(FAULTS_END)?;
-
-    service.simulation.heal();
-    let recovery_end = service.simulation.now() + RECOVERY_TIME;
-    service.run_until(recovery_end)?;
-    let open: Vec<u64> = service.history.open_requests().collect();
-    if !open.is_empty() {
-        return Err(format!("requests {open:?} have no response {RECOVERY_TIME:?} after healing"));
-    }
-    // Request one timestamp at a time, because the random settings may reserve only one value per disk write, queue
-    // only one reply per server, and time out after a few syncs.
-    for node in (0..u16::from(NODES)).map(NodeId) {
-        let issued_before = service.issued_at(node);
-        service.request_timestamp(node);
-        service.run_until(service.simulation.now() + Duration::from_secs(1))?;
-        if service.issued_at(node) != issued_before + 1 {
-            return Err(format!("could not get a timestamp at {node} after healing"));
-        }
-    }
+    service.check_recovery()?;
     Ok(service.total())
 }
 
-/// Returns the default settings.
+/// Returns the default settings, without leases.
 pub(crate) fn default_settings() -> Settings {
     Settings {
         servers: ServerCount::new(SERVERS).expect("the server count is odd"),
         server: None,
         client: client::Options::default(),
         server_options: server::Options::default(),
+        knows_leases: false,
+        seal_after: None,
     }
 }
 
@@ -212,7 +252,12 @@ pub(crate) fn random_settings(rng: &mut Rng) -> Vec<Settings> {
             retry,
             ..client::Options::default()
         },
-        server_options: server::Options { lease: 1 << rng.below(9), max_waiting: 1 + rng.below(49), retry },
+        server_options: server::Options {
+            reserve: 1 << rng.below(9),
+            max_waiting: 1 + rng.below(49),
+            retry,
+            ..server::Options::default()
+        },
         ..default_settings()
     };
     vec![settings; usize::from(NODES)]
