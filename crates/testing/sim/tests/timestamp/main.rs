@@ -6,6 +6,7 @@
 
 mod broken;
 mod commit_order;
+mod leases;
 mod run;
 mod transactions;
 
