@@ -70,6 +70,8 @@ pub struct NodeInfo {
     pub is_raft_leader: bool,
     /// True if the node counts toward the cluster's majority.
     pub is_voter: bool,
+    /// True if the node has the lease on the timestamps. Only that node and the timestamp servers know this.
+    pub holds_timestamp_lease: bool,
     /// The node's failure domain, if it has one.
     pub zone: Option<String>,
     /// The number of catalog log entries that the node has yet to receive, as last reported by the leader. `None` if it

@@ -46,6 +46,7 @@ impl Process for ClusterProcess {
             coordinator_epoch: (node == 1).then_some(4),
             is_raft_leader: node == 1,
             is_voter: true,
+            holds_timestamp_lease: false,
             zone: None,
             lag: None,
             round_trip,

@@ -130,6 +130,7 @@ impl TermManager {
     pub(super) fn nodes(&self) -> Vec<NodeInfo> {
         let register = *self.consensus.register().borrow();
         let views = self.members.views();
+        let lease_holder = self.timestamps.lease_holder();
         let to_node_info = |member: atoll_peers::consensus::Member| {
             let view = views.iter().find(|view| view.node == member.node);
             NodeInfo {
@@ -142,6 +143,7 @@ impl TermManager {
                     .map(|record| record.epoch),
                 is_raft_leader: member.is_leader,
                 is_voter: member.voter,
+                holds_timestamp_lease: lease_holder == Some(member.node),
                 zone: self.consensus.zone(member.node),
                 lag: member.lag,
                 round_trip: view.and_then(|view| view.round_trip),

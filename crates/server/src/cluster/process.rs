@@ -58,6 +58,7 @@ impl ThisNode {
             coordinator_epoch: None,
             is_raft_leader: false,
             is_voter: voters.contains(&node),
+            holds_timestamp_lease: false,
             zone: None,
             lag: None,
             round_trip: None,

@@ -142,7 +142,9 @@ fn cluster_counts_the_work_of_all_nodes() -> io::Result<()> {
     // A fan-out counts once, after the request for the snapshot's timestamp.
     for (settings, sql) in [("", BY_INDEX), (BATCH_EXECUTOR, NO_MATCH), ("", "SELECT id FROM a ORDER BY id LIMIT 3")] {
         let [_, requests, round_trips] = counts(remote, settings, sql);
-        assert!(requests > 2 && round_trips == 2, "{sql}: {requests} requests in {round_trips} round trips");
+        let has_lease = rows(remote, "SELECT holds_timestamp_lease FROM atoll.nodes WHERE is_this") == ["t"];
+        let is_expected = round_trips == 2 || (round_trips == 1 && has_lease);
+        assert!(requests >= 2 && is_expected, "{sql}: {requests} requests in {round_trips} round trips");
     }
     Ok(())
 }
