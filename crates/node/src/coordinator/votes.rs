@@ -10,6 +10,7 @@ use super::recover::prepared_name;
 use crate::cluster::term::{Term, term_ended};
 use crate::sites::groups::Inquiry;
 use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus};
+use atoll_ports::cluster::Release;
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;
 use atoll_ports::task::run_to_completion;
@@ -43,7 +44,7 @@ impl Coordinator {
         self.voting.lock().first().map_or(id.sequence, |oldest| id.sequence.min(*oldest)) - 1
     }
 
-    /// Commits the branches in one round of replication.
+    /// Commits the branches in one round of replication. The caller may already have obtained the floor.
     ///
     /// # Errors
     /// See [`atoll_ports::cluster::Transaction::commit`].
@@ -51,6 +52,7 @@ impl Coordinator {
         self: &Arc<Self>,
         number: u64,
         branches: Vec<(ParticipantId, Arc<dyn Branch>)>,
+        floor: Option<CommitTime>,
     ) -> Result<Timestamp> {
         let term = self.term.clone().ok_or_else(term_ended)?;
         let id = {
@@ -62,7 +64,7 @@ impl Coordinator {
             voting.insert(id.sequence);
             id
         };
-        run_to_completion(GroupCommit { coordinator: self.clone(), term, id, branches }.run()).await
+        run_to_completion(GroupCommit { coordinator: self.clone(), term, id, branches }.run(floor)).await
     }
 }
 
@@ -83,8 +85,17 @@ impl GroupCommit {
         self.coordinator.options.timeout + self.allowance()
     }
 
-    async fn run(self) -> Result<Timestamp> {
-        let floor = match self.term.now().await {
+    /// Returns the floor, or zero if the leader of the only group takes it.
+    async fn floor(&self, known: Option<CommitTime>) -> Result<CommitTime> {
+        match known {
+            Some(floor) => Ok(floor),
+            None if !self.is_parallel() && self.term.all_nodes_run(Release::V0_5) => Ok(CommitTime::default()),
+            None => self.term.now().await,
+        }
+    }
+
+    async fn run(self, floor: Option<CommitTime>) -> Result<Timestamp> {
+        let floor = match self.floor(floor).await {
             Ok(floor) => floor,
             Err(error) => {
                 self.branches.iter().for_each(|(_, branch)| branch.rollback());

@@ -24,7 +24,7 @@ use crate::shared::change_log::{CommitTicket, records};
 use crate::shared::context::NodeContext;
 use crate::shared::serving::ServingGuard;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, SiteId, Timestamp};
+use atoll_model::{CommitTime, Error, Result, SiteId, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, CommitTiming, Isolation, ParticipantId};
 use atoll_ports::task;
 use atoll_protocol::commit::BranchAccess;
@@ -70,7 +70,7 @@ impl Committer<'_> {
         let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
         if is_in_groups || (is_one_phase && !changes_catalog) {
             let outcome = if is_in_groups {
-                self.commit_in_groups(branches).await
+                self.commit_in_groups(branches, ticket.as_ref().and_then(|ticket| ticket.floor)).await
             } else {
                 let timed = if has_writes { self.set_floor(&branches).await } else { Ok(()) };
                 match timed {
@@ -131,7 +131,7 @@ impl Committer<'_> {
         voters.peek().is_some() && voters.all(|(p, _)| self.node.sites.is_timestamped_group(*p) && is_replicated(*p))
     }
 
-    async fn commit_in_groups(&self, branches: BranchList) -> Result<Timestamp> {
+    async fn commit_in_groups(&self, branches: BranchList, floor: Option<CommitTime>) -> Result<Timestamp> {
         let (voters, readers): (BranchList, BranchList) =
             branches.into_iter().partition(|(_, branch)| branch.has_locks());
         for (_, reader) in readers {
@@ -141,7 +141,7 @@ impl Committer<'_> {
                 reader.rollback();
             }
         }
-        self.node.coordinator.commit_in_groups(self.id, voters).await
+        self.node.coordinator.commit_in_groups(self.id, voters, floor).await
     }
 
     /// Gives a one-phase commit at a node's unreplicated sites the timestamp that it must exceed.
@@ -182,7 +182,8 @@ impl Committer<'_> {
         let has_logged_rows = self.capture.state.lock().has_rows();
         let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.shared.change_log().is_some()) {
             let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.shared.catalog.clone());
-            Some(Box::pin(self.capture.begin_commit(branches, &catalog)).await?)
+            let needs_floor = ddl.is_none() && self.can_commit_in_groups(branches, true);
+            Some(Box::pin(self.capture.begin_commit(branches, &catalog, needs_floor)).await?)
         } else {
             let _lock = self.node.commits.lock_shared().await?;
             None

@@ -272,7 +272,7 @@ async fn decide(holder: &Txn, record: &mut PreparedRecord) -> Result<Option<Comm
         drop(node.commits.lock_shared().await?);
         None
     } else {
-        Some(CommitTicket::acquire(node).await?)
+        Some(CommitTicket::acquire(node, false).await?)
     };
     let name = registry::commit_name(&record.name, node.coordinator.me(), holder.id)?;
     let at = prepare_commit_branches(node, record, &name, ticket.as_ref().map(|ticket| ticket.stamp)).await;

@@ -11,7 +11,8 @@ use std::time::Duration;
 pub struct VoteRequest {
     /// The commit.
     pub id: CommitId,
-    /// A value of the timestamp service that was requested after the transaction's last read and lock.
+    /// A value of the timestamp service that was requested after the transaction's last read and lock. It is zero
+    /// if a leader without peers is to request that value itself, which release 0.4.0 does not do.
     pub floor: CommitTime,
     /// The other participants.
     pub peers: Vec<ParticipantId>,

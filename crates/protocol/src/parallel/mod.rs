@@ -1,7 +1,8 @@
 //! Commit timestamps in replica groups, and commits across groups in one round of replication (Taft et al.,
 //! *CockroachDB: The Resilient Geo-Distributed SQL Database*, SIGMOD 2020).
 //!
-//! 1. After its last read and lock, the coordinator takes a value of the timestamp service, the *floor*.
+//! 1. After its last read and lock, the coordinator takes a value of the timestamp service, the *floor*. It may
+//!    leave that to the leader of a sole participant, which tends to hold the [lease](crate::timestamp::lease).
 //! 2. It asks each participant to vote. The leader passes the request through its [`VoteGate`], validates the branch,
 //!    takes a proposal from its [`GroupClock`], and logs a prepare. A sole participant logs a commit instead.
 //! 3. The transaction has committed once all prepares are replicated, at the highest proposal ([`Tally`]).

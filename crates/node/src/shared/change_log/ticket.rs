@@ -5,9 +5,11 @@
 
 use crate::metadata::outbox::Outbox;
 use crate::shared::context::NodeContext;
-use atoll_model::{ErrorKind, Outcome, Result};
+use atoll_model::{CommitTime, ErrorKind, Outcome, Result};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::task::TaskScope;
+use atoll_ports::work;
+use futures::future::try_join;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,18 +20,31 @@ pub(crate) struct CommitTicket {
     node: Arc<NodeContext>,
     number: u64,
     pub(crate) stamp: Stamp,
+    /// The commit's floor, if it was obtained together with the stamp.
+    pub(crate) floor: Option<CommitTime>,
     /// The outboxes at which the commit may take effect without this node learning of it.
     pub(crate) outboxes: Vec<Outbox>,
 }
 
 impl CommitTicket {
     /// Waits until commits may begin, and obtains a stamp. The transaction must hold all its locks.
-    pub(crate) async fn acquire(node: &Arc<NodeContext>) -> Result<CommitTicket> {
+    ///
+    /// With `needs_floor`, a node that must ask the coordinator requests the floor meanwhile. An earlier floor could
+    /// put the commit into the snapshot of a backup that its stamp follows.
+    pub(crate) async fn acquire(node: &Arc<NodeContext>, needs_floor: bool) -> Result<CommitTicket> {
         let lock = node.commits.lock_shared().await?;
         let number = node.commits.begin();
         drop(lock);
-        let mut ticket = CommitTicket { node: node.clone(), number, stamp: Stamp::default(), outboxes: vec![] };
-        ticket.stamp = node.commits.stamp().await?;
+        let mut ticket =
+            CommitTicket { node: node.clone(), number, stamp: Stamp::default(), floor: None, outboxes: vec![] };
+        match node.role.follower_term().filter(|_| needs_floor) {
+            Some(term) => {
+                let (stamp, floor) = try_join(work::fork(node.commits.stamp()), work::fork(term.now())).await?;
+                ticket.stamp = stamp;
+                ticket.floor = Some(floor);
+            }
+            None => ticket.stamp = node.commits.stamp().await?,
+        }
         Ok(ticket)
     }
 

@@ -256,10 +256,15 @@ impl Capture<'_> {
     }
 
     /// Obtains the commit's stamp and writes its commit records. `catalog` is in force after the commit.
-    pub(super) async fn begin_commit(&self, branches: &BranchList, catalog: &Catalog) -> Result<CommitTicket> {
+    pub(super) async fn begin_commit(
+        &self,
+        branches: &BranchList,
+        catalog: &Catalog,
+        needs_floor: bool,
+    ) -> Result<CommitTicket> {
         let mut streams = std::mem::take(&mut self.state.lock().streams);
         streams.retain(|stream| stream.outbox.is_in(catalog));
-        let mut ticket = CommitTicket::acquire(self.node).await?;
+        let mut ticket = CommitTicket::acquire(self.node, needs_floor).await?;
         let writes = streams.iter().map(|stream| self.write_record(branches, stream, &ticket));
         join_all(writes).await.into_iter().collect::<Result<()>>()?;
         ticket.outboxes = streams.into_iter().map(|stream| stream.outbox).collect();

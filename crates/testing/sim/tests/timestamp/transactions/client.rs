@@ -208,10 +208,11 @@ impl Client {
 
     fn request_votes(&mut self, cx: &mut Context) {
         cx.history.records[self.txn].commit_began = cx.history.instant;
-        let floor = if cx.has(Mutation::NoFloor) {
-            CommitTime::default()
-        } else if cx.has(Mutation::FloorBeforeReads) {
+        let is_sole = self.participants.len() == 1 && !cx.history.records[self.txn].writes_externally;
+        let floor = if cx.has(Mutation::FloorBeforeReads) {
             self.early_timestamp
+        } else if cx.has(Mutation::NoFloor) || (is_sole && cx.rng.chance(500)) {
+            CommitTime::default()
         } else {
             cx.timestamp()
         };

@@ -178,7 +178,9 @@ impl Group {
             return;
         }
         let is_prepare = !vote.peers.is_empty() || !vote.is_parallel;
-        let (ticket, proposal) = self.leader.clock.propose(vote.floor, vote.clone(), is_prepare);
+        let takes_floor = !is_prepare && vote.floor == CommitTime::default() && !cx.has(Mutation::NoFloor);
+        let floor = if takes_floor { cx.timestamp() } else { vote.floor };
+        let (ticket, proposal) = self.leader.clock.propose(floor, vote.clone(), is_prepare);
         cx.history.records[vote.txn()].proposed[self.number] = cx.history.instant;
         self.leader.pending.insert(id, Pending { vote: vote.clone(), ticket, recovery: None });
         self.queue.push(if is_prepare {
