@@ -38,6 +38,7 @@ pub(crate) use history::History;
 pub(crate) use ledger::LedgerTime;
 pub(crate) use log::read as decisions;
 pub(crate) use reads::torn_read_error;
+pub(crate) use votes::Committed;
 
 use crate::cluster::term::Term;
 use crate::sites::registry::Sites;

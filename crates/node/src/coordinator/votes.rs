@@ -1,8 +1,8 @@
 //! The coordinator's side of [`atoll_protocol::parallel`]: commits a transaction whose participants are all groups of
 //! embedded members. It stores nothing and retries nothing, because the groups resolve what it leaves prepared.
 //!
-//! Invariants: only the votes decide. The client is told of a commit after the leaders have released its locks, or
-//! have failed to respond. Their reads then wait for it.
+//! Invariants: only the votes decide. The client can be told of a commit before the leaders have its verdict, because
+//! their reads and locks wait for it.
 
 use super::Coordinator;
 use super::agents::is_rejection;
@@ -13,10 +13,11 @@ use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, 
 use atoll_ports::cluster::Release;
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;
-use atoll_ports::task::run_to_completion;
+use atoll_ports::task::{Completion, run_to_completion};
 use atoll_protocol::commit::outcome_unknown;
-use atoll_protocol::parallel::{OUTCOME_RETENTION, Tally, Verdict};
+use atoll_protocol::parallel::{OUTCOME_RETENTION, Tally, VERDICT_DELAY, Verdict};
 use atoll_protocol::{Gid, TransactionId, recovery};
+use futures::FutureExt as _;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,13 @@ use tokio::time::{Instant, timeout};
 
 /// Time that the client of an aborted transaction waits for the release of its locks.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A transaction that its groups have committed.
+pub(crate) struct Committed {
+    pub(crate) timestamp: Timestamp,
+    /// Ends once the leaders have applied the rows and released the locks, if that is still going on.
+    pub(crate) verdicts: Option<Completion<()>>,
+}
 
 /// A commit in progress. The groups keep its outcome until it is dropped.
 struct GroupCommit {
@@ -53,7 +61,7 @@ impl Coordinator {
         number: u64,
         branches: Vec<(ParticipantId, Arc<dyn Branch>)>,
         floor: Option<CommitTime>,
-    ) -> Result<Timestamp> {
+    ) -> Result<Committed> {
         let term = self.term.clone().ok_or_else(term_ended)?;
         let id = {
             let mut voting = self.voting.lock();
@@ -94,7 +102,7 @@ impl GroupCommit {
         }
     }
 
-    async fn run(self, floor: Option<CommitTime>) -> Result<Timestamp> {
+    async fn run(self, floor: Option<CommitTime>) -> Result<Committed> {
         let floor = match self.floor(floor).await {
             Ok(floor) => floor,
             Err(error) => {
@@ -102,12 +110,25 @@ impl GroupCommit {
                 return Err(error);
             }
         };
+        let started_at = Instant::now();
         let result = self.decide(floor).await;
+        let mut verdicts = None;
         if self.is_parallel() {
             self.coordinator.record_timestamp(self.id, Some(Timestamp(floor.micros)));
-            self.finish(&result).await;
+            // Locks that must not wait allow only so much time for a verdict, and none in release 0.4.0.
+            let is_prompt = started_at.elapsed() < VERDICT_DELAY / 2 && self.term.all_nodes_run(Release::V0_5);
+            match result {
+                Ok(at) if is_prompt => verdicts = self.begin_finish(at),
+                _ => self.finish(&result).await,
+            }
         }
-        result.map(|at| Timestamp(at.micros))
+        result.map(|at| Committed { timestamp: Timestamp(at.micros), verdicts })
+    }
+
+    /// Sends the verdicts of a commit now, so that they are ahead of the client's next requests.
+    fn begin_finish(self, at: CommitTime) -> Option<Completion<()>> {
+        let mut verdicts = run_to_completion(async move { self.finish(&Ok(at)).await });
+        (&mut verdicts).now_or_never().is_none().then_some(verdicts)
     }
 
     /// Collects the votes, and returns the commit timestamp.
@@ -172,8 +193,8 @@ impl GroupCommit {
             self.coordinator.record_decision_sent(self.id, group, at.is_some());
             requests.push(self.finish_branch(group, at));
         }
-        let _ = timeout(limit, join_all(requests)).await;
         self.coordinator.record_outcome(self.id, at.is_some(), reason, true);
+        let _ = timeout(limit, join_all(requests)).await;
         for group in self.coordinator.pending_participants(self.id) {
             self.coordinator.recover(recovery::Input::Sweep(group));
         }

@@ -10,7 +10,7 @@
 //! sites, the new catalog is therefore written together with the commit decision.
 //!
 //! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
-//! has stopped waiting.
+//! has stopped waiting. After a parallel commit, the client may get its response first.
 
 use super::Txn;
 use super::branches::BranchList;
@@ -18,7 +18,7 @@ use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::pending_catalog::CatalogOverlay;
 use super::usage::Usage;
-use crate::coordinator::{self, CommitBranch, OutcomeHook};
+use crate::coordinator::{self, CommitBranch, Committed, OutcomeHook};
 use crate::metadata::persist::Purge;
 use crate::shared::change_log::{CommitTicket, records};
 use crate::shared::context::NodeContext;
@@ -26,7 +26,7 @@ use crate::shared::serving::ServingGuard;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, Result, SiteId, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, CommitTiming, Isolation, ParticipantId};
-use atoll_ports::task;
+use atoll_ports::task::{self, Completion};
 use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +70,13 @@ impl Committer<'_> {
         let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
         if is_in_groups || (is_one_phase && !changes_catalog) {
             let outcome = if is_in_groups {
-                self.commit_in_groups(branches, ticket.as_ref().and_then(|ticket| ticket.floor)).await
+                match self.commit_in_groups(branches, ticket.as_ref().and_then(|ticket| ticket.floor)).await {
+                    Ok(Committed { timestamp, verdicts: Some(verdicts) }) => {
+                        self.release_after(verdicts, ticket).await;
+                        return Ok(timestamp);
+                    }
+                    result => result.map(|committed| committed.timestamp),
+                }
             } else {
                 let timed = if has_writes { self.set_floor(&branches).await } else { Ok(()) };
                 match timed {
@@ -131,7 +137,7 @@ impl Committer<'_> {
         voters.peek().is_some() && voters.all(|(p, _)| self.node.sites.is_timestamped_group(*p) && is_replicated(*p))
     }
 
-    async fn commit_in_groups(&self, branches: BranchList, floor: Option<CommitTime>) -> Result<Timestamp> {
+    async fn commit_in_groups(&self, branches: BranchList, floor: Option<CommitTime>) -> Result<Committed> {
         let (voters, readers): (BranchList, BranchList) =
             branches.into_iter().partition(|(_, branch)| branch.has_locks());
         for (_, reader) in readers {
@@ -142,6 +148,29 @@ impl Committer<'_> {
             }
         }
         self.node.coordinator.commit_in_groups(self.id, voters, floor).await
+    }
+
+    /// Releases a committed transaction once its groups have applied it. The client does not wait for that. The table
+    /// locks are kept that long, so that DDL and moves find the rows in place.
+    async fn release_after(&self, verdicts: Completion<()>, ticket: Option<CommitTicket>) {
+        let txn = self.owner.this.upgrade();
+        let released = async move {
+            verdicts.await;
+            if let Some(ticket) = ticket {
+                ticket.finish();
+            }
+            if let Some(txn) = txn {
+                txn.release(None);
+            }
+        };
+        // Until the verdict, a read set makes the writers of those rows fail, even the same client's next transaction.
+        if self.options.isolation == Isolation::Serializable {
+            return released.await;
+        }
+        self.owner.leaderless().update_session_clock();
+        // LOCK ... NOWAIT fails at once if it meets an access.
+        self.owner.lock_set.release_accesses();
+        task::spawn_unboxed(released);
     }
 
     /// Gives a one-phase commit at a node's unreplicated sites the timestamp that it must exceed.

@@ -106,8 +106,12 @@ impl LockSet {
         self.awaited.lock().is_some()
     }
 
-    pub(super) fn release(&self, manager: &TableLockManager) {
+    pub(super) fn release_accesses(&self) {
         *self.accesses.lock() = AccessLocks::default();
+    }
+
+    pub(super) fn release(&self, manager: &TableLockManager) {
+        self.release_accesses();
         self.table_locks.lock().clear();
         self.cluster_locks.lock().clear();
         manager.remove_unused(self.transient.lock().drain(..));

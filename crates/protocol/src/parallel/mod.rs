@@ -7,7 +7,8 @@
 //!    takes a proposal from its [`GroupClock`], and logs a prepare. A sole participant logs a commit instead.
 //! 3. The transaction has committed once all prepares are replicated, at the highest proposal ([`Tally`]).
 //! 4. The coordinator sends the verdict. Each leader raises its clock, queues the outcome for its log, applies the
-//!    rows and releases the locks. The group keeps the record in its [`Outcomes`].
+//!    rows and releases the locks. The group keeps the record in its [`Outcomes`]. The client need not wait for
+//!    this step, because reads and locks do.
 //!
 //! A coordinator that has lost a response, and a leader that has a prepare without a verdict, *inquire* of the
 //! participants and tally the responses. A leader that is asked closes its gate to the transaction and commits a
@@ -24,4 +25,4 @@ mod tally;
 pub use clock::{GroupClock, Ticket};
 pub use gate::VoteGate;
 pub use outcomes::{OUTCOME_RETENTION, Outcomes};
-pub use tally::{Tally, Verdict};
+pub use tally::{Tally, VERDICT_DELAY, Verdict};

@@ -4,6 +4,10 @@
 //! decides anything. Test: `only_final_votes_decide`.
 
 use atoll_model::{CommitTime, ParticipantId, VoteStatus};
+use std::time::Duration;
+
+/// The time after its vote within which a leader expects the verdict of a commit that the client already knows of.
+pub const VERDICT_DELAY: Duration = Duration::from_secs(1);
 
 /// The outcome of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 /// The further time that a read waits for a bulk load. It also limits the allowance of any other commit.
 const LOAD_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -25,6 +26,9 @@ pub(crate) struct Writes {
     /// The further time that the votes of all participants may need. It is not logged, so a later leader has none.
     #[serde(skip)]
     pub(crate) allowance: Duration,
+    /// For a parallel commit at this leader, the time until which its verdict is expected.
+    #[serde(skip)]
+    pub(crate) verdict_due_at: Option<Instant>,
 }
 
 /// What a read covers.
@@ -131,6 +135,26 @@ impl LeaderClock {
         }
     }
 
+    /// Waits for the verdicts of the parallel commits that have voted so far, until they are overdue. Their clients may
+    /// already have been told of the commit.
+    pub(crate) async fn wait_for_verdicts(&self) {
+        let ticket = self.clock.lock().last_ticket();
+        loop {
+            let removed = self.removed.notified();
+            let Some(due_at) = self.last_verdict_due_at(ticket) else { return };
+            let _ = timeout_at(due_at, removed).await;
+        }
+    }
+
+    pub(crate) fn expects_verdicts(&self) -> bool {
+        self.last_verdict_due_at(Ticket::MAX).is_some()
+    }
+
+    fn last_verdict_due_at(&self, ticket: Ticket) -> Option<Instant> {
+        let due_at = self.clock.lock().prepared_through(ticket).filter_map(|writes| writes.verdict_due_at).max();
+        due_at.filter(|due_at| Instant::now() < *due_at)
+    }
+
     /// Waits until the clock admits a read. The caller must then check that the leadership has not ended.
     pub(crate) async fn wait(&self, awaited: Awaited, scope: Scope) {
         loop {
@@ -172,13 +196,32 @@ mod tests {
         assert!(read.now_or_never().is_some());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_verdicts_ends_with_the_earlier_votes_or_when_they_are_overdue() {
+        let clock = Arc::new(LeaderClock::default());
+        let due_at = Instant::now() + Duration::from_secs(1);
+        let vote =
+            |verdict_due_at| clock.propose(CommitTime::at(1), Writes { verdict_due_at, ..Writes::default() }, true);
+        let _two_phase = vote(None);
+        let earlier = vote(Some(due_at));
+        let mut wait = clock.wait_for_verdicts().boxed();
+        assert!((&mut wait).now_or_never().is_none());
+        let _later = vote(Some(due_at));
+        drop(earlier);
+        assert!(wait.now_or_never().is_some());
+
+        clock.wait_for_verdicts().await;
+        assert!(Instant::now() >= due_at);
+    }
+
     #[test]
     fn read_waits_longer_for_a_transaction_that_is_large_in_any_group() {
         let clock = Arc::new(LeaderClock::default());
         let fragment = FragmentId(1);
         let prepare = |row: u64, is_large: bool, seconds: u64| {
             let allowance = Duration::from_secs(seconds);
-            let writes = Writes { fragments: vec![fragment], rows: Some(vec![row]), is_large, allowance };
+            let writes =
+                Writes { fragments: vec![fragment], rows: Some(vec![row]), is_large, allowance, verdict_due_at: None };
             clock.propose(CommitTime::at(1), writes, true)
         };
         let _pending = [prepare(1, false, 0), prepare(2, false, 40), prepare(3, true, 0), prepare(4, false, 9000)];

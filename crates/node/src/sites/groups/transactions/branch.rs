@@ -218,6 +218,23 @@ impl GroupBranch {
         reads.wait_for_commits(inserts, Scope::Row(replica.fragment, row_hash(replica.fragment, key))).await
     }
 
+    /// Precedes a lock that must not wait. A holder whose client has been told of the commit must not count as one.
+    async fn await_committed_holders(
+        &self,
+        member_replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+    ) -> Result<()> {
+        let clock = &self.leader()?.clock;
+        if clock.expects_verdicts() {
+            let rows = self.handle.call(self.branch.lock(member_replica, keys, mode, LockWait::SkipLocked)).await?;
+            if rows.iter().any(|row| !row.locked) {
+                clock.wait_for_verdicts().await;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until a whole replica may be read, and returns the member's replica.
     async fn readable(&self, replica: &Replica) -> Result<Replica> {
         if let Some(reads) = &self.reads {
@@ -311,6 +328,9 @@ impl Branch for GroupBranch {
         let mode = self.supported_mode(mode);
         let inserts = self.unlocked_inserts(replica);
         let member_replica = self.member_replica(replica);
+        if wait != LockWait::Wait {
+            Box::pin(self.await_committed_holders(&member_replica, keys, mode)).await?;
+        }
         let mut rows = self.handle.call(self.branch.lock(&member_replica, keys, mode, wait)).await?;
         if let Some(inserts) = inserts
             && rows.iter().any(is_absent)

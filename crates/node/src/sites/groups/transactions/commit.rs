@@ -33,10 +33,11 @@ use atoll_ports::group::{LoggedCommit, Vote};
 use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, PreparedName};
 use atoll_ports::task::run_to_completion;
 use atoll_protocol::group::{Index, Progress};
+use atoll_protocol::parallel::VERDICT_DELAY;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::DropGuard;
 
 /// Time that a logged commit waits for a quorum before the client receives an error with an unknown outcome.
@@ -228,6 +229,7 @@ impl Leader {
                 // A two-phase commit does not say how long its other participants need. Its coordinator limits that.
                 work.writes.allowance = Duration::MAX;
             }
+            work.writes.verdict_due_at = (!vote.participants.is_empty()).then(|| Instant::now() + VERDICT_DELAY);
             let (pending, proposal) = self.clock.propose(vote.floor, work.writes.clone(), is_prepare);
             work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });
             pending

@@ -2,7 +2,7 @@
 //!
 //! A statement without a timestamp uses the member's own snapshot. That is possible only while no transaction is
 //! prepared, because one may already be visible elsewhere. Otherwise the statement takes a timestamp after all, and
-//! waits only for the rows that it reads.
+//! waits only for the rows that it reads. It does without if the verdicts arrive first.
 //!
 //! The caller of a scan does not wait. A scan that cannot start yet is therefore queued, and the branch's later
 //! statements and writes take effect after it has started.
@@ -84,7 +84,12 @@ impl Reader {
     /// Replaces an incomplete snapshot.
     async fn complete(&self) -> Result<()> {
         if self.current() == Snapshot::Incomplete {
-            let hold = Box::pin(self.leader.term()?.hold_now()).await?;
+            let timestamp = Box::pin(self.leader.term()?.hold_now());
+            let hold = tokio::select! {
+                biased;
+                hold = timestamp => hold?,
+                true = self.completes_by_verdicts() => return Ok(()),
+            };
             let mut snapshot = self.snapshot.lock();
             if *snapshot == Snapshot::Incomplete {
                 self.branch.read_at(hold.at);
@@ -93,6 +98,13 @@ impl Reader {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if the snapshot is complete after the verdicts that are on their way. The last commit of the same
+    /// client often has one.
+    async fn completes_by_verdicts(&self) -> bool {
+        self.leader.clock.wait_for_verdicts().await;
+        self.current() != Snapshot::Incomplete
     }
 
     async fn wait(&self, scope: Scope) -> Result<()> {

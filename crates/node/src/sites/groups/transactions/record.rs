@@ -212,7 +212,7 @@ impl Record {
         ops.extend(tail.ops);
         let fragments = written.iter().map(|written| written.fragment).collect();
         Ok(TransactionWork {
-            writes: Writes { fragments, rows: (!has_unlisted_rows).then_some(rows), is_large: false, allowance },
+            writes: Writes { fragments, rows: (!has_unlisted_rows).then_some(rows), allowance, ..Writes::default() },
             ops: Arc::new(ops),
             locks: tail.locks,
             footprint,

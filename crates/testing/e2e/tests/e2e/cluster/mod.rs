@@ -26,6 +26,7 @@ mod shipping;
 mod slow_disks;
 mod spreading;
 mod stalls;
+mod timestamp_lease;
 mod transaction_status;
 mod version_gate;
 mod voters;
