@@ -14,6 +14,49 @@ use atoll_model::{NodeId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The reason why a group has its leader.
+///
+/// It is encoded as the overruled member, which is all that release 0.4.0 knows. The other reasons are IDs that no site
+/// has, so that release treats them like [`LeaderChoice::Preferred`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Option<SiteId>", into = "Option<SiteId>")]
+pub enum LeaderChoice {
+    /// The first member of the definition leads if it can.
+    #[default]
+    Preferred,
+    /// An operator has elected another member instead of this first one.
+    Overruled(SiteId),
+    /// An operator has elected the first member by its name.
+    Confirmed,
+    /// The leader is on the node of [most clients](crate::affinity).
+    Clients,
+}
+
+const CONFIRMED: SiteId = SiteId(u32::MAX);
+const CLIENTS: SiteId = SiteId(u32::MAX - 1);
+
+impl From<Option<SiteId>> for LeaderChoice {
+    fn from(encoded: Option<SiteId>) -> LeaderChoice {
+        match encoded {
+            None => LeaderChoice::Preferred,
+            Some(CONFIRMED) => LeaderChoice::Confirmed,
+            Some(CLIENTS) => LeaderChoice::Clients,
+            Some(member) => LeaderChoice::Overruled(member),
+        }
+    }
+}
+
+impl From<LeaderChoice> for Option<SiteId> {
+    fn from(choice: LeaderChoice) -> Option<SiteId> {
+        match choice {
+            LeaderChoice::Preferred => None,
+            LeaderChoice::Overruled(member) => Some(member),
+            LeaderChoice::Confirmed => Some(CONFIRMED),
+            LeaderChoice::Clients => Some(CLIENTS),
+        }
+    }
+}
+
 /// One node's period as the host of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Assignment {
@@ -23,8 +66,9 @@ pub struct Assignment {
     pub generation: u32,
     /// True if the previous host ended without releasing the group.
     pub is_failover: bool,
-    /// The preferred leader, if an operator has elected another member instead.
-    pub overruled: Option<SiteId>,
+    /// The reason for the leader.
+    #[serde(rename = "overruled")]
+    pub choice: LeaderChoice,
 }
 
 /// A host's report that it has stopped serving a group.
@@ -36,8 +80,8 @@ pub struct Release {
     pub generation: u32,
     /// The node that should be the next host.
     pub successor: NodeId,
-    /// The value of [`Assignment::overruled`] for the successor.
-    pub overruled: Option<SiteId>,
+    /// The value of [`Assignment::choice`] for the successor.
+    pub choice: LeaderChoice,
 }
 
 /// The nodes of a term.
@@ -97,9 +141,10 @@ impl Assignments {
         };
         let Some(host) = nodes.newest().into_values().min_by_key(rank) else { return };
         self.version = self.version.max(nodes.last_number).saturating_add(1);
-        let overruled = release.filter(|release| release.successor == host.node).and_then(|release| release.overruled);
+        let granted = release.filter(|release| release.successor == host.node);
+        let choice = granted.map_or(LeaderChoice::Preferred, |release| release.choice);
         let is_failover = current.is_some() && release.is_none();
-        self.groups.insert(group, Assignment { host, generation: self.version, is_failover, overruled });
+        self.groups.insert(group, Assignment { host, generation: self.version, is_failover, choice });
     }
 
     /// Removes the assignments of dropped groups.
@@ -123,6 +168,8 @@ pub enum HostRequest {
     PauseWriters,
     /// Runs a command on a group's host.
     Command(SiteId, GroupCommand),
+    /// Asks a node how many requests it has made to a group since it was last asked. Response: `Demand`.
+    Demand(SiteId),
 }
 
 /// An operation that needs a group's driver. New variants must be appended.
@@ -167,7 +214,8 @@ mod tests {
         let mut assignments = Assignments::default();
         let mut next_host = |successor: u16, leaving: &[Incarnation]| {
             let generation = assignments.version;
-            let release = Release { group: GROUP, generation, successor: NodeId(successor), overruled: None };
+            let release =
+                Release { group: GROUP, generation, successor: NodeId(successor), choice: LeaderChoice::Preferred };
             let nodes = Nodes { members: &members, leaving, last_number: 4 };
             assignments.assign(GROUP, &[7, 2, 3].map(NodeId), nodes, Some(release));
             assignments.groups[&GROUP].host
@@ -176,6 +224,22 @@ mod tests {
         assert_eq!(next_host(1, &[]), incarnation(1, 1));
         assert_eq!(next_host(2, &members[1..2]), incarnation(3, 3));
         assert_eq!(next_host(7, &members), incarnation(2, 4));
+    }
+
+    #[test]
+    fn choice_is_stored_as_the_overruled_member() -> serde_json::Result<()> {
+        for (choice, stored) in [
+            (LeaderChoice::Preferred, "null"),
+            (LeaderChoice::Overruled(SiteId(7)), "7"),
+            (LeaderChoice::Confirmed, "4294967295"),
+            (LeaderChoice::Clients, "4294967294"),
+        ] {
+            let assignment = Assignment { host: incarnation(1, 1), generation: 2, is_failover: false, choice };
+            let json = serde_json::to_string(&assignment)?;
+            assert!(json.ends_with(&format!(r#""overruled":{stored}}}"#)), "{json}");
+            assert_eq!(serde_json::from_str::<Assignment>(&json)?, assignment);
+        }
+        Ok(())
     }
 
     #[test]
@@ -219,7 +283,7 @@ mod tests {
                         group: GROUP,
                         generation,
                         successor: members[below(3)].node,
-                        overruled: None,
+                        choice: LeaderChoice::Preferred,
                     })),
                     _ => {
                         let (view, last_number) = views[views.len() - 1 - below(views.len().min(3))];

@@ -11,6 +11,7 @@
 //!   network.
 //! * [`snapshot`]: ensures that a read across several sites sees either all or none of each commit.
 //! * [`group`]: the replicated log of a replica group, whose members are passive storage.
+//! * [`affinity`]: decides when the leadership of a group follows its clients.
 //! * [`reset`]: decides when a node with a damaged store may discard it.
 //! * [`timestamp`]: unique timestamps in real-time order, issued by servers without a leader or under a lease.
 //! * [`membership`]: tracks the nodes and their liveness with heartbeats, a phi-accrual failure detector and gossip.
@@ -92,6 +93,7 @@
 //! Commit*, TODS 31(1), 2006). That requires no change to this crate, because [`recovery::Input::Died`] hands the
 //! transactions over to another node.
 
+pub mod affinity;
 mod attempt;
 pub mod commit;
 mod decision;

@@ -146,7 +146,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` nodes with default settings, and waits until the default groups are built.
+    /// Starts `count` nodes, and waits until the default groups are built. The settings are the defaults, except that
+    /// `leaders_follow_clients` is off.
     ///
     /// # Panics
     /// Panics if the nodes do not form a cluster.
@@ -257,10 +258,23 @@ impl Cluster {
         (1..=count).try_for_each(|id| cluster.wait_for_connections(id))?;
         if !unreplicated().iter().all(|setting| cluster.node(1).settings.contains(setting)) {
             cluster.wait_for_default_groups()?;
+            cluster.fix_leaders()?;
         }
         // Connect the first client to the first node.
         cluster.next_node = AtomicUsize::new(0);
         Ok(cluster)
+    }
+
+    /// Keeps the leaders from following the clients, because many tests use a node that is not the leader.
+    fn fix_leaders(&self) -> io::Result<()> {
+        // Earlier releases lack the setting.
+        let is_on = "SELECT 1 FROM atoll.cluster_settings WHERE name = 'leaders_follow_clients' AND value = 'on'";
+        self.eventually("the leaders are fixed", |client| {
+            if !client.query(is_on)?.rows.is_empty() {
+                client.query("ALTER CLUSTER SET leaders_follow_clients = off")?;
+            }
+            Ok(true)
+        })
     }
 
     /// Prepares directories and ports for `count` nodes, without starting any.

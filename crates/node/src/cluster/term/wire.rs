@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The newest version of this format.
-const VERSION: u8 = 12;
+const VERSION: u8 = 13;
 const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
@@ -308,6 +308,7 @@ impl NodeRequest {
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
+            NodeRequest::Hosts(atoll_protocol::hosts::HostRequest::Demand(_)) => 13,
             NodeRequest::Hosts(_) => 11,
             NodeRequest::StopWriters(_) | NodeRequest::CpuCounters | NodeRequest::TransactionStatus(_) => 12,
             NodeRequest::DrainUntimedCommits | NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => {

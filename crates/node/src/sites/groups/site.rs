@@ -37,7 +37,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -60,6 +60,8 @@ pub(crate) struct GroupSite {
     is_dropped: AtomicBool,
     /// Round-robin counter for follower reads.
     next_follower: AtomicUsize,
+    /// The branches and point reads of all nodes since [`GroupSite::take_requests`].
+    requests: AtomicU64,
 }
 
 impl GroupSite {
@@ -86,6 +88,7 @@ impl GroupSite {
             created_at: Instant::now(),
             is_dropped: AtomicBool::new(false),
             next_follower: AtomicUsize::new(0),
+            requests: AtomicU64::new(0),
         })
     }
 
@@ -269,6 +272,11 @@ impl GroupSite {
         Some(handle)
     }
 
+    /// Returns the number of requests since the previous call.
+    pub(crate) fn take_requests(&self) -> u64 {
+        self.requests.swap(0, Ordering::Relaxed)
+    }
+
     pub(crate) fn handover(&self) -> Handover<'_> {
         Handover(&self.supervised)
     }
@@ -319,6 +327,7 @@ impl Site for GroupSite {
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         let _gate = self.supervised.gate.read().await;
         let leader = self.leader().await?;
         if options.read_consistency == ReadConsistency::Follower
@@ -347,6 +356,7 @@ impl Site for GroupSite {
 
     /// Fails with `LockTimeout` if a prepared transaction has written the row. The caller then reads it in a branch.
     async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         loop {
             let leader = self.leader().await?;
             let Leader { handle, clock, .. } = &*leader;

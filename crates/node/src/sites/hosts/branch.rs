@@ -69,6 +69,7 @@ struct Shared {
 }
 
 async fn begin_attempt(router: &Router, options: BranchOptions) -> Result<Arc<Attempt>> {
+    router.count_request();
     let begin = |host: Arc<Destination>| async move {
         let branch = host.site.begin(options).await?;
         Ok(Arc::new(Attempt { host, branch }))

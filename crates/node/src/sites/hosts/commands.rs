@@ -15,7 +15,8 @@ use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Introspection as _, Site as _};
 use atoll_ports::task;
-use atoll_protocol::hosts::{GroupCommand, HostRequest};
+use atoll_protocol::affinity::Affinity;
+use atoll_protocol::hosts::{GroupCommand, HostRequest, LeaderChoice};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -104,6 +105,7 @@ pub(crate) async fn respond(hosts: &Arc<GroupHosts>, epoch: u64, request: HostRe
             return wire::encode(epoch, &assigner::update(hosts.clone(), coordinator_epoch, Some(release)).await?);
         }
         HostRequest::Command(id, command) => return wire::encode(epoch, &execute(hosts, id, command).await?),
+        HostRequest::Demand(id) => return wire::encode(epoch, &hosts.take_demand(id)),
     }
     wire::encode(epoch, &())
 }
@@ -114,8 +116,13 @@ impl HostedGroup {
         let _guard = self.handover_lock.write().await;
         let (nominee, mut election) = self.site.nominate(policy).await?;
         let catalog = hosts.catalog()?;
-        *self.overruled.lock() =
-            catalog.sites().storage_sites(self.site.id()).first().copied().filter(|first| *first != nominee);
+        let is_by_name = election.policy.starts_with("member:");
+        *self.choice.lock() = match catalog.sites().storage_sites(self.site.id()).first() {
+            Some(first) if *first != nominee => LeaderChoice::Overruled(*first),
+            _ if is_by_name => LeaderChoice::Confirmed,
+            _ => LeaderChoice::Preferred,
+        };
+        *self.affinity.lock() = Affinity::default();
         if election.previous_leader.as_ref() == Some(&election.leader) {
             return Ok(election);
         }
@@ -129,7 +136,7 @@ impl HostedGroup {
             Move::Host(_) => wait_for_leader(hosts, self.site.id()).await,
         };
         match leader {
-            Some(leader) if leader == election.leader || !election.policy.starts_with("member:") => {
+            Some(leader) if leader == election.leader || !is_by_name => {
                 election.leader = leader;
                 Ok(election)
             }

@@ -1,12 +1,15 @@
 //! What routers and hosted groups may use of their node.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use atoll_model::{Catalog, NodeId, Result, SiteId};
+use atoll_ports::cpu::CpuCounters;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, Site};
 use atoll_protocol::hosts::{Assignment, Assignments};
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::role::ClusterRole;
 use crate::cluster::term::Term;
@@ -31,6 +34,16 @@ pub(crate) struct HostContext {
     pub(crate) sites: Weak<dyn HostSites>,
 }
 
+/// A node's use of a group, and its capacity to lead it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Demand {
+    /// The node's requests to the group since its previous report.
+    pub(super) requests: u64,
+    pub(super) cpu: Option<CpuCounters>,
+    /// The time since [`HostView::record_saturation`].
+    pub(super) saturated_ago: Option<Duration>,
+}
+
 /// A node's knowledge of the groups and their hosts.
 pub(super) trait HostView: Send + Sync + 'static {
     fn context(&self) -> Result<&HostContext>;
@@ -49,4 +62,10 @@ pub(super) trait HostView: Send + Sync + 'static {
 
     /// Returns true once this node has stopped hosting groups.
     fn is_closed(&self) -> bool;
+
+    /// Reports this node's use of a group, and restarts the count of its requests.
+    fn take_demand(&self, group: SiteId) -> Demand;
+
+    /// Records that this node is saturated now.
+    fn record_saturation(&self);
 }

@@ -12,7 +12,8 @@ use atoll_ports::site::Site as _;
 use atoll_ports::task;
 use atoll_ports::ticks;
 use atoll_protocol::Backoff;
-use atoll_protocol::hosts::{Assignment, Assignments, HostRequest, Release};
+use atoll_protocol::affinity::Affinity;
+use atoll_protocol::hosts::{Assignment, Assignments, HostRequest, LeaderChoice, Release};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +42,9 @@ pub(super) struct HostedGroup {
     pub(super) site: Arc<GroupSite>,
     /// The generation of the assignment, or `None` if groups do not move between nodes.
     generation: Option<u32>,
-    /// See [`Assignment::overruled`].
-    pub(super) overruled: Mutex<Option<SiteId>>,
+    /// The result of an operator's election. It is never [`LeaderChoice::Clients`], which `affinity` records.
+    pub(super) choice: Mutex<LeaderChoice>,
+    pub(super) affinity: Mutex<Affinity>,
     /// Held exclusively during a handover, and shared by repairs, which a handover would interrupt.
     pub(super) handover_lock: tokio::sync::RwLock<()>,
 }
@@ -58,10 +60,18 @@ pub(super) enum Move {
 
 impl HostedGroup {
     pub(super) fn new(definition: &Definition, assignment: Option<Assignment>) -> Arc<HostedGroup> {
+        let (choice, affinity) = match assignment {
+            Some(Assignment { choice: LeaderChoice::Clients, host, .. }) => {
+                (LeaderChoice::Preferred, Affinity::following(host.node))
+            }
+            Some(Assignment { choice, .. }) => (choice, Affinity::default()),
+            None => (LeaderChoice::Preferred, Affinity::default()),
+        };
         Arc::new(HostedGroup {
             site: GroupSite::new(definition),
             generation: assignment.map(|assignment| assignment.generation),
-            overruled: Mutex::new(assignment.and_then(|assignment| assignment.overruled)),
+            choice: Mutex::new(choice),
+            affinity: Mutex::new(affinity),
             handover_lock: tokio::sync::RwLock::default(),
         })
     }
@@ -89,10 +99,13 @@ impl HostedGroup {
     async fn choose_leader(&self, hosts: &Arc<impl HostView>, state: &Leadership) -> Option<SiteId> {
         let catalog = hosts.catalog().ok()?;
         let mut available = available_nodes(hosts);
-        let overruled = *self.overruled.lock();
+        let choice = *self.choice.lock();
+        let followed = self.affinity.lock().followed();
+        let is_followed = |member: &SiteId| followed.is_some() && placement::node_of(&catalog, *member) == followed;
+        let followed_member = state.members.iter().copied().find(is_followed);
         loop {
             let is_available = |id| placement::node_of(&catalog, id).is_some_and(|node| available.contains(&node));
-            let leader = placement::choose_leader(state, overruled, is_available)?;
+            let leader = placement::choose_leader(state, choice, followed_member, is_available)?;
             let node = placement::node_of(&catalog, leader)?;
             if accepts_groups(hosts, node).await {
                 return Some(leader);
@@ -129,10 +142,15 @@ impl HostedGroup {
             return Err(Postponed::Unprepared);
         }
         handover.release(urgency).await?;
-        let overruled = *self.overruled.lock();
-        let release = Release { group: self.site.id(), generation, successor, overruled };
+        let release = Release { group: self.site.id(), generation, successor, choice: self.choice_for(successor) };
         let _ = timeout(ASSIGNMENT_TIMEOUT, task::spawn(report(hosts.clone(), release))).await;
         Ok(())
+    }
+
+    /// Returns the reason with which the group moves to another host.
+    fn choice_for(&self, successor: NodeId) -> LeaderChoice {
+        let is_followed = self.affinity.lock().followed() == Some(successor);
+        if is_followed { LeaderChoice::Clients } else { *self.choice.lock() }
     }
 }
 
@@ -176,7 +194,7 @@ async fn report(hosts: Arc<impl HostView>, release: Release) {
     }
 }
 
-/// Moves the group to its preferred leader when that fails no transaction. Runs until the group stops.
+/// Moves the group to the member that should lead when that fails no transaction. Runs until the group stops.
 pub(super) async fn run(hosts: Arc<impl HostView>, group: Arc<HostedGroup>) {
     let handover = group.site.handover();
     let mut failures = 0_u32;

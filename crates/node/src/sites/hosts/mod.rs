@@ -4,6 +4,7 @@
 //!
 //! - `assigner`: the coordinator's task, which stores and announces the assignments ([`atoll_protocol::hosts`]).
 //! - `hosted`: the host's task, which hands a group over when its leader should be on another node.
+//! - `clients`: the host's task that finds the node of a group's clients.
 //! - `placement`: the choice of hosts and leaders.
 //! - `router`, `site`, `branch`: a group as every node of a cluster uses it.
 //! - `follower`: reads at a timestamp from this node's own member.
@@ -13,6 +14,7 @@
 
 mod assigner;
 mod branch;
+mod clients;
 mod commands;
 mod context;
 mod follower;
@@ -27,17 +29,19 @@ pub(crate) use context::{HostContext, HostSites};
 use super::groups::{GroupSite, WriterPause};
 use crate::cluster::term::{Term, term_ended};
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
+use atoll_ports::cpu;
 use atoll_ports::join::join_all;
 use atoll_ports::site::Site as _;
 use atoll_ports::task;
 use atoll_protocol::hosts::{Assignment, Assignments};
-use context::HostView;
+use context::{Demand, HostView};
 use hosted::HostedGroup;
 use parking_lot::{Mutex, RwLock};
 use router::{Destination, Route, Router};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// A node's replica groups. Bounded by the number of groups ever created.
 #[derive(Default)]
@@ -54,6 +58,8 @@ pub(crate) struct GroupHosts {
     routers: RwLock<BTreeMap<SiteId, Arc<Router>>>,
     /// True if no group may start any more. Locked while groups are started and routes are changed.
     is_closed: Mutex<bool>,
+    /// The last time at which this node was saturated while it hosted a group.
+    saturated_at: Mutex<Option<Instant>>,
 }
 
 impl GroupHosts {
@@ -120,6 +126,7 @@ impl GroupHosts {
         group.apply_catalog(&context.driver, catalog);
         self.hosted.write().insert(definition.id, group.clone());
         task::spawn(hosted::run(self.clone(), group.clone()));
+        task::spawn(clients::run(self.clone(), group.clone()));
         Some(Destination::new(node, generation, group.site.clone(), Some(group.site.clone())))
     }
 
@@ -194,5 +201,15 @@ impl HostView for GroupHosts {
 
     fn is_closed(&self) -> bool {
         *self.is_closed.lock()
+    }
+
+    fn take_demand(&self, group: SiteId) -> Demand {
+        let requests = self.routers.read().get(&group).map_or(0, |router| router.take_requests());
+        let saturated_ago = self.saturated_at.lock().map(|time| time.elapsed());
+        Demand { requests, cpu: cpu::read(), saturated_ago }
+    }
+
+    fn record_saturation(&self) {
+        *self.saturated_at.lock() = Some(Instant::now());
     }
 }

@@ -5,10 +5,10 @@
 use crate::cluster::term::View;
 use crate::sites::groups::Leadership;
 use atoll_model::{Catalog, NodeId, Site as Definition, SiteId};
-use atoll_protocol::hosts::Nodes;
+use atoll_protocol::hosts::{LeaderChoice, Nodes};
 use std::time::Duration;
 
-/// Time for which the preferred member must have followed the log before the leadership returns to it.
+/// Time for which a member must have followed the log before it replaces a leader that could stay.
 const MIN_UPTIME: Duration = Duration::from_secs(1);
 
 pub(super) fn nodes(view: &View) -> Nodes<'_> {
@@ -42,16 +42,24 @@ pub(super) fn external_host(catalog: &Catalog, group: SiteId, available: &[NodeI
     available.get(earlier.checked_rem(available.len())?).copied()
 }
 
-/// Returns the member that should lead a group of embedded sites: the first of the definition, or else the current
-/// leader, or else the next that can. `is_available` tells whether a member's node accepts groups.
+/// Returns the member that should lead a group of embedded sites: the one whose clients the group follows, or else the
+/// first of the definition, the current leader, or the next that can. `is_available` tells whether a member's node
+/// accepts groups.
 pub(super) fn choose_leader(
     state: &Leadership,
-    overruled: Option<SiteId>,
+    choice: LeaderChoice,
+    followed: Option<SiteId>,
     is_available: impl Fn(SiteId) -> bool,
 ) -> Option<SiteId> {
+    let is_stable =
+        |member: SiteId| state.candidates.iter().any(|&(other, uptime)| other == member && uptime >= MIN_UPTIME);
+    if followed.is_some_and(|member| is_available(member) && (member == state.leader || is_stable(member))) {
+        return followed;
+    }
     let mut candidates = state.candidates.iter().filter(|(member, _)| is_available(*member));
-    let (best, uptime) = *candidates.next()?;
-    let is_preferred = state.members.first() == Some(&best) && overruled != Some(best) && uptime >= MIN_UPTIME;
+    let (best, _) = *candidates.next()?;
+    let is_preferred =
+        state.members.first() == Some(&best) && choice != LeaderChoice::Overruled(best) && is_stable(best);
     // A leader that merely lags stays. The driver deposes one that has failed.
     let can_stay = state.members.contains(&state.leader) && is_available(state.leader);
     Some(if can_stay && !is_preferred { state.leader } else { best })
@@ -61,15 +69,31 @@ pub(super) fn choose_leader(
 mod tests {
     use super::*;
 
-    fn choice(leader: u32, uptimes: &[(u32, u64)], overruled: Option<u32>, leaving: u32) -> Option<u32> {
-        let state = Leadership {
+    fn leadership(leader: u32, uptimes: &[(u32, u64)]) -> Leadership {
+        Leadership {
             leader: SiteId(leader),
             members: [1, 2, 3].map(SiteId).into(),
             candidates: uptimes.iter().map(|(id, seconds)| (SiteId(*id), Duration::from_secs(*seconds))).collect(),
             can_reopen: true,
             is_rebuilding: false,
+        }
+    }
+
+    fn choice(leader: u32, uptimes: &[(u32, u64)], overruled: Option<u32>, leaving: u32) -> Option<u32> {
+        let choice = LeaderChoice::from(overruled.map(SiteId));
+        choose_leader(&leadership(leader, uptimes), choice, None, |member| member.0 != leaving).map(|member| member.0)
+    }
+
+    #[test]
+    fn followed_member_leads_if_it_can() {
+        let follow_second = |leader: u32, uptimes: &[(u32, u64)], leaving: u32| {
+            let state = leadership(leader, uptimes);
+            choose_leader(&state, LeaderChoice::Preferred, Some(SiteId(2)), |member| member.0 != leaving)
         };
-        choose_leader(&state, overruled.map(SiteId), |member| member.0 != leaving).map(|member| member.0)
+        assert_eq!(follow_second(1, &[(1, 9), (2, 9)], 0), Some(SiteId(2)));
+        assert_eq!(follow_second(1, &[(1, 9), (2, 0)], 0), Some(SiteId(1)));
+        assert_eq!(follow_second(2, &[(1, 9)], 0), Some(SiteId(2)), "the leader is only slow");
+        assert_eq!(follow_second(2, &[(1, 9), (2, 9)], 2), Some(SiteId(1)), "its node is leaving");
     }
 
     #[test]

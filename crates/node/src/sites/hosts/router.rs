@@ -11,7 +11,7 @@ use atoll_model::{
 use atoll_ports::site::Site;
 use atoll_protocol::group::Index;
 use parking_lot::RwLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -136,6 +136,8 @@ pub(super) struct Router {
     external_members: RwLock<Vec<SiteId>>,
     /// The highest timestamp that this node's member can serve.
     pub(super) closed: RwLock<Option<Closed>>,
+    /// The branches and point reads of this node since [`Router::take_requests`].
+    requests: AtomicU64,
 }
 
 impl Router {
@@ -143,7 +145,17 @@ impl Router {
         let route = watch::Sender::new(Route::Undefined);
         let external_members = RwLock::default();
         let closed = RwLock::default();
-        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed }
+        let requests = AtomicU64::new(0);
+        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed, requests }
+    }
+
+    pub(super) fn count_request(&self) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of requests since the previous call.
+    pub(super) fn take_requests(&self) -> u64 {
+        self.requests.swap(0, Ordering::Relaxed)
     }
 
     pub(super) fn hosts(&self) -> Result<Arc<dyn HostView>> {

@@ -91,6 +91,7 @@ impl Site for RoutedSite {
     }
 
     async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
+        self.router.count_request();
         self.router.call(|host| async move { host.site.read(replica, key, columns).await }).await
     }
 

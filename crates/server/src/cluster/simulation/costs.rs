@@ -130,6 +130,7 @@ impl Cost {
 pub(super) async fn set_up(client: &mut Client) -> atoll_model::Result<()> {
     client.wait_for_sites().await;
     client.query("ALTER CLUSTER RESET ALL").await?;
+    client.query("ALTER CLUSTER SET leaders_follow_clients = off").await?;
     for (sql, expected) in [
         ("SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower')", 3 * NODES),
         ("SELECT count(DISTINCT leader) FROM atoll.groups WHERE seal_quorum = 2 AND problem IS NULL", NODES),

@@ -85,6 +85,9 @@ pub struct ClusterSettings {
     pub auto_rebalance: bool,
     /// The nodes to which nothing moves automatically.
     pub drained_nodes: BTreeSet<NodeId>,
+    /// True if a default group is led from the node that makes most of its requests.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub leaders_follow_clients: bool,
     /// The bounds on old row versions.
     #[serde(skip_serializing_if = "SnapshotSettings::are_unset")]
     pub snapshots: SnapshotSettings,
@@ -119,6 +122,7 @@ impl ClusterSettings {
         max_concurrent_repairs: 2,
         auto_rebalance: true,
         drained_nodes: BTreeSet::new(),
+        leaders_follow_clients: true,
         snapshots: SnapshotSettings::DEFAULT,
     };
 
@@ -147,7 +151,7 @@ impl ClusterSettings {
     }
 
     pub(crate) fn need_format_12(&self) -> bool {
-        self.spread_threshold == SpreadThreshold::Auto
+        self.spread_threshold == SpreadThreshold::Auto || self.leaders_follow_clients
     }
 }
 
@@ -168,6 +172,7 @@ impl Default for ClusterSettings {
             spread_threshold: SpreadThreshold::Size(SpreadThreshold::DEFAULT_BYTES),
             replace_after: None,
             auto_rebalance: false,
+            leaders_follow_clients: false,
             ..ClusterSettings::NEW_CLUSTER
         }
     }
@@ -188,7 +193,7 @@ pub struct ClusterSetting {
 
 impl ClusterSetting {
     /// All settings.
-    pub const ALL: [ClusterSetting; 10] = [
+    pub const ALL: [ClusterSetting; 11] = [
         ClusterSetting {
             name: "default_replication",
             description: "The replication of new tables without placement options.",
@@ -271,6 +276,13 @@ impl ClusterSetting {
             valid_values: "a size such as '8GB'",
             format: |settings| format_size(settings.snapshots.disk_limit),
             parse: |settings, text| parse_size(text).map(|value| settings.snapshots.disk_limit = value),
+        },
+        ClusterSetting {
+            name: "leaders_follow_clients",
+            description: "Whether a default group is led from the node that makes most of its requests.",
+            valid_values: "on, off",
+            format: |settings| String::from(if settings.leaders_follow_clients { "on" } else { "off" }),
+            parse: |settings, text| boolean(text).map(|value| settings.leaders_follow_clients = value),
         },
     ];
 

@@ -51,6 +51,7 @@ fn existing_cluster_adopts_the_default_only_on_request() -> TestResult {
             "auto_rebalance,off",
             "default_layout,spread",
             "default_replication,none",
+            "leaders_follow_clients,off",
             "replace_after,off",
             "spread_threshold,256MB"
         ]
