@@ -1,9 +1,9 @@
 //! Starts a Raft election early if the leader's process has exited.
 //!
-//! Followers reject candidates until the leader's lease has ended, and Raft then waits for a random election timeout,
+//! Followers reject candidates until the leader's lease has ended, and `candidacy` then waits for a random timeout,
 //! because the leader may only be slow. That wait is unnecessary if the leader's host refuses connections.
 //!
-//! Invariant: a leader that accepts connections is never replaced sooner than by Raft's own timeout.
+//! Invariant: a leader that accepts connections is never replaced sooner than by that timeout.
 
 use super::peer::Peer;
 use std::time::Duration;
@@ -15,13 +15,13 @@ const LEASE_MARGIN: Duration = Duration::from_millis(15);
 /// Delay between the candidacies of successive voters. A later one is needed if an earlier one has a shorter log.
 const CANDIDACY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Watches the leader, whose lease lasts for `lease` after each of its messages.
-pub(super) async fn run(peer: Peer, lease: Duration) {
+/// Watches the leader until the replica stops.
+pub(super) async fn run(peer: Peer) {
     loop {
         let heard_at = *peer.leader_heard_at.lock();
         let followed = followed_leader(&peer);
         let rank = followed.map_or(0, |(_, rank)| rank);
-        let due = heard_at + lease + LEASE_MARGIN + CANDIDACY_INTERVAL * rank;
+        let due = heard_at + peer.leader_lease + LEASE_MARGIN + CANDIDACY_INTERVAL * rank;
         sleep_until(due.max(Instant::now() + CANDIDACY_INTERVAL)).await;
         let is_silent = || heard_at == *peer.leader_heard_at.lock() && followed == followed_leader(&peer);
         let Some((leader, _)) = followed else { continue };

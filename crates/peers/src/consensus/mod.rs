@@ -22,6 +22,8 @@
 //! | `topology` | the zones of the nodes, and the choice of voters |
 //! | `resets` | the record of damaged nodes |
 //! | `leases` | the leases that the voters grant to nodes |
+//! | `quorum` | confirms the leader for a read |
+//! | `candidacy` | starts an election if the leader is silent |
 //! | `failover` | replaces a leader whose process has exited |
 //! | `resignation` | hands the leadership over before a shutdown |
 //! | `registry` | exposes the coordinator's register |
@@ -30,6 +32,7 @@
 //!
 //! Invariants: an acknowledged commit is durable in the log of a majority. A rejected commit never takes effect.
 
+mod candidacy;
 mod commit;
 mod disk;
 mod end;
@@ -45,6 +48,7 @@ mod metadata_site;
 mod network;
 mod options;
 mod peer;
+mod quorum;
 mod record;
 mod registry;
 mod replica;
@@ -140,6 +144,7 @@ impl Consensus {
         let config = options.config()?;
         let disk = Disk::new(store);
         let log = Log::open(disk.clone())?;
+        let last_entry_at_start = log.last();
         let replica = Replica::open(disk.clone(), log.arrivals.clone(), log.stored.clone())?;
         let network = Network { transport: transport.clone(), retry_delay: options.heartbeat };
         let node_id = u64::from(options.me.0);
@@ -159,9 +164,13 @@ impl Consensus {
             is_removed: Arc::default(),
             is_resigning: Arc::default(),
             leader_heard_at: Arc::new(Mutex::new(Instant::now())),
+            leader_lease: options.election.1,
+            is_candidate: Arc::new(AtomicBool::new(true)),
+            last_entry_at_start,
             changing_voters: Arc::default(),
         };
-        peer.tasks.spawn(failover::run(peer.clone(), options.election.1));
+        peer.tasks.spawn(candidacy::run(peer.clone(), options.election.0));
+        peer.tasks.spawn(failover::run(peer.clone()));
         peer.tasks.spawn(log.recorded_end.clone().keep_flushing());
         let leases = Leases::start(options.me, peer.clone(), log.clone());
         spawn_essential(maintenance::run(peer.clone(), log.clone()));
@@ -344,9 +353,9 @@ impl Consensus {
     }
 
     /// Sets whether this node starts an election when it has not heard from a leader. A node that waits for its disk
-    /// misses heartbeats, and would keep deposing a healthy leader.
+    /// would be a slow leader.
     pub(crate) fn set_candidacy(&self, is_candidate: bool) {
-        self.peer.raft.runtime_config().elect(is_candidate);
+        self.peer.is_candidate.store(is_candidate, Ordering::Relaxed);
     }
 
     /// Shuts this replica down. Commits in progress end with an unknown outcome.
@@ -398,6 +407,7 @@ impl RpcHandler for Consensus {
                 *self.peer.leader_heard_at.lock() = Instant::now();
                 wire::encode(&raft.append_entries(rpc).await.map_err(peer::fatal_error)?)
             }
+            ConsensusRequest::Vote(rpc) if candidacy::is_poll(&rpc) => candidacy::answer_poll(&self.peer).await,
             ConsensusRequest::Vote(rpc) => wire::encode(&raft.vote(rpc).await.map_err(peer::fatal_error)?),
             ConsensusRequest::Install(rpc) => {
                 let installed: message::InstallResponse = match raft.install_snapshot(rpc).await {

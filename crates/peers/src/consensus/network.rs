@@ -8,6 +8,9 @@
 //! A retry includes the entries that were added meanwhile. It still accepts the response to a shorter append, because
 //! otherwise nothing would be committed while entries arrive faster than the follower responds.
 //!
+//! A round trip between distant nodes exceeds the interval too. An append without entries therefore also keeps running,
+//! and the next one accepts its response. Raft needs that response to find the end of a follower's log.
+//!
 //! Invariant: a response acknowledges only the entries of its own request.
 
 use super::entry::{LogId, Types};
@@ -28,6 +31,9 @@ use tokio::time::sleep;
 /// Timeout for an append with entries.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Timeout for an append without entries. It is too short for the transport to suspect the connection.
+pub(super) const EMPTY_APPEND_TIMEOUT: Duration = Duration::from_millis(450);
+
 /// Maximum number of appends to one replica whose responses are awaited.
 const MAX_IN_FLIGHT: usize = 4;
 
@@ -44,6 +50,8 @@ pub(super) struct RaftConnection {
     target: u64,
     /// The appends that Raft abandoned before their responses arrived, shortest first.
     in_flight: Vec<InFlightAppend>,
+    /// The append without entries whose response is awaited.
+    empty_append: Option<(Start, ResponseTask)>,
 }
 
 #[derive(Clone)]
@@ -53,11 +61,15 @@ struct RpcClient {
     retry_delay: Duration,
 }
 
+/// The leader's vote, and the entry that precedes those of an append.
+type Start = (Vote<u64>, Option<LogId>);
+
+type ResponseTask = Task<Result<AppendResponse, Unreachable>>;
+
 struct InFlightAppend {
-    /// The leader's vote and the preceding entry.
-    start: (Vote<u64>, Option<LogId>),
+    start: Start,
     last: LogId,
-    response: Task<Result<AppendResponse, Unreachable>>,
+    response: ResponseTask,
 }
 
 type RaftRpcError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -68,7 +80,7 @@ impl RaftNetworkFactory<Types> for Network {
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftConnection {
         let client =
             RpcClient { transport: self.transport.clone(), address: node.addr.clone(), retry_delay: self.retry_delay };
-        RaftConnection { client, target, in_flight: vec![] }
+        RaftConnection { client, target, in_flight: vec![], empty_append: None }
     }
 }
 
@@ -99,14 +111,30 @@ impl RpcClient {
     }
 }
 
+impl RaftConnection {
+    /// Sends an append without entries, and returns the response to the oldest one that has the same start.
+    async fn append_nothing(&mut self, rpc: AppendEntriesRequest<Types>) -> Result<AppendResponse, Unreachable> {
+        let start = (rpc.vote, rpc.prev_log_id);
+        let client = self.client.clone();
+        // Each one is sent, because it is a heartbeat and may have a newer commit index.
+        let sent: ResponseTask =
+            task::spawn_unboxed(async move { client.call(&ConsensusRequest::Append(rpc), EMPTY_APPEND_TIMEOUT).await });
+        self.empty_append.take_if(|(earlier, _)| *earlier != start);
+        let (_, oldest) = self.empty_append.get_or_insert((start, sent));
+        let response = oldest.await;
+        self.empty_append = None;
+        response.unwrap_or_else(|panic| Err(Unreachable::new(&panic)))
+    }
+}
+
 impl RaftNetwork<Types> for RaftConnection {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendResponse, RaftRpcError> {
         let Some(last) = rpc.entries.last().map(|entry| entry.log_id) else {
-            return Ok(self.client.call(&ConsensusRequest::Append(rpc), option.hard_ttl()).await?);
+            return Ok(self.append_nothing(rpc).await?);
         };
         let start = (rpc.vote, rpc.prev_log_id);
         self.in_flight.retain(|append| append.start == start && append.last <= last);
@@ -166,22 +194,28 @@ mod tests {
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
 
-    struct SlowFollower;
+    /// A follower that responds after this time.
+    struct SlowFollower(Duration);
 
     #[dyn_async]
     impl RpcHandler for SlowFollower {
         async fn handle_call(&self, _from: NodeId, _request: Bytes) -> atoll_model::Result<Bytes> {
-            sleep(Duration::from_millis(650)).await;
+            sleep(self.0).await;
             wire::encode(&AppendResponse::Success)
         }
     }
 
+    async fn connect_to_slow_follower(millis: u64) -> RaftConnection {
+        let follower = Arc::new(SlowFollower(Duration::from_millis(millis)));
+        let memory = memory::Network::default();
+        memory.listen("follower", RpcHandlers::default().with(Service::Consensus, follower));
+        let mut network = Network { transport: memory.transport(NodeId(1), "leader"), retry_delay: HEARTBEAT };
+        network.new_client(2, &BasicNode::new("follower")).await
+    }
+
     #[tokio::test(start_paused = true)]
     async fn slow_follower_acknowledges_entries_while_the_log_grows() {
-        let memory = memory::Network::default();
-        memory.listen("follower", RpcHandlers::default().with(Service::Consensus, Arc::new(SlowFollower)));
-        let mut network = Network { transport: memory.transport(NodeId(1), "leader"), retry_delay: HEARTBEAT };
-        let mut connection = network.new_client(2, &BasicNode::new("follower")).await;
+        let mut connection = connect_to_slow_follower(650).await;
         let id = |index| LogId::new(CommittedLeaderId::new(1, 1), index);
         for last in 1..=7 {
             let entries = (1..=last).map(|index| Entry { log_id: id(index), payload: EntryPayload::Blank }).collect();
@@ -190,6 +224,23 @@ mod tests {
             let response = timeout(HEARTBEAT, connection.append_entries(rpc, RPCOption::new(HEARTBEAT))).await;
             let expected = (last == 7).then(|| AppendResponse::PartialSuccess(Some(id(1))));
             assert_eq!(response.ok().and_then(Result::ok), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distant_follower_answers_an_append_without_entries() {
+        let mut connection = connect_to_slow_follower(250).await;
+        let mut is_answered = async |index| {
+            let prev_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), index));
+            let rpc = AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id, entries: vec![], leader_commit: None };
+            let response = timeout(HEARTBEAT, connection.append_entries(rpc, RPCOption::new(HEARTBEAT))).await;
+            response.is_ok_and(|response| response.is_ok())
+        };
+        for attempt in 1..=3 {
+            assert_eq!(is_answered(0).await, attempt == 3);
+        }
+        for index in 1..=10 {
+            assert!(!is_answered(index).await, "a response is only about the entry in its own request");
         }
     }
 }

@@ -22,7 +22,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Creates the default settings, which suit a local network.
+    /// Creates the default settings, which suit round trips of up to 300 ms.
     pub fn new(me: NodeId, address: impl Into<String>) -> Options {
         Options {
             me,
@@ -40,6 +40,7 @@ impl Options {
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election.0),
             election_timeout_max: millis(self.election.1),
+            enable_elect: false,
             install_snapshot_timeout: millis(Duration::from_secs(10)),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every,
@@ -47,6 +48,7 @@ impl Options {
             ..Config::default()
         };
         let valid = config.validate().map_err(|e| Error::new(ErrorKind::InvalidParameterValue, e.to_string()))?;
-        Ok(Arc::new(valid))
+        // Without its election timer, openraft uses the lower bound only as the timeout of a request for a vote.
+        Ok(Arc::new(Config { election_timeout_min: valid.election_timeout_max - 1, ..valid }))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a failed request may still have taken effect, so every request is safe to retry.
 
-use super::entry::Raft;
+use super::entry::{LogId, Raft};
 use super::message::{ConsensusRequest, Lags, LeaderReply, LeaderRequest};
 use super::replica::Replica;
 use crate::wire;
@@ -47,6 +47,12 @@ pub(super) struct Peer {
     pub(super) is_resigning: Arc<AtomicBool>,
     /// The time of the last append request from a leader.
     pub(super) leader_heard_at: Arc<Mutex<Instant>>,
+    /// The time after a leader's last message for which a follower rejects candidates.
+    pub(super) leader_lease: Duration,
+    /// False while this node starts no election after a timeout.
+    pub(super) is_candidate: Arc<AtomicBool>,
+    /// The end of the log that this process found in the store.
+    pub(super) last_entry_at_start: Option<LogId>,
     /// Held while the leader decides on a change of voters and makes it.
     pub(super) changing_voters: Arc<tokio::sync::Mutex<()>>,
 }
@@ -242,16 +248,6 @@ impl Peer {
         // An uncommitted membership change may still be discarded.
         let is_committed = metrics.membership_config.log_id().as_ref() <= metrics.last_applied.as_ref();
         lags(&metrics).filter(|_| is_committed).map_or(LeaderReply::Wait, LeaderReply::Lags)
-    }
-
-    async fn read_index(&self) -> Result<LeaderReply> {
-        use openraft::error::CheckIsLeaderError::{ForwardToLeader, QuorumNotEnough};
-        match self.raft.get_read_log_id().await {
-            Ok((read_log_id, _)) => Ok(LeaderReply::Index(read_log_id.map_or(0, |read_log_id| read_log_id.index))),
-            Err(RaftError::APIError(ForwardToLeader(other))) => Ok(redirect(other)),
-            Err(RaftError::APIError(QuorumNotEnough(_))) => Err(unavailable("the leader cannot reach a majority")),
-            Err(RaftError::Fatal(fatal)) => Err(stopped(&fatal)),
-        }
     }
 }
 
