@@ -55,7 +55,7 @@ impl Coordination {
         electorate: &Electorate,
         register: Register,
     ) -> bool {
-        let interval = electorate.options.poll_timeout;
+        let interval = electorate.poll_timeout(register.holder.node);
         for _ in 0..LAST_ATTEMPTS {
             let next_attempt_at = Instant::now() + interval;
             if let Ok(Ok(true)) = timeout(2 * interval, ask(coordination, electorate, register)).await {

@@ -10,7 +10,7 @@
 //! A member of the current term can continue it, whereas any other coordinator begins a new term and thereby ends all
 //! open transactions. While a member is available, the other nodes therefore count as out of date.
 //!
-//! Invariant: a nomination takes at most three times [`Options::poll_timeout`], even if nodes do not respond.
+//! Invariant: a nomination takes at most three times [`Electorate::poll_timeout`], even if nodes do not respond.
 
 use super::options::Options;
 use crate::consensus::Registry;
@@ -33,6 +33,9 @@ const POSITION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum time that one request waits for this node's log.
 const MAX_POSITION_WAIT: Duration = Duration::from_secs(1);
+
+/// The longest round trip that a poll allows for. A longer measurement is more likely a stall.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
 
 /// A request between candidates.
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,6 +90,13 @@ pub(super) struct Electorate {
 }
 
 impl Electorate {
+    /// Returns the time within which a live node responds to a poll, given its distance.
+    pub(super) fn poll_timeout(&self, node: NodeId) -> Duration {
+        let view = self.members.views().into_iter().find(|view| view.node == node);
+        let round_trip = view.and_then(|view| view.round_trip).unwrap_or_default();
+        self.options.poll_timeout + round_trip.min(MAX_ROUND_TRIP)
+    }
+
     /// Makes a nomination. `incumbent` is the current coordinator, if any. `excluded` lists nodes that were already
     /// nominated and did not take over.
     pub(super) async fn nominate(
@@ -193,7 +203,8 @@ impl Electorate {
             return self.local_status(at_least, max_wait).await;
         }
         let request = wire::encode(&ElectionRequest::Poll { at_least, max_wait })?;
-        let timeout = if at_least == Position::default() { max_wait } else { max_wait + self.options.poll_timeout };
+        let wait = if at_least == Position::default() { Duration::ZERO } else { max_wait };
+        let timeout = wait + self.poll_timeout(node);
         wire::decode(&self.members.call_election(node, &request, timeout).await?)
     }
 }

@@ -145,7 +145,7 @@ impl Coordination {
             Role::Follower { node, .. } => {
                 let request = wire::encode(&ElectionRequest::Elect(policy))?;
                 // A nomination takes at most three poll timeouts. The rest allows for the round trip.
-                let time_limit = self.electorate.options.poll_timeout * 5;
+                let time_limit = self.electorate.poll_timeout(node) * 5;
                 wire::decode(&self.electorate.members.call_election(node, &request, time_limit).await?)
             }
             Role::Coordinator { .. } | Role::Vacant => Ok(self.elect_locally(policy).await),

@@ -14,7 +14,7 @@ pub struct Options {
     pub skew: Skew,
     /// The nomination policy.
     pub policy: Policy,
-    /// Timeout for a node's response to a liveness poll.
+    /// Timeout for a node's response to a liveness poll, beyond the round trip.
     pub poll_timeout: Duration,
     /// For the `raft` policy: the range of the random delay before a node proposes itself.
     pub timeouts: (Duration, Duration),
