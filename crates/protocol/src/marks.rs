@@ -2,7 +2,7 @@
 //!
 //! Every store has a [`History`] of its node's incarnations, with one *mark* for each: its number, a random ID and a
 //! tick counter. The history is extended at each start, at each clean shutdown and every few seconds. Nodes exchange
-//! all histories that they have. Two versions of one node's history compare like two PostgreSQL timelines:
+//! the histories that they have. Two versions of one node's history compare like two PostgreSQL timelines:
 //!
 //! - If the store's version contains a peer's version, the store is current.
 //! - If only the peer's version contains the store's, the store is stale: it was replaced or restored from a backup.

@@ -39,6 +39,10 @@ use std::time::Duration;
 /// Maximum number of branches resolved per round at one participant.
 const MAX_BRANCHES_PER_ROUND: usize = 64;
 
+/// The number of participants that are swept in one [`Options::sweep_interval`]. Every node sweeps all of them, so
+/// without a limit the requests would grow with the square of the nodes.
+const SWEEPS_PER_INTERVAL: usize = 64;
+
 /// The scope and timing of recovery.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -51,7 +55,7 @@ pub struct Options {
     pub first_live_incarnation: u32,
     /// Timeout for a response.
     pub timeout: Duration,
-    /// Interval between rounds at a healthy participant.
+    /// Interval between rounds at a healthy participant. It is longer if there are many.
     pub sweep_interval: Duration,
     /// Backoff between rounds at a failing participant.
     pub retry: Backoff,
@@ -497,6 +501,7 @@ impl Recovery {
     /// Ends a round and schedules the next one.
     fn end_round(&mut self, now: Time, p: ParticipantId, outcome: RoundOutcome, out: &mut Vec<Effect>) {
         let Options { sweep_interval, retry, .. } = self.options;
+        let sweep_interval = sweep_interval * self.sites.len().div_ceil(SWEEPS_PER_INTERVAL) as u32;
         let Some(site) = self.sites.get_mut(&p) else { return };
         site.failures = if outcome == RoundOutcome::Failed { site.failures.saturating_add(1) } else { 0 };
         let until = match outcome {

@@ -28,6 +28,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of nodes that are queried in turn for the member list in one round.
 const MAX_NODES_QUERIED: usize = 3;
 
+/// The number of members whose lag a node fetches in one round. In a larger cluster, it skips rounds.
+const LAGS_PER_ROUND: usize = 32;
+
 /// Returns a watch of the members and their roles.
 pub(super) fn watch_member_roles(raft: &Raft) -> watch::Receiver<Vec<Member>> {
     let mut metrics = raft.server_metrics();
@@ -51,6 +54,7 @@ pub(super) fn watch_member_roles(raft: &Raft) -> watch::Receiver<Vec<Member>> {
 pub(super) async fn run(peer: Peer, log: Log) {
     let raft = &peer.raft;
     let mut joint = None;
+    let mut rounds_since_refresh = 0;
     let has_stopped = |metrics: &RaftMetrics<u64, BasicNode>| metrics.running_state.is_err();
     while let Err(WaitError::Timeout(..)) =
         raft.wait(Some(MAINTENANCE_INTERVAL)).metrics(has_stopped, "replica has stopped").await
@@ -64,7 +68,11 @@ pub(super) async fn run(peer: Peer, log: Log) {
         if round.await.is_err() {
             break;
         }
-        refresh_from_leader(&peer).await;
+        rounds_since_refresh += 1;
+        if rounds_since_refresh * LAGS_PER_ROUND >= peer.members().len() {
+            rounds_since_refresh = 0;
+            refresh_from_leader(&peer).await;
+        }
     }
     report_stop(raft, &log).await;
 }

@@ -404,8 +404,12 @@ impl HighWaterMarks {
 
     async fn compare(&self, peer: Option<NodeId>, address: &str, flush: bool, time_limit: Duration) {
         let exchange = async {
-            let request = self.with_state(|state| state.report(peer, flush)).encode();
-            let request = request.map_err(RpcError::Unreachable)?;
+            let (mut report, is_running) = self.with_state(|state| (state.report(peer, flush), state.is_running));
+            // A node that starts or stops exchanges all marks.
+            if let Some(peer) = peer.filter(|_| is_running && !flush) {
+                report.abridge(peer);
+            }
+            let request = report.encode().map_err(RpcError::Unreachable)?;
             let response = self.transport.call(address, Service::HighWaterMarks, request, time_limit).await?;
             Report::decode(&response).map_err(RpcError::NoResponse)
         };
@@ -448,13 +452,17 @@ async fn run(marks: Weak<HighWaterMarks>) {
 
 #[dyn_async]
 impl RpcHandler for HighWaterMarks {
-    async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
         let report = Report::decode(&request)?;
-        let flush = report.flush;
+        let Report { flush, is_abridged, .. } = report;
         self.with_state(|state| state.receive(report));
         if flush {
             self.update(|_| {}).await?;
         }
-        self.with_state(|state| state.report(None, false)).encode()
+        let mut response = self.with_state(|state| state.report(None, false));
+        if is_abridged {
+            response.abridge(from);
+        }
+        response.encode()
     }
 }

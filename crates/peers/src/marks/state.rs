@@ -11,6 +11,7 @@ use crate::wire;
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, StoreStatus};
 use bytes::Bytes;
+use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,6 +19,9 @@ use tokio::time::Instant;
 
 /// Time for which a peer may send requests after marks were compared with it.
 pub(super) const COMPARISON_TTL: Duration = Duration::from_secs(6);
+
+/// The number of members that an abridged report covers, besides the voters, its sender and its receiver.
+const RELAYED_MEMBERS: usize = 8;
 
 /// The members of a cluster.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
@@ -73,18 +77,38 @@ pub(super) struct Report {
     /// The sender's [`wire::VERSION`]. It follows the other fields, where release 0.4.0 ignores it and sends none.
     #[serde(skip)]
     version: Option<u8>,
+    /// True if the report omits members, and the response may too. It follows the version.
+    #[serde(skip)]
+    pub(super) is_abridged: bool,
 }
 
 impl Report {
     pub(super) fn encode(&self) -> Result<Bytes> {
-        wire::encode(&(self, self.version))
+        wire::encode(&(self, self.version, self.is_abridged))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Report> {
-        match wire::decode::<(Report, Option<u8>)>(bytes) {
-            Ok((report, version)) => Ok(Report { version, ..report }),
+        match wire::decode::<(Report, Option<u8>, bool)>(bytes) {
+            Ok((report, version, is_abridged)) => Ok(Report { version, is_abridged, ..report }),
             Err(_) => wire::decode(bytes),
         }
+    }
+
+    /// Omits all members but the voters, the sender, the receiver and a random sample. Complete reports would make the
+    /// traffic of a voter grow with the square of the nodes.
+    pub(super) fn abridge(&mut self, receiver: NodeId) {
+        let mut kept = self.roster.voters.clone();
+        kept.extend([self.from, receiver]);
+        let others = self.histories.keys().copied().filter(|node| !kept.contains(node));
+        let mut others: Vec<NodeId> = others.collect();
+        if others.len() <= RELAYED_MEMBERS {
+            return;
+        }
+        others.shuffle(&mut rand::rng());
+        kept.extend(&others[..RELAYED_MEMBERS]);
+        self.roster.addresses.retain(|node, _| kept.contains(node));
+        self.histories.retain(|node, _| kept.contains(node));
+        self.is_abridged = true;
     }
 }
 
@@ -183,6 +207,7 @@ impl State {
             is_witness: !self.roster.addresses.is_empty() && !table.is_stale(),
             flush,
             version: Some(wire::VERSION),
+            is_abridged: false,
         }
     }
 
@@ -269,5 +294,51 @@ impl State {
     pub(super) fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let others = self.roster.voters.iter().copied().filter(|node| *node != self.me());
         others.filter(|node| !self.witnesses.contains(node)).partition(|node| self.compared_at.contains_key(node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_protocol::marks::History;
+
+    /// Returns a report of node 6 in a cluster whose first five nodes are the voters.
+    fn report(size: u16) -> Report {
+        let nodes = (1..=size).map(NodeId);
+        let roster = Roster {
+            addresses: nodes.clone().map(|node| (node, String::new())).collect(),
+            voters: nodes.clone().take(5).collect(),
+        };
+        Report {
+            from: NodeId(6),
+            to: None,
+            cluster: None,
+            roster,
+            histories: nodes.map(|node| (node, History::default())).collect(),
+            is_witness: true,
+            flush: false,
+            version: Some(wire::VERSION),
+            is_abridged: false,
+        }
+    }
+
+    #[test]
+    fn abridged_reports_are_small_and_together_relay_all_marks() -> Result<()> {
+        for (size, is_abridged) in [(15, false), (100, true)] {
+            let mut relayed = BTreeSet::new();
+            for _ in 0..1000 {
+                let mut sent = report(size);
+                sent.abridge(NodeId(7));
+                let received = Report::decode(&sent.encode()?)?;
+                assert_eq!(received.is_abridged, is_abridged);
+                let nodes: Vec<NodeId> = received.histories.into_keys().collect();
+                assert_eq!(nodes.len(), 7 + RELAYED_MEMBERS);
+                assert_eq!(nodes[..7], [1, 2, 3, 4, 5, 6, 7].map(NodeId));
+                assert!(received.roster.addresses.keys().eq(&nodes));
+                relayed.extend(nodes);
+            }
+            assert_eq!(relayed.len(), usize::from(size));
+        }
+        Ok(())
     }
 }

@@ -40,14 +40,14 @@ async fn offline_upgrade_needs_only_a_majority() -> TestResult {
     Ok(eventually("the last member has the record", || late.all_nodes_run(Release::V0_5)).await?)
 }
 
-/// Responds as release 0.4.0 does, without the two bytes of the version at the end.
+/// Responds as release 0.4.0 does, without the three bytes of the newer fields at the end.
 struct PreviousRelease(Arc<HighWaterMarks>);
 
 #[dyn_async]
 impl RpcHandler for PreviousRelease {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
         let response = self.0.handle_call(from, request).await?;
-        Ok(response.slice(..response.len() - 2))
+        Ok(response.slice(..response.len() - 3))
     }
 }
 
