@@ -5,6 +5,7 @@
 
 mod child;
 mod client;
+mod console;
 mod costs;
 mod determinism;
 mod disks;
@@ -15,6 +16,7 @@ mod prepared;
 mod recorder;
 mod scale;
 mod tails;
+mod traffic;
 mod transfers;
 
 use std::fmt::Debug;

@@ -12,6 +12,7 @@ use atoll_model::NodeId;
 use atoll_storage::{Store, StoreOptions};
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::traffic::CountedStream;
 use crate::cluster::{self, AvailabilityWatch, RunningNode};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
@@ -38,9 +39,11 @@ pub fn directory(node: u16) -> PathBuf {
     name(node).into()
 }
 
-/// The simulated network.
+/// The simulated network, as one node uses it.
 #[derive(Debug)]
-struct SimulatedSockets;
+struct SimulatedSockets {
+    node: u16,
+}
 
 #[dyn_async]
 impl Sockets for SimulatedSockets {
@@ -48,28 +51,31 @@ impl Sockets for SimulatedSockets {
         let connected = TcpStream::connect((name(to.port() - BASE_PORT), to.port())).await;
         // Report every failure as a timeout. turmoil reports a partition as a refused connection, which the caller
         // would take to mean that the process is down.
-        Ok(Box::new(connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?))
+        let stream = connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?;
+        Ok(Box::new(CountedStream { node: self.node, stream }))
     }
 
     async fn listen(&self, bind_address: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(SimulatedListener(
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, bind_address.port())).await?,
-            bind_address,
-        )))
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, bind_address.port())).await?;
+        Ok(Box::new(SimulatedListener { node: self.node, listener, address: bind_address }))
     }
 }
 
-struct SimulatedListener(TcpListener, SocketAddr);
+struct SimulatedListener {
+    node: u16,
+    listener: TcpListener,
+    address: SocketAddr,
+}
 
 #[dyn_async]
 impl Listener for SimulatedListener {
     fn address(&self) -> io::Result<SocketAddr> {
-        Ok(self.1)
+        Ok(self.address)
     }
 
     async fn accept(&mut self) -> io::Result<(Box<dyn Connection>, SocketAddr)> {
-        let (stream, from) = self.0.accept().await?;
-        Ok((Box::new(stream), from))
+        let (stream, from) = self.listener.accept().await?;
+        Ok((Box::new(CountedStream { node: self.node, stream }), from))
     }
 }
 
@@ -120,8 +126,9 @@ async fn start(node: u16) -> Result<(RunningNode, AvailabilityWatch, Weak<Store>
         lock_timeout: Span::seconds(5),
         ..ServeConfig::default()
     };
+    let sockets = Arc::new(SimulatedSockets { node });
     let (mut member, availability) =
-        cluster::start_without_listeners(&config, NodeId(node), store, Arc::new(SimulatedSockets), None).await?;
+        cluster::start_without_listeners(&config, NodeId(node), store, sockets, None).await?;
     member.until_started().await?;
     Ok((member, availability, weak_store))
 }

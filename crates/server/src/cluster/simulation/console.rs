@@ -1,0 +1,134 @@
+//! Lets a test run statements on simulated nodes from outside, so that it reads as a script between its faults.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use atoll_model::Row;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use turmoil::Sim;
+
+use super::client::{Client, number};
+use super::node::{self, name};
+use super::tick;
+
+/// The virtual time after which a wait fails.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The statements for one node's client, and their results.
+#[derive(Default)]
+struct Mailbox {
+    /// A statement stays here until it has its result.
+    statements: Mutex<VecDeque<String>>,
+    submitted: Notify,
+    results: Mutex<Vec<Result<Vec<Row>, String>>>,
+}
+
+impl Mailbox {
+    async fn serve(&self, mut client: Client) {
+        loop {
+            let next = self.statements.lock().front().cloned();
+            let Some(sql) = next else {
+                self.submitted.notified().await;
+                continue;
+            };
+            let result = client.query(&sql).await;
+            self.results.lock().push(result.map_err(|error| format!("{sql}: {error}")));
+            self.statements.lock().pop_front();
+        }
+    }
+}
+
+/// A simulated cluster with one client on each node.
+pub struct Console<'a> {
+    pub sim: Sim<'a>,
+    mailboxes: Vec<Arc<Mailbox>>,
+}
+
+impl<'a> Console<'a> {
+    /// Starts the nodes, gives them the settings of a new cluster, and waits until each leads its default group.
+    pub fn start(mut sim: Sim<'a>, size: u16) -> Result<Console<'a>, String> {
+        let mut mailboxes = vec![];
+        for node in 1..=size {
+            let mailbox = Arc::new(Mailbox::default());
+            mailboxes.push(mailbox.clone());
+            sim.host(name(node), move || {
+                let mailbox = mailbox.clone();
+                node::run(node, async move |availability| mailbox.serve(Client::new(availability)).await)
+            });
+        }
+        let mut console = Console { sim, mailboxes };
+        console.await_number(1, "SELECT count(DISTINCT node) FROM atoll.sites", size.into())?;
+        console.query(1, "ALTER CLUSTER RESET ALL")?;
+        console.await_default_groups(1)?;
+        Ok(console)
+    }
+
+    /// Waits until all default groups are complete, and each node leads one.
+    pub fn await_default_groups(&mut self, node: u16) -> Result<(), String> {
+        let size = self.mailboxes.len() as i64;
+        let members = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower')";
+        let leaders = "SELECT count(DISTINCT leader) FROM atoll.groups WHERE seal_quorum = 2 AND problem IS NULL";
+        self.await_number(node, members, 3 * size)?;
+        self.await_number(node, leaders, size)
+    }
+
+    /// Queues a statement without waiting for it.
+    pub fn submit(&self, node: u16, sql: String) {
+        let mailbox = &self.mailboxes[usize::from(node) - 1];
+        mailbox.statements.lock().push_back(sql);
+        mailbox.submitted.notify_one();
+    }
+
+    /// Waits for all queued statements. Returns their results, or the first error.
+    pub fn finish(&mut self) -> Result<Vec<Vec<Row>>, String> {
+        let deadline = self.sim.elapsed() + TIMEOUT;
+        while let Some(sql) = self.unfinished_statement() {
+            if self.sim.elapsed() > deadline {
+                return Err(format!("timed out: {sql}"));
+            }
+            tick(&mut self.sim)?;
+        }
+        let mut results = vec![];
+        for mailbox in &self.mailboxes {
+            results.append(&mut mailbox.results.lock());
+        }
+        results.into_iter().collect()
+    }
+
+    fn unfinished_statement(&self) -> Option<String> {
+        self.mailboxes.iter().find_map(|mailbox| mailbox.statements.lock().front().cloned())
+    }
+
+    pub fn query(&mut self, node: u16, sql: &str) -> Result<Vec<Row>, String> {
+        self.submit(node, sql.to_owned());
+        Ok(self.finish()?.concat())
+    }
+
+    /// Repeats a query until its first value is `expected`.
+    pub fn await_number(&mut self, node: u16, sql: &str, expected: i64) -> Result<(), String> {
+        let deadline = self.sim.elapsed() + TIMEOUT;
+        loop {
+            let result = self.query(node, sql).map(|rows| rows.first().and_then(number));
+            if result == Ok(Some(expected)) {
+                return Ok(());
+            }
+            if self.sim.elapsed() > deadline {
+                return Err(format!("{sql}: found {result:?}, expected {expected}"));
+            }
+            self.wait(POLL_INTERVAL)?;
+        }
+    }
+
+    /// Advances virtual time.
+    pub fn wait(&mut self, duration: Duration) -> Result<(), String> {
+        let end = self.sim.elapsed() + duration;
+        while self.sim.elapsed() < end {
+            tick(&mut self.sim)?;
+        }
+        Ok(())
+    }
+}
