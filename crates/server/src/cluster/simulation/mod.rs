@@ -9,6 +9,7 @@ mod console;
 mod costs;
 mod determinism;
 mod disks;
+mod distance;
 mod idle;
 mod lost_commits;
 mod node;

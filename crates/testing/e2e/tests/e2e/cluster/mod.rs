@@ -12,6 +12,7 @@ mod defaults;
 mod disks;
 mod exchange;
 mod failover;
+mod following;
 mod healing;
 mod hosts;
 mod large_transactions;

@@ -76,7 +76,7 @@ fn repeat_during(cluster: &Cluster, statements: &[(usize, &str)], wait: impl FnO
 }
 
 /// Writes the `/proc` files of a machine with one processor, which its node has used for `percent` of the time.
-fn write_cpu_counters(root: &Path, seconds: u64, percent: u64) -> io::Result<()> {
+pub(super) fn write_cpu_counters(root: &Path, seconds: u64, percent: u64) -> io::Result<()> {
     fs::create_dir_all(root.join("proc/self"))?;
     for (name, content) in [
         ("self/status", "Cpus_allowed_list: 0".to_owned()),
