@@ -5,9 +5,12 @@
 //! Invariant: no element is appended twice. The final list of a key therefore gives the order of its versions, and
 //! every read names the transactions that it has seen.
 
+mod archive;
 mod checker;
+mod tokens;
 mod workload;
 
+pub use archive::Archive;
 pub use checker::{Anomaly, check};
 pub use workload::Workload;
 

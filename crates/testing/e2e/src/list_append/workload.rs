@@ -1,15 +1,18 @@
-//! Runs random transactions in every statement form, with timeouts and cancel requests, and records them.
+//! Runs random transactions in every statement form, with timeouts and cancel requests, and records them. Between
+//! them, the clients move [`tokens`].
 //!
 //! Invariant: only error 40003 and a lost connection leave an outcome unknown.
 
-use super::{History, Operation, Outcome, Transaction};
+use super::{History, Operation, Outcome, Transaction, tokens};
 use crate::cluster::Cluster;
 use crate::rng::Rng;
 use crate::server::Server;
 use crate::sql_helpers::{connect, run};
 use crate::wire::{Client, Error, Protocol, Reply};
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
@@ -19,6 +22,8 @@ const CLIENTS: usize = 4;
 /// The number of keys in use at a time. A new key regularly replaces the oldest, which keeps the lists short.
 const ACTIVE_KEYS: usize = 6;
 const APPENDS_PER_KEY: usize = 20;
+/// The percentage of transactions that use the tokens instead of the lists.
+const TOKEN_SHARE: usize = 30;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -54,12 +59,14 @@ const APPENDS: [&str; 12] = [
 ];
 
 /// Queries, each with the number of consecutive lists that it reads. Only the first locks a row.
-const READS: [(&str, usize); 9] = [
+const READS: [(&str, usize); 11] = [
     ("SELECT k, v FROM lists WHERE k = :k FOR SHARE", 1),
     ("SELECT k, v FROM lists WHERE k = :k", 1),
     ("SELECT k, v FROM lists WHERE unique_k = :k", 1),
     ("SELECT k, v FROM lists WHERE indexed_k = :k", 1),
     ("SELECT k, v FROM lists WHERE k IN (:k, :k + 1)", 2),
+    ("SELECT k, v FROM lists WHERE unique_k IN (:k, :k + 1)", 2),
+    ("SELECT k, v FROM generate_series(:k, :k + 1) key JOIN lists ON unique_k = key", 2),
     ("SELECT k, v FROM lists WHERE k BETWEEN :k AND :k + 3", 4),
     ("SELECT k, max(v) FROM lists WHERE k - :k IN (0, 1, 2) GROUP BY k", 3),
     ("SELECT k, v FROM generate_series(:k, :k + 1) key JOIN lists ON k = key", 2),
@@ -77,24 +84,45 @@ pub struct Workload {
     next_instant: AtomicUsize,
     commits: AtomicUsize,
     is_stopped: AtomicBool,
+    /// The only server that the clients use for now, if there is one.
+    focus: Mutex<Option<SocketAddr>>,
 }
 
 impl Workload {
-    /// Creates an empty table with the given placement clause. The clients will connect to `addresses`.
+    /// Creates the tables with the given placement clause. The clients will connect to `addresses`.
     ///
     /// # Panics
     /// If a statement fails.
     pub fn new(server: &dyn Server, addresses: &[SocketAddr], placement: &str, isolation: &'static str) -> Self {
         let client = &mut connect(server);
         let columns = "k int PRIMARY KEY, unique_k int UNIQUE, indexed_k int, v text";
-        run(client, "DROP FUNCTION IF EXISTS read_list, append_to; DROP TABLE IF EXISTS lists");
+        run(client, "DROP FUNCTION IF EXISTS read_list, append_to; DROP TABLE IF EXISTS lists, tokens");
         run(client, &format!("CREATE TABLE lists ({columns}) {placement}; CREATE INDEX ON lists (indexed_k)"));
         run(client, ROUTINES);
-        let (next_element, next_instant, commits, is_stopped) = Default::default();
-        let addresses = addresses.to_vec();
-        let user = server.user().into();
-        let database = server.database().into();
-        Workload { addresses, user, database, isolation, next_element, next_instant, commits, is_stopped }
+        tokens::setup(placement).iter().for_each(|sql| run(client, sql));
+        Workload {
+            addresses: addresses.to_vec(),
+            user: server.user().into(),
+            database: server.database().into(),
+            isolation,
+            next_element: AtomicUsize::new(0),
+            next_instant: AtomicUsize::new(0),
+            commits: AtomicUsize::new(0),
+            is_stopped: AtomicBool::new(false),
+            focus: Mutex::new(None),
+        }
+    }
+
+    /// Moves all clients to one server, or with `None` to random ones.
+    ///
+    /// # Panics
+    /// If a client has panicked.
+    pub fn focus_on(&self, address: Option<SocketAddr>) {
+        *self.focus.lock().expect("no client should panic") = address;
+    }
+
+    fn focus(&self) -> Option<SocketAddr> {
+        *self.focus.lock().expect("no client should panic")
     }
 
     /// Runs the clients until `meanwhile` returns.
@@ -137,9 +165,13 @@ impl Workload {
 
     fn final_lists(&self, address: SocketAddr) -> BTreeMap<usize, Vec<usize>> {
         let started_at = Instant::now();
-        loop {
+        let read = |mut client: Client| {
+            tokens::check_rows(&mut client)?;
             // The lock waits for the commits whose outcome is unknown.
-            match self.connect(address).and_then(|mut c| c.query("SELECT k, v FROM lists FOR SHARE")) {
+            client.query("SELECT k, v FROM lists FOR SHARE")
+        };
+        loop {
+            match self.connect(address).and_then(read) {
                 Ok(reply) => return parse_lists(&reply),
                 Err(error) => assert!(started_at.elapsed() < PROGRESS_TIMEOUT, "could not read the lists: {error}"),
             }
@@ -173,11 +205,18 @@ impl Workload {
         let mut rng = Rng::new(Rng::fresh_seed());
         let mut transactions = vec![];
         while !self.is_stopped.load(Relaxed) {
-            let Ok(mut client) = self.connect(*rng.pick(addresses)) else {
+            let focus = self.focus();
+            let Ok(mut client) = self.connect(focus.unwrap_or(*rng.pick(addresses))) else {
                 thread::sleep(POLL_INTERVAL);
                 continue;
             };
-            while !self.is_stopped.load(Relaxed) {
+            while !self.is_stopped.load(Relaxed) && self.focus() == focus {
+                if rng.chance(TOKEN_SHARE) {
+                    match tokens::run_statement(&mut client, &mut rng) {
+                        Err(error) if outcome_of(&error, "a statement on the tokens") == Outcome::Unknown => break,
+                        _ => continue,
+                    }
+                }
                 let record = Transaction { began_at: self.next_instant.fetch_add(1, SeqCst), ..Transaction::default() };
                 let record = Attempt { workload: self, client: &mut client, rng: &mut rng, record }.run();
                 let has_committed = record.outcome == Outcome::Committed;
@@ -189,6 +228,17 @@ impl Workload {
             }
         }
         transactions
+    }
+}
+
+/// Returns what an error says about its transaction. `context` describes that transaction if the error is unexpected.
+fn outcome_of(error: &Error, context: impl Debug) -> Outcome {
+    match error.sqlstate() {
+        None | Some("40003" | "57P01") => Outcome::Unknown,
+        Some(sqlstate) => {
+            assert!(EXPECTED_ERRORS.contains(&sqlstate), "{error:?} in {context:?}");
+            Outcome::Aborted
+        }
     }
 }
 
@@ -215,14 +265,7 @@ impl Attempt<'_> {
         self.record.ended_at = self.workload.next_instant.fetch_add(1, SeqCst);
         let conflict = result.as_ref().err().filter(|error| error.sqlstate() == Some("40001"));
         self.record.conflict = conflict.map(Error::to_string);
-        self.record.outcome = match result.as_ref().map_err(Error::sqlstate) {
-            Ok(()) => Outcome::Committed,
-            Err(None | Some("40003" | "57P01")) => Outcome::Unknown,
-            Err(Some(sqlstate)) => {
-                assert!(EXPECTED_ERRORS.contains(&sqlstate), "{result:?} in {:?}", self.record);
-                Outcome::Aborted
-            }
-        };
+        self.record.outcome = result.map_or_else(|error| outcome_of(&error, &self.record), |()| Outcome::Committed);
         self.record
     }
 

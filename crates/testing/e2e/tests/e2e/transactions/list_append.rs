@@ -1,13 +1,15 @@
 //! Checks histories of the list-append workload against the guarantees in `docs/concepts/consistency.md`.
+//!
+//! On sharded tables, the unique columns have global indexes.
 
 use super::snapshots::move_fragment_of;
 use atoll_e2e::cluster::{Cluster, SHARDED, clock_offset_in};
 use atoll_e2e::list_append::Anomaly::{self, Cycle, FracturedTransaction, SnapshotCycle, WriterCycle};
-use atoll_e2e::list_append::{History, Workload, check};
+use atoll_e2e::list_append::{Archive, History, Workload, check};
 use atoll_e2e::network::Network;
 use atoll_e2e::prerequisite::NAMESPACES;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
-use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run, verify_findings};
 use atoll_e2e::wire::Client;
 use atoll_e2e::{require, sample_number, share};
 use std::net::SocketAddr;
@@ -26,6 +28,9 @@ const LEVELS: [Level; 3] = [
 
 /// The time in which the other nodes take over from one that does not respond.
 const FAILOVER_TIME: Duration = Duration::from_secs(3);
+
+/// The indexes that can be global. The last one is only on request.
+const INDEXES: [&str; 3] = ["tokens_token_key", "lists_unique_k_key", "lists_indexed_k_idx"];
 
 /// Returns the factor by which a run is longer than the shortest.
 fn rounds() -> usize {
@@ -50,6 +55,59 @@ fn assert_no_needless_conflict(history: &History, (isolation, _): Level) {
 
 fn addresses(cluster: &Cluster) -> [SocketAddr; 3] {
     [1, 2, 3].map(|id| cluster.node(id).address())
+}
+
+/// Starts to build a global index, and drops the previous one if there is any.
+fn rebuild_global_index(cluster: &Cluster, index: &str) {
+    for is_global in [false, true] {
+        let sql = format!("ALTER INDEX {index} SET (global = {is_global})");
+        cluster.eventually(&sql, |client| client.query(&sql).map(|_| true)).expect("index should change");
+    }
+}
+
+fn await_global_indexes(cluster: &Cluster) {
+    let sql = "SELECT bool_and(state = 'ready') FROM atoll.global_indexes";
+    let ready =
+        cluster.eventually("the global indexes are ready", |client| Ok(client.query(sql)?.scalar() == Some("t")));
+    ready.expect("indexes should be built");
+}
+
+/// Moves a fragment of the lists' global index to the next default group.
+fn move_entries(client: &mut Client, number: usize) {
+    let table = rows(client, "SELECT entry_table FROM atoll.global_indexes WHERE name = 'lists_unique_k_key'").concat();
+    let fragment = format!("{table}_{number}");
+    let next = format!("SELECT right(site, 1)::int % 3 + 1 FROM atoll.replicas WHERE fragment = '{fragment}'");
+    let target = rows(client, &next).concat();
+    run(client, &format!("MOVE FRAGMENT \"{fragment}\" TO default_{target}"));
+}
+
+/// Checks that the replicas and the indexes agree with the tables.
+fn verify(cluster: &Cluster) {
+    let client = &mut connect(cluster);
+    for table in ["lists", "tokens"] {
+        assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), [""; 0]);
+    }
+}
+
+/// Gives a node the timestamp lease, and lets the clients commit under it. Then they spread out again.
+fn lease_timestamps_to(cluster: &Cluster, workload: &Workload, id: usize) {
+    let node = cluster.node(id);
+    workload.focus_on(Some(node.address()));
+    let leased = cluster.eventually("the node holds the timestamp lease", |_| {
+        let mut client = node.connect()?;
+        // The leaders of the other groups request timestamps for the clients' commits.
+        for _ in 0..20 {
+            client
+                .query(&"BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT v FROM lists WHERE k = -1; COMMIT;".repeat(5))?;
+            if client.query("SELECT holds_timestamp_lease FROM atoll.nodes WHERE is_this")?.scalar() == Some("t") {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    });
+    leased.expect("node should get the lease");
+    workload.await_commits(2);
+    workload.focus_on(None);
 }
 
 #[test]
@@ -86,24 +144,35 @@ fn spread_tables_on_three_nodes_are_isolated_across_crashes() {
     check_across_crashes(Cluster::start(3), SHARDED, sample_number() / 3 % 3);
 }
 
-/// Runs the workload at each level. In the shortest run, a node pauses and crashes at only one level, which rotates.
+/// Runs the workload at each level. In the shortest run, a node pauses and crashes at only one level, which rotates. It
+/// pauses with the timestamp lease, and crashes during the build of a global index.
 fn check_across_crashes(mut cluster: Cluster, placement: &str, first_victim: usize) {
     for (number, level) in LEVELS.into_iter().enumerate() {
         let has_crashes = rounds() > 1 || number == sample_number() % 3;
         let workload = Workload::new(&cluster, &addresses(&cluster), placement, level.0);
+        let is_sharded = placement == SHARDED;
+        // Commits take another path while the change log is on.
+        let archive = (is_sharded && number == sample_number() % 3).then(|| Archive::start(&cluster));
         let history = workload.run(|| {
             for round in 0..rounds() {
                 workload.await_commits(20);
                 if has_crashes {
                     let victim = (first_victim + round) % 3 + 1;
+                    lease_timestamps_to(&cluster, &workload, victim);
                     cluster.signal(victim, "-STOP").expect("node should pause");
                     sleep(FAILOVER_TIME);
                     cluster.signal(victim, "-CONT").expect("node should resume");
                     workload.await_commits(10);
+                    if is_sharded {
+                        rebuild_global_index(&cluster, INDEXES[(sample_number() + round) % 3]);
+                    }
                     cluster.kill(victim);
                     workload.await_commits(10);
                     let rejoined = cluster.restart(victim).and_then(|()| cluster.wait_for_default_groups());
                     rejoined.expect("node should rejoin");
+                    if is_sharded {
+                        await_global_indexes(&cluster);
+                    }
                     workload.await_commits(10);
                 }
             }
@@ -113,6 +182,10 @@ fn check_across_crashes(mut cluster: Cluster, placement: &str, first_victim: usi
         if rounds() == 1 && number < sample_number() % 3 {
             assert_no_needless_conflict(&history, level);
         }
+        if let Some(archive) = archive {
+            archive.check(&cluster);
+        }
+        verify(&cluster);
     }
 }
 
@@ -122,6 +195,8 @@ fn three_nodes_are_isolated_across_one_way_cuts() {
     let network = cluster.network();
     for &level in share(&LEVELS[1..], 0, 2) {
         let workload = Workload::new(&cluster, &[], SHARDED, level.0);
+        rebuild_global_index(&cluster, INDEXES[2]);
+        let archive = (rounds() > 1).then(|| Archive::start(&cluster));
         let history = workload.run_in_network(&cluster, || {
             for round in (sample_number() / 2..).take(rounds()) {
                 workload.await_commits(10);
@@ -136,6 +211,10 @@ fn three_nodes_are_isolated_across_one_way_cuts() {
             workload.await_commits(10);
         });
         assert_allowed(&history, level);
+        if let Some(archive) = archive {
+            archive.check(&cluster);
+        }
+        verify(&cluster);
     }
 }
 
@@ -157,22 +236,30 @@ fn three_nodes_are_isolated_across_spreading_moves_splits_and_clock_jumps() -> i
     };
     for &level in share(&LEVELS[1..], 1, 2) {
         let workload = Workload::new(&cluster, &addresses(&cluster), "", level.0);
+        let archive = (rounds() > 1).then(|| Archive::start(&cluster));
         let history = workload.run(|| {
             workload.await_commits(10);
             // Automatic spreading makes the same change, but waits for a moment without long transactions.
             run(client, "ALTER TABLE lists SET (fragments = 12)");
-            for _ in 0..rounds() {
-                workload.await_commits(10);
+            run(client, "ALTER TABLE tokens SET (fragments = 12)");
+            for round in 0..rounds() {
+                lease_timestamps_to(&cluster, &workload, (victim + round + 2) % 3 + 1);
                 jump(client, 1);
+                await_global_indexes(&cluster);
                 let key = rows(client, "SELECT max(k) FROM lists").concat();
                 let fragment = move_fragment_of(client, "lists", &key);
                 workload.await_commits(10);
                 jump(client, -1);
                 run(client, &format!("SPLIT FRAGMENT {fragment}"));
+                move_entries(client, round % 12);
             }
             workload.await_commits(10);
         });
         assert_allowed(&history, level);
+        if let Some(archive) = archive {
+            archive.check(&cluster);
+        }
+        verify(&cluster);
     }
     Ok(())
 }
@@ -183,6 +270,7 @@ fn rolling_upgrade_of_three_nodes_keeps_isolation() {
     for &level in &LEVELS[1..] {
         let mut cluster = Cluster::start_earlier(3);
         let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
+        let archive = Archive::start(&cluster);
         let history = workload.run(|| {
             for id in 1..=3 {
                 workload.await_commits(20 * rounds());
@@ -190,8 +278,13 @@ fn rolling_upgrade_of_three_nodes_keeps_isolation() {
                 cluster.upgrade(id).and_then(|()| cluster.wait_for_default_groups()).expect("node should rejoin");
             }
             cluster.wait_for_log_line(3, &["all nodes are upgraded"]).expect("upgrade should complete");
+            INDEXES.into_iter().for_each(|index| rebuild_global_index(&cluster, index));
+            await_global_indexes(&cluster);
+            lease_timestamps_to(&cluster, &workload, 2);
             workload.await_commits(20 * rounds());
         });
         assert_allowed(&history, level);
+        archive.check(&cluster);
+        verify(&cluster);
     }
 }
