@@ -7,6 +7,11 @@ use crate::args::Target;
 use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{check_count, query_values, retry_until_ok, start_default_cluster, start_spread_cluster};
 use crate::servers::{Baseline, Server};
+use std::time::{Duration, Instant};
+
+/// The time without a layout change after which a cluster has chosen its shard keys. It judges them every 15 seconds.
+const LAYOUT_PAUSE: Duration = Duration::from_secs(25);
+const LAYOUT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Target {
     pub(super) fn system(self) -> System {
@@ -109,6 +114,27 @@ impl Deployment {
         })
         .await?;
         Ok(&self.servers[(leader + offset) % self.servers.len()])
+    }
+
+    /// Waits until a sharded cluster has chosen the shard keys of tables that were just loaded. Only those of TPC-C have
+    /// primary keys with several columns.
+    pub(super) async fn await_shard_keys(&self, dataset: Dataset) -> Result<(), BenchError> {
+        if self.system != System::ShardedCluster || dataset != Dataset::Tpcc {
+            return Ok(());
+        }
+        let sql = "SELECT table_name FROM atoll.layout_changes WHERE state IN ('copying', 'verifying', 'switching')";
+        let started = Instant::now();
+        let mut changed_at = started;
+        while changed_at.elapsed() < LAYOUT_PAUSE {
+            if started.elapsed() > LAYOUT_TIMEOUT {
+                return Err(unexpected("the layouts of the tables keep changing"));
+            }
+            if !query_values(self.first(), sql).await?.is_empty() {
+                changed_at = Instant::now();
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        Ok(())
     }
 
     /// Returns the numbers of fragments and groups of the largest table, if the system is a cluster.

@@ -235,6 +235,7 @@ async fn load(
     let timeout = Duration::from_secs(args.oltp.settle_seconds.into());
     let quiet_since = usage::wait_until_quiet(deployment, idle_cores, timeout).await;
     let background = quiet_since.map(|since| since.duration_since(started + duration));
+    deployment.await_shard_keys(dataset).await?;
     Ok(Load { dataset, duration, background, layout: deployment.layout(dataset).await? })
 }
 

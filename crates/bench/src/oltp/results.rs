@@ -163,6 +163,14 @@ impl Report {
             if rounds.iter().any(|round| round.leader_moved) {
                 table.note(format!("**The leader changed during a round:** {}.", target.title()));
             }
+            if target == Target::Sharded && workload.writes() {
+                let all: f64 = rounds.iter().map(|round| round.usage.commits).sum();
+                let distributed: f64 = rounds.iter().map(|round| round.usage.distributed_commits).sum();
+                let local = number(100.0 * (all - distributed) / all, 1);
+                table.note(format!(
+                    "On the sharded cluster, {local} % of {all} writing transactions wrote in one group."
+                ));
+            }
         }
         table
     }

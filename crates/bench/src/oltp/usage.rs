@@ -1,4 +1,4 @@
-//! Measures the CPU time, requests and flushes of a deployment.
+//! Measures the CPU time, requests, flushes and commits of a deployment.
 //!
 //! Invariant: a quantity that a system does not report is NaN, never zero.
 
@@ -12,6 +12,8 @@ use crate::local_cluster::{REQUESTS, query_values, sum_metrics};
 use crate::servers::{Server, process_tree_cpu_seconds};
 
 const FLUSHES: &str = "atoll_storage_flushes_total";
+const COMMITS: &str = "atoll_commits_total";
+const DISTRIBUTED_COMMITS: &str = "atoll_distributed_commits_total";
 
 /// A deployment is quiet if it uses at most `QUIET_CORES` more than when idle, for `QUIET_PERIOD`.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
@@ -25,6 +27,22 @@ pub(super) struct Usage {
     pub(super) cpu_seconds: f64,
     pub(super) requests: f64,
     pub(super) flushes: f64,
+    /// The writing transactions, and those that involve several groups.
+    pub(super) commits: f64,
+    pub(super) distributed_commits: f64,
+}
+
+impl Usage {
+    /// Combines each quantity with the same one of `other`.
+    fn zip(self, other: Usage, combine: impl Fn(f64, f64) -> f64) -> Usage {
+        Usage {
+            cpu_seconds: combine(self.cpu_seconds, other.cpu_seconds),
+            requests: combine(self.requests, other.requests),
+            flushes: combine(self.flushes, other.flushes),
+            commits: combine(self.commits, other.commits),
+            distributed_commits: combine(self.distributed_commits, other.distributed_commits),
+        }
+    }
 }
 
 /// A measurement in progress. Its CPU time excludes the reading of the counters.
@@ -35,17 +53,17 @@ pub(super) struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     pub(super) async fn start(deployment: &'a Deployment) -> Result<Self, BenchError> {
-        let [requests, flushes] = counters(deployment).await?;
-        let before = Usage { cpu_seconds: cpu_seconds(deployment), requests, flushes };
+        let counted = counters(deployment).await?;
+        let before = Usage { cpu_seconds: cpu_seconds(deployment), ..counted };
         Ok(Self { deployment, before })
     }
 
     /// Returns the usage since the start.
     pub(super) async fn stop(self) -> Result<Usage, BenchError> {
         let Self { deployment, before } = self;
-        let cpu_seconds = cpu_seconds(deployment) - before.cpu_seconds;
-        let [requests, flushes] = counters(deployment).await?;
-        Ok(Usage { cpu_seconds, requests: requests - before.requests, flushes: flushes - before.flushes })
+        let cpu_seconds = cpu_seconds(deployment);
+        let after = Usage { cpu_seconds, ..counters(deployment).await? };
+        Ok(after.zip(before, |after, before| after - before))
     }
 }
 
@@ -56,8 +74,7 @@ pub(super) async fn idle_rate(deployment: &Deployment, duration: Duration) -> Re
     let meter = Meter::start(deployment).await?;
     tokio::time::sleep(duration).await;
     let used = meter.stop().await?;
-    let rate = |amount: f64| amount / duration.as_secs_f64();
-    Ok(Usage { cpu_seconds: rate(used.cpu_seconds), requests: rate(used.requests), flushes: rate(used.flushes) })
+    Ok(used.zip(used, |amount, _| amount / duration.as_secs_f64()))
 }
 
 /// Waits for background work to end. Returns the time at which it did, or `None` after the timeout.
@@ -78,13 +95,14 @@ fn cpu_seconds(deployment: &Deployment) -> f64 {
     deployment.servers.iter().map(|server| process_tree_cpu_seconds(server.process())).sum()
 }
 
-/// Returns the numbers of requests and flushes so far.
-async fn counters(deployment: &Deployment) -> Result<[f64; 2], BenchError> {
-    if deployment.system.is_postgres() {
-        Ok([f64::NAN, wal_flushes(deployment.first()).await?])
+/// Returns the usage so far, except for the CPU time.
+async fn counters(deployment: &Deployment) -> Result<Usage, BenchError> {
+    let [requests, flushes, commits, distributed_commits] = if deployment.system.is_postgres() {
+        [f64::NAN, wal_flushes(deployment.first()).await?, f64::NAN, f64::NAN]
     } else {
-        sum_metrics(&deployment.servers, [REQUESTS, FLUSHES]).await
-    }
+        sum_metrics(&deployment.servers, [REQUESTS, FLUSHES, COMMITS, DISTRIBUTED_COMMITS]).await?
+    };
+    Ok(Usage { cpu_seconds: f64::NAN, requests, flushes, commits, distributed_commits })
 }
 
 /// Returns the WAL flushes of a primary. Standbys do not publish those of their WAL receiver.

@@ -22,6 +22,10 @@ impl Workload {
         }
     }
 
+    pub(super) fn writes(self) -> bool {
+        !matches!(self, Workload::Select | Workload::ReadOnly)
+    }
+
     pub(super) fn clients(self) -> u32 {
         if self == Workload::Tpcc { 4 } else { 8 }
     }

@@ -12,12 +12,12 @@
 //! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
 //! has stopped waiting. After a parallel commit, the client may get its response first.
 
-use super::Txn;
 use super::branches::BranchList;
 use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::pending_catalog::CatalogOverlay;
 use super::usage::Usage;
+use super::{Txn, commit_metrics};
 use crate::coordinator::{self, CommitBranch, Committed, OutcomeHook};
 use crate::metadata::persist::Purge;
 use crate::shared::change_log::{CommitTicket, records};
@@ -67,6 +67,9 @@ impl Committer<'_> {
             (Some(only), None) => !changes_catalog || only == home,
             (None, None) => true,
         };
+        if has_writes {
+            commit_metrics::count(!is_one_phase);
+        }
         let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
         if is_in_groups || (is_one_phase && !changes_catalog) {
             let outcome = if is_in_groups {

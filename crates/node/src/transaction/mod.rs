@@ -9,7 +9,7 @@
 //! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `entry_lookups`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
-//! | commit and change log | `commit`, `outcomes`, `prepared`, `capture` |
+//! | commit and change log | `commit`, `commit_metrics`, `outcomes`, `prepared`, `capture` |
 //!
 //! Invariants:
 //!
@@ -23,6 +23,7 @@ mod calls;
 mod capture;
 mod catalog;
 mod commit;
+mod commit_metrics;
 mod constraints;
 mod ddl_locks;
 mod entry_lookups;
