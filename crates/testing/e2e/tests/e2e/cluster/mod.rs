@@ -22,6 +22,7 @@ mod readiness;
 mod removal;
 mod restarts;
 mod serializable;
+mod shard_keys;
 mod shared_state;
 mod shipping;
 mod slow_disks;

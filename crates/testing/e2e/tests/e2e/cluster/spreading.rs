@@ -150,7 +150,7 @@ fn automatic_spreading_yields_to_loads_ddl_and_dumps() -> TestResult {
     let loader = &mut connect(cluster.node(3));
     create(client, "t");
     create(client, "pinned");
-    run(client, "CREATE TABLE child (id int REFERENCES t)");
+    run(client, "CREATE TABLE child (id int REFERENCES t) WITH (fragments = 1)");
     let dump = &mut begin_dump(cluster.node(3));
     // Like a long COPY, this transaction keeps the definitions with which it began.
     run(loader, "BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO child VALUES (1)");
@@ -223,7 +223,7 @@ fn table_spreads_between_overlapping_writers_that_lock_in_both_orders() {
 }
 
 #[test]
-fn busy_table_spreads_if_its_leader_reports_saturation() -> TestResult {
+fn saturated_leader_gives_up_a_database_before_its_busy_table_spreads() -> TestResult {
     let machines = tempfile::tempdir()?;
     let root = |id: usize| machines.path().join(id.to_string());
     let settings = |node: &Node| vec![("ATOLL_TEST_CPU_ROOT", root(node.id).display().to_string())];
@@ -231,19 +231,29 @@ fn busy_table_spreads_if_its_leader_reports_saturation() -> TestResult {
     let client = &mut connect(cluster.node(2));
     run(client, "CREATE TABLE quiet (n int)");
     create(client, "t");
+    run(client, "CREATE DATABASE other");
+    let other = &mut Client::connect(cluster.node(3).address(), "atoll", "other")?;
+    create(other, "busy");
+    run(other, "MOVE FRAGMENT busy TO default_1");
+    create(other, "idle");
+    let groups = "SELECT site FROM atoll.replicas WHERE table_name ~ '(busy|idle)$'";
+    assert_eq!(rows(other, groups), ["default_1"; 2]);
     let started = Instant::now();
     let mut updates = 0;
     while shape(client, "t") != SPREAD {
         assert!(started.elapsed() < CLUSTER_TIMEOUT, "the table has not spread\n{}", cluster.logs());
-        // The clocks of these machines run ten times as fast.
-        for (id, percent) in [(1, 100), (2, 10), (3, 10)] {
+        // The clocks of these machines run ten times as fast. Node 3 has room for just over half of node 1's load.
+        for (id, percent) in [(1, 100), (2, 60), (3, 30)] {
             write_cpu_counters(&root(id), (started.elapsed() * 10).as_secs(), percent)?;
         }
-        run(client, "UPDATE t SET n = n + 100 WHERE id > 80");
+        run(client, "UPDATE t SET n = n + 100");
+        run(other, "UPDATE busy SET n = n + 100 WHERE id > 50");
         updates += 1;
         thread::sleep(Duration::from_millis(200));
     }
-    assert_eq!(rows(client, "SELECT sum(n) FROM t"), [(5050 + 2000 * updates).to_string()]);
+    assert_eq!(rows(other, groups), ["default_3"; 2]);
+    assert_eq!(rows(other, "SELECT sum(n) FROM busy"), [(5050 + 5000 * updates).to_string()]);
+    assert_eq!(rows(client, "SELECT sum(n) FROM t"), [(5050 + 10_000 * updates).to_string()]);
     assert_eq!(shape(client, "quiet"), TOGETHER);
     Ok(())
 }
@@ -276,6 +286,7 @@ fn table_spreads_while_it_grows_to_gigabytes() {
     let cluster = Cluster::start(3);
     let client = &mut connect(cluster.node(2));
     client.set_timeout(Duration::from_secs(600)).expect("the socket should be open");
+    run(client, "ALTER CLUSTER SET spread_threshold = '256MB'");
     run(client, "CREATE TABLE t (id bigserial PRIMARY KEY, n int, pad text); CREATE INDEX ON t (n)");
     let insert = "INSERT INTO t (n, pad) SELECT g, repeat(md5(random()::text), 128) FROM generate_series(1, 200) g";
     let runs = repeat_during(&cluster, &[(1, insert), (2, insert), (3, insert)], || {
