@@ -133,6 +133,11 @@ impl SqlType {
         }
     }
 
+    /// Returns true for the types of points in time.
+    pub fn is_date_or_timestamp(&self) -> bool {
+        matches!(self.base(), SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_))
+    }
+
     /// Returns true if the embedded store can restore a value from its key. The key of -0 or of 1.50 stands for several.
     pub fn has_decodable_keys(&self) -> bool {
         use SqlType::{Array, Exact, Float4, Float8, Interval};

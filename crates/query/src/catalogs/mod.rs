@@ -26,6 +26,7 @@ mod information_schema;
 mod jobs;
 mod keys;
 mod large_objects;
+mod layout_advice;
 mod leaderless;
 mod lookup;
 mod maps;
@@ -163,6 +164,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (ATOLL, damage::tables()),
         (ATOLL, vec![index_usage::outdated_indexes()]),
         (ATOLL, vec![global_indexes::definition()]),
+        (ATOLL, vec![layout_advice::definition()]),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

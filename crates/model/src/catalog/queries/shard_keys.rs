@@ -98,8 +98,7 @@ impl<'a> ShardKey<'a> {
 
     /// All new rows of such a key would go to one fragment.
     fn is_time(self) -> bool {
-        self.definitions()
-            .all(|column| matches!(column.ty.base(), SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_)))
+        self.definitions().all(|column| column.ty.is_date_or_timestamp())
     }
 
     fn definitions(self) -> impl Iterator<Item = &'a Column> {

@@ -141,6 +141,12 @@ pub(super) fn set_state(catalog: &mut Catalog, entries: RelationId, state: Globa
 }
 
 impl Catalog {
+    /// Returns true if an index is local, and a global one would let its lookups skip fragments. `None` stands for the
+    /// primary key.
+    pub fn lacks_global_index(&self, table: &Table, index: Option<IndexId>) -> bool {
+        table.global_index(index).is_none() && is_eligible(self, table) && Shape::of(table, index).is_some()
+    }
+
     /// Returns this catalog, which `command` has made of `base`, with the global indexes that the changed tables need.
     /// Without `is_automatic`, an index becomes global only on request.
     ///

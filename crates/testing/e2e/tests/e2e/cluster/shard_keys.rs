@@ -1,4 +1,4 @@
-//! Tests of the shard keys that Atoll chooses, and of the related tables that it keeps together.
+//! Tests of the shard keys that Atoll chooses or advises, and of the related tables that it keeps together.
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
@@ -126,4 +126,37 @@ fn sharded_cluster_shortens_keys_that_then_yield_to_ddl() {
         let sql = format!("SELECT sum(id), (SELECT count(*) FROM {table} WHERE id = 7) FROM {table}");
         assert_eq!(rows(client, &sql), ["20100,1"], "{table}");
     }
+}
+
+#[test]
+fn advice_follows_the_lookups_and_ends_with_its_commands() {
+    let cluster = Cluster::start_spread(3);
+    let client = &mut connect(cluster.node(2));
+    run(
+        client,
+        r#"CREATE TABLE "Orders" (id int PRIMARY KEY, customer int, day date, unused int);
+           CREATE TABLE lines (id int PRIMARY KEY, order_id int REFERENCES "Orders");
+           CREATE INDEX by_customer ON "Orders" (customer);
+           CREATE INDEX by_day ON "Orders" (day);
+           CREATE INDEX by_unused ON "Orders" (unused);
+           CREATE INDEX by_order ON lines (order_id);
+           INSERT INTO "Orders" SELECT g, g, date '2027-01-01' + g, g FROM generate_series(1, 30) g;
+           INSERT INTO lines SELECT g, g FROM generate_series(1, 30) g"#,
+    );
+    let commands = "SELECT command FROM atoll.layout_advice ORDER BY 1";
+    assert!(rows(client, commands).is_empty());
+    run(client, "SET enable_seqscan = off");
+    for _ in 0..40 {
+        run(client, r#"SELECT id FROM "Orders" WHERE customer = 7"#);
+        run(client, r#"SELECT id FROM "Orders" WHERE day = '2027-01-08'"#);
+        run(client, "SELECT id FROM lines WHERE order_id = 7");
+    }
+    let expected = [
+        "ALTER INDEX by_customer SET (global = true)",
+        r#"ALTER TABLE lines SET (colocate_with = '"Orders"', colocate_on = 'order_id')"#,
+    ];
+    await_query_result(client, commands, &expected);
+    expected.iter().for_each(|command| run(client, command));
+    assert!(rows(client, commands).is_empty());
+    assert_eq!(rows(client, "SELECT fragmentation FROM atoll.tables WHERE name = 'lines'"), ["as Orders"]);
 }
