@@ -92,6 +92,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     replica_moves::check_replicas_up_to_date(&next.tables, catalog)?;
     topics::check_broker_topics(&next, catalog)?;
     groups::check_groups(&next, catalog, checked)?;
+    global_indexes::check_placement(&next, catalog)?;
     changefeeds::check(&next, catalog)?;
     leaderless::check_leaderless(&next, catalog)?;
     extensions::check_collations(&next, checked)?;

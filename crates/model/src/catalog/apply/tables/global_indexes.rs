@@ -11,8 +11,8 @@ use crate::catalog::objects::limits;
 use crate::catalog::objects::tables::global_index::{ENTRY_TABLE_PREFIX, global_parameter};
 use crate::{
     Allocation, Catalog, CatalogCommand, Column, ColumnId, Error, Fragment, FragmentBounds, FragmentId, Fragmentation,
-    GlobalIndex, GlobalIndexState, IndexId, NamedObject, RelationId, RelationName, Result, SYSTEM_SCHEMA, Table,
-    TableChange,
+    GlobalIndex, GlobalIndexState, IndexId, NamedObject, RelationId, RelationName, Result, SYSTEM_SCHEMA, SiteId,
+    Table, TableChange, Tag,
 };
 use std::sync::Arc;
 
@@ -124,6 +124,19 @@ fn drop_global_index(catalog: &mut Catalog, table: RelationId, global: &GlobalIn
         remove::remove_table_entries(catalog, &entries);
     }
     catalog.global_index_states.remove(&global.entries);
+}
+
+/// Keeps entry tables in the default groups. Other sites need not lock a missing key, and may lose writes by themselves.
+pub(crate) fn check_placement(catalog: &Catalog, before: &Catalog) -> Result<()> {
+    for (id, new) in catalog.tables.updated_since(&before.tables).filter(|(_, table)| table.is_entry_table()) {
+        let was_used = |site: SiteId| before.tags().ids(Tag::StoredAt(site)).contains(id);
+        let mut sites = new.fragments.iter().chain(new.target_fragments()).flat_map(Fragment::all_replicas);
+        if let Some(site) = sites.find(|site| !catalog.sites.is_default_group(*site) && !was_used(*site)) {
+            let message = format!("cannot store table \"{}\" on site \"{}\"", new.name, catalog.sites.name_of(site));
+            return Err(Error::unsupported(message).detail("The entries of a global index stay in the default groups."));
+        }
+    }
+    Ok(())
 }
 
 /// Drops all entry tables, because a backup has none of their rows.

@@ -83,6 +83,13 @@ fn entry_tables_are_replaced_when_rows_vanish_without_writes() {
     script.run_at_node(alter(TableChange::DropColumn { name: "note".into(), cascade: false }), true);
     assert_eq!(entry_table(script), first);
 
+    let table = script.catalog.tables[&first].name.clone();
+    let fragment = format!("{table}_0");
+    let options = BTreeMap::from([(Site::NODE.to_owned(), "4".to_owned())]);
+    script.ok(CatalogCommand::CreateSite { name: "n4".into(), engine: SiteEngine::Embedded, options });
+    let error = script.error_of(CatalogCommand::BeginMove { table, fragment, from: None, to: "n4".into() });
+    assert!(error.starts_with("0A000 cannot store"), "{error}");
+
     script.run_at_node(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }, true);
     assert_ne!(entry_table(script), first);
     assert_eq!(script.global_indexes(), ["users_email_key (id, email) ready"]);
