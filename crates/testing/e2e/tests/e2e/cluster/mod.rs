@@ -13,6 +13,7 @@ mod disks;
 mod exchange;
 mod failover;
 mod following;
+mod global_indexes;
 mod healing;
 mod hosts;
 mod large_transactions;

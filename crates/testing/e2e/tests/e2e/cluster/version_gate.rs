@@ -5,7 +5,7 @@ use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::ports::ARCHIVED_PORTS;
 use atoll_e2e::server::Server;
-use atoll_e2e::sql_helpers::{expect_sql_error, rows};
+use atoll_e2e::sql_helpers::{await_query_result, expect_sql_error, rows};
 use std::process::Command;
 
 /// The last release would take the hash for the password.
@@ -32,6 +32,13 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     client.query("REINDEX TABLE names")?;
     assert_eq!(rows(client, outdated), ["names_pkey,byte order"]);
 
+    let global = "SELECT name, state FROM atoll.global_indexes";
+    let make_global = "ALTER INDEX codes_code_key SET (global = true)";
+    client.query("CREATE TABLE codes (id int PRIMARY KEY, code int UNIQUE) WITH (fragments = 6)")?;
+    client.query("INSERT INTO codes SELECT g, -g FROM generate_series(1, 20) g")?;
+    assert_eq!(rows(client, global), [""; 0]);
+    assert_eq!(expect_sql_error(client, make_global).0, "0A000");
+
     // The last release can still open a directory that this one has used.
     cluster.stop(2)?;
     cluster.set_earlier_version(2, true);
@@ -50,6 +57,10 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     client.query("REINDEX TABLE names")?;
     assert_eq!(rows(client, outdated), [""; 0]);
     assert_eq!(rows(client, "SELECT min(name) FROM names"), ["a"]);
+    assert_eq!(rows(client, global), [""; 0]);
+    client.query(make_global)?;
+    await_query_result(client, global, &["codes_code_key,ready"]);
+    assert_eq!(rows(client, "SELECT id FROM codes WHERE code = -7"), ["7"]);
     assert_eq!(rows(client, "SELECT detail FROM atoll.damage"), [""; 0]);
     Ok(())
 }

@@ -1,0 +1,302 @@
+//! Tests that global indexes enforce their constraints and find every row, whatever happens to their tables.
+
+use super::TestResult;
+use super::workload::run_concurrently;
+use atoll_e2e::cluster::{Cluster, SHARDED};
+use atoll_e2e::pacer::Pacer;
+use atoll_e2e::server::Server;
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run, verify_findings};
+use atoll_e2e::wire::{Client, Error};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const USERS: &str = "CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, org int, v int DEFAULT 0)";
+const FILL_USERS: &str = "INSERT INTO users SELECT g, 'u' || g, g % 100 FROM generate_series(1, 300) g";
+
+/// Waits until a table has exactly these global indexes, and compares them with its rows.
+#[track_caller]
+fn check(client: &mut Client, table: &str, indexes: &[&str]) {
+    let states =
+        format!("SELECT name || ' ' || state FROM atoll.global_indexes WHERE table_name = '{table}' ORDER BY 1");
+    let ready: Vec<String> = indexes.iter().map(|name| format!("{name} ready")).collect();
+    await_query_result(client, &states, &ready.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(verify_findings(client, &format!("VERIFY TABLE {table}")), [""; 0]);
+}
+
+/// Checks that lookups find a sample of the users, alone and in a query, and that their addresses are taken.
+#[track_caller]
+fn check_lookups(client: &mut Client, table: &str) {
+    let sample = format!("SELECT id, email FROM {table} WHERE email || '' <> '' ORDER BY id % 37, id LIMIT 6");
+    for user in rows(client, &sample) {
+        let (id, email) = user.split_once(',').expect("a row has two columns");
+        assert_eq!(rows(client, &format!("SELECT id FROM {table} WHERE email = '{email}'")), [id]);
+        assert_eq!(rows(client, &format!("SELECT max(id) FROM {table} WHERE email IN ('{email}', 'none')")), [id]);
+        let duplicate = format!("INSERT INTO {table} (id, email, org) VALUES ({id} + 100000, '{email}', 1)");
+        assert_eq!(expect_sql_error(client, &duplicate).0, "23505");
+    }
+}
+
+/// Returns the requests of a statement, which is rolled back.
+fn requests(client: &mut Client, sql: &str) -> u64 {
+    let mut count = None;
+    // The first run sends the definitions of the tables to the other nodes.
+    for _ in 0..2 {
+        run(client, "BEGIN");
+        let plan = rows(client, &format!("EXPLAIN ANALYZE {sql}"));
+        count = plan.iter().find_map(|line| line.strip_prefix("Requests: ")?.parse().ok());
+        run(client, "ROLLBACK");
+    }
+    count.expect("EXPLAIN ANALYZE counts the requests")
+}
+
+/// Returns a fragment of the entry table of `users_email_key`, in the form that MOVE and SPLIT accept.
+fn entry_fragment(client: &mut Client, number: usize) -> String {
+    let entries = rows(client, "SELECT entry_table FROM atoll.global_indexes WHERE name = 'users_email_key'").concat();
+    format!("\"{entries}_{number}\"")
+}
+
+#[test]
+fn entries_follow_every_kind_of_write() -> TestResult {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, &format!("{USERS} {SHARDED}; {FILL_USERS}"));
+    run(client, "CREATE UNIQUE INDEX by_lower ON users (lower(email)) WHERE org < 50");
+    run(client, "CREATE INDEX by_org ON users (org) WITH (global = true)");
+    let indexes = ["by_lower", "by_org", "users_email_key"];
+    let badges =
+        "badges (id int PRIMARY KEY, email text UNIQUE REFERENCES users (email) ON UPDATE CASCADE ON DELETE CASCADE)";
+    run(client, &format!("CREATE TABLE {badges} {SHARDED}"));
+    run(client, "INSERT INTO badges SELECT 1000 - g, 'u' || g FROM generate_series(1, 60) g");
+
+    for sql in [
+        "UPDATE users SET email = 'renamed' WHERE id = 1",
+        "UPDATE users SET id = id + 1000 WHERE email = 'u2'",
+        "UPDATE users SET org = 77 WHERE id = 3",
+        "UPDATE users SET email = CASE id WHEN 104 THEN 'u105' ELSE 'u104' END WHERE id IN (104, 105)",
+        "UPDATE users SET email = NULL, org = NULL WHERE id BETWEEN 200 AND 210",
+        "DELETE FROM users WHERE id BETWEEN 10 AND 20",
+        "INSERT INTO users VALUES (500, 'u10', 1), (501, NULL, 1), (502, NULL, 1)",
+        "INSERT INTO users SELECT 600 + g, 'u' || g, 60 FROM generate_series(5, 25) g ON CONFLICT (email) DO UPDATE SET v = 1",
+        "INSERT INTO users VALUES (700, 'u30', 60), (701, 'fresh', 60) ON CONFLICT DO NOTHING",
+        "MERGE INTO users USING (VALUES ('u31'), ('merged')) s (email) ON users.email = s.email
+         WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (800, s.email, 2)",
+        "BEGIN; SAVEPOINT s; DELETE FROM users WHERE id = 40; ROLLBACK TO s; UPDATE users SET email = 'x' WHERE id = 41; COMMIT",
+    ] {
+        run(client, sql);
+    }
+    client.copy_in("COPY users (id, email, org) FROM STDIN", b"900\tcopied\t5\n901\t\\N\t5\n")?;
+    check(client, "users", &indexes);
+    check(client, "badges", &["badges_email_key"]);
+    check_lookups(client, "users");
+    assert_eq!(rows(client, "SELECT count(*) FROM users WHERE v = 1"), ["11"]);
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'u104'"), ["105"]);
+    assert_eq!(rows(client, "SELECT id FROM badges WHERE email = 'renamed'"), ["999"]);
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'u31'"), [""; 0]);
+    assert_eq!(rows(client, "SELECT id FROM users WHERE org = 77 ORDER BY id"), ["3", "77", "177", "277"]);
+    assert_eq!(rows(client, "SELECT id FROM users WHERE lower(email) = 'u32' AND org < 50"), ["32"]);
+    assert_eq!(rows(client, "SELECT count(*) FROM users WHERE email IS NULL"), ["14"]);
+
+    // A transaction sees its own entries, and a snapshot those of its time.
+    let reader = &mut connect(cluster.node(1));
+    run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM users");
+    run(client, "BEGIN; UPDATE users SET email = 'later' WHERE id = 150");
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'later'"), ["150"]);
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'u150'"), [""; 0]);
+    run(client, "COMMIT");
+    assert_eq!(rows(reader, "SELECT id FROM users WHERE email = 'u150'"), ["150"]);
+    assert_eq!(rows(reader, "SELECT count(*) FROM users WHERE email = 'later'"), ["0"]);
+    run(reader, "COMMIT");
+
+    // Errors name the user's objects, whichever fragment the duplicate is meant for.
+    run(client, "ALTER TABLE users RENAME email TO address");
+    for id in 2000..2006 {
+        let (_, message) = expect_sql_error(client, &format!("INSERT INTO users VALUES ({id}, 'u160', 60)"));
+        assert_eq!(message, "duplicate key value violates unique constraint \"users_email_key\"");
+        assert!(client.detail_and_hint().contains("Key (address)=(u160) already exists."));
+        assert_eq!(expect_sql_error(client, &format!("INSERT INTO users VALUES ({id}, 'U33', 1)")).0, "23505");
+        assert!(client.detail_and_hint().contains("Key (lower(address))=(u33) already exists."));
+    }
+    assert_eq!(expect_sql_error(client, "INSERT INTO badges VALUES (1, 'nobody')").0, "23503");
+    run(client, "INSERT INTO users (id, v) VALUES (3000, 7), (3001, 7); UPDATE users SET v = -id WHERE v <> 7");
+    let (_, message) = expect_sql_error(client, "CREATE UNIQUE INDEX by_v ON users (v)");
+    assert_eq!(message, "could not create unique index \"by_v\"");
+
+    // Only Atoll's own views show the entry tables, and no statement changes one.
+    let entries = rows(client, "SELECT entry_table FROM atoll.global_indexes WHERE name = 'by_org'").concat();
+    for sql in ["DELETE FROM", "TRUNCATE", "DROP TABLE"] {
+        expect_sql_error(client, &format!("{sql} {entries}"));
+    }
+    assert_eq!(rows(client, "SELECT relname FROM pg_class WHERE relname LIKE '%entries%'"), [""; 0]);
+    let definition = "SELECT indexdef FROM pg_indexes WHERE indexname = 'by_org'";
+    assert_eq!(rows(client, definition), ["CREATE INDEX by_org ON public.users USING btree (org)"]);
+    assert!(rows(client, "SHOW CREATE TABLE users").concat().contains("ALTER INDEX by_org SET (global = true)"));
+    run(client, "DROP TABLE badges, users");
+    assert_eq!(rows(client, "SELECT name FROM atoll.tables WHERE name LIKE '%entries%'"), [""; 0]);
+    Ok(())
+}
+
+#[test]
+fn global_indexes_survive_changes_of_their_table() -> TestResult {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(3));
+    let email = ["users_email_key"];
+    run(client, &format!("{USERS}; {FILL_USERS}"));
+    check(client, "users", &[]);
+    run(client, "ALTER TABLE users SET (fragments = 12)");
+    check(client, "users", &email);
+
+    // With two other nodes, only the local index needs more than two requests.
+    let read = "SELECT id FROM users WHERE email = 'u7'";
+    let insert = "INSERT INTO users VALUES (5000, 'new', 1)";
+    assert!(requests(client, read) <= 2 && requests(client, insert) <= 2);
+    assert!(rows(client, &format!("EXPLAIN {read}")).concat().contains("narrowed by global index users_email_key"));
+    let scan = "SELECT count(*) FROM users WHERE email = 'u7'";
+    let scanned =
+        |client: &mut Client| rows(client, &format!("EXPLAIN ANALYZE {scan}")).concat().matches("Site ").count();
+    assert_eq!(scanned(client), 1);
+    run(client, "ALTER INDEX users_email_key SET (global = false)");
+    check(client, "users", &[]);
+    assert_eq!(scanned(client), 3);
+    run(client, "ALTER INDEX users_email_key SET (global = true)");
+    check(client, "users", &email);
+
+    let directory = tempfile::tempdir()?;
+    let repository = format!("'{}'", directory.path().display());
+    let changes = [
+        format!("SPLIT FRAGMENT {}", entry_fragment(client, 0)),
+        format!("MOVE FRAGMENT {} TO default_3", entry_fragment(client, 1)),
+        "SPLIT FRAGMENT users_0".to_owned(),
+        "ALTER TABLE users ALTER id TYPE bigint".to_owned(),
+        format!("TRUNCATE users; {FILL_USERS}"),
+        format!("BACKUP TO {repository}"),
+    ];
+    for sql in changes {
+        run(client, &sql);
+        check_lookups(client, "users");
+        check(client, "users", &email);
+    }
+    run(client, &format!("RESTORE TABLE users AS restored FROM {repository}"));
+    check(client, "restored", &["restored_email_key"]);
+    check_lookups(client, "restored");
+
+    // A primary key that lacks the shard key is global too.
+    run(client, "ALTER TABLE users PARTITION BY HASH (org)");
+    check(client, "users", &["users_email_key", "users_pkey"]);
+    assert_eq!(rows(client, "UPDATE users SET org = org + 1 WHERE id = 9 RETURNING org"), ["10"]);
+    assert_eq!(rows(client, "SELECT email FROM users WHERE id = 9"), ["u9"]);
+    assert_eq!(expect_sql_error(client, "INSERT INTO users VALUES (9, 'other', 11)").0, "23505");
+
+    // The rows of a dropped partition free their values.
+    run(
+        client,
+        "CREATE TABLE events (day int, code int UNIQUE WITH (global = true)) PARTITION BY LIST (day);
+         CREATE TABLE day_1 PARTITION OF events FOR VALUES IN (1); CREATE TABLE day_2 PARTITION OF events FOR VALUES IN (2);
+         CREATE TABLE day_3 PARTITION OF events FOR VALUES IN (3); INSERT INTO events VALUES (1, 10), (2, 20)",
+    );
+    check(client, "events", &["events_code_key"]);
+    run(client, "DROP TABLE day_1; INSERT INTO events VALUES (3, 10)");
+    check(client, "events", &["events_code_key"]);
+    assert_eq!(rows(client, "SELECT day FROM events WHERE code = 10"), ["3"]);
+    Ok(())
+}
+
+/// Runs a statement again after a conflict.
+fn retry(client: &mut Client, sql: &str) -> Result<Vec<Vec<Option<String>>>, Error> {
+    loop {
+        match client.query(sql) {
+            Err(error) if matches!(error.sqlstate(), Some("40001" | "40P01")) => {}
+            result => return result.map(|reply| reply.rows),
+        }
+    }
+}
+
+#[test]
+fn values_stay_unique_and_visible_while_indexes_are_built() -> TestResult {
+    let cluster = Cluster::start(3);
+    run(&mut connect(cluster.node(1)), &format!("{USERS} {SHARDED}; {FILL_USERS}"));
+    let is_finished = AtomicBool::new(false);
+    run_concurrently(6, Duration::ZERO, |number, _| {
+        let client = &mut cluster.node(1 + number % 3).connect()?;
+        if number == 0 {
+            let rebuilt = (0..2).try_for_each(|_| {
+                retry(client, "REINDEX INDEX CONCURRENTLY users_email_key")?;
+                let state = "SELECT state FROM atoll.global_indexes";
+                cluster
+                    .eventually("the index is built", |client| Ok(client.query(state)?.scalar() == Some("ready")))?;
+                retry(client, "SELECT pg_sleep(0.5)").map(drop)
+            });
+            is_finished.store(true, Ordering::Relaxed);
+            return rebuilt;
+        }
+        let mut pacer = Pacer::one_of(5);
+        let mut round = 0;
+        while !is_finished.load(Ordering::Relaxed) {
+            pacer.pause();
+            round += 1;
+            let id = 1000 * round + number;
+            let sql = match number {
+                // An address moves between rows, and is never without one.
+                1 => "UPDATE users SET email = CASE email WHEN 'u1' THEN 'u2' ELSE 'u1' END WHERE id IN (1, 2)"
+                    .to_owned(),
+                2 => {
+                    assert_eq!(retry(client, "SELECT id FROM users WHERE email = 'u1'")?.len(), 1);
+                    assert_eq!(retry(client, "SELECT id + 0 FROM users WHERE email = 'u2'")?.len(), 1);
+                    format!("DELETE FROM users WHERE email = 'shared{}'", round % 7)
+                }
+                3 => format!("INSERT INTO users VALUES ({id}, 'shared{}') ON CONFLICT (email) DO NOTHING", round % 7),
+                _ => format!("INSERT INTO users VALUES ({id}, 'shared{}')", round % 7),
+            };
+            match retry(client, &sql) {
+                Err(error) if number > 3 && error.sqlstate() == Some("23505") => {}
+                result => drop(result?),
+            }
+        }
+        Ok(())
+    })?;
+    let client = &mut connect(cluster.node(2));
+    assert_eq!(rows(client, "SELECT email FROM users GROUP BY email HAVING count(*) > 1"), [""; 0]);
+    check(client, "users", &["users_email_key"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier: five nodes lose commits"]
+fn global_index_is_rebuilt_after_a_group_has_lost_commits() -> TestResult {
+    let mut cluster = Cluster::start(5);
+    let client = &mut connect(cluster.node(1));
+    run(client, &format!("{USERS} WITH (fragments = 20)"));
+    let members = "SELECT s.node, s.name FROM atoll.group_members m JOIN atoll.sites s ON s.name = m.member
+                   WHERE group_name = 'default_1' ORDER BY 1";
+    let members: Vec<(usize, String)> = rows(client, members)
+        .iter()
+        .filter_map(|row| row.split_once(',').and_then(|(node, site)| Some((node.parse().ok()?, site.to_owned()))))
+        .collect();
+    let [(first, _), (second, _), (survivor, site)] = members.as_slice() else { panic!("members: {members:?}") };
+
+    // The survivor misses all rows of its group, whose entries are mostly in others.
+    cluster.stop(*survivor)?;
+    let fill = format!("{FILL_USERS} ON CONFLICT DO NOTHING");
+    cluster.eventually("the rows are written", |client| client.query(&fill).map(|_| true))?;
+    cluster.signal_together(&[*first, *second], "-KILL")?;
+    cluster.kill(*first);
+    cluster.kill(*second);
+    cluster.restart(*survivor)?;
+    let reopen = format!("REOPEN SITE default_1 FROM {site} ACCEPT DATA LOSS");
+    cluster.eventually("the group is reopened", |client| client.query(&reopen).map(|_| true))?;
+    cluster.launch(*first)?;
+    cluster.restart(*second)?;
+
+    let has_lost_rows =
+        |client: &mut Client| Ok(client.query("SELECT count(*) < 300 FROM users")?.scalar() == Some("t"));
+    cluster.eventually("the table serves", has_lost_rows)?;
+    cluster.wait_for_default_groups()?;
+    let client = &mut connect(cluster.node(*survivor));
+    check(client, "users", &["users_email_key"]);
+    check_lookups(client, "users");
+    run(
+        client,
+        "INSERT INTO users SELECT 1000 + g, 'u' || g FROM generate_series(1, 300) g ON CONFLICT (email) DO NOTHING",
+    );
+    assert_eq!(rows(client, "SELECT count(*), count(DISTINCT email) FROM users"), ["300,300"]);
+    Ok(())
+}
