@@ -103,6 +103,11 @@ fn layout_guide_examples_work() {
 }
 
 #[test]
+fn sharding_guide_examples_work() {
+    assert!(check_document("docs/develop/sharding.md", &[]) > 1, "examples are missing");
+}
+
+#[test]
 fn splitting_guide_examples_work() {
     assert!(check_document("docs/operate/splitting.md", rejected::SPLITTING) > 12, "examples are missing");
 }
