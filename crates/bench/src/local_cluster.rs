@@ -78,10 +78,12 @@ pub async fn start_cluster(memory: u64) -> Result<Vec<Server>, BenchError> {
     Ok(nodes)
 }
 
-/// Like [`start_cluster`], with the default of three replicas.
+/// Like [`start_cluster`], with the default of three replicas. Each node keeps leading its own group.
 pub async fn start_default_cluster(memory: u64) -> Result<Vec<Server>, BenchError> {
     let nodes = start_nodes(memory, "quorum").await?;
-    wait_for_default_groups(&nodes).await.map(|()| nodes)
+    wait_for_default_groups(&nodes).await?;
+    let_leaders_follow_clients(&nodes[0], false).await?;
+    Ok(nodes)
 }
 
 /// Like [`start_default_cluster`], but a table without options is spread over all groups.
@@ -94,6 +96,11 @@ pub async fn start_spread_cluster(memory: u64) -> Result<Vec<Server>, BenchError
 /// Makes a cluster spread each new table over all groups, regardless of its size.
 pub async fn spread_new_tables(node: &Server) -> Result<(), BenchError> {
     query_values(node, "ALTER CLUSTER SET default_layout = 'spread'").await.map(drop)
+}
+
+/// Sets `leaders_follow_clients`. With it, the node to which a benchmark connects soon leads all groups.
+pub async fn let_leaders_follow_clients(node: &Server, follow: bool) -> Result<(), BenchError> {
+    query_values(node, &format!("ALTER CLUSTER SET leaders_follow_clients = {follow}")).await.map(drop)
 }
 
 /// Waits until each node leads a default group, and all members have caught up.

@@ -8,7 +8,9 @@ use atoll_cli::free_port::free_port;
 use atoll_cli::term;
 use futures::future::try_join_all;
 
-use super::local_cluster::{REQUESTS, check_count, query_values, retry_until_ok, spread_new_tables, sum_metrics};
+use super::local_cluster::{
+    REQUESTS, check_count, let_leaders_follow_clients, query_values, retry_until_ok, spread_new_tables, sum_metrics,
+};
 use super::pgbench::Options;
 use super::report::{Table, ratio};
 use super::servers::{Process, Server, process_cpu_seconds};
@@ -62,6 +64,7 @@ async fn start(size: usize, memory: u64) -> Result<Vec<Server>, BenchError> {
         retry_until_ok(async || check_count(&nodes[0], sql, expected).await).await?;
     }
     spread_new_tables(&nodes[0]).await?;
+    let_leaders_follow_clients(&nodes[0], false).await?;
     let placed = (0..size).map(|index| (format!("t{index}"), format!("TABLESPACE default_{}", index + 1), size));
     for (name, placement, rows) in placed.chain([("accounts".to_owned(), String::new(), ACCOUNTS)]) {
         query_values(&nodes[0], &format!("CREATE TABLE {name} (id int PRIMARY KEY, n bigint) {placement}")).await?;

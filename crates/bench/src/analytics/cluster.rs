@@ -17,7 +17,9 @@ use super::{Data, Engine, load};
 use crate::args::BenchArgs;
 use crate::comparison::Comparison;
 use crate::error::BenchError;
-use crate::local_cluster::{check_count, retry_until_ok, spread_new_tables, wait_for_default_groups};
+use crate::local_cluster::{
+    check_count, let_leaders_follow_clients, retry_until_ok, spread_new_tables, wait_for_default_groups,
+};
 use crate::report::Table;
 use crate::servers::{Process, Server, process_cpu_seconds};
 
@@ -138,6 +140,7 @@ pub async fn run(
     let mut off = Engine::connect(&nodes[0]).await?;
     if !home.join(LOADED).exists() {
         spread_new_tables(&nodes[0]).await?;
+        let_leaders_follow_clients(&nodes[0], false).await?;
         load(&mut [&mut auto], cluster_data(), options.indexes_last).await?;
         fs::write(home.join(LOADED), "")?;
         wait_for_default_groups(&nodes).await?;

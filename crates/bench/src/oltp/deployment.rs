@@ -5,7 +5,9 @@
 use super::dataset::Dataset;
 use crate::args::Target;
 use crate::error::{BenchError, unexpected};
-use crate::local_cluster::{check_count, query_values, retry_until_ok, start_default_cluster, start_spread_cluster};
+use crate::local_cluster::{
+    check_count, let_leaders_follow_clients, query_values, retry_until_ok, start_default_cluster, start_spread_cluster,
+};
 use crate::servers::{Baseline, Server};
 use std::time::{Duration, Instant};
 
@@ -77,7 +79,12 @@ impl Deployment {
             System::ReplicatedPostgres => start_replicated_postgres(baseline).await?,
             System::Standalone => vec![Server::atoll().await?],
             System::DefaultCluster => start_default_cluster(memory).await?,
-            System::ShardedCluster => start_spread_cluster(memory).await?,
+            System::ShardedCluster => {
+                let nodes = start_spread_cluster(memory).await?;
+                // No target prescribes where its leaders are, so it has the default.
+                let_leaders_follow_clients(&nodes[0], true).await?;
+                nodes
+            }
         };
         Ok(Self { system, servers })
     }
