@@ -129,14 +129,15 @@ fn push_in_subqueries(expr: &mut Expr, has_barrier: bool) {
 fn push_into_join(join: &mut Join, mut above: Vec<Expr>, has_barrier: bool) -> Vec<Expr> {
     let left: HashSet<ColumnId> = join.left.columns().into_iter().collect();
     let right: HashSet<ColumnId> = join.right.columns().into_iter().collect();
-    let (mut own, mut fixed) = split(mem::take(&mut join.condition));
+    let (own, mut fixed) = split(mem::take(&mut join.condition));
+    let mut own: Vec<Expr> = own.into_iter().flat_map(factor_equalities).collect();
     let take_without = |conditions: &mut Vec<Expr>, columns: &HashSet<ColumnId>| -> Vec<Expr> {
         conditions.extract_if(.., |condition| !condition.reads(|column| columns.contains(&column))).collect()
     };
     // A condition above an outer join can move to its preserved side, and its own condition to the other side.
     let (to_left, to_right) = match join.kind {
         JoinKind::Inner => {
-            own.append(&mut above);
+            own.extend(above.drain(..).flat_map(factor_equalities));
             (take_without(&mut own, &right), take_without(&mut own, &left))
         }
         JoinKind::Left => (take_without(&mut above, &right), take_without(&mut own, &left)),
@@ -148,6 +149,32 @@ fn push_into_join(join: &mut Join, mut above: Vec<Expr>, has_barrier: bool) -> V
     own.append(&mut fixed);
     join.condition = Expr::conjunction(own);
     above
+}
+
+/// Turns `a = b AND c OR a = b AND d` into the conjuncts `a = b` and `c OR d`, so that a join can use `a = b` as a key.
+fn factor_equalities(condition: Expr) -> Vec<Expr> {
+    let ExprKind::Or(alternatives) = &condition.kind else { return vec![condition] };
+    let mut alternatives: Vec<Vec<&Expr>> = alternatives.iter().map(Expr::conjuncts).collect();
+    let is_same = |a: &Expr, b: &Expr| {
+        a.as_equality().zip(b.as_equality()).is_some_and(|(own, (left, right))| a == b || own == (right, left))
+    };
+    let is_common = |own: &&Expr| {
+        own.as_equality().is_some_and(|(left, right)| left.reads(|_| true) && right.reads(|_| true))
+            && alternatives.iter().all(|conjuncts| conjuncts.iter().any(|other| is_same(own, other)))
+    };
+    let mut factored: Vec<Expr> =
+        alternatives.first().into_iter().flatten().copied().filter(is_common).cloned().collect();
+    if factored.is_empty() {
+        return vec![condition];
+    }
+    for conjuncts in &mut alternatives {
+        conjuncts.retain(|own| !factored.iter().any(|common| is_same(common, own)));
+    }
+    if alternatives.iter().all(|conjuncts| !conjuncts.is_empty()) {
+        let rest = alternatives.into_iter().map(|own| Expr::conjunction(own.into_iter().cloned().collect()));
+        factored.push(Expr::new(ExprKind::Or(rest.collect()), condition.ty.clone(), condition.position));
+    }
+    factored
 }
 
 /// Splits a condition into the conjuncts that can move and those that cannot.
