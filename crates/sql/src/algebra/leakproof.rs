@@ -7,7 +7,7 @@ use super::{Conversion, Expr, ExprKind, Relation, Subquery, SubqueryKind};
 use crate::stack;
 
 /// Returns true if an expression passes the values of columns only to operations that cannot reveal them.
-pub(super) fn is_leakproof(expr: &Expr) -> bool {
+pub(crate) fn is_leakproof(expr: &Expr) -> bool {
     is_leakproof_with(expr, |subquery| !subquery.correlated)
 }
 

@@ -45,6 +45,7 @@ pub use disjunction::Disjunction;
 pub use expr::*;
 pub(crate) use implication::Prover;
 pub use index::{Index, IndexKey, IndexKind, Search};
+pub(crate) use leakproof::is_leakproof;
 pub use modify::*;
 pub use path::{Access, IndexRead, Path, ScanOrder, Searching};
 pub(crate) use prune::remove_unused_columns;

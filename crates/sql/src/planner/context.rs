@@ -81,8 +81,8 @@ pub(super) struct Planner<'a> {
     pub bound: &'a Plan,
     pub inputs: Inputs<'a>,
     pub estimator: Estimator<'a>,
-    /// The executor that will compute the relation being planned. The batch executor has its own rewrites and its own
-    /// join search, so it must get the subqueries and aggregates as they were bound.
+    /// The executor that will compute the relation being planned. Lowering has its own rewrites, so the batch executor
+    /// must get the subqueries and aggregates as they were bound.
     pub executor: Executor,
     pub column_types: Vec<Type>,
     /// The number of operators and joins that have been costed so far.

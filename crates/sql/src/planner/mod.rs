@@ -3,7 +3,8 @@
 //! The result is a copy of the algebra. Its scans name their access paths, its joins their methods, and each
 //! [`Subplan`] has its estimated rows and cost. `operators` descends the tree with a `Goal`,
 //! which says in which order the rows are wanted, and how many. It leaves tables to `paths`, and joins to `joins`.
-//! If the plan is costly enough, `executor` then looks for parts that the batch executor would run faster.
+//! If the plan is costly enough, `executor` then looks for parts that the batch executor would run faster. When a
+//! part is lowered, `parts` estimates its operators, and `joins` orders them for that executor.
 //!
 //! Invariant: a plan is correct for all values of its parameters, and whatever the statistics say. Both only steer the
 //! choice.
@@ -14,6 +15,7 @@ mod estimate;
 mod executor;
 mod joins;
 mod operators;
+mod parts;
 mod paths;
 #[cfg(test)]
 mod shop;
@@ -24,6 +26,8 @@ mod tests;
 
 pub use context::{Inputs, Location, Placement, Placements};
 pub use estimate::{Estimator, Sensitivity};
+pub use joins::{JoinGraph, JoinTree, TreeJoin};
+pub use parts::{HashJoin, Keys, MAX_SENT_KEYS, Pairing, PartEstimate, PartPlanner, Place};
 pub use paths::{needs_proofs, proofs};
 pub use statistics::{ColumnSummary, Distribution, SampledRows, Statistics, TableSample, TableStatistics};
 pub use switches::Switches;

@@ -1,4 +1,5 @@
-//! Estimates the share of rows that satisfy conditions. Conditions on different columns count as independent.
+//! Estimates the share of rows that satisfy conditions. Conditions on different columns count as independent,
+//! except in [`Estimator::joint_selectivity`].
 
 use super::estimator::{Estimator, Operand, Scope, Spread};
 use super::formula::{Formula, SMALL_SHARE, UNKNOWN_SHARE};
@@ -6,12 +7,17 @@ use super::restrictions::time_comparison;
 use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall, Scan, Subquery, SubqueryKind, Test};
 use crate::planner::statistics::Matches;
 use crate::stack;
+use std::collections::BTreeSet;
 
 /// The limits on the sampled rows on which a condition is tested.
 const MIN_TESTED_ROWS: f64 = 32.0;
 const MAX_TESTED_ROWS: f64 = 1024.0;
 /// The number of rows that the statement would have to test for each one that the planner tests.
 const ROWS_PER_TESTED_ROW: f64 = 8.0;
+/// The number of sampled rows that must pass several conditions together to show that these are correlated.
+const MIN_JOINT_MATCHES: usize = 4;
+/// The factor by which those rows must also differ from what independent conditions would leave.
+const MIN_CORRELATION: f64 = 2.0;
 /// The number of conditions that one statement tests on samples.
 const MAX_TESTS: usize = 16;
 /// The greatest assumed share of rows for which a correlated subquery has a row, so that NOT EXISTS keeps some.
@@ -23,6 +29,28 @@ impl Estimator<'_> {
     /// Returns the share of rows that satisfy all conditions. For a join, it is a share of all pairs of rows.
     pub fn selectivity(&self, conditions: &[&Expr]) -> f64 {
         self.conjunction(conditions, Scope::All)
+    }
+
+    /// Like [`Estimator::selectivity`], but tests conditions on several columns of one table together on its sample.
+    /// That takes as long as reading a few hundred rows.
+    pub fn joint_selectivity(&self, conditions: &[&Expr]) -> f64 {
+        let independent = self.selectivity(conditions);
+        let observed = self.joint_share(conditions).unwrap_or(independent);
+        let is_correlated = observed.max(independent) > MIN_CORRELATION * observed.min(independent);
+        if is_correlated { observed } else { independent }
+    }
+
+    fn joint_share(&self, conditions: &[&Expr]) -> Option<f64> {
+        let conjuncts = conditions.iter().copied().flat_map(Expr::conjuncts);
+        let operands = conjuncts.map(|own| self.operand(own, Scope::All)).collect::<Option<Vec<_>>>()?;
+        let source = operands.first()?.source;
+        (operands.len() > 1 && operands.iter().all(|own| own.source == source)).then_some(())?;
+        let expr = Expr::conjunction(operands.into_iter().map(|own| own.expr).collect());
+        let mut columns = BTreeSet::new();
+        expr.for_each_column(&mut |column| _ = columns.insert(column));
+        (columns.len() > 1).then_some(())?;
+        let Matches { tested, passed } = self.test(Operand { source, expr }, MAX_TESTED_ROWS)?;
+        (passed >= MIN_JOINT_MATCHES).then_some(passed as f64 / tested as f64)
     }
 
     /// Like [`Estimator::selectivity`], for the rows of a table. The columns of other relations are unknown values.
@@ -105,7 +133,10 @@ impl Estimator<'_> {
             }
         }
         for (source, exprs, assumed) in tested {
-            share *= match self.test(Operand { source, expr: Expr::conjunction(exprs) }, known_share * share) {
+            // The test takes less effort than the statement itself would spend on the conditions.
+            let remaining_rows = self.sources[source].rows * known_share * share;
+            let rows = (remaining_rows / ROWS_PER_TESTED_ROW).clamp(MIN_TESTED_ROWS, MAX_TESTED_ROWS);
+            share *= match self.test(Operand { source, expr: Expr::conjunction(exprs) }, rows) {
                 Some(Matches { tested, passed }) if passed > 1 => passed as f64 / tested as f64,
                 // So few matches only limit the share.
                 Some(Matches { tested, passed }) => assumed.min((passed as f64 + 0.25) / tested as f64),
@@ -115,8 +146,8 @@ impl Estimator<'_> {
         share
     }
 
-    /// Tests a condition on the sample, with less effort than the statement itself would spend on it.
-    fn test(&self, condition: Operand, known_share: f64) -> Option<Matches> {
+    /// Tests a condition on up to `rows` rows of the sample.
+    fn test(&self, condition: Operand, rows: f64) -> Option<Matches> {
         let sample = self.sample(condition.source)?;
         let mut tests = self.tests.borrow_mut();
         if let Some((_, matches)) = tests.iter().find(|(own, _)| *own == condition) {
@@ -125,8 +156,6 @@ impl Estimator<'_> {
         if tests.len() == MAX_TESTS {
             return None;
         }
-        let remaining_rows = self.sources[condition.source].rows * known_share;
-        let rows = (remaining_rows / ROWS_PER_TESTED_ROW).clamp(MIN_TESTED_ROWS, MAX_TESTED_ROWS);
         let is_key = |expr: &Expr| self.is_index_key(condition.source, expr);
         let matches = sample.test(&condition.expr, rows as usize, &is_key, self.bindings.environment);
         tests.push((condition, matches));

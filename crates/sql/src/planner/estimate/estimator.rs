@@ -234,6 +234,13 @@ impl<'a> Estimator<'a> {
         }
     }
 
+    /// Declares a column that the plan lacks. If `original` is a column, the new one has its values.
+    pub fn define_copy(&mut self, column: ColumnId, original: &Expr) {
+        let Some(original) = original.as_column() else { return };
+        self.origins.resize(self.origins.len().max(column.index() + 1), Origin::Unknown);
+        self.define(column, Origin::Copy(original));
+    }
+
     fn define(&mut self, column: ColumnId, origin: Origin<'a>) {
         if let Some(own) = self.origins.get_mut(column.index()) {
             *own = origin;
@@ -251,11 +258,21 @@ impl<'a> Estimator<'a> {
     }
 
     /// Returns the source of a scan. A scan that the planner has added shares that of the scan which it replaces.
-    pub(super) fn source_of(&self, scan: &Scan) -> Option<usize> {
+    pub(in crate::planner) fn source_of(&self, scan: &Scan) -> Option<usize> {
         match self.origin(scan.row_id, Scope::All) {
             Origin::RowId { source } => Some(source),
             _ => self.sources.iter().position(|source| std::ptr::eq(source.table, &*scan.table)),
         }
+    }
+
+    /// Returns the scan of a source.
+    pub(in crate::planner) fn scan_of(&self, source: usize) -> &'a Scan {
+        self.sources[source].scan
+    }
+
+    /// Returns true if an expression is a column of a table, also through views and grouping.
+    pub(in crate::planner) fn is_stored(&self, expr: &Expr) -> bool {
+        self.operand(expr, Scope::All).is_some_and(|operand| operand.expr.as_column().is_some())
     }
 
     pub(super) fn scope_of<'s>(&self, scan: &'s Scan) -> Scope<'s> {

@@ -3,10 +3,9 @@
 //!
 //! Invariant: only equalities that agree with the comparison keys are combined, because those are transitive.
 
-use super::graph::{Condition, Graph, column_of, only};
-use crate::algebra::{Executor, Expr, ExprKind, FunctionCall, Relation};
+use super::graph::{Condition, Graph, Purpose, column_of, only};
+use crate::algebra::{Expr, ExprKind, FunctionCall, Relation};
 use crate::catalog;
-use crate::planner::context::Planner;
 
 /// The number of equal columns beyond which they are not all compared with each other.
 const MAX_COMPARED_COLUMNS: usize = 8;
@@ -20,11 +19,11 @@ struct Class {
 }
 
 /// Finds the classes of a graph's conditions, and adds what they imply.
-pub(super) fn complete(p: &Planner<'_>, graph: &mut Graph<'_>) {
+pub(super) fn complete(graph: &mut Graph<'_>) {
     for (number, class) in classes(graph).into_iter().enumerate() {
-        // The batch executor derives conditions itself.
-        let derives = p.executor == Executor::Row;
-        let always_holds = derives && share_value(graph, &class, p.bound.has_barrier());
+        // A part gets a graph of its own, which would take derived conditions for stated ones.
+        let derives = graph.purpose != Purpose::Candidate;
+        let always_holds = derives && share_value(graph, &class);
         for index in &class.conditions {
             graph.conditions[*index].class = Some(number);
             graph.conditions[*index].always_holds = always_holds;
@@ -75,7 +74,7 @@ fn member(graph: &Graph<'_>, operand: &Expr) -> Option<(Expr, usize)> {
 }
 
 /// If a filter equates one member with a value, restricts the others to it. Returns true if all then have that value.
-fn share_value(graph: &mut Graph<'_>, class: &Class, has_barrier: bool) -> bool {
+fn share_value(graph: &mut Graph<'_>, class: &Class) -> bool {
     let values: Vec<Option<Expr>> =
         class.members.iter().map(|(column, input)| fixed_value(graph, *input, column).cloned()).collect();
     let Some(value) = values.iter().flatten().next() else { return false };
@@ -83,9 +82,9 @@ fn share_value(graph: &mut Graph<'_>, class: &Class, has_barrier: bool) -> bool 
     for ((column, input), _) in class.members.iter().zip(&values).filter(|(_, own)| own.is_none()) {
         match equality(&graph.conditions[class.conditions[0]].expr, column, value) {
             Some(condition) => {
-                let input = &mut graph.inputs[*input];
-                input.without_shared_values.get_or_insert_with(|| input.relation.clone());
-                input.relation.to_mut().restrict(vec![condition], has_barrier);
+                let own = &mut graph.inputs[*input];
+                own.without_shared_values.get_or_insert_with(|| own.relation.clone());
+                graph.restrict(*input, vec![condition]);
             }
             None => is_shared = false,
         }
@@ -95,17 +94,17 @@ fn share_value(graph: &mut Graph<'_>, class: &Class, has_barrier: bool) -> bool 
 
 /// Returns the value with which a filter of an input equates a column, if all inputs can compute it.
 fn fixed_value<'g>(graph: &'g Graph<'_>, input: usize, column: &Expr) -> Option<&'g Expr> {
-    let is_known = |value: &Expr| graph.inputs_of(value) == 0 && !value.may_wait() && !value.is_volatile();
+    // A part reads the rows for all values of an enclosing query at once.
+    let varies = |read| graph.purpose == Purpose::Part || graph.owner(read).is_some();
+    let is_known = |value: &Expr| !value.reads(varies) && !value.may_wait() && !value.is_volatile();
+    let mut conditions: Vec<&'g Expr> = graph.inputs[input].filters.iter().collect();
     let mut relation: &'g Relation = &graph.inputs[input].relation;
     while let Relation::Filter(below, condition) = relation {
-        let equalities = condition.conjuncts().into_iter().filter_map(Expr::as_equality);
-        let mut operands = equalities.flat_map(|(a, b)| [(a, b), (b, a)]);
-        if let Some((_, value)) = operands.find(|(own, value)| *own == column && is_known(value)) {
-            return Some(value);
-        }
+        conditions.extend(condition.conjuncts());
         relation = below;
     }
-    None
+    let mut operands = conditions.into_iter().filter_map(Expr::as_equality).flat_map(|(a, b)| [(a, b), (b, a)]);
+    operands.find(|(own, value)| *own == column && is_known(value)).map(|(_, value)| value)
 }
 
 /// Adds an equality between each two inputs of a class that have none.

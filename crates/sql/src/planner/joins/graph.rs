@@ -3,10 +3,13 @@
 //! Invariant: the joins have the same rows in every order that begins with a free input, has each [bound](Binding)
 //! input after those that it requires, and tests each condition after the inputs that it reads.
 
-use crate::algebra::{ColumnId, Conversion, Executor, Expr, ExprKind, Join, JoinKind, Relation, SubqueryKind, Test};
+use crate::algebra::{
+    ColumnId, Conversion, Executor, Expr, ExprKind, Join, JoinKind, Relation, SubqueryKind, Test, is_leakproof,
+};
 use crate::planner::context::Planner;
 use crate::stack;
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 
 /// The maximum number of inputs. Further joins form graphs of their own.
@@ -43,11 +46,32 @@ pub(super) fn passes_conditions(relation: &Relation) -> bool {
     passes
 }
 
+/// What a graph is built for, which decides what it merges.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Purpose {
+    /// A plan for the row executor.
+    Rows,
+    /// The same, in a plan whose subtrees may become parts. Lowering needs outer joins and subqueries as they are bound.
+    Candidate,
+    /// The joins of a part. Its operators are not copied, because lowering needs their marks.
+    Part,
+}
+
+impl Purpose {
+    pub fn of(p: &Planner<'_>) -> Purpose {
+        if p.executor == Executor::Row { Purpose::Rows } else { Purpose::Candidate }
+    }
+}
+
 pub(super) struct Graph<'r> {
+    pub purpose: Purpose,
+    has_barrier: bool,
     /// The inputs in the written order. The first one is free.
     pub inputs: Vec<Input<'r>>,
     /// The conditions that read several inputs, or one that is bound.
     pub conditions: Vec<Condition>,
+    /// In a part, the conditions with subqueries, which become joins of their own.
+    pub nested: Vec<Expr>,
     /// The select lists of the merged subqueries, which are computed after all joins. Each can read the later ones.
     pub maps: Vec<&'r [(ColumnId, Expr)]>,
     /// The number of the input that has each column.
@@ -57,6 +81,8 @@ pub(super) struct Graph<'r> {
 pub(super) struct Input<'r> {
     /// The rows, with the conditions that read no other input.
     pub relation: Cow<'r, Relation>,
+    /// In a part, those of these conditions that the relation lacks.
+    pub filters: Vec<Expr>,
     /// The relation as it was before it got the value of another input. A lookup by their equality needs no more.
     pub without_shared_values: Option<Cow<'r, Relation>>,
     /// `None` for a free input, which is part of an inner join.
@@ -84,23 +110,41 @@ pub(super) struct Condition {
     pub always_holds: bool,
 }
 
+/// The conditions that the join of two sets of inputs applies.
+#[derive(Default)]
+pub(super) struct Between<'g> {
+    /// The indexes of those that it must test.
+    pub tested: Vec<usize>,
+    /// Those that remove rows independently of each other.
+    pub selective: Vec<&'g Expr>,
+    pub classes: Vec<usize>,
+}
+
 impl<'r> Graph<'r> {
     /// Builds the graph of a join, with [movable](is_movable) conditions on its result.
-    pub fn new(p: &Planner<'_>, join: &'r Relation, conditions: Vec<Expr>) -> Self {
-        let graph = Graph { inputs: Vec::new(), conditions: Vec::new(), maps: Vec::new(), owners: HashMap::new() };
+    pub fn new(purpose: Purpose, has_barrier: bool, join: &'r Relation, conditions: Vec<Expr>) -> Self {
+        let graph = Graph {
+            purpose,
+            has_barrier,
+            inputs: Vec::new(),
+            conditions: Vec::new(),
+            nested: Vec::new(),
+            maps: Vec::new(),
+            owners: HashMap::new(),
+        };
         let mut builder = Builder {
             graph,
             conditions,
             outer_conditions: Vec::new(),
             joins: 0,
-            merges_outer_joins: p.executor == Executor::Row,
-            merges_subqueries: may_merge_operators(p),
+            merges_outer_joins: purpose != Purpose::Candidate,
+            merges_subqueries: may_merge_operators(purpose, has_barrier),
         };
         match join {
             Relation::Join(join) if !builder.can_merge(join) => builder.add_as_written(join),
             _ => builder.add(join),
         }
-        builder.finish(p.bound.has_barrier())
+        builder.finish()
     }
 
     /// Returns the number of the input that has a column. A column of an enclosing query has none.
@@ -115,21 +159,66 @@ impl<'r> Graph<'r> {
         inputs
     }
 
+    /// Returns the conditions that can be tested once `right` joins `left`, and not before.
+    pub fn between(&self, left: InputSet, right: InputSet) -> Between<'_> {
+        let applies = |(_, own): &(usize, &Condition)| {
+            own.inputs & !(left | right) == 0
+                && own.inputs & right != 0
+                && (own.inputs & left != 0 || right.is_power_of_two())
+        };
+        let applied: Vec<(usize, &Condition)> = self.conditions.iter().enumerate().filter(applies).collect();
+        let mut between = Between::default();
+        // Derived conditions come last. One equality of a class suffices, since its columns on each side are equal.
+        for (index, condition) in &applied {
+            let is_redundant = condition.class.is_some_and(|class| between.classes.contains(&class));
+            between.classes.extend(condition.class.filter(|_| !is_redundant));
+            between.tested.extend((!is_redundant || !condition.is_derived).then_some(*index));
+            between.selective.extend(condition.class.is_none().then_some(&condition.expr));
+        }
+        // The estimator recognizes a composite key only if its equalities compare the same two tables.
+        let peers = |own: &Condition| applied.iter().filter(|(_, other)| other.inputs == own.inputs).count();
+        for class in &between.classes {
+            let members = applied.iter().map(|(_, own)| *own).filter(|own| own.class == Some(*class));
+            let chosen = members.min_by_key(|own| Reverse(peers(own)));
+            between.selective.extend(chosen.filter(|own| !own.always_holds).map(|own| &own.expr));
+        }
+        between
+    }
+
+    /// Gives a free input further conditions that read no other.
+    pub fn restrict(&mut self, input: usize, conditions: Vec<Expr>) {
+        let input = &mut self.inputs[input];
+        if self.purpose == Purpose::Part {
+            input.filters.extend(conditions);
+            return;
+        }
+        let (correlated, plain): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(|condition| {
+            condition.any(&mut |part| matches!(&part.kind, ExprKind::Subquery(subquery) if subquery.correlated))
+        });
+        let relation = input.relation.to_mut();
+        relation.restrict(plain, self.has_barrier);
+        if !correlated.is_empty() {
+            *relation = std::mem::take(relation).filter(Some(Expr::conjunction(correlated)));
+        }
+    }
+
     fn push(&mut self, relation: &'r Relation, binding: Option<Binding>) {
         let number = self.inputs.len();
         self.owners.extend(relation.columns().into_iter().map(|column| (column, number)));
-        self.inputs.push(Input { relation: Cow::Borrowed(relation), without_shared_values: None, binding });
+        let relation = Cow::Borrowed(relation);
+        self.inputs.push(Input { relation, filters: Vec::new(), without_shared_values: None, binding });
     }
 }
 
 /// Returns true if the conditions of a filter on this input can become part of a graph.
 pub(super) fn can_merge_filter(p: &Planner<'_>, input: &Relation) -> bool {
-    may_merge_operators(p) && matches!(input, Relation::Join(join) if is_reorderable(join))
+    let is_allowed = may_merge_operators(Purpose::of(p), p.bound.has_barrier());
+    is_allowed && matches!(input, Relation::Join(join) if is_reorderable(join, Purpose::Rows))
 }
 
-/// Filters and subqueries can be barriers, and the batch executor merges them itself.
-fn may_merge_operators(p: &Planner<'_>) -> bool {
-    p.executor == Executor::Row && !p.bound.has_barrier()
+/// Filters and subqueries can be barriers.
+fn may_merge_operators(purpose: Purpose, has_barrier: bool) -> bool {
+    purpose != Purpose::Candidate && !has_barrier
 }
 
 /// Returns true if a condition may be tested for rows that other conditions reject. As a correlated scalar subquery
@@ -144,8 +233,20 @@ pub(super) fn is_movable(condition: &Expr) -> bool {
     !is_fixed && !condition.is_volatile()
 }
 
-fn is_reorderable(join: &Join) -> bool {
-    join.kind != JoinKind::Full && !join.lateral && is_movable(&join.condition)
+/// Like [`is_movable`], in a part. Its errors only send the statement to the row executor, so just the conditions that
+/// a subquery guards stay behind it.
+fn is_movable_in_part(condition: &Expr) -> bool {
+    let mut guarded = condition.conjuncts().into_iter().skip_while(|own| !has_subquery(own));
+    !condition.is_volatile() && guarded.all(|own| has_subquery(own) || is_leakproof(own))
+}
+
+pub(super) fn has_subquery(condition: &Expr) -> bool {
+    condition.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
+}
+
+pub(super) fn is_reorderable(join: &Join, purpose: Purpose) -> bool {
+    let may_move = if purpose == Purpose::Part { is_movable_in_part } else { is_movable };
+    join.kind != JoinKind::Full && !join.lateral && may_move(&join.condition)
 }
 
 /// Descends the joins. The conditions above an operator are known when it is reached.
@@ -164,10 +265,10 @@ impl<'r> Builder<'r> {
     fn add(&mut self, relation: &'r Relation) {
         stack::grow(|| match relation {
             Relation::Join(join) if self.can_merge(join) => self.add_join(join),
-            Relation::Filter(input, condition)
-                if self.merges_subqueries && matches!(**input, Relation::Join(_)) && is_movable(condition) =>
-            {
-                self.conditions.extend(condition.conjuncts().into_iter().cloned());
+            Relation::Filter(input, condition) if self.can_merge_filter(input, condition) => {
+                // In a part, conditions are tested in this order, and those below guard those above.
+                let position = if self.graph.purpose == Purpose::Part { 0 } else { self.conditions.len() };
+                self.conditions.splice(position..position, condition.conjuncts().into_iter().cloned());
                 self.add(input);
             }
             _ => {
@@ -186,7 +287,18 @@ impl<'r> Builder<'r> {
     }
 
     fn can_merge(&self, join: &Join) -> bool {
-        self.joins + 1 < MAX_INPUTS && (join.kind == JoinKind::Inner || self.merges_outer_joins) && is_reorderable(join)
+        self.joins + 1 < MAX_INPUTS
+            && (join.kind == JoinKind::Inner || self.merges_outer_joins)
+            && is_reorderable(join, self.graph.purpose)
+    }
+
+    fn can_merge_filter(&self, input: &Relation, condition: &Expr) -> bool {
+        let is_above_join = matches!(input, Relation::Join(_));
+        match self.graph.purpose {
+            _ if !self.merges_subqueries => false,
+            Purpose::Part => (is_above_join || has_subquery(condition)) && is_movable_in_part(condition),
+            Purpose::Rows | Purpose::Candidate => is_above_join && is_movable(condition),
+        }
     }
 
     fn add_join(&mut self, join: &'r Join) {
@@ -230,7 +342,10 @@ impl<'r> Builder<'r> {
             source,
             Relation::Scan(_) | Relation::Filter(..) | Relation::Join(_) | Relation::Project(..) | Relation::Map(..)
         );
-        if !is_simple || columns.iter().any(|(_, expr)| expr.is_volatile()) {
+        // A part computes all rows of its joins, which can be many more.
+        let is_part = self.graph.purpose == Purpose::Part;
+        let stays = |expr: &Expr| if is_part { expr.as_column().is_none() } else { expr.is_volatile() };
+        if !is_simple || columns.iter().any(|(_, expr)| stays(expr)) {
             return None;
         }
         let definition = |column: ColumnId| columns.iter().find(|(own, _)| *own == column).map(|(_, expr)| expr);
@@ -260,27 +375,22 @@ impl<'r> Builder<'r> {
     }
 
     /// Gives each free input the conditions that read no other.
-    fn finish(self, has_barrier: bool) -> Graph<'r> {
+    fn finish(self) -> Graph<'r> {
         let mut graph = self.graph;
         let mut filters: Vec<Vec<Expr>> = vec![Vec::new(); graph.inputs.len()];
         for expr in self.conditions {
             let inputs = graph.inputs_of(&expr);
             let last = inputs.checked_ilog2().unwrap_or(0) as usize;
-            if inputs.count_ones() <= 1 && graph.inputs[last].binding.is_none() {
+            if graph.purpose == Purpose::Part && has_subquery(&expr) {
+                graph.nested.push(expr);
+            } else if inputs.count_ones() <= 1 && graph.inputs[last].binding.is_none() {
                 filters[last].push(expr);
             } else {
                 graph.conditions.push(Condition { expr, inputs, class: None, is_derived: false, always_holds: false });
             }
         }
-        for (input, conditions) in graph.inputs.iter_mut().zip(filters).filter(|(_, own)| !own.is_empty()) {
-            let (correlated, plain): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(|condition| {
-                condition.any(&mut |part| matches!(&part.kind, ExprKind::Subquery(subquery) if subquery.correlated))
-            });
-            let relation = input.relation.to_mut();
-            relation.restrict(plain, has_barrier);
-            if !correlated.is_empty() {
-                *relation = std::mem::take(relation).filter(Some(Expr::conjunction(correlated)));
-            }
+        for (input, conditions) in filters.into_iter().enumerate().filter(|(_, own)| !own.is_empty()) {
+            graph.restrict(input, conditions);
         }
         graph
     }

@@ -1,6 +1,6 @@
 //! The conditions between an input and those before it, and the cost of joining it by each method.
 
-use super::graph::{Graph, InputSet, keeps_order, only, passes_conditions};
+use super::graph::{Between, Graph, InputSet, keeps_order, only, passes_conditions};
 use crate::algebra::{self, ColumnId, Cost, Estimate, Executor, Expr, JoinKind, Relation, Subplan};
 use crate::planner::context::{Goal, Location, Planner};
 use crate::planner::{cost, operators};
@@ -29,17 +29,8 @@ pub(super) struct Link {
 impl Link {
     /// Collects the conditions that can be tested once `input` joins the inputs in `left`.
     pub fn new(p: &mut Planner<'_>, graph: &Graph<'_>, left: InputSet, input: usize, evaluations: f64) -> Link {
-        let mut tested = Vec::<&Expr>::new();
-        let mut selective = Vec::<&Expr>::new();
-        let mut classes = Vec::<usize>::new();
-        // Derived conditions come last. One equality of a class suffices, since its columns on the left are equal.
-        for condition in graph.conditions.iter().filter(|next| next.inputs & !left == only(input)) {
-            let is_redundant = condition.class.is_some_and(|class| classes.contains(&class));
-            classes.extend(condition.class);
-            tested.extend((!is_redundant || !condition.is_derived).then_some(&condition.expr));
-            selective.extend((!is_redundant && !condition.always_holds).then_some(&condition.expr));
-        }
-        let tested: Vec<Expr> = tested.into_iter().cloned().collect();
+        let Between { tested, mut selective, classes } = graph.between(left, only(input));
+        let tested: Vec<Expr> = tested.into_iter().map(|index| graph.conditions[index].expr.clone()).collect();
         let mut shared =
             graph.conditions.iter().filter(|own| own.always_holds && own.inputs & only(input) != 0).peekable();
         let has_shared_values =

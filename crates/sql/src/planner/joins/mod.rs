@@ -1,14 +1,17 @@
 //! Chooses the order and the methods of joins, and how subqueries find their rows.
 //!
 //! `graph` merges adjacent joins, filters and simple subqueries in FROM into a list of inputs and conditions.
-//! `equalities` adds the conditions that these imply. `search` then builds the cheapest pipeline: one input is read
-//! first and gives the rows their order, and each other one is joined by lookups or through a hash table.
+//! `equalities` adds the conditions that these imply. `enumeration` then finds the cheapest order, with the methods of
+//! the row executor from `search`, or with those of the batch executor from `trees`.
 //!
-//! A subquery in an expression does not become a join. `semijoins` chooses between EXISTS and IN, which decides whose
-//! rows are looked up. `repeated_scan` chooses between lookups and a hash table for a scan in a correlated subquery.
+//! On the row executor, a subquery in an expression does not become a join. `semijoins` chooses between EXISTS and IN,
+//! which decides whose rows are looked up. `repeated_scan` chooses between lookups and a hash table for a scan in a
+//! correlated subquery. For the batch executor, `decorrelated` estimates the join that the subquery becomes.
 //!
 //! Invariant: an input or a condition with effects runs as often as it would in the written order.
 
+mod decorrelated;
+mod enumeration;
 mod equalities;
 mod graph;
 mod link;
@@ -16,11 +19,14 @@ mod repeated_scan;
 mod search;
 mod semijoins;
 mod small_tables;
+mod trees;
+
+pub use trees::{JoinGraph, JoinTree, TreeJoin};
 
 use super::context::{Goal, Planner};
 use super::operators;
 use crate::algebra::{Expr, Relation, Subplan};
-use graph::Graph;
+use graph::{Graph, Purpose};
 
 /// Plans a filter with a choice of its own, or a scan that runs repeatedly. Returns `None` for anything else.
 pub(super) fn plan(p: &mut Planner<'_>, relation: &Relation, goal: &Goal) -> Option<Subplan> {
@@ -49,8 +55,8 @@ fn plan_filtered_join(p: &mut Planner<'_>, join: &Relation, condition: &Expr, go
 
 /// Plans a join, with [movable](graph::is_movable) conditions on its result.
 pub(super) fn plan_join(p: &mut Planner<'_>, join: &Relation, conditions: Vec<Expr>, goal: &Goal) -> Subplan {
-    let mut graph = Graph::new(p, join, conditions);
-    equalities::complete(p, &mut graph);
+    let mut graph = Graph::new(Purpose::of(p), p.bound.has_barrier(), join, conditions);
+    equalities::complete(&mut graph);
     // The evaluator passes no conditions through a join.
     let goal = p.without_conditions(goal);
     let below = graph.maps.iter().fold(goal.clone(), |goal, columns| p.below_map(&goal, columns));

@@ -1,24 +1,19 @@
-//! Finds the cheapest order and methods for the inputs of a graph.
-//!
-//! Pipelines grow by one input in each round. Of those with the same inputs and the same order of rows, only the
-//! cheapest is kept. That is dynamic programming for a few inputs. With more, only the best few of a round are kept.
+//! The joins of the row executor. They form a pipeline: one input is read first and gives the rows their order, and
+//! each other one is looked up or read into a hash table.
 //!
 //! Invariant: once the planner [is hurried](Planner::is_hurried), the inputs keep their written order, and none that
 //! contains further joins or subqueries is planned twice.
 
-use super::graph::{Graph, InputSet, keeps_order, only};
+use super::enumeration::{self, Joiner};
+use super::graph::{Graph, InputSet, has_subquery, keeps_order, only};
 use super::link::Link;
 use super::small_tables::{gained_rows, is_bounded, is_small, scan_of, searches_further};
-use crate::algebra::{self, Cost, Estimate, Executor, Expr, ExprKind, Join, Relation, SortKey, Subplan};
+use crate::algebra::{self, Cost, Estimate, Executor, Join, Relation, SortKey, Subplan};
 use crate::planner::context::{Goal, Planner};
 use crate::planner::{cost, operators};
 use std::collections::HashMap;
 use std::mem;
 
-/// The number of inputs up to which all orders are compared.
-const MAX_EXHAUSTIVE_INPUTS: usize = 8;
-/// The number of pipelines that a round keeps if there are more inputs.
-const GREEDY_WIDTH: usize = 8;
 /// Estimates are rough, so the written order stays unless another has less than this share of its cost.
 const CLEAR_GAIN: f64 = 0.75;
 /// A lookup with more than this share of the cost of the whole input has found no useful index.
@@ -191,49 +186,8 @@ impl<'s> Search<'s> {
             (!p.is_hurried()).then_some(())?;
             round.extend(self.starts(p, input));
         }
-        for _ in 1..count {
-            let mut longer = Vec::new();
-            for pipeline in &round {
-                for input in self.next_inputs(pipeline.inputs) {
-                    (!p.is_hurried()).then_some(())?;
-                    longer.push(self.extend(p, pipeline, input));
-                }
-            }
-            round = self.prune(longer);
-        }
-        self.best(p, round)
-    }
-
-    /// Returns the inputs that may join a set. They form a cross product only if no other can join.
-    fn next_inputs(&self, left: InputSet) -> Vec<usize> {
-        let graph = self.graph;
-        let binding = |input: usize| graph.inputs[input].binding.as_ref();
-        let may_join =
-            |input: &usize| !contains(left, *input) && binding(*input).is_none_or(|own| own.required & !left == 0);
-        let is_connected = |input: &usize| {
-            binding(*input).is_some()
-                || graph.conditions.iter().any(|condition| condition.inputs & !left == only(*input))
-        };
-        let (connected, others): (Vec<usize>, Vec<usize>) =
-            (0..self.rows.len()).filter(may_join).partition(is_connected);
-        if connected.is_empty() { others } else { connected }
-    }
-
-    /// Keeps the cheapest pipeline for each set of inputs and order of rows, and of those the most promising.
-    fn prune(&self, mut pipelines: Vec<Pipeline>) -> Vec<Pipeline> {
-        let kind = |pipeline: &Pipeline| (pipeline.inputs, pipeline.estimate.sorted_keys);
-        // Each further join costs about a lookup for each row.
-        let rank = |pipeline: &Pipeline| {
-            let rows = pipeline.estimate.rows * self.read_share(pipeline.estimate);
-            pipeline.estimate.cost_of_first(rows) + rows * cost::SEEK + pipeline.risk
-        };
-        pipelines.sort_by(|a, b| kind(a).cmp(&kind(b)).then_with(|| rank(a).total_cmp(&rank(b))));
-        pipelines.dedup_by_key(|pipeline| kind(pipeline));
-        if self.rows.len() > MAX_EXHAUSTIVE_INPUTS {
-            pipelines.sort_by(|a, b| rank(a).total_cmp(&rank(b)));
-            pipelines.truncate(GREEDY_WIDTH);
-        }
-        pipelines
+        let complete = enumeration::enumerate(&mut Pipelines { search: self, p }, round)?;
+        self.best(p, complete)
     }
 
     fn best(&self, p: &Planner<'_>, pipelines: Vec<Pipeline>) -> Option<Pipeline> {
@@ -383,12 +337,51 @@ impl<'s> Search<'s> {
     }
 }
 
+/// A search as the enumeration sees it.
+struct Pipelines<'j, 's, 'a> {
+    search: &'j mut Search<'s>,
+    p: &'j mut Planner<'a>,
+}
+
+impl Joiner for Pipelines<'_, '_, '_> {
+    type Plan = Pipeline;
+
+    fn count(&self) -> usize {
+        self.search.rows.len()
+    }
+
+    fn required(&self, input: usize) -> Option<InputSet> {
+        self.search.graph.inputs[input].binding.as_ref().map(|binding| binding.required)
+    }
+
+    fn are_linked(&self, left: InputSet, right: InputSet) -> bool {
+        self.search.graph.conditions.iter().any(|condition| condition.inputs & !left == right)
+    }
+
+    fn extend(&mut self, left: &Pipeline, input: usize) -> Option<Pipeline> {
+        (!self.p.is_hurried()).then(|| self.search.extend(self.p, left, input))
+    }
+
+    fn combine(&mut self, _left: &Pipeline, _right: &Pipeline) -> Option<Pipeline> {
+        None
+    }
+
+    fn kind(pipeline: &Pipeline) -> (InputSet, usize) {
+        (pipeline.inputs, pipeline.estimate.sorted_keys)
+    }
+
+    fn rank(&self, pipeline: &Pipeline) -> f64 {
+        // Each further join costs about a lookup for each row.
+        let rows = pipeline.estimate.rows * self.search.read_share(pipeline.estimate);
+        pipeline.estimate.cost_of_first(rows) + rows * cost::SEEK + pipeline.risk
+    }
+}
+
 fn contains(set: InputSet, input: usize) -> bool {
     set & only(input) != 0
 }
 
 /// Returns true for a table whose filters have no subqueries.
 fn is_plain_scan(relation: &Relation) -> bool {
-    let has_subquery = |condition: &Expr| condition.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)));
     algebra::filtered_scan(relation).is_some_and(|(_, conditions)| !conditions.into_iter().any(has_subquery))
 }

@@ -117,7 +117,7 @@ fn rows_of_exists(mut relation: &Relation) -> &Relation {
 }
 
 /// Removes the conditions on outer columns that could be tested on the relation's result instead.
-fn take_conditions(relation: &mut Relation, is_outer: &dyn Fn(ColumnId) -> bool, taken: &mut Vec<Expr>) {
+pub(super) fn take_conditions(relation: &mut Relation, is_outer: &dyn Fn(ColumnId) -> bool, taken: &mut Vec<Expr>) {
     stack::grow(|| match relation {
         Relation::Filter(input, condition) => {
             let (correlated, own): (Vec<Expr>, Vec<Expr>) =
