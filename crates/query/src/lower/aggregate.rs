@@ -27,6 +27,12 @@ const MAX_GROUPING_SETS: usize = 16;
 /// Adds an aggregate call to an operator, and returns the column with its result.
 pub(super) type Collect<'c> = dyn FnMut(&mut Context<'_>, Expr) -> Expr + 'c;
 
+/// The values by which rows are grouped, with the estimated number of groups.
+pub(super) struct Grouping {
+    pub keys: Vec<(ColumnId, Value)>,
+    pub groups: f64,
+}
+
 pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra::Aggregate) -> Option<Node> {
     let sets = aggregate.sets.len();
     let is_volatile = aggregate.keys.iter().any(|(_, key)| key.is_volatile())
@@ -53,7 +59,9 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
             let mask = algebra::Aggregate::grouping(set, keys);
             constants.push((*column, Value::constant(&mask.into(), &TypeId::INT4.into())?));
         }
-        let mut node = group_rows(cx, node, Some(input), keys, &aggregate.calls, Vec::new())?;
+        let exprs: Vec<&algebra::Expr> = set.iter().map(|key| &aggregate.keys[*key].1).collect();
+        let groups = cx.planner.estimator.groups(&exprs, node.estimate.rows);
+        let mut node = group_rows(cx, node, Some(input), Grouping { keys, groups }, &aggregate.calls, Vec::new())?;
         node.define(cx, constants)?;
         nodes.push(node);
     }
@@ -65,11 +73,11 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
 pub(super) fn group(
     cx: &mut Context<'_>,
     node: Node,
-    keys: Vec<(ColumnId, Value)>,
+    grouping: Grouping,
     calls: &[(ColumnId, AggregateCall)],
     carried: Vec<(ColumnId, Value)>,
 ) -> Option<Node> {
-    group_rows(cx, node, None, keys, calls, carried)
+    group_rows(cx, node, None, grouping, calls, carried)
 }
 
 /// Like [`group`]. If the node computes the relation `input`, the calls may also need the evaluator's accumulators.
@@ -77,10 +85,11 @@ fn group_rows(
     cx: &mut Context<'_>,
     mut node: Node,
     input: Option<&Relation>,
-    keys: Vec<(ColumnId, Value)>,
+    grouping: Grouping,
     calls: &[(ColumnId, AggregateCall)],
     carried: Vec<(ColumnId, Value)>,
 ) -> Option<Node> {
+    let keys = grouping.keys;
     let mut groups = Vec::new();
     let mut outputs = Vec::new();
     let mut results = Vec::new();
@@ -111,21 +120,26 @@ fn group_rows(
     if groups.is_empty() && outputs.is_empty() {
         node::name(cx, count(lit(1_i64)), &mut outputs);
     }
-    let mut node = Node::new(LogicalPlan::Aggregate(built(Aggregate::try_new(node.plan, groups, outputs))?), []);
+    let estimate = node.estimate.grouped(grouping.groups);
+    let record = Some(cx.estimates.add_aggregate(&groups, estimate));
+    let plan = LogicalPlan::Aggregate(built(Aggregate::try_new(node.plan, groups, outputs))?);
+    let mut node = Node { record, ..Node::new(plan, [], estimate) };
     node.define(cx, results).map(|()| node)
 }
 
 /// Keeps the first row for each combination of values in `keys`.
 pub(super) fn distinct(cx: &mut Context<'_>, mut node: Node, keys: &[ColumnId]) -> Option<Node> {
     let values = keys.iter().map(|id| node.columns.get(id).cloned()).collect::<Option<Vec<_>>>()?;
+    let groups = cx.planner.estimator.column_groups(keys, node.estimate.rows);
     let is_key = |expr: &Expr| values.iter().any(|value| value.key(&cx.functions) == *expr);
     if keys.is_empty() || !node.order.iter().all(|key| is_key(&key.expr)) {
         let partition = node.keys(cx, &values)?;
-        return window::first_rows(cx, node, partition);
+        return window::first_rows(cx, node, partition, groups);
     }
     let others = node.ordered_columns().filter(|(id, _)| !keys.contains(id)).collect();
     let order = node.order.clone();
-    Some(Node { order, ..group(cx, node, keys.iter().copied().zip(values).collect(), &[], others)? })
+    let grouping = Grouping { keys: keys.iter().copied().zip(values).collect(), groups };
+    Some(Node { order, ..group(cx, node, grouping, &[], others)? })
 }
 
 /// Returns the value that an aggregate reads. It is NULL for the rows that the filter rejects.

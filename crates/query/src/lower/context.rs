@@ -3,9 +3,12 @@
 //! Invariant: the work for a query is bounded, however often its common tables are inlined or its subtrees are tried.
 
 use super::function::{Functions, SharedEnvironment};
+use crate::read::Estimates;
 use crate::schema::Definitions;
+use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra::{self, ColumnId, CommonTable, CommonTableId, Relation};
 use atoll_sql::eval::{Constants, SessionCall};
+use atoll_sql::planner::PartPlanner;
 use atoll_sql::types::{Datum, Type};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -28,6 +31,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) parameters: Arc<[Datum]>,
     pub(crate) environment: SharedEnvironment,
     pub(crate) session: &'a SessionCall<'a>,
+    pub(crate) cluster: &'a dyn Cluster,
     /// True if work can be pushed down to the site of one of the query's tables.
     pub(crate) reads_remote_site: bool,
     pub(crate) computed_tables: ComputedTables,
@@ -35,6 +39,9 @@ pub(crate) struct Inputs<'a> {
 
 pub(super) struct Context<'a> {
     pub inputs: Inputs<'a>,
+    pub planner: PartPlanner<'a>,
+    /// The planner's estimates for the current part.
+    pub estimates: Estimates,
     pub functions: Functions,
     pub column_types: &'a [Type],
     /// The addresses of the joins whose rows may come in any order.
@@ -52,7 +59,7 @@ pub(super) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub fn new(plan: &'a algebra::Plan, inputs: Inputs<'a>) -> Self {
+    pub fn new(plan: &'a algebra::Plan, planner: PartPlanner<'a>, inputs: Inputs<'a>) -> Self {
         let mut common_tables = HashMap::new();
         let mut references = HashMap::new();
         let mut has_aggregate = false;
@@ -67,6 +74,8 @@ impl<'a> Context<'a> {
         Context {
             functions: Functions::new(inputs.environment.clone(), has_aggregate),
             inputs,
+            planner,
+            estimates: Estimates::default(),
             column_types: &plan.column_types,
             unordered_joins: HashSet::new(),
             common_tables,
@@ -82,6 +91,7 @@ impl<'a> Context<'a> {
     }
 
     pub fn begin_part(&mut self) {
+        self.estimates = Estimates::default();
         self.table_names.clear();
         self.unordered_joins.clear();
         (self.generated_names, self.part_operators, self.part_subqueries) = (0, 0, 0);
@@ -99,12 +109,17 @@ impl<'a> Context<'a> {
 
     /// Lowers one operator with `work`, unless that exceeds a limit.
     pub fn nested<T>(&mut self, work: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
-        self.operators += 1;
-        self.part_operators += 1;
-        self.depth += 1;
+        self.below(1, work)
+    }
+
+    /// Like [`Context::nested`], for a chain of several operators.
+    pub fn below<T>(&mut self, operators: usize, work: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        self.operators += operators;
+        self.part_operators += operators;
+        self.depth += operators;
         let fits = self.depth <= MAX_DEPTH && self.part_operators <= MAX_PART_OPERATORS && self.has_budget();
         let result = fits.then(|| work(self)).flatten();
-        self.depth -= 1;
+        self.depth -= operators;
         result
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A query is lowered for each execution, so its parameters and `now()` are constants that can prune fragments. Each
 //! largest subtree that the planner has marked and that has a translation becomes a [`Part`]. The row evaluator runs
-//! the operators above the parts.
+//! the operators above the parts. Lowering asks the planner for the order of each group of joins, for their build sides
+//! and for the estimates that distribute the plan.
 //!
 //! Throughout this module, `None` means that something has no translation.
 //!
@@ -19,6 +20,7 @@ mod context;
 mod decimal;
 mod expr;
 mod function;
+mod joins;
 mod jsonb;
 mod jsonb_split;
 mod node;
@@ -40,7 +42,9 @@ pub(crate) use context::{ComputedTables, Inputs};
 pub(crate) use row_aggregate::ignores_order;
 pub use wire::LoweredFunctions;
 
+use crate::read::Estimates;
 use atoll_sql::algebra::{self, ColumnId, Executor, Relation, Subplan};
+use atoll_sql::planner::PartPlanner;
 use context::Context;
 use datafusion::logical_expr::LogicalPlan;
 
@@ -48,6 +52,7 @@ use datafusion::logical_expr::LogicalPlan;
 pub(crate) struct Part<'a> {
     pub(crate) relation: &'a Relation,
     pub(crate) plan: LogicalPlan,
+    pub(crate) estimates: Estimates,
     pub(crate) columns: Vec<PartColumn>,
     /// True if the query reads no table outside this part.
     pub(crate) has_all_scans: bool,
@@ -65,8 +70,13 @@ pub(crate) struct PartColumn {
 
 /// Lowers the subtrees of a physical plan that are marked for the batch executor. `root` is the mark of the whole plan.
 /// A subtree that runs once for each row of another is not lowered by itself.
-pub(crate) fn parts<'a>(plan: &'a algebra::Plan, root: Executor, inputs: Inputs<'_>) -> Vec<Part<'a>> {
-    let mut cx = Context::new(plan, inputs);
+pub(crate) fn parts<'a>(
+    plan: &'a algebra::Plan,
+    root: Executor,
+    planner: PartPlanner<'_>,
+    inputs: Inputs<'_>,
+) -> Vec<Part<'a>> {
+    let mut cx = Context::new(plan, planner, inputs);
     let mut found = Vec::new();
     let mut pending = vec![(&plan.root, root)];
     let all_scans = algebra::scans(&plan.root).len();
@@ -112,5 +122,6 @@ fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
     }
     let plan = node::project(node.plan, exprs)?;
     crate::read::check_complexity(&plan).ok()?;
-    Some(Part { relation, plan, columns, has_all_scans: false, risks_overflow: cx.functions.risks_overflow })
+    let estimates = std::mem::take(&mut cx.estimates);
+    Some(Part { relation, plan, estimates, columns, has_all_scans: false, risks_overflow: cx.functions.risks_overflow })
 }

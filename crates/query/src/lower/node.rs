@@ -6,11 +6,16 @@
 use super::context::Context;
 use super::expr::Scope;
 use super::value::Value;
-use atoll_sql::algebra::{self, ColumnId};
+use crate::read::{RecordId, placement};
+use atoll_sql::algebra::{self, ColumnId, JoinKind};
+use atoll_sql::planner::{HashJoin, Pairing, PartEstimate};
 use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality};
 use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+
+/// The cost of copying a value without a fixed size, relative to that of others.
+const VARIABLE_WIDTH: f64 = 4.0;
 
 #[derive(Clone)]
 pub(super) struct Node {
@@ -21,11 +26,51 @@ pub(super) struct Node {
     pub order: Vec<SortExpr>,
     /// The conditions of a subquery that read columns of the enclosing query. The join of the two applies them.
     pub correlation: Vec<algebra::Expr>,
+    /// The estimate of all rows, before the correlation.
+    pub estimate: PartEstimate,
+    /// The scan, join or aggregate above which the plan has only filters and projections.
+    pub record: Option<RecordId>,
 }
 
 impl Node {
-    pub fn new(plan: LogicalPlan, columns: impl IntoIterator<Item = (ColumnId, Value)>) -> Node {
-        Node { plan: Arc::new(plan), columns: columns.into_iter().collect(), order: vec![], correlation: vec![] }
+    pub fn new(
+        plan: LogicalPlan,
+        columns: impl IntoIterator<Item = (ColumnId, Value)>,
+        estimate: PartEstimate,
+    ) -> Node {
+        let columns = columns.into_iter().collect();
+        Node { plan: Arc::new(plan), columns, order: vec![], correlation: vec![], estimate, record: None }
+    }
+
+    /// Sets the estimate after a filter.
+    pub fn set_filtered(&mut self, cx: &mut Context<'_>, estimate: PartEstimate) {
+        self.estimate = estimate;
+        if let Some(record) = self.record {
+            cx.estimates.set_filtered(record, estimate);
+        }
+    }
+
+    /// Like [`Node::set_filtered`], for a known number of rows.
+    pub fn set_filtered_rows(&mut self, cx: &mut Context<'_>, rows: f64) {
+        let mut estimate = self.estimate;
+        estimate.rows = rows.max(1.0);
+        self.set_filtered(cx, estimate);
+    }
+
+    /// Sets the estimate after an operator that the keys of a join cannot pass.
+    pub fn set_computed(&mut self, rows: f64) {
+        self.estimate = PartEstimate::computed(rows, self.estimate.cost);
+        self.record = None;
+    }
+
+    /// Returns the estimate with the width and the place of the rows, on which the cost of a join depends.
+    pub fn join_input(&self, cx: &Context<'_>) -> PartEstimate {
+        let width = |value: &Value| if value.form().arrow().is_primitive() { 1.0 } else { VARIABLE_WIDTH };
+        let place = cx.inputs.reads_remote_site.then(|| placement::place(&self.plan, cx.inputs.cluster)).flatten();
+        let mut estimate = self.estimate;
+        estimate.width = self.columns.values().map(width).sum();
+        estimate.place = place.unwrap_or(estimate.place);
+        estimate
     }
 
     pub fn scope<'a>(&'a self, cx: &'a Context<'_>) -> Scope<'a> {
@@ -77,12 +122,53 @@ impl Node {
     }
 
     /// Joins with `right`, on its correlation and further conditions. The rows keep their order.
-    pub fn join(&mut self, cx: &Context<'_>, kind: JoinType, right: Node, on: Vec<algebra::Expr>) -> Option<()> {
+    pub fn join(&mut self, cx: &mut Context<'_>, kind: JoinType, right: Node, on: Vec<algebra::Expr>) -> Option<()> {
+        let plan = self.plan_join(cx, kind, &right, &on);
+        self.join_as(cx, kind, right, on, plan)
+    }
+
+    /// Chooses the build side of a join that the planner has not ordered.
+    pub fn plan_join(&self, cx: &Context<'_>, kind: JoinType, right: &Node, on: &[algebra::Expr]) -> HashJoin {
+        let conditions: Vec<&algebra::Expr> = right.correlation.iter().chain(on).collect();
+        let (kind, is_test) = match kind {
+            JoinType::Inner => (JoinKind::Inner, false),
+            JoinType::Left => (JoinKind::Left, false),
+            JoinType::Right => (JoinKind::Right, false),
+            JoinType::Full => (JoinKind::Full, false),
+            JoinType::LeftSemi => (JoinKind::Inner, true),
+            _ => (JoinKind::Left, true),
+        };
+        let planner = &cx.planner;
+        let keys = planner.keys(&conditions, &|column| right.columns.contains_key(&column));
+        let joined_rows = || planner.estimator.join_rows(kind, self.estimate.rows, right.estimate.rows, &conditions);
+        let rows = if is_test { self.estimate.rows } else { joined_rows() };
+        planner.join(self.join_input(cx), right.join_input(cx), Pairing { kind, is_test, keys, rows })
+    }
+
+    /// Like [`Node::join`], with a given build side and estimate.
+    pub fn join_as(
+        &mut self,
+        cx: &mut Context<'_>,
+        kind: JoinType,
+        right: Node,
+        on: Vec<algebra::Expr>,
+        plan: HashJoin,
+    ) -> Option<()> {
         let mut columns = self.columns.clone();
-        columns.extend(right.columns);
-        let on = [right.correlation, on].concat();
+        columns.extend(right.columns.clone());
+        let has_condition = !right.correlation.is_empty() || !on.is_empty();
+        let on = algebra::Expr::conjunction([right.correlation.clone(), on].concat());
         let scope = Scope::new(&columns, &cx.functions);
-        let filter = if on.is_empty() { None } else { Some(scope.condition(&algebra::Expr::conjunction(on))?) };
+        let filter = if has_condition { Some(scope.condition(&on)?) } else { None };
+        let build = if plan.builds_right { &right } else { &*self };
+        let is_built = |column: ColumnId| build.columns.contains_key(&column);
+        let mut conditions = Vec::new();
+        for condition in on.conjuncts().into_iter().filter(|own| !self.covers(own) && !right.covers(own)) {
+            let matched_share = cx.planner.estimator.match_share(&[condition], &is_built, build.estimate.rows);
+            conditions.push((scope.condition(condition)?, matched_share));
+        }
+        self.record = Some(cx.estimates.add_join(plan, [self.estimate.rows, right.estimate.rows], &conditions));
+        self.estimate = plan.estimate;
         self.plan = Arc::new(LogicalPlan::Join(join(self.plan.clone(), kind, right.plan, filter)?));
         if !matches!(kind, JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark) {
             self.columns = columns;

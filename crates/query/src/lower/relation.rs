@@ -3,14 +3,16 @@
 //! Invariant: a correlated condition moves up only through operators that treat each row by itself, and through
 //! a limit that has become a window over its keys.
 
+use super::aggregate::Grouping;
 use super::context::Context;
 use super::node::{self, Node, built};
 use super::unify;
 use super::value::Value;
-use super::{aggregate, row_aggregate, set_function, source, subquery, window};
+use super::{aggregate, joins, row_aggregate, set_function, source, subquery, window};
 use crate::read::guards;
 use atoll_sql::algebra::{self, ColumnId, CommonTableId, JoinKind, Relation, SetOperation, SetOperator, SortKey};
 use atoll_sql::catalog::TypeId;
+use atoll_sql::planner::{HashJoin, JoinGraph, PartEstimate};
 use atoll_sql::types::Datum;
 use datafusion::common::JoinType;
 use datafusion::logical_expr::{Limit, LogicalPlan, SortExpr, Union, lit};
@@ -32,6 +34,9 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
     match relation {
         Relation::Scan(scan) => source::scan(cx, scan),
         Relation::Project(input, _) | Relation::With(input, _) => lower(cx, input),
+        Relation::Filter(..) | Relation::Join(_) if let Some(graph) = JoinGraph::of(&cx.planner, relation) => {
+            joins::lower(cx, &graph)
+        }
         Relation::Filter(input, condition) => lower(cx, input).and_then(|node| filter(cx, node, &cx.fold(condition))),
         Relation::Map(input, columns) => {
             let mut node = lower(cx, input)?;
@@ -104,12 +109,14 @@ pub(super) fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::
     }
     restrict(cx, &mut node, plain)?;
     for mut condition in nested {
+        let rows = node.estimate.rows * cx.planner.estimator.selectivity(&[&condition]);
         if subquery::is_semijoin(&condition) {
             subquery::semijoin(cx, &mut node, &condition)?;
         } else {
             subquery::replace_all(cx, &mut node, &mut condition, true)?;
             restrict(cx, &mut node, vec![condition])?;
         }
+        node.set_filtered_rows(cx, rows);
     }
     if !guarded.is_empty() {
         node.filter(guards::fence())?;
@@ -119,10 +126,16 @@ pub(super) fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::
 }
 
 /// Applies conditions without subqueries. Those that read an enclosing query are left to the join with it.
-fn restrict(cx: &Context<'_>, node: &mut Node, conditions: Vec<algebra::Expr>) -> Option<()> {
+fn restrict(cx: &mut Context<'_>, node: &mut Node, conditions: Vec<algebra::Expr>) -> Option<()> {
     let (own, correlated): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|condition| node.covers(condition));
     node.correlation.extend(correlated);
-    if own.is_empty() { Some(()) } else { node.filter(node.scope(cx).condition(&algebra::Expr::conjunction(own))?) }
+    if own.is_empty() {
+        return Some(());
+    }
+    let condition = algebra::Expr::conjunction(own);
+    let estimate = cx.planner.filter(node.estimate, &[&condition]);
+    node.set_filtered(cx, estimate);
+    node.filter(node.scope(cx).condition(&condition)?)
 }
 
 fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
@@ -144,19 +157,41 @@ fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
         // Programs expect the first rows of each group together, and in their order.
         node.order.append(&mut right.order);
     }
-    if kind != JoinType::Inner {
-        // DataFusion takes a join without a condition for a cross join.
-        return node.join(cx, kind, right, vec![condition]).map(|()| node);
-    }
+    join_nodes(cx, kind, [node, right], condition, None)
+}
+
+/// Joins two nodes on a folded condition. `plan` is present if the planner has ordered the join.
+pub(super) fn join_nodes(
+    cx: &mut Context<'_>,
+    kind: JoinType,
+    [mut node, mut right]: [Node; 2],
+    condition: algebra::Expr,
+    plan: Option<HashJoin>,
+) -> Option<Node> {
+    // DataFusion takes an outer join without a condition for a cross join.
+    let (own, rest) = if kind == JoinType::Inner {
+        split_condition(&node, &mut right, &condition)
+    } else {
+        (vec![condition], vec![])
+    };
+    let plan = plan.unwrap_or_else(|| node.plan_join(cx, kind, &right, &own));
+    node.join_as(cx, kind, right, own, plan)?;
+    filter(cx, node, &algebra::Expr::conjunction(rest))
+}
+
+/// Returns the conjuncts that an inner join tests itself, and those that must follow it.
+fn split_condition(
+    node: &Node,
+    right: &mut Node,
+    condition: &algebra::Expr,
+) -> (Vec<algebra::Expr>, Vec<algebra::Expr>) {
     let mut conditions = std::mem::take(&mut right.correlation);
     conditions.extend(condition.conjuncts().into_iter().cloned());
     let is_own = |condition: &algebra::Expr| {
         let is_outer = |column| !node.columns.contains_key(&column) && !right.columns.contains_key(&column);
         !subquery::occurs_in(condition) && !condition.is_volatile() && !condition.reads(is_outer)
     };
-    let (own, rest) = conditions.into_iter().partition(is_own);
-    node.join(cx, kind, right, own)?;
-    filter(cx, node, &algebra::Expr::conjunction(rest))
+    conditions.into_iter().partition(is_own)
 }
 
 fn limit(cx: &mut Context<'_>, input: &algebra::Subplan, limit: &algebra::Limit) -> Option<Node> {
@@ -175,7 +210,9 @@ fn limit(cx: &mut Context<'_>, input: &algebra::Subplan, limit: &algebra::Limit)
         // Programs write OFFSET 0 to keep conditions out of a subquery.
         return node.filter(guards::fence()).map(|()| node);
     }
-    let node = node.sorted();
+    let mut node = node.sorted();
+    let rows = node.estimate.rows - skip.unwrap_or(0) as f64;
+    node.set_computed(fetch.map_or(rows, |fetch| rows.min(fetch as f64)));
     // The optimizer adds the two.
     skip.unwrap_or(0).checked_add(fetch.unwrap_or(0)).filter(|_| limit.ties.is_empty())?;
     let [skip, fetch] = [skip, fetch].map(|rows| rows.map(|rows| Box::new(lit(rows))));
@@ -206,8 +243,9 @@ fn intersect_or_except(cx: &mut Context<'_>, mut inputs: Vec<Node>, operation: &
     let node = union(cx, inputs, &[operation.columns.as_slice(), &[is_left]].concat())?;
     let keys = operation.columns.iter().map(|id| (*id, node.columns[id].clone())).collect();
     let call = |name| aggregate::plain_call(name, vec![algebra::Expr::column(is_left, TypeId::BOOL)]);
-    let mut node =
-        aggregate::group(cx, node, keys, &[(any_left, call("bool_or")?), (all_left, call("bool_and")?)], Vec::new())?;
+    let calls = [(any_left, call("bool_or")?), (all_left, call("bool_and")?)];
+    let groups = cx.planner.estimator.column_groups(&operation.columns, node.estimate.rows);
+    let mut node = aggregate::group(cx, node, Grouping { keys, groups }, &calls, Vec::new())?;
     let [any, all] = [any_left, all_left].map(|id| node.columns[&id].expr.clone());
     node.filter(if operation.operator == SetOperator::Intersect { any.and(!all) } else { all }).map(|()| node)
 }
@@ -232,8 +270,11 @@ pub(super) fn union(cx: &mut Context<'_>, inputs: Vec<Node>, ids: &[ColumnId]) -
             output.extend(value.exprs().zip(&names).map(|(expr, name)| expr.clone().alias(name)));
         }
     }
+    let rows = inputs.iter().map(|input| input.estimate.rows).sum();
+    let cost = inputs.iter().map(|input| input.estimate.cost).sum();
     let plans = inputs.into_iter().zip(outputs).map(|(input, exprs)| node::project(input.plan, exprs).map(Arc::new));
-    Some(Node::new(LogicalPlan::Union(built(Union::try_new(plans.collect::<Option<_>>()?))?), columns))
+    let plan = LogicalPlan::Union(built(Union::try_new(plans.collect::<Option<_>>()?))?);
+    Some(Node::new(plan, columns, PartEstimate::computed(rows, cost).taking_keys()))
 }
 
 /// Gives the columns of a lowered relation other IDs, by position.

@@ -19,6 +19,7 @@ use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, Table
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::JsonbKernel;
 use atoll_sql::functions::{Call, Implementation, Rows};
+use atoll_sql::planner::PartEstimate;
 use atoll_sql::types::{Datum, Type};
 use datafusion::arrow::array::{ArrayRef, LargeListArray};
 use datafusion::arrow::buffer::OffsetBuffer;
@@ -115,11 +116,13 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
         lists.push(list.try_as_col()?.clone());
         columns.push((*id, Value::new(list, element.ty, element.form)));
     }
+    let rows = node.estimate.rows * cx.planner.estimator.rows(&join.right);
+    let estimate = PartEstimate::computed(rows, node.estimate.cost);
     let input = node::project(node.plan, outputs)?;
     let options = UnnestOptions::new().with_preserve_nulls(false);
     let unnest = built(Unnest::try_new(Arc::new(input), lists, options))?;
     conditions.push(join.condition.clone());
-    Some((Node::new(LogicalPlan::Unnest(unnest), columns), algebra::Expr::conjunction(conditions)))
+    Some((Node::new(LogicalPlan::Unnest(unnest), columns, estimate), algebra::Expr::conjunction(conditions)))
 }
 
 /// Returns the results of a call as one list for each row.

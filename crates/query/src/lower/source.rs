@@ -15,6 +15,7 @@ use atoll_model::{Result, SqlType};
 use atoll_sql::algebra::{self, ColumnId, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
+use atoll_sql::planner::PartEstimate;
 use atoll_sql::types::Datum;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
@@ -61,13 +62,22 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
         let id = Primitive::RowId(types).call(columns);
         values.push((scan.row_id, Value::new(id, TypeId::BYTEA, Form::Stored(SqlType::Bytea))));
     }
-    let mut node = leaf(name, Arc::new(AtollTable::new(table.clone(), fragment)), Some(read.into_iter().collect()))?;
+    let provider = Arc::new(AtollTable::new(table.clone(), fragment));
+    let estimate = cx.planner.scan(scan);
+    let mut node = leaf(cx, name, provider, Some(read.into_iter().collect()), estimate)?;
     node.define(cx, values).map(|()| node)
 }
 
-fn leaf(name: TableReference, provider: Arc<dyn TableProvider>, projection: Option<Vec<usize>>) -> Option<Node> {
+fn leaf(
+    cx: &mut Context<'_>,
+    name: TableReference,
+    provider: Arc<dyn TableProvider>,
+    projection: Option<Vec<usize>>,
+    estimate: PartEstimate,
+) -> Option<Node> {
+    let record = Some(cx.estimates.add_scan(name.clone(), estimate));
     let scan = LogicalPlanBuilder::scan(name, provider_as_source(provider), projection);
-    Some(Node::new(built(scan.and_then(LogicalPlanBuilder::build))?, []))
+    Some(Node { record, ..Node::new(built(scan.and_then(LogicalPlanBuilder::build))?, [], estimate) })
 }
 
 /// Returns true if a relation reads no table and holds no rows. It gains nothing from batches, and keeps its order in
@@ -126,11 +136,14 @@ pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Nod
         parameters: cx.inputs.parameters.clone(),
         environment: cx.inputs.environment.clone(),
     };
-    let provider: Arc<dyn TableProvider> = match rows.only_batch() {
+    let batch = rows.only_batch();
+    let expected_rows = || cx.planner.estimator.rows(relation).max(MAX_BATCH_ROWS as f64);
+    let count = batch.as_ref().map_or_else(expected_rows, |batch| batch.num_rows() as f64);
+    let provider: Arc<dyn TableProvider> = match batch {
         Some(batch) => Arc::new(built(MemTable::try_new(schema, vec![vec![batch]]))?),
         None => Arc::new(built(StreamingTable::try_new(schema, vec![Arc::new(rows)]))?),
     };
-    leaf_with_columns(cx.table_name("rows"), provider, &ids, codecs)
+    leaf_with_columns(cx, "rows", provider, count, &ids, codecs)
 }
 
 /// Lowers a scan of one of the [`ComputedTables`](super::ComputedTables).
@@ -142,7 +155,7 @@ pub(super) fn computed(cx: &mut Context<'_>, table: &algebra::CommonTable, ids: 
     let slice = |start: usize| batch.slice(start, MAX_BATCH_ROWS.min(batch.num_rows() - start));
     let provider =
         built(MemTable::try_new(schema, vec![(0..batch.num_rows()).step_by(MAX_BATCH_ROWS).map(slice).collect()]))?;
-    leaf_with_columns(cx.table_name(table.name.as_str()), Arc::new(provider), ids, codecs)
+    leaf_with_columns(cx, table.name.as_str(), Arc::new(provider), batch.num_rows() as f64, ids, codecs)
 }
 
 /// Chooses the arrays for columns that the evaluator computes. Any `names` follow the generated ones, for EXPLAIN.
@@ -161,12 +174,15 @@ fn layout(
 }
 
 fn leaf_with_columns(
-    name: String,
+    cx: &mut Context<'_>,
+    name: &str,
     provider: Arc<dyn TableProvider>,
+    rows: f64,
     ids: &[ColumnId],
     codecs: Vec<Codec>,
 ) -> Option<Node> {
-    let node = leaf(TableReference::bare(name), provider, None)?;
+    let name = TableReference::bare(cx.table_name(name));
+    let node = leaf(cx, name, provider, None, PartEstimate::computed(rows, 0.0))?;
     let columns = node.plan.schema().columns().into_iter().map(Expr::Column);
     let values = columns.zip(codecs).map(|(column, codec)| Value::new(column, codec.ty, codec.form));
     Some(Node { columns: ids.iter().copied().zip(values).collect(), ..node })

@@ -5,7 +5,9 @@
 //!
 //! Invariant: the join for a value returns each row of the enclosing query exactly once.
 
+use super::aggregate::Grouping;
 use super::context::Context;
+use super::expr::Scope;
 use super::node::{self, Node};
 use super::primitive::Primitive;
 use super::value::{Value, case};
@@ -56,6 +58,7 @@ pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebr
         {
             let join = node::join(node.plan.clone(), kind, rows.plan, None)?;
             node.plan = Arc::new(LogicalPlan::Join(Join { on: vec![(*left, *right)], null_aware: true, ..join }));
+            node.set_computed(node.estimate.rows);
             Some(())
         }
         _ => node.join(cx, kind, rows, vec![test.test(Test::False).negated()]),
@@ -73,7 +76,7 @@ fn extremes(cx: &mut Context<'_>, rows: &Node, subquery: &Subquery) -> Option<No
     aggregate::group(
         cx,
         rows.clone(),
-        is_null,
+        Grouping { keys: is_null, groups: 2.0 },
         &[(column, aggregate::plain_call(name, vec![inner.clone()])?)],
         Vec::new(),
     )
@@ -110,10 +113,11 @@ fn below_select_list(mut relation: &Relation) -> (&Relation, Vec<&SelectList>) {
 
 /// Lowers the comparison of ANY or ALL, and returns whether it can be NULL.
 fn lower_test(cx: &Context<'_>, node: &Node, rows: &Node, test: &algebra::Expr) -> Option<(Expr, bool)> {
-    let mut both = node.clone();
-    both.join(cx, JoinType::Inner, rows.clone(), vec![])?;
-    let test = both.scope(cx).condition(test)?;
-    let is_nullable = test.nullable(both.plan.schema()).ok()?;
+    let mut columns = node.columns.clone();
+    columns.extend(rows.columns.clone());
+    let test = Scope::new(&columns, &cx.functions).condition(test)?;
+    let both = node::join(node.plan.clone(), JoinType::Inner, rows.plan.clone(), None)?;
+    let is_nullable = test.nullable(&*both.schema).ok()?;
     Some((test, is_nullable))
 }
 
@@ -213,13 +217,15 @@ fn join_groups(
     calls: &[(ColumnId, AggregateCall)],
     carried: Vec<(ColumnId, Value)>,
 ) -> Option<()> {
-    let keys = correlation_keys(cx, &mut rows)?;
+    let grouping = correlation_keys(cx, &mut rows)?;
     let on = std::mem::take(&mut rows.correlation);
-    let groups = aggregate::group(cx, rows, keys, calls, carried)?;
+    let groups = aggregate::group(cx, rows, grouping, calls, carried)?;
     if on.is_empty() {
         return node.join(cx, JoinType::Inner, groups, on);
     }
+    let outer_rows = node.estimate.rows;
     node.join(cx, JoinType::Left, groups, on)?;
+    node.set_filtered_rows(cx, outer_rows);
     let or_zero = |count: Expr| case(&[count.clone().is_null()], [lit(0_i64), count]);
     let counts = calls.iter().filter(|(_, call)| call.call.function.name == "count");
     let counts = counts.map(|(id, _)| (*id, node.columns[id].clone().map(or_zero))).collect();
@@ -228,9 +234,10 @@ fn join_groups(
 
 /// Returns the values that a subquery equates with its enclosing query. New columns replace them in its conditions, and
 /// the caller must define those. Returns `None` if another kind of condition reads both queries.
-pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<Vec<(ColumnId, Value)>> {
+pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<Grouping> {
     let mut on = std::mem::take(&mut rows.correlation);
     let mut keys = Vec::new();
+    let mut replaced = Vec::new();
     let reads_rows = |expr: &algebra::Expr| expr.reads(|column| rows.columns.contains_key(&column));
     for condition in on.iter_mut().filter(|condition| reads_rows(condition)) {
         let (left, _) = condition.as_equality().filter(|(left, right)| reads_rows(left) != reads_rows(right))?;
@@ -239,10 +246,13 @@ pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<
         let key = &mut call.arguments[side];
         let column = cx.new_column();
         keys.push((column, rows.scope(cx).value(key)?));
-        *key = algebra::Expr::column(column, key.ty.clone());
+        let copy = algebra::Expr::column(column, key.ty.clone());
+        cx.planner.estimator.define_copy(column, key);
+        replaced.push(std::mem::replace(key, copy));
     }
     rows.correlation = on;
-    Some(keys)
+    let groups = cx.planner.estimator.groups(&replaced.iter().collect::<Vec<_>>(), rows.estimate.rows);
+    Some(Grouping { keys, groups })
 }
 
 /// Returns true if the planner would rather read each table of a correlated relation once than look its rows up.

@@ -42,6 +42,7 @@ impl Calls {
     fn apply(self, node: &mut Node) -> Option<()> {
         if !self.outputs.is_empty() {
             node.plan = Arc::new(LogicalPlan::Window(built(Window::try_new(self.outputs, node.plan.clone()))?));
+            node.set_computed(node.estimate.rows);
         }
         Some(())
     }
@@ -62,20 +63,22 @@ pub(super) fn lower(cx: &mut Context<'_>, mut node: Node, window: &algebra::Wind
     node.define(cx, results).map(|()| node)
 }
 
-/// Keeps the first row of each partition, in the node's order.
-pub(super) fn first_rows(cx: &mut Context<'_>, mut node: Node, partition: Vec<Expr>) -> Option<Node> {
+/// Keeps the first row of each of about `groups` partitions, in the node's order.
+pub(super) fn first_rows(cx: &mut Context<'_>, mut node: Node, partition: Vec<Expr>, groups: f64) -> Option<Node> {
     let number = number_rows(cx, &mut node, partition)?;
+    node.set_computed(groups);
     node.filter(number.eq(lit(1_u64))).map(|()| node)
 }
 
 /// Applies the OFFSET and LIMIT of a sorted subquery to the rows that each row of the enclosing query matches.
 pub(super) fn correlated_limit(cx: &mut Context<'_>, mut node: Node, skip: u64, fetch: u64) -> Option<Node> {
     (!node.order.is_empty()).then_some(())?;
-    let keys = subquery::correlation_keys(cx, &mut node)?;
+    let aggregate::Grouping { keys, groups } = subquery::correlation_keys(cx, &mut node)?;
     node.define(cx, keys.clone())?;
     let values: Vec<Value> = keys.iter().map(|(id, _)| node.columns[id].clone()).collect();
     let partition = node.keys(cx, &values)?;
     let number = number_rows(cx, &mut node, partition.clone())?;
+    node.set_computed(node.estimate.rows.min(groups * fetch as f64));
     node.filter(number.clone().lt_eq(lit(skip + fetch)))?;
     if skip > 0 {
         node.filter(number.clone().gt(lit(skip)))?;

@@ -4,11 +4,11 @@
 //! with the fragments that the query needs, bound to that transaction.
 
 use super::error::map_error;
+use super::estimates::{Estimates, OperatorEstimates, put_build_sides_first};
 use super::exchange::runtime::Execution;
 use super::exchange::{DistributionMode, Distributor, Policy};
 use super::interrupt::{self, Interrupt};
 use super::localize::{self, LocalizedPlan};
-use super::optimizer::{self, OperatorEstimates, SampleUse, Tables};
 use super::workspace::Workspace;
 use super::{guards, operators, row_spill, rules, speculation};
 use atoll_model::Result;
@@ -34,7 +34,7 @@ pub struct Engine {
 pub(crate) struct PhysicalPlan {
     pub(super) localized: Arc<LocalizedPlan>,
     pub(super) operators: Arc<dyn ExecutionPlan>,
-    /// Empty unless [`Engine::add_estimates`] was called.
+    /// Empty unless [`PhysicalPlan::add_estimates`] was called.
     pub(super) estimates: OperatorEstimates,
     /// The stages below `operators`, if the plan is distributed.
     pub(super) execution: Option<Arc<Execution>>,
@@ -46,6 +46,11 @@ impl PhysicalPlan {
     /// Returns the number of fragments that remain after reduction.
     pub(crate) fn fragments(&self) -> usize {
         self.localized.reductions.iter().map(|reduction| reduction.kept.len()).sum()
+    }
+
+    /// Assigns the planner's estimates to the operators, for EXPLAIN.
+    pub(crate) fn add_estimates(&mut self) {
+        self.estimates = OperatorEstimates::new(&self.localized.plan, &self.operators, &self.localized.estimates);
     }
 }
 
@@ -62,42 +67,24 @@ impl Engine {
 
     /// Optimizes a part of a query that `lower` has translated.
     pub(crate) fn optimize(&self, plan: LogicalPlan, interrupt: &Interrupt) -> Result<LogicalPlan> {
-        let optimizer = Optimizer::with_rules(interrupt::interruptible_rules(rules::all(), interrupt));
+        let optimizer = Optimizer::with_rules(interrupt::interruptible_rules(rules::for_parts(), interrupt));
         optimizer.optimize(plan, &*self.workspace.state, |_, _| {}).map_err(map_error)
     }
 
-    /// Orders the joins of an optimized plan, and chooses their build sides.
-    pub(crate) async fn order_joins(
-        &self,
-        plan: LogicalPlan,
-        mode: DistributionMode,
-        sample_use: SampleUse,
-    ) -> Result<LogicalPlan> {
-        if !optimizer::has_join(&plan) {
-            return Ok(plan);
-        }
-        // Lookups by unique key come first whatever the statistics say, so one further scan leaves no choice.
-        let mut tables = Tables::load(&*self.cluster, &plan, sample_use, 2).await;
-        tables.are_distributable = mode != DistributionMode::Off
-            && self.workspace.tasks.is_some()
-            && optimizer::has_only_shareable_scans(&plan, &self.cluster.catalog());
-        optimizer::order_joins(&plan, tables).map_err(map_error)
-    }
-
-    /// Estimates the rows of a plan's operators, for EXPLAIN.
-    pub(crate) async fn add_estimates(&self, plan: &mut PhysicalPlan, sample_use: SampleUse) {
-        let tables = self.statistics(plan.localized.without_pushdown(), sample_use).await;
-        plan.estimates = OperatorEstimates::new(&plan.localized.plan, &plan.operators, tables);
-    }
-
-    /// Loads the statistics of all scans of a plan, other than lookups by unique key.
-    pub(super) async fn statistics(&self, plan: &LogicalPlan, sample_use: SampleUse) -> Tables<'_> {
-        Tables::load(&*self.cluster, plan, sample_use, 1).await
+    /// Returns true if a join can run on the nodes of embedded tables.
+    pub(crate) fn can_distribute(&self, mode: DistributionMode) -> bool {
+        mode != DistributionMode::Off && self.workspace.tasks.is_some()
     }
 
     /// Localizes an optimized plan, and chooses the sites that it reads.
-    pub(crate) fn localize(&self, plan: LogicalPlan, txn: &Arc<dyn Transaction>) -> Result<LocalizedPlan> {
-        guards::remove_markers(plan).and_then(|plan| localize::localize(plan, &self.cluster, txn)).map_err(map_error)
+    pub(crate) fn localize(
+        &self,
+        plan: LogicalPlan,
+        estimates: Estimates,
+        txn: &Arc<dyn Transaction>,
+    ) -> Result<LocalizedPlan> {
+        let plan = guards::remove_markers(plan).and_then(|plan| put_build_sides_first(plan, &estimates));
+        plan.and_then(|plan| localize::localize(plan, estimates, &self.cluster, txn)).map_err(map_error)
     }
 
     /// Plans the operators of a localized plan on this node.
@@ -123,13 +110,12 @@ impl Engine {
         localized: LocalizedPlan,
         txn: &Arc<dyn Transaction>,
         mode: DistributionMode,
-        sample_use: SampleUse,
         interrupt: &Interrupt,
     ) -> Result<PhysicalPlan> {
         let Engine { cluster, workspace } = self;
         if let Some(tasks) = workspace.tasks.as_ref().filter(|_| mode != DistributionMode::Off) {
             let policy = Policy { mode, session: tasks.links.node, functions: tasks.functions };
-            let distributor = Distributor { cluster, workspace, txn, policy, sample_use, interrupt };
+            let distributor = Distributor { cluster, workspace, txn, policy, interrupt };
             if let Some(distributed) = distributor.distribute(&localized).boxed().await? {
                 let fallback = Some(localized.without_pushdown().clone());
                 return Ok(PhysicalPlan {

@@ -5,6 +5,7 @@
 //! fragmentation is complete and disjoint. A fragment is pruned only if none of its rows can satisfy the scan's
 //! predicates (see [`super::predicate`]). Those predicates are evaluated again above the scan.
 
+use super::estimates::Estimates;
 use super::table::{Binding, table_of};
 use super::{join, partition_wise, rewriting, sites};
 use crate::explain::TableFragments;
@@ -56,6 +57,8 @@ pub(crate) struct LocalizedPlan {
     pub(crate) fallback: Option<LogicalPlan>,
     /// The reduction of each scan.
     pub(crate) reductions: Vec<Reduction>,
+    /// The planner's estimates for both plans.
+    pub(super) estimates: Estimates,
     /// The database for which the plan's spill files count.
     pub(super) database: Subject,
 }
@@ -73,6 +76,7 @@ impl LocalizedPlan {
 /// Fails only if the plan cannot be rebuilt.
 pub(crate) fn localize(
     plan: LogicalPlan,
+    estimates: Estimates,
     cluster: &Arc<dyn Cluster>,
     txn: &Arc<dyn Transaction>,
 ) -> Result<LocalizedPlan> {
@@ -113,11 +117,12 @@ pub(crate) fn localize(
         scan.source = provider_as_source(Arc::new(bound));
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })?;
-    Ok(match push_down(&plan.data, cluster, txn)? {
+    let (plan, fallback) = match push_down(&plan.data, cluster, txn)? {
         // The fallback plan has no pushdown. It still works for every site, because all sites support plain scans.
-        Some(pushed_down) => LocalizedPlan { plan: pushed_down, fallback: Some(plan.data), reductions, database },
-        None => LocalizedPlan { plan: plan.data, fallback: None, reductions, database },
-    })
+        Some(pushed_down) => (pushed_down, Some(plan.data)),
+        None => (plan.data, None),
+    };
+    Ok(LocalizedPlan { plan, fallback, reductions, estimates, database })
 }
 
 /// Splits the joins of co-located tables by fragment, and pushes operators down to sites. Returns `None` if the plan

@@ -4,7 +4,7 @@
 //! qualify, because an external database can be written without going through Atoll.
 
 use super::per_fragment_aggregate::PerFragmentAggregate;
-use super::{Engine, Interrupt, map_error};
+use super::{Engine, Estimates, Interrupt, map_error};
 use crate::access::Identity;
 use crate::cache::Cache;
 use atoll_model::{Result, SiteId, Table};
@@ -97,7 +97,7 @@ impl PartialAggregateCache {
                 continue;
             }
             let plan = aggregate.partial_for_fragment(fragment_index).map_err(map_error)?;
-            let localized = cx.engine.localize(plan, cx.txn)?;
+            let localized = cx.engine.localize(plan, Estimates::default(), cx.txn)?;
             let mut stream = cx.engine.start(&cx.engine.plan(localized, cx.interrupt).await?);
             let mut batches = vec![];
             let mut bytes = ENTRY_OVERHEAD_BYTES;

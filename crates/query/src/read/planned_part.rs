@@ -4,10 +4,10 @@
 
 use super::FunctionCodec;
 use super::describe::{Names, Naming, anchors, operators};
-use super::engine::{Engine, PhysicalPlan};
+use super::engine::PhysicalPlan;
+use super::estimates::Estimates;
 use super::exchange::runtime::{QueryTasks, StageProfile};
 use super::explain::{collect_site_reads, collect_task_reads};
-use super::optimizer::{SampleUse, Tables};
 use crate::explain::{Input, Kind, Node, Property, Reads, Tree};
 use atoll_model::Result;
 use futures::FutureExt;
@@ -22,7 +22,6 @@ pub(crate) struct DescribeOptions {
     /// True if tasks with the same operators are shown once, each as one loop.
     pub combines_tasks: bool,
     pub functions: &'static dyn FunctionCodec,
-    pub sample_use: SampleUse,
 }
 
 /// A plan that can still be described after it has run.
@@ -40,7 +39,6 @@ impl PlannedPart {
     /// Returns the top node and the names of its columns. The nodes below it are added to `tree`.
     pub(crate) async fn describe(
         &self,
-        engine: &Engine,
         options: DescribeOptions,
         tree: &mut Tree,
         reads: &mut Reads,
@@ -51,7 +49,7 @@ impl PlannedPart {
             Some(tasks) => tasks.profile(Some(&naming)).boxed().await?,
             None => Vec::new(),
         };
-        let tables = engine.statistics(plan.localized.without_pushdown(), options.sample_use).boxed().await;
+        let estimates = &plan.localized.estimates;
         let names = Names { naming: &naming, functions: options.functions };
         for reduction in &plan.localized.reductions {
             reads.tables.push(reduction.fragments(names.filters(&reduction.scan).into_iter()));
@@ -59,10 +57,10 @@ impl PlannedPart {
         collect_task_reads(&stages, &mut reads.sites);
         collect_site_reads(&plan.operators, &mut reads.sites);
         let (mut own, columns) = operators(&plan.operators, &plan.localized.plan, names);
-        anchors::estimate(&mut own, &plan.localized.plan, tables);
+        anchors::estimate(&mut own, &plan.localized.plan, estimates);
         let tasks = self.tasks.as_deref();
         let combines_tasks = options.combines_tasks;
-        Ok((Assembler { tree, stages, tasks, tables, combines_tasks }.add(own), columns))
+        Ok((Assembler { tree, stages, tasks, estimates, combines_tasks }.add(own), columns))
     }
 
     /// Names the columns of the stages. Each stage reads only earlier ones.
@@ -83,7 +81,7 @@ struct Assembler<'a> {
     tree: &'a mut Tree,
     stages: Vec<StageProfile>,
     tasks: Option<&'a QueryTasks>,
-    tables: Tables<'a>,
+    estimates: &'a Estimates,
     combines_tasks: bool,
 }
 
@@ -114,7 +112,7 @@ impl Assembler<'_> {
         let mut groups: Vec<(Vec<String>, Tree)> = Vec::new();
         for (mut task, _) in std::mem::take(&mut profile.tasks) {
             if let Some(logical) = tasks.logical_plans.get(&(stage, task.node)) {
-                anchors::estimate(&mut task.tree, logical, self.tables);
+                anchors::estimate(&mut task.tree, logical, self.estimates);
             }
             match groups.iter_mut().find(|(_, own)| self.combines_tasks && have_same_shape(own, &task.tree)) {
                 Some((nodes, tree)) => {

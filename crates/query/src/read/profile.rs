@@ -2,8 +2,8 @@
 //!
 //! Invariant: a list of operators is a tree in preorder.
 
+use super::estimates::OperatorEstimates;
 use super::operator_profile::OperatorProfile;
-use super::optimizer::OperatorEstimates;
 use super::properties::InputExec;
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;

@@ -12,17 +12,30 @@ use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
 
+type Rule = Arc<dyn OptimizerRule + Send + Sync>;
+
 /// Returns the rules for lowered plans, which have no subqueries and whose constants are folded. The simplifier is left
 /// out, because several of its rewrites ignore NULL or evaluate a guarded expression.
-pub(super) fn all() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
+pub(super) fn for_parts() -> Vec<Rule> {
+    all(None)
+}
+
+/// Returns the rules for the queries of other nodes. Their tables are in the order that the planner there has chosen,
+/// but one that has no key to those before it must wait for a later one.
+pub(super) fn for_site_queries() -> Vec<Rule> {
+    all(Some(Arc::new(datafusion::optimizer::eliminate_cross_join::EliminateCrossJoin::new())))
+}
+
+fn all(for_joins: Option<Rule>) -> Vec<Rule> {
     use datafusion::optimizer as rules;
-    vec![
+    let before: [Rule; 5] = [
         Arc::new(rules::optimize_unions::OptimizeUnions::new()),
         Arc::new(rules::eliminate_filter::EliminateFilter::new()),
         Arc::new(rules::eliminate_limit::EliminateLimit::new()),
         Arc::new(rules::extract_equijoin_predicate::ExtractEquijoinPredicate::new()),
         Arc::new(PostponeNullableKeys),
-        Arc::new(rules::eliminate_cross_join::EliminateCrossJoin::new()),
+    ];
+    let after: [Rule; 10] = [
         Arc::new(rules::eliminate_outer_join::EliminateOuterJoin::new()),
         Arc::new(rules::push_down_limit::PushDownLimit::new()),
         Arc::new(SafePushDownFilter),
@@ -33,7 +46,8 @@ pub(super) fn all() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
         Arc::new(rules::optimize_projections::OptimizeProjections::new()),
         Arc::new(KeepSortBelowOffset),
         Arc::new(rules::extract_equijoin_predicate::ExtractEquijoinPredicate::new()),
-    ]
+    ];
+    before.into_iter().chain(for_joins).chain(after).collect()
 }
 
 /// Moves a projection from between an OFFSET and its sort to above the OFFSET. DataFusion 55 removes a sort whose keys

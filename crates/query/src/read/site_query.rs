@@ -4,8 +4,8 @@
 //! the same rules and functions, so the result is the same as the requesting node would have computed.
 
 use super::error::{external, map_error};
+use super::estimates::{Estimates, put_build_sides_first};
 use super::kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
-use super::optimizer::{Tables, order_joins};
 use super::sites::ReplicaProvider;
 use super::workspace::Workspace;
 use crate::rows;
@@ -40,7 +40,7 @@ impl Workspace {
         site: Option<&dyn Site>,
     ) -> atoll_model::Result<BatchStream> {
         let plan = plan(branch, query, site).and_then(|plan| self.state.optimize(&plan)).map_err(map_error)?;
-        let plan = order_joins(&plan, Tables::without_statistics()).map_err(map_error)?;
+        let plan = put_build_sides_first(plan, &Estimates::default()).map_err(map_error)?;
         let plan = self.create_physical_plan(&plan).await?;
         self.start(plan, Subject::DatabaseOf(query.sources[0].replica.table.name.schema()))
     }

@@ -120,12 +120,12 @@ impl Workspace {
         // Atoll's join shares one build side among all partitions, and pushes down its own filters.
         settings.optimizer.repartition_joins = false;
         settings.optimizer.enable_join_dynamic_filter_pushdown = false;
-        // Atoll's optimizer has chosen the build sides.
+        // The planner has chosen the build sides.
         settings.optimizer.join_reordering = false;
         let state = SessionStateBuilder::new()
             .with_config(config)
             .with_runtime_env(runtime.clone())
-            .with_optimizer_rules(super::rules::all())
+            .with_optimizer_rules(super::rules::for_site_queries())
             .with_physical_optimizer_rules(super::pushdown::rules())
             .build();
         let mut parallel_state = state.clone();

@@ -9,17 +9,20 @@ use super::environment::StatementEnvironment;
 use super::observer::PartSummary;
 use super::plan::RowPlan;
 use super::program::Program;
+use super::statistics::PlanStatistics;
 use super::{output, recursions};
 use crate::lower::{self, ComputedTables, PartColumn};
 use crate::node_address::address;
-use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
+use crate::read::{self, PhysicalPlan, PlannedPart, Refresh};
+use crate::schema::is_embedded;
 use crate::system::functions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_ports::session::{BatchStream, ResultColumn};
-use atoll_sql::algebra::{ColumnId, Relation};
+use atoll_sql::algebra::{self, ColumnId, Expr, Reach, Relation, Scan};
 use atoll_sql::eval::{StoredRow, TableRows};
+use atoll_sql::planner::PartPlanner;
 use atoll_sql::types::{Datum, Settings};
 use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -62,7 +65,7 @@ impl Parts {
         let computed_tables = recursions::compute(plan, program, cx, parameters).await?;
         plan.declare_reads(&*cx.txn, false);
         let observed_since = cx.observer.is_some().then(Instant::now);
-        let mut parts = Parts::plan(plan, program, cx, parameters, computed_tables).await?;
+        let mut parts = Parts::plan(plan, program, cx, parameters, computed_tables, cx.observer.is_some()).await?;
         if let Some((observer, started_at)) = cx.observer_of(plan).zip(observed_since) {
             observer.record_parts(parts.summaries(), started_at.elapsed());
         }
@@ -84,10 +87,11 @@ impl Parts {
         cx: &RunContext,
         parameters: &[Datum],
         computed_tables: ComputedTables,
+        is_explained: bool,
     ) -> Result<Parts> {
         // Planning changes no rows, so the row evaluator can still run a statement on which DataFusion has panicked.
-        let planned =
-            AssertUnwindSafe(Parts::lower(plan, program, cx, parameters, computed_tables)).catch_unwind().await;
+        let lowering = Parts::lower(plan, program, cx, parameters, computed_tables, is_explained);
+        let planned = AssertUnwindSafe(lowering).catch_unwind().await;
         planned.unwrap_or_else(|_| Err(Error::internal("the batch executor could not plan the statement")))
     }
 
@@ -97,43 +101,52 @@ impl Parts {
         cx: &RunContext,
         parameters: &[Datum],
         computed_tables: ComputedTables,
+        is_explained: bool,
     ) -> Result<Parts> {
         let Some(reader) = cx.only_reader(plan).filter(|reader| plan.can_use_all_indexes(&*reader.txn)) else {
             return Ok(Parts::default());
         };
-        let environment = StatementEnvironment::new(plan, cx);
+        let reads_remote_site = plan.reads_remote_site(&*cx.cluster);
+        let needs_samples = is_explained || needs_samples(plan, reads_remote_site);
+        if needs_samples {
+            plan.load_statistics(&*cx.cluster).boxed().await;
+        }
+        let environment = Arc::new(StatementEnvironment::new(plan, cx));
         let settings = environment.settings.clone();
-        let lowered = lower::parts(
-            &program.algebra,
-            program.estimate.executor,
-            lower::Inputs {
+        let lowered = {
+            let statistics = PlanStatistics::new(plan, &*cx.cluster, &*cx.txn);
+            let statistics = if needs_samples || reads_remote_site { statistics } else { statistics.without_samples() };
+            let can_distribute = reader.engine.can_distribute(cx.distribution) && has_only_shareable_tables(plan);
+            let planner = PartPlanner::new(&program.algebra, &statistics, parameters, &*environment, can_distribute);
+            let inputs = lower::Inputs {
                 definitions: &plan.definitions,
                 computed_tables,
                 parameters: parameters.into(),
-                environment: Arc::new(environment),
+                environment: environment.clone(),
                 session: &|function, values| {
                     functions::call(&cx.call_context(plan, &settings), function, values).now_or_never()?.ok()
                 },
-                reads_remote_site: plan.reads_remote_site(&*cx.cluster),
-            },
-        );
+                cluster: &*cx.cluster,
+                reads_remote_site,
+            };
+            lower::parts(&program.algebra, program.estimate.executor, planner, inputs)
+        };
         let mut parts = Parts::default();
         let mut localized = Vec::new();
         let RunContext { engine, txn, interrupt, .. } = reader;
-        for lower::Part { relation, plan: logical, columns, has_all_scans, risks_overflow } in lowered {
+        for lower::Part { relation, plan: logical, estimates, columns, has_all_scans, risks_overflow } in lowered {
             let mut logical = engine.optimize(logical, interrupt)?;
             let is_speculative = read::is_speculative(&logical, risks_overflow);
             if let Some(partials) = &cx.partials {
                 let refresh = Refresh { engine, txn, identity: &plan.identity, interrupt };
                 logical = partials.substitute_partials(&refresh, logical).await?;
             }
-            let logical = engine.order_joins(logical, cx.distribution, sample_use(plan)).boxed().await?;
-            localized.push((relation, engine.localize(logical, txn)?, columns, is_speculative));
+            localized.push((relation, engine.localize(logical, estimates, txn)?, columns, is_speculative));
             parts.cover_all_scans |= has_all_scans;
         }
         // Distributing a part takes the snapshots.
         for (relation, part, columns, is_speculative) in localized {
-            let plan = engine.plan_distributed(part, txn, cx.distribution, sample_use(plan), interrupt).await?;
+            let plan = engine.plan_distributed(part, txn, cx.distribution, interrupt).await?;
             let part = Part { plan, columns, settings: settings.clone(), is_speculative, computed: None };
             parts.parts.insert(address(relation), part);
         }
@@ -141,10 +154,8 @@ impl Parts {
     }
 
     /// Adds the estimates that EXPLAIN shows.
-    pub(super) async fn add_estimates(&mut self, plan: &RowPlan, cx: &RunContext) {
-        for part in self.parts.values_mut() {
-            cx.engine.add_estimates(&mut part.plan, sample_use(plan)).boxed().await;
-        }
+    pub(super) fn add_estimates(&mut self) {
+        self.parts.values_mut().for_each(|part| part.plan.add_estimates());
     }
 
     /// Returns a summary of each part, by the address of its relation. No part may have been started.
@@ -228,8 +239,29 @@ fn streamed_operators(root: &Relation) -> Vec<&Relation> {
     streamed
 }
 
-pub(super) fn sample_use(plan: &RowPlan) -> SampleUse {
-    if plan.algebra.accesses.iter().any(|access| access.is_barrier) { SampleUse::Forbidden } else { SampleUse::Allowed }
+/// Returns true if estimates decide something in the parts of a plan: the order of joins, or where groups are computed.
+fn needs_samples(plan: &RowPlan, reads_remote_site: bool) -> bool {
+    let root = &plan.algebra.root;
+    let is_searched = |(scan, conditions): &(&Scan, Vec<&Expr>)| {
+        Reach::of(&scan.table, &algebra::bounds(scan, conditions, &mut Expr::is_constant)) != Reach::Key
+    };
+    // Lookups by unique key come first whatever the statistics say, so one further input leaves no choice.
+    let searched_tables = algebra::scans(root).into_iter().filter(is_searched).count();
+    let operators = root.operators();
+    let is_other_input = |operator: &&&Relation| {
+        matches!(operator, Relation::Values { .. } | Relation::Functions { .. } | Relation::CommonTableScan { .. })
+    };
+    let has_groups = |operator: &&Relation| match operator {
+        Relation::Aggregate(_, aggregate) => !aggregate.keys.is_empty(),
+        _ => matches!(operator, Relation::Distinct(..)),
+    };
+    let inputs = searched_tables + operators.iter().filter(is_other_input).count();
+    searched_tables > 0 && (inputs > 1 || (reads_remote_site && operators.iter().any(has_groups)))
+}
+
+/// Returns true if the tasks of a distributed query could read all tables of a plan.
+fn has_only_shareable_tables(plan: &RowPlan) -> bool {
+    plan.scanned_tables().all(|table| table.leaderless().is_none() && is_embedded(&plan.catalog, table))
 }
 
 impl Part {

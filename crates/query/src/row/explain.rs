@@ -70,12 +70,12 @@ async fn internal_report<'a>(
         } else {
             recursions::placeholders(plan, &program, &cx)
         };
-        Parts::plan(plan, &program, &cx, parameters, tables).await?
+        Parts::plan(plan, &program, &cx, parameters, tables, true).await?
     } else {
         Parts::default()
     };
     if options.costs {
-        parts.add_estimates(plan, &cx).await;
+        parts.add_estimates();
     }
     let steps = steps(&program, &parts, parameters);
     let planning = started_at.elapsed();

@@ -370,11 +370,15 @@ impl RowPlan {
     /// Returns false if an index or the layout of a scanned table is newer than the transaction's snapshot. Only the
     /// scans of the row executor on this node can avoid them.
     pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {
-        let mut tables = self.summary.scanned.iter().filter_map(|id| self.catalog.tables().get(id));
-        tables.all(|table| {
+        self.scanned_tables().all(|table| {
             txn.earlier_layout(table).is_none()
                 && table.valid_indexes().all(|index| txn.can_use_index(table.id, index.id))
         })
+    }
+
+    /// Returns the stored tables that the statement scans.
+    pub(super) fn scanned_tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        self.summary.scanned.iter().filter_map(|id| self.catalog.tables().get(id))
     }
 
     /// Returns true for a query, and for a change with RETURNING.

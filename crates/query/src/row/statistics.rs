@@ -1,4 +1,4 @@
-//! Supplies the planner with the statistics that are known, without waiting for better ones.
+//! Supplies the planner with the statistics that are known.
 
 use super::plan::RowPlan;
 use super::statistics_stamp::{StatisticsStamp, TableState};
@@ -6,6 +6,7 @@ use crate::sample::planner_sample;
 use crate::schema::Source;
 use atoll_model::Table;
 use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::work::join_all;
 use atoll_sql::algebra;
 use atoll_sql::planner::{Statistics, TableStatistics};
 use std::cell::RefCell;
@@ -16,12 +17,27 @@ pub(super) struct PlanStatistics<'a> {
     plan: &'a RowPlan,
     cluster: &'a dyn Cluster,
     txn: &'a dyn Transaction,
+    has_samples: bool,
     stamp: RefCell<StatisticsStamp>,
+}
+
+impl RowPlan {
+    /// Waits a moment for the samples of the statement's tables that are missing or outdated.
+    pub(super) async fn load_statistics(&self, cluster: &dyn Cluster) {
+        let sites = cluster.sites();
+        let loads: Vec<_> = self.scanned_tables().map(|table| sites.load_statistics(table)).collect();
+        join_all(loads).await;
+    }
 }
 
 impl<'a> PlanStatistics<'a> {
     pub(super) fn new(plan: &'a RowPlan, cluster: &'a dyn Cluster, txn: &'a dyn Transaction) -> Self {
-        PlanStatistics { plan, cluster, txn, stamp: RefCell::default() }
+        PlanStatistics { plan, cluster, txn, has_samples: true, stamp: RefCell::default() }
+    }
+
+    /// Leaves only the sizes, which spares the estimator its work on samples.
+    pub(super) fn without_samples(self) -> Self {
+        PlanStatistics { has_samples: false, ..self }
     }
 
     /// Returns the state of the tables that the planner has asked about.
@@ -31,7 +47,8 @@ impl<'a> PlanStatistics<'a> {
 
     fn stored(&self, table: &Arc<Table>, fragment: Option<usize>) -> TableStatistics {
         let (state, estimate) = TableState::read(table, fragment, self.cluster, self.txn);
-        let sample = estimate.statistics.and_then(|statistics| planner_sample(table, &statistics));
+        let sample =
+            estimate.statistics.filter(|_| self.has_samples).and_then(|statistics| planner_sample(table, &statistics));
         let statistics = TableStatistics { rows: state.rows as f64, sample };
         self.stamp.borrow_mut().add(state);
         statistics

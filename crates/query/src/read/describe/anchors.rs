@@ -5,7 +5,7 @@
 
 use crate::explain::{Kind, Property, Tree, UNKNOWN_SELECTIVITY};
 use crate::node_address::address;
-use crate::read::optimizer::{Sizes, Tables};
+use crate::read::estimates::{Estimates, Sizes};
 use crate::read::sites;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
@@ -84,9 +84,9 @@ pub(super) fn as_scan(plan: &LogicalPlan) -> Option<&TableScan> {
 }
 
 /// Gives the nodes of a task the estimates of its logical plan.
-pub(in crate::read) fn estimate<'p>(tree: &mut Tree, plan: &'p LogicalPlan, tables: Tables<'p>) {
+pub(in crate::read) fn estimate<'p>(tree: &mut Tree, plan: &'p LogicalPlan, estimates: &'p Estimates) {
     let anchors = anchors(plan);
-    let mut sizes = Sizes::new(tables);
+    let mut sizes = Sizes::new(estimates);
     for position in 0..tree.nodes.len() {
         let node = &tree.nodes[position];
         let anchor = node.origin.and_then(|origin| anchors.get(origin));
@@ -97,10 +97,10 @@ pub(in crate::read) fn estimate<'p>(tree: &mut Tree, plan: &'p LogicalPlan, tabl
         };
         let read_rows = match anchor.and_then(|anchor| as_scan(anchor.operator)) {
             Some(scan) if let Some((replaced, _)) = sites::pushed_down_plan(scan) => {
-                scans(replaced).into_iter().map(|own| tables.read_rows(own)).sum::<f64>()
+                scans(replaced).into_iter().map(|own| sizes.read_rows(own)).sum::<f64>()
             }
             // A sequential scan knows the sizes of its fragments, unless they have not been reported.
-            Some(scan) if node.kind != Kind::SeqScan || node.read_rows == 0.0 => tables.read_rows(scan),
+            Some(scan) if node.kind != Kind::SeqScan || node.read_rows == 0.0 => sizes.read_rows(scan),
             _ => node.read_rows,
         };
         let node = &mut tree.nodes[position];

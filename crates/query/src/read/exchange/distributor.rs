@@ -7,9 +7,9 @@ use super::planner::{self, DistributionMode, Placed, Policy, ViewNodes};
 use super::runtime::Execution;
 use super::stages::{self, Locations};
 use crate::read::error::map_error;
+use crate::read::estimates::Sizes;
 use crate::read::interrupt::Interrupt;
 use crate::read::localize::LocalizedPlan;
-use crate::read::optimizer::{SampleUse, Sizes, Tables};
 use crate::read::size::reads_few_rows;
 use crate::read::workspace::Workspace;
 use atoll_model::{Error, RelationId, Result};
@@ -42,7 +42,6 @@ pub(in crate::read) struct Distributor<'a> {
     pub workspace: &'a Workspace,
     pub txn: &'a Arc<dyn Transaction>,
     pub policy: Policy,
-    pub sample_use: SampleUse,
     pub interrupt: &'a Interrupt,
 }
 
@@ -63,23 +62,20 @@ impl Distributor<'_> {
         if predicted.is_empty() {
             return Ok(None);
         }
-        // Join ordering has loaded the statistics for joins. Otherwise only the number of groups is worth a sample.
-        let min_scans = if has_groups(plan) { 1 } else { usize::MAX };
-        let tables = Tables::load(&**self.cluster, plan, self.sample_use, min_scans).await;
-        let Some(placed) = self.place(localized, tables, &predicted) else { return Ok(None) };
+        let Some(placed) = self.place(localized, &predicted) else { return Ok(None) };
 
         let views = self.txn.share_views(&fragments, &plan_format()).await?;
         let locations: Locations =
             fragments.iter().zip(views.locations()).filter_map(|(own, view)| Some((key(own), (*view)?))).collect();
         let actual: ViewNodes = locations.iter().map(|(key, view)| (*key, view.node)).collect();
-        let placed = if actual == predicted { Some(placed) } else { self.place(localized, tables, &actual) };
+        let placed = if actual == predicted { Some(placed) } else { self.place(localized, &actual) };
         let Some(placed) = placed else { return Ok(None) };
         Ok(self.prepare(&placed, &locations, views).await.inspect_err(log_fallback).ok())
     }
 
     /// Places the plan, unless the undistributed plan is expected to be as good.
-    fn place(&self, localized: &LocalizedPlan, tables: Tables<'_>, views: &ViewNodes) -> Option<Placed> {
-        let mut sizes = Sizes::new(tables);
+    fn place(&self, localized: &LocalizedPlan, views: &ViewNodes) -> Option<Placed> {
+        let mut sizes = Sizes::new(&localized.estimates);
         let shipped = (self.policy.mode == DistributionMode::Auto).then(|| sizes.shipped_rows(&localized.plan));
         if shipped.is_some_and(|rows| rows < MIN_SHIPPED_ROWS) {
             return None;
@@ -106,11 +102,6 @@ impl Distributor<'_> {
 
 fn key(fragment: &FragmentRef) -> (RelationId, usize) {
     (fragment.table.id, fragment.position)
-}
-
-fn has_groups(plan: &LogicalPlan) -> bool {
-    matches!(plan, LogicalPlan::Aggregate(aggregate) if !aggregate.group_expr.is_empty())
-        || plan.inputs().into_iter().any(has_groups)
 }
 
 fn log_fallback(error: &Error) {

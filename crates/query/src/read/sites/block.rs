@@ -46,8 +46,7 @@ impl QueryBlock {
                 input_block.group(groups)
             }
             LogicalPlan::Window(window) => Self::from_plan(&window.input)?.window(window),
-            LogicalPlan::Join(join) if join.join_type == JoinType::Right => Self::right_join(join),
-            LogicalPlan::Join(join) => Self::from_plan(&join.left)?.join(Self::from_plan(&join.right)?, join),
+            LogicalPlan::Join(join) => Self::from_join(join),
             other => {
                 Err(format!("{} operator", other.display().to_string().split([':', ' ']).next().unwrap_or("unknown")))
             }
@@ -151,13 +150,19 @@ impl QueryBlock {
         Ok(self)
     }
 
-    /// Converts a right join as a left join with swapped inputs.
-    fn right_join(join: &Join) -> Result<QueryBlock, Reason> {
-        let left = join.right.clone();
-        let right = join.left.clone();
+    /// Converts a join. A right join becomes a left one. An inner join begins with the input that has more tables, so
+    /// that the sources are in the order in which the plan joins them.
+    fn from_join(join: &Join) -> Result<QueryBlock, Reason> {
+        let left = Self::from_plan(&join.left)?;
+        let right = Self::from_plan(&join.right)?;
+        let join_type = match join.join_type {
+            JoinType::Right => JoinType::Left,
+            JoinType::Inner if right.query.sources.len() > left.query.sources.len() => JoinType::Inner,
+            _ => return left.join(right, join),
+        };
         let on = join.on.iter().map(|(left, right)| (right.clone(), left.clone())).collect();
-        let swapped = Join { left, right, on, join_type: JoinType::Left, ..join.clone() };
-        let mut block = Self::from_plan(&swapped.left)?.join(Self::from_plan(&swapped.right)?, &swapped)?;
+        let swapped = Join { left: join.right.clone(), right: join.left.clone(), on, join_type, ..join.clone() };
+        let mut block = right.join(left, &swapped)?;
         block.columns.rotate_left(swapped.left.schema().fields().len());
         Ok(block)
     }

@@ -26,7 +26,7 @@ use super::access::AccessPath;
 use super::predicate;
 use super::rewriting;
 use super::table::{AtollTable, table_of};
-use atoll_model::{Site, SiteEngine, SiteId, Table};
+use atoll_model::{Site, SiteEngine, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use block::QueryBlock;
 use datafusion::common::Result;
@@ -57,10 +57,10 @@ pub(super) fn pushed_down_plan(scan: &TableScan) -> Option<(&LogicalPlan, Option
     provider.downcast_ref::<SiteTable>().map(SiteTable::replaced_plan)
 }
 
-/// Returns the table that a scan of an incoming site query reads, and the number of rows in its replicas.
-pub(super) fn received_table(scan: &TableScan) -> Option<(&Arc<Table>, u64)> {
+/// Returns the number of rows in the replicas that a scan of an incoming site query reads.
+pub(super) fn received_rows(scan: &TableScan) -> Option<u64> {
     let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
-    provider.downcast_ref::<ReplicaProvider>().map(|replicas| (replicas.table(), replicas.stored_rows()))
+    provider.downcast_ref::<ReplicaProvider>().map(ReplicaProvider::stored_rows)
 }
 
 /// Pushes down the parts of a plan that sites can compute. Returns `None` if the plan reads no site that accepts

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Limits on the number and total size of the build-side values that are passed to the probe side. Beyond these limits,
 /// sending the values may cost more than shipping the rows that they would eliminate.
-pub(in crate::read) const MAX_SEMIJOIN_VALUES: usize = 5000;
+pub(in crate::read) const MAX_SEMIJOIN_VALUES: usize = atoll_sql::planner::MAX_SENT_KEYS;
 pub(in crate::read) const MAX_SEMIJOIN_BYTES: usize = 256 << 10;
 
 /// Returns true if a condition on the query's outputs can be applied to its input rows.

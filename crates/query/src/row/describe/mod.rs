@@ -41,7 +41,11 @@ pub(super) async fn explain(
     options: &ExplainOptions,
 ) -> Result<Vec<String>> {
     let started_at = Instant::now();
-    load_statistics(plan, &cx).await?;
+    if plan.choices == Choices::Several {
+        // Other statements leave this to the background. With it, the plan is the one that will last.
+        plan.load_statistics(&*cx.cluster).boxed().await;
+        cx.interrupt.check()?;
+    }
     let observer = Arc::new(Observer::new(plan));
     let cx = RunContext { observer: Some(observer.clone()), ..cx };
     let chain = options.analyze.then(Chain::default);
@@ -68,20 +72,6 @@ pub(super) async fn explain(
     let (tree, reads) = describe(statement, &program, &cx, record, options).boxed().await?;
     let planning = started_at.elapsed().saturating_sub(execution.unwrap_or_default());
     Ok(Explanation { tree, reads, planning, execution, work }.lines(options, &plan.catalog))
-}
-
-/// Waits for the statistics that other statements leave to the background, so that the plan is the one that will last.
-async fn load_statistics(plan: &RowPlan, cx: &RunContext) -> Result<()> {
-    if plan.choices != Choices::Several {
-        return Ok(());
-    }
-    for id in &plan.summary.scanned {
-        cx.interrupt.check()?;
-        if let Some(table) = plan.catalog.tables().get(id) {
-            cx.cluster.sites().load_statistics(table).await;
-        }
-    }
-    Ok(())
 }
 
 /// Counts the tables and the other sources of rows. The columns of a single one need no alias.
@@ -147,7 +137,8 @@ async fn predict(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Resul
     if !program.uses_batches {
         return Ok(Record { program: Some(program), ..Record::default() });
     }
-    let planned = Parts::plan(plan, &program, cx, parameters, recursions::placeholders(plan, &program, cx)).await;
+    let tables = recursions::placeholders(plan, &program, cx);
+    let planned = Parts::plan(plan, &program, cx, parameters, tables, true).await;
     match planned {
         Ok(parts) => Ok(Record { program: Some(program), parts: parts.summaries(), ..Record::default() }),
         Err(error) if batch::may_be_own_limit(plan, &error) => Ok(Record::default()),
@@ -170,12 +161,11 @@ async fn describe(
         qualifies: statement.qualifies,
         combines_tasks: !options.verbose,
         functions: &LoweredFunctions,
-        sample_use: batch::sample_use(plan),
     };
     let mut described = HashMap::new();
     for relation in program.algebra.root.operators() {
         let Some(part) = parts.remove(&address(relation)) else { continue };
-        let (node, names) = part.plan.describe(&cx.engine, part_options, &mut tree, &mut reads).await?;
+        let (node, names) = part.plan.describe(part_options, &mut tree, &mut reads).await?;
         described.insert(address(relation), DescribedPart::new(node, &names, &part));
     }
     let shipped = program.shipment.get().and_then(Option::as_ref).zip(shipped_to);

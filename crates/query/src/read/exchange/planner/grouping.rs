@@ -6,7 +6,7 @@
 use super::partitioning::{columns, hashable_type, unaliased};
 use super::placed::Placed;
 use super::policy::{DistributionMode, Policy};
-use crate::read::optimizer::Size;
+use crate::read::estimates::Size;
 use crate::read::sites::{aggregate_by_name, combine_partials};
 use datafusion::common::Result;
 use datafusion::logical_expr::{Aggregate, AggregateUDF, Expr, LogicalPlan, Window};

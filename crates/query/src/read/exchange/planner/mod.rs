@@ -15,7 +15,7 @@ pub use policy::DistributionMode;
 pub(in crate::read) use policy::Policy;
 
 use super::codec::can_encode;
-use crate::read::optimizer::{Size, Sizes};
+use crate::read::estimates::{Size, Sizes};
 use crate::read::sites::{has_volatile_call, limit_row_count};
 use crate::read::table::table_of;
 use atoll_model::{NodeId, RelationId};

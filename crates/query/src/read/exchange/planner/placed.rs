@@ -4,7 +4,7 @@
 //! nodes. The only exception is a broadcast, which has all rows on each node. Only a join reads a broadcast.
 
 use super::partitioning::{self, Partitioning};
-use crate::read::optimizer::Size;
+use crate::read::estimates::Size;
 use atoll_model::NodeId;
 use datafusion::common::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection};

@@ -8,14 +8,14 @@
 use super::partitioning::{columns, unaliased};
 use super::placed::Placed;
 use super::policy::{DistributionMode, Policy};
-use crate::read::optimizer::{KeyReduction, Size};
+use crate::read::estimates::{KeyReduction, Size};
 use crate::read::sites::{has_volatile_call, partial_phase};
 use datafusion::common::{JoinConstraint, JoinType, NullEquality, Result};
 use datafusion::logical_expr::{Expr, Join, LogicalPlan};
 
 /// The costs of exchanging one row and of starting one stage, in the unit of [`Size::work`].
-const ROW_COST: f64 = 20.0;
-const STAGE_COST: f64 = 500_000.0;
+const ROW_COST: f64 = 0.02;
+const STAGE_COST: f64 = 500.0;
 /// The share of a plan's work that a key filter can save.
 const AVOIDABLE_WORK: f64 = 0.5;
 /// Maximum number of stages that one reducer repeats.

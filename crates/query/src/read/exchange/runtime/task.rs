@@ -3,8 +3,8 @@
 //! Invariant: an outbox ends without an error only if every partition of the plan has returned all its rows.
 
 use crate::read::describe::{self, Names, Naming};
+use crate::read::estimates::OperatorEstimates;
 use crate::read::exchange::codec;
-use crate::read::optimizer::OperatorEstimates;
 use crate::read::plan_work::PlanWork;
 use crate::read::transport::input::{Inputs, StageInput};
 use crate::read::transport::outbox::Outbox;

@@ -163,7 +163,7 @@ const RECURSIVE: &[(&str, &str, &str)] = &[
     ("node/transaction/write", "cascade self", "a write cascades to the child rows, whose writes cascade in turn"),
     (
         "query/lower",
-        "aggregate collected relation row_aggregate set_function subquery window",
+        "aggregate collected joins relation row_aggregate set_function subquery window",
         "lowering descends the relations",
     ),
     ("query/lower", "comparison expr", "lowering descends the expressions"),

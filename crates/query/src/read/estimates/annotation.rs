@@ -3,10 +3,10 @@
 //! Invariant: physical planning keeps the order of joins, of aggregates and of scans. If it changes the number of one
 //! kind, the operators of that kind get no estimates.
 
-use super::estimator::Estimator;
-use super::placement::below_row_operators;
-use super::tables::Tables;
+use super::records::Estimates;
+use super::sizes::Sizes;
 use crate::node_address::address;
+use crate::read::placement::below_row_operators;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
@@ -27,14 +27,14 @@ enum Kind {
 pub(in crate::read) struct OperatorEstimates(HashMap<usize, u64>);
 
 impl OperatorEstimates {
-    pub(in crate::read) fn new(logical: &LogicalPlan, physical: &Arc<dyn ExecutionPlan>, tables: Tables<'_>) -> Self {
-        let mut estimator = Estimator::new(tables);
+    pub(in crate::read) fn new(logical: &LogicalPlan, physical: &Arc<dyn ExecutionPlan>, planned: &Estimates) -> Self {
+        let mut sizes = Sizes::new(planned);
         let mut estimates = HashMap::new();
         for kind in [Kind::Scan, Kind::Join, Kind::Aggregate] {
             let nodes = logical_nodes(logical, kind);
             let operators = physical_nodes(physical, kind);
             if nodes.len() == operators.len() {
-                let rows = nodes.into_iter().map(|node| estimator.estimate(node).rows.round() as u64);
+                let rows = nodes.into_iter().map(|node| sizes.of(node).rows.round() as u64);
                 estimates.extend(operators.into_iter().zip(rows));
             }
         }
