@@ -221,6 +221,7 @@ fn node_type(node: &Node) -> &str {
         Kind::WorkTableScan => "WorkTable Scan",
         Kind::NestedLoop => "Nested Loop",
         Kind::HashJoin => "Hash Join",
+        Kind::MergeJoin => "Merge Join",
         Kind::Hash => "Hash",
         Kind::Materialize => "Materialize",
         Kind::Aggregate => "Aggregate",
@@ -249,6 +250,7 @@ fn heading(node: &Node) -> String {
     let join_type = node.get(Property::JoinType).filter(|name| *name != "Inner");
     let mut text = match (node.kind, join_type, node.get(Property::Strategy)) {
         (Kind::HashJoin, Some(name), _) => format!("Hash {name} Join"),
+        (Kind::MergeJoin, Some(name), _) => format!("Merge {name} Join"),
         (Kind::NestedLoop, Some(name), _) => format!("Nested Loop {name} Join"),
         (Kind::Aggregate, _, Some("Hashed")) => "HashAggregate".to_owned(),
         (Kind::Aggregate, _, Some("Sorted")) => "GroupAggregate".to_owned(),

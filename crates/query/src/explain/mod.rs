@@ -67,6 +67,7 @@ pub(crate) enum Kind {
         stage: usize,
     },
     ProjectSet,
+    MergeJoin,
 }
 
 impl Kind {
@@ -81,7 +82,10 @@ impl Kind {
         matches!(
             self,
             Kind::SeqScan | Kind::IndexScan { .. } | Kind::IndexOnlyScan | ForeignScan | FunctionScan | ValuesScan
-        ) || matches!(self, Kind::Result | CteScan | WorkTableScan | NestedLoop | HashJoin | Aggregate)
+        ) || matches!(
+            self,
+            Kind::Result | CteScan | WorkTableScan | NestedLoop | HashJoin | Kind::MergeJoin | Aggregate
+        )
     }
 }
 

@@ -136,6 +136,7 @@ fn describe(relation: &Relation, reaches: &HashMap<*const Scan, Reach>) -> Optio
             let method = match (join.lateral, join.lookup) {
                 (true, _) => "lateral",
                 (_, true) => "lookup",
+                _ if join.merge.is_some() => "merge",
                 _ => "hash",
             };
             return Some(format!("{:?} join ({method})", join.kind));

@@ -1,7 +1,7 @@
 //! The properties of a join and its inputs that decide how it can run. The planner and the evaluator share them.
 
 use super::column_id::ColumnId;
-use super::{Expr, ExprKind, Join, Relation};
+use super::{Expr, ExprKind, Join, MergeKey, Relation};
 use std::collections::HashSet;
 
 impl Join {
@@ -12,6 +12,14 @@ impl Join {
         let is_left = |column: ColumnId| left.contains(&column);
         let is_right = |column: ColumnId| right.contains(&column);
         self.condition.conjuncts().into_iter().filter_map(|part| part.as_join_key(&is_left, &is_right)).unzip()
+    }
+}
+
+impl MergeKey {
+    /// Returns true if a condition is the equality of the two columns.
+    pub fn is_compared_by(self, condition: &Expr) -> bool {
+        let columns = condition.as_equality().and_then(|(a, b)| a.as_column().zip(b.as_column()));
+        columns == Some((self.left, self.right)) || columns == Some((self.right, self.left))
     }
 }
 

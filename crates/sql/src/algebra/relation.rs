@@ -131,6 +131,20 @@ pub struct Join {
     /// The planned method: true if the right input runs for each left row to look up its matches, and false if it is
     /// read once into a hash table. Only an inner or left join that is not lateral can have it.
     pub lookup: bool,
+    /// Present if the planned method is instead to merge the inputs of an inner or left join. Each is then sorted by its
+    /// key: by a sort of its own, or as the left input of further such joins.
+    pub merge: Option<MergeKey>,
+}
+
+/// An equality by whose operands the inputs of a merge join are sorted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MergeKey {
+    /// The column of the left input.
+    pub left: ColumnId,
+    /// The column of the right input.
+    pub right: ColumnId,
+    /// The direction of both.
+    pub order: Order,
 }
 
 /// Grouping and aggregates. The output has only the columns defined here.
@@ -332,6 +346,7 @@ impl Relation {
             condition,
             lateral,
             lookup: false,
+            merge: None,
         }))
     }
 

@@ -7,7 +7,9 @@ use super::lock::RowLocks;
 use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::spool::{self, Spool};
-use super::{aggregate, identities, join, limit, measure, modify, plain_aggregate, scan, sets, sort, source, window};
+use super::{
+    aggregate, identities, join, limit, measure, modify, plain_aggregate, scan, sets, sort, sorted_join, source, window,
+};
 use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
 use crate::types::Datum;
@@ -82,6 +84,9 @@ pub(super) fn open_unmeasured<'a, 'm>(
             opening(async move { Ok(open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns))) })
         }
         Relation::Project(input, _) => opening(async move { open(m, input, hints.below_map(&[])).await }),
+        Relation::Join(operator) if let Some(key) = operator.merge => {
+            opening(sorted_join::open(m, operator, key, hints))
+        }
         Relation::Join(operator) => opening(join::open(m, operator, hints)),
         Relation::Aggregate(input, operator) => opening(async move {
             let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };

@@ -24,6 +24,8 @@ pub const REOPEN: f64 = 0.5;
 pub const STORED_ROW: f64 = 0.2;
 /// Searching a hash table.
 pub const HASH_PROBE: f64 = 0.08;
+/// Encoding the key of a row in a merge join, and comparing it with the last one.
+pub const MERGED_ROW: f64 = 0.05;
 /// Comparing two sort keys.
 pub const COMPARISON: f64 = 0.015;
 /// Locking a row.

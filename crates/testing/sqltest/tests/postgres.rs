@@ -31,7 +31,8 @@ fn generated_statements_match() -> TestResult {
     let postgres = PostgreSql::start();
     let seeds = if atoll_e2e::is_thorough() { 1..49 } else { 1..25 };
     assert_no_difference(&random::run(&Reference::create(postgres.address())?, seeds)?);
-    let choices = ["hash join", "lookup join", "other form of a semijoin", "other join order", "temporary index"];
+    let choices =
+        ["hash join", "lookup join", "merge join", "other form of a semijoin", "other join order", "temporary index"];
     assert_eq!(Vec::from_iter(planner_choices()), choices);
     Ok(())
 }

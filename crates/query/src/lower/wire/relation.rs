@@ -13,7 +13,7 @@ use atoll_sql::algebra::{
     Access, Aggregate, AggregateCall, ArgumentOrder, CollatedKey, Column, ColumnId, CommonTable, CommonTableId,
     Computed, ComputedIndex, ComputedKey, Estimate, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameOffset,
     FrameUnit, FunctionCall, Index, IndexKey, IndexKind, IndexRead, Join, JoinKind, KeySearch, Limit, LockStrength,
-    LockWait, Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder, SetOperation,
+    LockWait, MergeKey, Modify, Order, Path, Plan, Recursion, Relation, RowLock, Sample, Scan, ScanOrder, SetOperation,
     SetOperator, SortKey, Subplan, Subquery, SubqueryKind, Table, TableFunction, UniqueKey, Window, WindowCall,
 };
 use atoll_sql::catalog::{self, Function, TypeId};
@@ -195,7 +195,8 @@ structs! {
     ComputedKey { expr, collation_key, search, terms }
     Scan { table, columns, row_id, sample, read, identifies_rows, paths, filter_only, hashed_rows; alias }
     TableFunction { expr, columns, expand }
-    Join { kind, left, right, condition, lateral, lookup }
+    Join { kind, left, right, condition, lateral, lookup, merge }
+    MergeKey { left, right, order }
     Aggregate { keys, sets, calls, groupings }
     AggregateCall { call, direct_arguments, ty, distinct, order_by, sort_values, filter }
     ArgumentOrder { index, order }

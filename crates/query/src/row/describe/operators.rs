@@ -389,6 +389,7 @@ impl<'a> Describer<'a> {
         let keys = if repeats { Vec::new() } else { join.hash_keys().0 };
         let (kind, inner) = match (repeats, keys.is_empty()) {
             (true, _) => (Kind::NestedLoop, right),
+            _ if join.merge.is_some() => (Kind::MergeJoin, right),
             (false, true) => (Kind::NestedLoop, self.passing(Kind::Materialize, right)),
             (false, false) => (Kind::HashJoin, self.passing(Kind::Hash, right)),
         };
@@ -397,7 +398,11 @@ impl<'a> Describer<'a> {
         for conjunct in join.condition.conjuncts() {
             let is_key =
                 conjunct.as_equality().is_some_and(|(a, b)| keys.contains(&address(a)) || keys.contains(&address(b)));
-            let property = if is_key { Property::HashCond } else { Property::JoinFilter };
+            let property = match join.merge {
+                Some(key) if is_key && key.is_compared_by(conjunct) => Property::MergeCond,
+                None if is_key => Property::HashCond,
+                _ => Property::JoinFilter,
+            };
             self.add_condition(&mut node, property, conjunct, None);
         }
         let name = match join.kind {

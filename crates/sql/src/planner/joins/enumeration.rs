@@ -18,6 +18,8 @@ const BEAM_WIDTH: usize = 8;
 pub(super) trait Joiner {
     /// A join of some of the inputs.
     type Plan;
+    /// The order of a plan's rows, as far as later operators can use it.
+    type Order: Ord;
 
     /// Returns the number of inputs.
     fn count(&self) -> usize;
@@ -34,8 +36,8 @@ pub(super) trait Joiner {
     /// Joins two plans that have joins of their own, if the executor gains from that.
     fn combine(&mut self, left: &Self::Plan, right: &Self::Plan) -> Option<Self::Plan>;
 
-    /// Returns the inputs of a plan, and the number of the wanted keys by which its rows are sorted.
-    fn kind(plan: &Self::Plan) -> (InputSet, usize);
+    /// Returns the inputs of a plan, and the order of its rows.
+    fn kind(plan: &Self::Plan) -> (InputSet, Self::Order);
 
     /// Returns the cost of a plan, with what its rows will cost in a further join.
     fn rank(&self, plan: &Self::Plan) -> f64;

@@ -138,6 +138,17 @@ impl Link {
         self.key_selectivity.is_some()
     }
 
+    /// Returns what the join costs beyond its left rows, if they are merged with `right`. The first left key may match
+    /// only its last rows, so no early stop is counted on.
+    pub fn merge_cost(&self, left_rows: f64, right: &Subplan) -> Cost {
+        let Estimate { rows, cost: read, .. } = right.estimate();
+        let candidates = left_rows * rows * self.key_selectivity.unwrap_or(1.0);
+        let merging = Cost::during_rows(left_rows * cost::MERGED_ROW + candidates * cost::ROW);
+        Cost::before_rows(read.total + rows * cost::MERGED_ROW)
+            + merging
+            + cost::evaluation(&self.condition, candidates)
+    }
+
     /// Returns what the join costs beyond its left rows, if `right` is read into a hash table.
     pub fn hash_cost(&self, p: &Planner<'_>, goal: &Goal, left_rows: f64, right: &Subplan) -> Cost {
         let Estimate { rows, cost: read, .. } = right.estimate();

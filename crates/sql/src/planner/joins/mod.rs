@@ -2,7 +2,7 @@
 //!
 //! `graph` merges adjacent joins, filters and simple subqueries in FROM into a list of inputs and conditions.
 //! `equalities` adds the conditions that these imply. `enumeration` then finds the cheapest order, with the methods of
-//! the row executor from `search`, or with those of the batch executor from `trees`.
+//! the row executor from `search` and `merge`, or with those of the batch executor from `trees`.
 //!
 //! On the row executor, a subquery in an expression does not become a join. `semijoins` chooses between EXISTS and IN,
 //! which decides whose rows are looked up. `repeated_scan` chooses between lookups and a hash table for a scan in a
@@ -15,6 +15,7 @@ mod enumeration;
 mod equalities;
 mod graph;
 mod link;
+mod merge;
 mod repeated_scan;
 mod search;
 mod semijoins;

@@ -1,5 +1,5 @@
 //! The joins of the row executor. They form a pipeline: one input is read first and gives the rows their order, and
-//! each other one is looked up or read into a hash table.
+//! each other one is looked up, read into a hash table or merged.
 //!
 //! Invariant: once the planner [is hurried](Planner::is_hurried), the inputs keep their written order, and none that
 //! contains further joins or subqueries is planned twice.
@@ -7,8 +7,11 @@
 use super::enumeration::{self, Joiner};
 use super::graph::{Graph, InputSet, has_subquery, keeps_order, only};
 use super::link::Link;
+use super::merge::{self, SortedBy};
 use super::small_tables::{gained_rows, is_bounded, is_small, scan_of, searches_further};
-use crate::algebra::{self, Cost, Estimate, Executor, Join, Relation, SortKey, Subplan};
+use crate::algebra::{
+    self, ColumnId, Cost, Estimate, Executor, Expr, Join, MergeKey, Order, Relation, SortKey, Subplan,
+};
 use crate::planner::context::{Goal, Planner};
 use crate::planner::{cost, operators};
 use std::collections::HashMap;
@@ -44,6 +47,8 @@ struct Pipeline {
     risk: f64,
     /// True if its rows grow with a small table that it reads first.
     may_grow: bool,
+    /// Present if further inputs can be merged with the rows.
+    sorted_by: Option<SortedBy>,
 }
 
 impl Pipeline {
@@ -67,6 +72,7 @@ struct Step {
 #[derive(Clone, Copy, PartialEq)]
 enum Method {
     Hash,
+    Merge(MergeKey),
     /// The evaluator passes the join's condition to the right input.
     Lookup,
     /// The right input reads the left columns itself.
@@ -87,6 +93,8 @@ struct Search<'s> {
     whole_plans: Vec<Option<usize>>,
     /// The plans that look rows up, by their link and the magnitude of the number of runs.
     lookup_plans: HashMap<(usize, u32), Option<(usize, Method)>>,
+    /// The plans that read all rows in an order, by its column and its direction.
+    sorted_plans: HashMap<(ColumnId, bool, bool), Option<usize>>,
     links: Vec<Link>,
     /// The index of each link, by its input and the neighbors on its left.
     link_indexes: HashMap<(usize, InputSet), usize>,
@@ -108,6 +116,7 @@ impl<'s> Search<'s> {
             plans: Vec::new(),
             whole_plans: vec![None; count],
             lookup_plans: HashMap::new(),
+            sorted_plans: HashMap::new(),
             links: Vec::new(),
             link_indexes: HashMap::new(),
         };
@@ -129,6 +138,22 @@ impl<'s> Search<'s> {
 
     /// Returns the ways to begin with an input.
     fn starts(&mut self, p: &mut Planner<'_>, input: usize) -> Vec<Pipeline> {
+        let mut starts = self.plain_starts(p, input);
+        let goal = self.goal;
+        let is_candidate = |other: usize| merge::is_candidate(p, self.graph, goal, other, self.rows[other]);
+        for key in merge::left_keys(self.graph, input, &is_candidate) {
+            let wanted = goal.order.first().filter(|wanted| wanted.expr == *key).map(|wanted| wanted.order);
+            let order = wanted.unwrap_or_default();
+            let Some(first) = self.sorted_plan(p, input, key, order) else { continue };
+            let mut start = Pipeline { sorted_by: key.as_column().zip(Some(order)), ..self.start(p, input, first) };
+            start.estimate.sorted_keys = usize::from(wanted.is_some());
+            starts.push(start);
+        }
+        starts
+    }
+
+    /// Returns the ways to begin with an input, apart from those for a merge join.
+    fn plain_starts(&mut self, p: &mut Planner<'_>, input: usize) -> Vec<Pipeline> {
         let graph = self.graph;
         let is_own = |key: &&SortKey| graph.inputs_of(&key.expr) == only(input);
         let order: Vec<SortKey> = self.goal.order.iter().take_while(is_own).cloned().collect();
@@ -167,7 +192,15 @@ impl<'s> Search<'s> {
             _ => gained_rows(p, plan) * self.read_share(estimate),
         };
         let risk = gained_rows * cost::SCANNED_ROW;
-        Pipeline { inputs: only(input), first, steps: Vec::new(), estimate, risk, may_grow: risk > 0.0 }
+        Pipeline {
+            inputs: only(input),
+            first,
+            steps: Vec::new(),
+            estimate,
+            risk,
+            may_grow: risk > 0.0,
+            sorted_by: None,
+        }
     }
 
     fn in_written_order(&mut self, p: &mut Planner<'_>, start: &Pipeline) -> Pipeline {
@@ -204,6 +237,8 @@ impl<'s> Search<'s> {
         p.effort += 1;
         let index = self.link(p, left.inputs, input);
         let (right, method, cost) = self.choose_method(p, left.estimate, index, input);
+        let merged = self.merge(p, left, index, input).filter(|(.., own)| self.is_cheaper(left.estimate, *own, cost));
+        let (right, method, cost) = merged.unwrap_or((right, method, cost));
         let link = &self.links[index];
         let rows = link.joined_rows(left.estimate.rows, self.rows[input]);
         let sorted_keys = if keeps_order(link.kind) { left.estimate.sorted_keys } else { 0 };
@@ -211,11 +246,13 @@ impl<'s> Search<'s> {
         let mut steps = left.steps.clone();
         steps.push(Step { link: index, right, method, estimate });
         // Many lookups in a small table end in a hash table too.
-        let whole = self.whole_plans[input].filter(|_| method == Method::Hash || left.may_grow);
+        let reads_all = matches!(method, Method::Hash | Method::Merge(_));
+        let whole = self.whole_plans[input].filter(|_| reads_all || left.may_grow);
         let gained_rows = whole.map_or(0.0, |whole| gained_rows(p, &self.plans[whole]));
         Pipeline {
             inputs: left.inputs | only(input),
             steps,
+            sorted_by: left.sorted_by.filter(|_| keeps_order(link.kind)),
             estimate: link.filtered(estimate),
             risk: left.risk + gained_rows * (cost::SCANNED_ROW + cost::STORED_ROW),
             ..*left
@@ -251,8 +288,7 @@ impl<'s> Search<'s> {
             return (whole, Method::Hash, hash_cost);
         }
         let lookup_cost = link.lookup_cost(p, left.rows, &self.plans[right]);
-        let paid = |cost: Cost| Estimate::new(1.0, cost).cost_of_first(share);
-        if paid(lookup_cost) <= paid(hash_cost) {
+        if !self.is_cheaper(left, hash_cost, lookup_cost) {
             return (right, method, lookup_cost);
         }
         // Lookups in a small table are safe, since they switch to a hash table once they have cost as much.
@@ -264,6 +300,43 @@ impl<'s> Search<'s> {
         } else {
             (whole, Method::Hash, hash_cost)
         }
+    }
+
+    /// Like [`Search::choose_method`], for a merge join.
+    fn merge(
+        &mut self,
+        p: &mut Planner<'_>,
+        left: &Pipeline,
+        index: usize,
+        input: usize,
+    ) -> Option<(usize, Method, Cost)> {
+        let (column, order) = left.sorted_by?;
+        merge::is_candidate(p, self.graph, self.goal, input, self.rows[input]).then_some(())?;
+        let is_key = |(own, other): &(&Expr, &Expr)| {
+            own.as_column() == Some(column) && self.graph.inputs_of(other) == only(input)
+        };
+        let key = merge::column_pairs(&self.links[index].condition).into_iter().find(is_key)?.1.clone();
+        let right = self.sorted_plan(p, input, &key, order)?;
+        let cost = self.links[index].merge_cost(left.estimate.rows, &self.plans[right]);
+        Some((right, Method::Merge(MergeKey { left: column, right: key.as_column()?, order }), cost))
+    }
+
+    /// Compares two costs of joining the rows of a pipeline.
+    fn is_cheaper(&self, left: Estimate, own: Cost, other: Cost) -> bool {
+        let paid = |cost: Cost| Estimate::new(1.0, cost).cost_of_first(self.read_share(left));
+        paid(own) < paid(other)
+    }
+
+    fn sorted_plan(&mut self, p: &mut Planner<'_>, input: usize, key: &Expr, order: Order) -> Option<usize> {
+        let id = (key.as_column()?, order.descending, order.nulls_first);
+        if let Some(known) = self.sorted_plans.get(&id) {
+            return *known;
+        }
+        let key = SortKey { expr: key.clone(), order };
+        let planned = merge::sorted(p, &self.graph.inputs[input].relation, key, self.goal.runs);
+        let index = planned.map(|planned| self.keep(planned));
+        self.sorted_plans.insert(id, index);
+        index
     }
 
     /// Returns the index of the link by which an input joins a set.
@@ -327,6 +400,7 @@ impl<'s> Search<'s> {
                 condition: mem::take(&mut link.condition),
                 lateral: step.method == Method::Lateral,
                 lookup: step.method == Method::Lookup,
+                merge: if let Method::Merge(key) = step.method { Some(key) } else { None },
             };
             joined = Subplan::new(Relation::Join(Box::new(join)), step.estimate);
             if let Some(filter) = link.filter.take() {
@@ -345,6 +419,7 @@ struct Pipelines<'j, 's, 'a> {
 
 impl Joiner for Pipelines<'_, '_, '_> {
     type Plan = Pipeline;
+    type Order = (usize, Option<ColumnId>);
 
     fn count(&self) -> usize {
         self.search.rows.len()
@@ -366,8 +441,8 @@ impl Joiner for Pipelines<'_, '_, '_> {
         None
     }
 
-    fn kind(pipeline: &Pipeline) -> (InputSet, usize) {
-        (pipeline.inputs, pipeline.estimate.sorted_keys)
+    fn kind(pipeline: &Pipeline) -> (InputSet, Self::Order) {
+        (pipeline.inputs, (pipeline.estimate.sorted_keys, pipeline.sorted_by.map(|(column, _)| column)))
     }
 
     fn rank(&self, pipeline: &Pipeline) -> f64 {

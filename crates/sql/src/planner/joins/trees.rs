@@ -240,6 +240,7 @@ impl Trees<'_, '_> {
 
 impl Joiner for Trees<'_, '_> {
     type Plan = Rc<Tree>;
+    type Order = ();
 
     fn count(&self) -> usize {
         self.inputs.len() + self.nested.len()
@@ -272,8 +273,8 @@ impl Joiner for Trees<'_, '_> {
         Some(self.inner_join(left, right))
     }
 
-    fn kind(tree: &Rc<Tree>) -> (InputSet, usize) {
-        (tree.inputs, 0)
+    fn kind(tree: &Rc<Tree>) -> (InputSet, ()) {
+        (tree.inputs, ())
     }
 
     fn rank(&self, tree: &Rc<Tree>) -> f64 {

@@ -74,6 +74,7 @@ fn record_choices(bound: &Relation, physical: &Relation) {
     for operator in physical.operators() {
         choices.extend(match operator {
             Relation::Join(join) if join.lookup => Some("lookup join"),
+            Relation::Join(join) if join.merge.is_some() => Some("merge join"),
             Relation::Join(join) if !join.lateral => Some("hash join"),
             Relation::Scan(scan) if scan.hashed_rows.is_some() => Some("temporary index"),
             _ => None,
