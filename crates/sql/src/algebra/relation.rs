@@ -161,6 +161,17 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
+    /// Returns the input column that a key copies, if all groups have all keys.
+    pub(crate) fn grouped_column(&self, key: ColumnId) -> Option<ColumnId> {
+        let [set] = self.sets.as_slice() else { return None };
+        set.iter().map(|index| &self.keys[*index]).find(|(own, _)| *own == key)?.1.as_column()
+    }
+
+    /// Like [`Aggregate::grouped_column`], for a sort key that is such a key, or the same in a deterministic collation.
+    pub(crate) fn sorted_column(&self, sort_key: &Expr) -> Option<ColumnId> {
+        self.grouped_column(sort_key.as_collation_key().map_or(sort_key, |(string, _)| string).as_column()?)
+    }
+
     /// Returns the result of GROUPING over `keys` in a grouping set.
     pub fn grouping(set: &[usize], keys: &[usize]) -> i32 {
         keys.iter().fold(0, |mask, key| mask << 1 | i32::from(!set.contains(key)))

@@ -41,6 +41,7 @@ mod scalar;
 mod scan;
 mod sets;
 mod sort;
+mod sorted_groups;
 mod sorted_join;
 mod sorter;
 mod source;

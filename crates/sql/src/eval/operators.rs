@@ -8,7 +8,8 @@ use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::spool::{self, Spool};
 use super::{
-    aggregate, identities, join, limit, measure, modify, plain_aggregate, scan, sets, sort, sorted_join, source, window,
+    aggregate, identities, join, limit, measure, modify, plain_aggregate, scan, sets, sort, sorted_groups, sorted_join,
+    source, window,
 };
 use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
@@ -88,6 +89,9 @@ pub(super) fn open_unmeasured<'a, 'm>(
             opening(sorted_join::open(m, operator, key, hints))
         }
         Relation::Join(operator) => opening(join::open(m, operator, hints)),
+        Relation::Aggregate(input, operator) if input.estimate().sorted_keys > 0 => {
+            opening(sorted_groups::open(m, input, operator, hints))
+        }
         Relation::Aggregate(input, operator) => opening(async move {
             let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
             let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
@@ -98,7 +102,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
         }),
         Relation::Window(input, operator) => opening(window::open(m, input, operator)),
         Relation::Distinct(input, columns) => opening(async move {
-            let rows = open(m, input, Hints::default()).await?;
+            let rows = open(m, input, Hints { keys: Vec::new(), ..hints.approximate() }).await?;
             Ok(rows.then(Step::Match(Matcher::new(Rule::Distinct, columns, Some(&**input), m.usage()))))
         }),
         Relation::Sort(input, keys) => opening(sort::open(m, input, keys, hints)),

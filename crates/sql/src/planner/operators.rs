@@ -3,8 +3,8 @@
 use super::context::{Goal, Planner};
 use super::{cost, joins, paths};
 use crate::algebra::{
-    self, Aggregate, ColumnId, CommonTable, Cost, Estimate, Expr, ExprKind, Limit, Recursion, Relation, SetOperation,
-    SetOperator, SortKey, Subplan, SubqueryKind, Window,
+    self, Aggregate, ColumnId, CommonTable, Cost, Estimate, Executor, Expr, ExprKind, Limit, Recursion, Relation,
+    SetOperation, SetOperator, SortKey, Subplan, SubqueryKind, Window,
 };
 use crate::stack;
 
@@ -47,7 +47,10 @@ pub(super) fn as_written(p: &mut Planner<'_>, relation: &Relation, goal: &Goal) 
         Relation::Join(_) => return joins::plan_join(p, relation, Vec::new(), goal),
         Relation::Aggregate(input, aggregate) => return aggregated(p, input, aggregate, goal),
         Relation::Window(input, window) => Relation::Window(plan(p, input, &all), window.clone()),
-        Relation::Distinct(input, columns) => Relation::Distinct(plan(p, input, &all), columns.clone()),
+        Relation::Distinct(input, columns) => {
+            let goal = below_distinct(p, input, columns, goal);
+            Relation::Distinct(plan(p, input, &goal), columns.clone())
+        }
         Relation::Sort(input, keys) => return sort(p, input, keys, goal),
         Relation::Limit(input, limit) => {
             let goal = Goal { rows: limited_rows(p, input, limit), ..all };
@@ -107,10 +110,51 @@ fn aggregated(p: &mut Planner<'_>, input: &Relation, aggregate: &Aggregate, goal
     let below = below_aggregate(p, aggregate, goal);
     let operator = Relation::Aggregate(plan(p, input, &below), Box::new(aggregate.clone()));
     let written = finish(p, operator, goal);
+    if let Some(sorted) = sorted_groups(p, input, aggregate, goal, written.estimate().rows) {
+        let is_cheaper = p.cost_for(goal, sorted.estimate()) < p.cost_for(goal, written.estimate());
+        return if is_cheaper { sorted } else { written };
+    }
     let Some(rewritten) = paths::extremes::rewrite(p, input, aggregate) else { return written };
     let rewritten = plan(p, &rewritten, &Goal::all(goal.runs));
     let is_cheaper = rewritten.estimate().cost.total < written.estimate().cost.total;
     if is_cheaper && paths::extremes::is_ordered(&rewritten) { rewritten } else { written }
+}
+
+/// Plans a GROUP BY below a LIMIT on an input that has the wanted order, if an index delivers that.
+fn sorted_groups(
+    p: &mut Planner<'_>,
+    input: &Relation,
+    aggregate: &Aggregate,
+    goal: &Goal,
+    groups: f64,
+) -> Option<Subplan> {
+    let is_key = |key: &&SortKey| aggregate.sorted_column(&key.expr).is_some();
+    let order: Vec<SortKey> = goal.order.iter().take_while(is_key).cloned().collect();
+    (!order.is_empty() && p.executor == Executor::Row && !p.is_hurried()).then_some(())?;
+    let wanted_groups = p.without_conditions(goal).rows?;
+    // A group ends with the first row of the next.
+    let rows = Some(wanted_groups * p.estimator.rows(input) / groups + 1.0);
+    let order = p.below_map(&Goal { order, ..Goal::all(goal.runs) }, &aggregate.keys).order;
+    let below = Goal { order, rows, ..below_aggregate(p, aggregate, goal) };
+    let input = plan(p, input, &below);
+    let read = input.estimate();
+    (read.sorted_keys > 0).then_some(())?;
+    let keys: Vec<&Expr> = below.order.iter().take(read.sorted_keys).map(|key| &key.expr).collect();
+    let runs = p.estimator.groups(&keys, read.rows);
+    let mut planned = finish(p, Relation::Aggregate(input, Box::new(aggregate.clone())), goal);
+    let total = planned.estimate().cost.total + runs * cost::REOPEN;
+    let startup = read.cost.startup + (total - read.cost.startup) / runs;
+    *planned.estimate_mut() =
+        Estimate { sorted_keys: read.sorted_keys, ..Estimate::new(groups, Cost { startup, total }) };
+    Some(planned)
+}
+
+/// Passes on the order, and the number of rows among which DISTINCT finds the wanted ones.
+fn below_distinct(p: &Planner<'_>, input: &Relation, columns: &[ColumnId], goal: &Goal) -> Goal {
+    let goal = p.without_conditions(goal);
+    let Some(wanted) = goal.rows.filter(|_| p.executor == Executor::Row) else { return Goal::all(goal.runs) };
+    let input_rows = p.estimator.rows(input);
+    Goal { rows: Some(wanted * input_rows / p.estimator.column_groups(columns, input_rows)), ..goal }
 }
 
 /// Passes on the conditions on the keys of a plain GROUP BY.
@@ -156,7 +200,8 @@ pub(super) fn finish(p: &mut Planner<'_>, mut operator: Relation, goal: &Goal) -
     let inputs = input_estimates(&operator);
     let input_rows: Vec<f64> = inputs.iter().map(|input| input.rows).collect();
     let rows = p.estimator.operator_rows(&operator, &input_rows);
-    let is_streaming = matches!(operator, Relation::Filter(..) | Relation::Map(..) | Relation::Project(..));
+    let is_streaming =
+        matches!(operator, Relation::Filter(..) | Relation::Map(..) | Relation::Project(..) | Relation::Distinct(..));
     let sorted_keys = inputs.first().filter(|_| is_streaming).map_or(0, |input| input.sorted_keys);
     let may_stop_early = is_streaming && sorted_keys >= goal.order.len();
     let read_share = goal.rows.filter(|_| may_stop_early).map_or(1.0, |wanted| (wanted / rows).min(1.0));

@@ -417,6 +417,11 @@ impl<'a> Describer<'a> {
 
     fn aggregate(&mut self, input: &'a Subplan, aggregate: &Aggregate, narrowing: &Narrowing<'a>) -> Node {
         let below = if aggregate.sets.len() == 1 { narrowing.below_map(&aggregate.keys) } else { Narrowing::default() };
+        let strategy = match input.estimate().sorted_keys {
+            _ if aggregate.keys.is_empty() => "Plain",
+            0 => "Hashed",
+            _ => "Sorted",
+        };
         let input = self.narrowed(input, below).node;
         self.define(&aggregate.keys);
         for (column, own) in &aggregate.calls {
@@ -425,7 +430,7 @@ impl<'a> Describer<'a> {
         }
         self.state.names.extend(aggregate.groupings.iter().map(|(column, _)| (*column, "GROUPING(...)".to_owned())));
         let mut node = self.tree.above(Kind::Aggregate, vec![input]);
-        node.set(Property::Strategy, if aggregate.keys.is_empty() { "Plain" } else { "Hashed" });
+        node.set(Property::Strategy, strategy);
         node.extend(Property::GroupKey, aggregate.keys.iter().map(|(column, _)| self.name(*column).to_owned()));
         node
     }
