@@ -172,13 +172,30 @@ impl Estimator<'_> {
             ExprKind::Test(Test::True, operand) => share(operand),
             ExprKind::Test(Test::Null | Test::AllFieldsNull, _) => SMALL_SHARE,
             ExprKind::Test(Test::NoFieldNull, _) => 1.0 - SMALL_SHARE,
-            ExprKind::Call(call) => self.call_share(call, scope),
+            ExprKind::Call(call) => self.pair_share(condition, call).unwrap_or_else(|| self.call_share(call, scope)),
             ExprKind::Distinct(call) => 1.0 - self.call_share(call, scope),
             ExprKind::Any(call) => 1.0 - (1.0 - self.call_share(call, scope)).powf(length(call)),
             ExprKind::All(call) => self.call_share(call, scope).powf(length(call)),
             ExprKind::Subquery(subquery) => self.subquery_share(subquery),
             _ => UNKNOWN_SHARE,
         }
+    }
+
+    /// Estimates an operator such as `&&` between two tables, from pairs of their sampled rows.
+    fn pair_share(&self, condition: &Expr, call: &FunctionCall) -> Option<f64> {
+        let [left, right] = call.arguments.as_slice() else { return None };
+        let is_comparison =
+            call.function.implementation.starts_with(['<', '=', '>']) || time_comparison(call).is_some();
+        (!is_comparison && self.bindings.can_compute(condition)).then_some(())?;
+        let left = self.operand(left, Scope::All)?;
+        let right = self.operand(right, Scope::All).filter(|right| right.source != left.source)?;
+        let own = self.sample(left.source)?;
+        let other = self.sample(right.source)?;
+        let oid = self.sources[right.source].table.oid;
+        let call = FunctionCall { arguments: vec![left.expr, right.expr], ..call.clone() };
+        let condition = Expr::new(ExprKind::Call(call), condition.ty.clone(), condition.position);
+        let Matches { tested, passed } = own.test_pairs(&condition, other, oid, self.bindings.environment)?;
+        Some(((passed as f64).max(0.5) / tested as f64).min(if passed == 0 { SMALL_SHARE } else { 1.0 }))
     }
 
     fn call_share(&self, call: &FunctionCall, scope: Scope<'_>) -> f64 {

@@ -58,6 +58,7 @@ fn estimates_are_within_a_factor_of_two() -> Result<()> {
         ("SELECT * FROM orders o JOIN customers c ON c.id = o.customer WHERE region = 3", 5000),
         ("SELECT * FROM customers c LEFT JOIN orders o ON c.id = o.customer AND o.id < 10", 2000),
         ("SELECT * FROM customers c, LATERAL (SELECT FROM orders WHERE customer = c.id LIMIT 3) o", 6000),
+        ("SELECT * FROM customers a, customers b WHERE int4range(a.id, a.id + 200) @> b.id", 380_000),
         ("SELECT status FROM orders GROUP BY status", 3),
         ("SELECT DISTINCT customer FROM orders WHERE id < 5000", 1840),
         ("SELECT customer / 100 FROM orders GROUP BY 1", 20),

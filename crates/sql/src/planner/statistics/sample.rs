@@ -15,6 +15,7 @@ use crate::types::{Datum, Type};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -24,6 +25,8 @@ const MAX_EVALUATED_BYTES: f64 = 262_144.0;
 /// The number of rows on which a condition is evaluated first, and the number of matches that then suffices.
 const FIRST_ROWS: usize = 64;
 const ENOUGH_MATCHES: usize = 8;
+/// The number of rows of another sample with which each row is paired.
+const PARTNERS: usize = 16;
 /// The number of results of one kind that a sample keeps.
 const MAX_KEPT_RESULTS: usize = 32;
 
@@ -64,6 +67,8 @@ pub struct TableSample {
     values: Results<Vec<Datum>>,
     distributions: Results<Distribution>,
     term_counts: Results<TermCounts>,
+    /// By the condition and the OID of the other table.
+    pairs: Results<Matches, (Expr, u32)>,
 }
 
 impl fmt::Debug for TableSample {
@@ -83,6 +88,7 @@ impl TableSample {
             values: Results(Mutex::default()),
             distributions: Results(Mutex::default()),
             term_counts: Results(Mutex::default()),
+            pairs: Results(Mutex::default()),
         }
     }
 
@@ -161,6 +167,41 @@ impl TableSample {
         (matches.tested > 0).then_some(matches)
     }
 
+    /// Tests a binary operator on pairs of rows. Its first operand reads this table, and its second the one with `oid`.
+    pub(in crate::planner) fn test_pairs(
+        &self,
+        condition: &Expr,
+        other: &TableSample,
+        oid: u32,
+        environment: &dyn Environment,
+    ) -> Option<Matches> {
+        let test = || {
+            let [left, right] = *condition.operands().as_slice() else { return None };
+            let left = self.values(left, environment)?;
+            let right = other.values(right, environment)?;
+            let mut condition = condition.clone();
+            let mut position = 0;
+            condition.for_each_operand_mut(&mut |operand| {
+                *operand = Expr::column(ColumnId(position), operand.ty.clone());
+                position += 1;
+            });
+            condition.mark_waiting();
+            let mut matches = Matches { tested: 0, passed: 0 };
+            for round in 0..PARTNERS {
+                let partner = |row: usize| right.get(scattered(round * left.len() + row).checked_rem(right.len())?);
+                let partners = (0..left.len()).map(|row| partner(row).cloned()).collect::<Option<Vec<_>>>()?;
+                let results = evaluate_rows(&condition, vec![left.to_vec(), partners], left.len(), environment).ok()?;
+                matches.tested += results.len();
+                matches.passed += results.iter().filter(|result| **result == Datum::Bool(true)).count();
+                if matches.passed >= ENOUGH_MATCHES {
+                    break;
+                }
+            }
+            (matches.tested > 0).then_some(matches)
+        };
+        self.pairs.get_or_compute(&(condition.clone(), oid), &test).map(|matches| *matches)
+    }
+
     /// Returns the values of a column or an expression in the first rows.
     fn values(&self, expr: &Expr, environment: &dyn Environment) -> Option<Arc<Vec<Datum>>> {
         self.values.get_or_compute(expr, &|| match expr.as_column() {
@@ -198,11 +239,18 @@ impl TableSample {
     }
 }
 
-/// The latest results of one kind, each for an expression.
-struct Results<T>(Mutex<VecDeque<(Expr, Arc<T>)>>);
+/// Returns a number that bears no relation to the order of a sample, which may be the same for both tables of a pair.
+fn scattered(number: usize) -> usize {
+    let mut hasher = DefaultHasher::new();
+    number.hash(&mut hasher);
+    hasher.finish() as usize
+}
 
-impl<T> Results<T> {
-    fn get_or_compute(&self, expr: &Expr, compute: &dyn Fn() -> Option<T>) -> Option<Arc<T>> {
+/// The latest results of one kind, each for an expression.
+struct Results<T, K = Expr>(Mutex<VecDeque<(K, Arc<T>)>>);
+
+impl<T, K: Clone + PartialEq> Results<T, K> {
+    fn get_or_compute(&self, expr: &K, compute: &dyn Fn() -> Option<T>) -> Option<Arc<T>> {
         let known = self.0.lock().iter().find(|(own, _)| own == expr).map(|(_, result)| result.clone());
         if known.is_some() {
             return known;
