@@ -22,4 +22,6 @@ pub enum Cause {
     UnknownColumn,
     /// A datetime template has a separator that the SQL standard forbids. This cause is not sent to other nodes.
     InvalidSeparator,
+    /// A run has far exceeded its estimate, and starts again with another plan. This cause is not sent to other nodes.
+    Overrun,
 }

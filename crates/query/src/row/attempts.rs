@@ -8,6 +8,7 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::history;
 use super::nested::Frame;
+use super::overrun::{self, Watch};
 use super::plan::{RowPlan, WriteTiming};
 use super::program::Program;
 use super::restarts::Restarts;
@@ -99,6 +100,7 @@ async fn repeat(
     // The batch executor would not keep the order of the rows.
     let may_use_batches = plan.write_timing != WriteTiming::AfterEachRow;
     let mut batch_error = None;
+    let mut is_overrun = false;
     let mut restarts = Restarts::default();
     let mut matched_rows = None;
     let mark = cx.mark_cursors(plan);
@@ -112,10 +114,14 @@ async fn repeat(
             let program = match backend.ship(parameters, max_rows).await? {
                 Some(program) => program,
                 None => {
-                    let executors =
-                        if may_use_batches && batch_error.is_none() { plan.executors(cx) } else { Executors::Rows };
+                    let executors = match (may_use_batches && batch_error.is_none(), is_overrun) {
+                        (false, _) => Executors::Rows,
+                        (true, true) => Executors::Batches,
+                        (true, false) => plan.executors(cx),
+                    };
                     let program = plan.program(cx, parameters, Target { executors, max_rows });
                     uses_batches = program.uses_batches;
+                    backend.watch = Watch::new(plan, &program, parameters, None);
                     if executors != Executors::Rows {
                         backend.set_parts(Box::pin(Parts::prepare(plan, &program, cx, parameters)).await?);
                     }
@@ -128,6 +134,11 @@ async fn repeat(
         let attempt = attempt.await;
         let result = match attempt {
             Ok(outcome) => backend.finish().await.map(|frame| (outcome, frame)),
+            Err(error) if overrun::is_overrun(&error) => {
+                is_overrun = true;
+                matched_rows = backend.matched_rows.take();
+                continue;
+            }
             Err(error) if backend.has_flushed || !uses_batches || may_have_had_effects => Err(error),
             Err(error) if cx.nesting.writes() != writes => Err(error),
             Err(error) if batch::may_be_own_limit(plan, &error) => {

@@ -11,6 +11,7 @@ use super::lock_filter::LockFilter;
 use super::lookup::{KeyLookup, LookupTables};
 use super::nested::{Frame, LockedRows};
 use super::nesting::WaitingStatement;
+use super::overrun::Watch;
 use super::plan::{RowPlan, WriteTiming};
 use super::program::Program;
 use super::recheck::MatchedRows;
@@ -64,6 +65,8 @@ pub(super) struct TransactionBackend<'a> {
     parts: Option<Parts>,
     /// The result of the part that has run on another node, until the evaluator reads it.
     shipped: Option<Box<ShippedRows>>,
+    /// Present if the run can start again with parts.
+    pub(super) watch: Option<Watch<'a>>,
     /// Present for the query of a [`LockingCursor`](super::LockingCursor).
     pub(super) lock_filter: Option<LockFilter>,
     /// True if the statement has failed because a row has changed since its snapshot.
@@ -95,6 +98,7 @@ impl<'a> TransactionBackend<'a> {
             is_abandoned: false,
             parts: None,
             shipped: None,
+            watch: None,
             lock_filter: None,
             has_stale_snapshot: false,
             matched_rows: None,
@@ -341,6 +345,13 @@ impl Backend for TransactionBackend<'_> {
         }
         let (columns, rows) = self.parts.as_mut()?.start(relation, self.cx)?;
         Some((columns, self.registered(rows, true)))
+    }
+
+    fn check_progress(&mut self) -> Result<()> {
+        match &mut self.watch {
+            Some(watch) if !self.has_flushed => watch.check(self.plan, self.cx),
+            _ => Ok(()),
+        }
     }
 
     async fn yield_now(&mut self) {

@@ -43,6 +43,7 @@ mod observer;
 mod open_scans;
 mod outline;
 mod output;
+mod overrun;
 mod partition_router;
 mod plan;
 mod planning;
@@ -172,11 +173,17 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
     }
     let may_be_large = executors == Executors::Cheapest;
     let mode = if may_be_large { Mode::Large(Parts::default()) } else { Mode::Statement };
+    let for_restart = may_be_large.then(|| (cx.clone(), parameters.clone()));
     let mut chunks = chunks(plan.clone(), program.clone(), cx, parameters, mode);
     let (first, steps) = history::measure(pin!(chunks.try_next())).await;
     plan.history.record_steps(steps);
-    if may_be_large {
-        crate::metrics::record_small_plan(program.check_estimate(steps));
+    if let Some((cx, parameters)) = for_restart {
+        let is_overrun = first.as_ref().is_err_and(overrun::is_overrun);
+        crate::metrics::record_small_plan(!is_overrun && program.check_estimate(steps));
+        if is_overrun {
+            let substitute = plan.program(&cx, &parameters, Executors::Batches);
+            return run_in_batches(plan, substitute, cx, parameters, is_inline).await;
+        }
     }
     let columns = plan.columns.clone();
     match first?.unwrap_or_default() {

@@ -42,8 +42,7 @@ impl RowPlan {
         let target = target.into();
         let mut program = self.find_program(cx, parameters, target, false);
         if target.executors == Executors::Cheapest && program.is_suspended() {
-            let substitute =
-                self.find_program(cx, parameters, Target { executors: Executors::Batches, ..target }, false);
+            let substitute = self.substitute(cx, parameters, target.max_rows);
             if program.yields_to(&substitute) {
                 program = substitute;
             }
@@ -52,6 +51,11 @@ impl RowPlan {
             observer.record_restart(program.clone());
         }
         program
+    }
+
+    /// Returns the program that replaces one for the row executor whose estimate has proved wrong.
+    pub(super) fn substitute(&self, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>) -> Arc<Program> {
+        self.find_program(cx, parameters, Target { executors: Executors::Batches, max_rows }, false)
     }
 
     /// Returns the program for the node that has all tables of the statement.
@@ -75,13 +79,13 @@ impl RowPlan {
     }
 
     fn only_program(&self, cx: &RunContext, parameters: &[Datum]) -> Arc<Program> {
-        if self.choices == Choices::None {
-            return Program::new(self.algebra.clone(), Estimate::default(), false);
-        }
         let target = Executors::Rows.into();
+        if self.choices == Choices::None {
+            return Program::new(self.algebra.clone(), Estimate::default(), target, false);
+        }
         let request = Request { target, switches: Switches::default(), is_remote: false, proofs: 0 };
         let physical = self.run_planner(cx, parameters, request, &PlanStatistics::new(self, &*cx.cluster, &*cx.txn));
-        Program::new(Arc::new(physical.algebra), physical.estimate, false)
+        Program::new(Arc::new(physical.algebra), physical.estimate, target, false)
     }
 
     fn cached_program(&self, cx: &RunContext, parameters: &[Datum], request: Request) -> Option<Arc<Program>> {
@@ -93,7 +97,8 @@ impl RowPlan {
     fn add_program(&self, cx: &RunContext, parameters: &[Datum], request: Request) -> Arc<Program> {
         let statistics = PlanStatistics::new(self, &*cx.cluster, &*cx.txn);
         let physical = self.run_planner(cx, parameters, request, &statistics);
-        let program = Program::new(Arc::new(physical.algebra), physical.estimate, physical.uses_batches);
+        let program =
+            Program::new(Arc::new(physical.algebra), physical.estimate, request.target, physical.uses_batches);
         let mut current = self.programs.current.write();
         current.take_if(|generation| !is_current(generation, cx));
         let generation = current

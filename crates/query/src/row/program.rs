@@ -5,7 +5,7 @@
 use super::shipment::Shipment;
 use super::statistics_stamp::StatisticsStamp;
 use atoll_model::effort;
-use atoll_sql::algebra::{Estimate, Plan};
+use atoll_sql::algebra::{self, ColumnId, Estimate, Expr, Path, Plan, Scan};
 use atoll_sql::planner::{Sensitivity, Switches, Target};
 use parking_lot::RwLock;
 use std::collections::VecDeque;
@@ -28,6 +28,8 @@ pub(super) struct Program {
     pub(super) algebra: Arc<Plan>,
     /// The estimate of the root.
     pub(super) estimate: Estimate,
+    /// What the program was planned for.
+    pub(super) target: Target,
     /// True if the plan has parts for the batch executor.
     pub(super) uses_batches: bool,
     /// Set when the program is first about to be shipped.
@@ -37,20 +39,36 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn new(algebra: Arc<Plan>, estimate: Estimate, uses_batches: bool) -> Arc<Program> {
+    pub(super) fn new(algebra: Arc<Plan>, estimate: Estimate, target: Target, uses_batches: bool) -> Arc<Program> {
         let shipment = OnceLock::new();
         let suspension = AtomicU64::new(0);
-        Arc::new(Program { algebra, estimate, uses_batches, shipment, suspension })
+        Arc::new(Program { algebra, estimate, target, uses_batches, shipment, suspension })
     }
 
     /// Compares the [`effort`] of a run on the row executor with the estimate. Returns false if it was far greater.
     pub(super) fn check_estimate(&self, steps: u64) -> bool {
         let time = steps as f64 * 1000.0 / effort::MILLISECOND as f64;
-        let is_overrun = !self.uses_batches && time > MIN_OVERRUN.max(OVERRUN_FACTOR * self.estimate.cost.total);
+        let is_overrun = !self.uses_batches && time > self.overrun_time();
         if is_overrun {
-            self.suspension.store(time as u64, Ordering::Relaxed);
+            self.suspend(time);
         }
         !is_overrun
+    }
+
+    /// Returns the microseconds from which a run disproves the estimate.
+    pub(super) fn overrun_time(&self) -> f64 {
+        MIN_OVERRUN.max(OVERRUN_FACTOR * self.estimate.cost.total)
+    }
+
+    /// Returns the microseconds that a disproved program must have taken before this one replaces it.
+    pub(super) fn break_even_time(&self) -> f64 {
+        let is_safe = self.uses_batches && !algebra::scans(&self.algebra.root).iter().any(becomes_nested_loop);
+        if is_safe { 2.0 * self.estimate.cost.total } else { f64::INFINITY }
+    }
+
+    /// Records a run that has taken this many microseconds.
+    pub(super) fn suspend(&self, time: f64) {
+        self.suspension.store(time as u64, Ordering::Relaxed);
     }
 
     pub(super) fn is_suspended(&self) -> bool {
@@ -62,10 +80,21 @@ impl Program {
     pub(super) fn yields_to(&self, substitute: &Program) -> bool {
         let remaining = self.suspension.load(Ordering::Relaxed) as f64;
         let cost = substitute.estimate.cost.total;
-        let is_better = substitute.uses_batches && 2.0 * cost < remaining;
+        let is_better = substitute.break_even_time() < remaining;
         self.suspension.store(if is_better { (remaining - cost) as u64 } else { 0 }, Ordering::Relaxed);
         is_better
     }
+}
+
+/// Returns true for a scan that searches an index for each outer row, but not by an equality. A part would compare all
+/// pairs of rows, and suffer far more from an underestimate.
+fn becomes_nested_loop((scan, conditions): &(&Scan, Vec<&Expr>)) -> bool {
+    let is_outer = |column: ColumnId| column != scan.row_id && !scan.columns.contains(&column);
+    let conjuncts = conditions.iter().copied().flat_map(Expr::conjuncts);
+    let varying: Vec<&Expr> = conjuncts.filter(|condition| condition.reads(is_outer)).collect();
+    scan.paths.first().is_some_and(Path::is_bounded)
+        && !varying.is_empty()
+        && varying.iter().all(|condition| condition.as_equality().is_none())
 }
 
 /// What a program is planned for, apart from the values of the parameters.

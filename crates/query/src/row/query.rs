@@ -10,6 +10,7 @@ use super::batch::{self, Parts};
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::output::{self, Chunk, ChunkSink};
+use super::overrun::{self, Watch};
 use super::plan::RowPlan;
 use super::program::Program;
 use super::usage::{MAX_BUFFERED_BYTES, Usage};
@@ -22,6 +23,7 @@ use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Runs a query that may be large, and waits for its first rows.
 pub(super) async fn run_large(
@@ -87,6 +89,7 @@ async fn read_rows(
     let environment = StatementEnvironment::new(plan, cx);
     let mut backend = TransactionBackend::new(plan, cx, false);
     backend.set_parts(parts);
+    backend.watch = Watch::new(plan, &program, parameters, None);
     let mut execution = eval::Execution::new(&program.algebra, parameters, &mut backend, &environment)?;
     // The rows fill a table, so they may exceed the size of an ordinary result.
     let limit = cx.engine.memory_limit().saturating_mul(2).max(MAX_BUFFERED_BYTES);
@@ -101,15 +104,22 @@ async fn read_rows(
     Ok(rows)
 }
 
-/// Calls `run` with the parts of a program, and with a program without parts if that may avoid its error.
+/// Calls `run` with the parts of a program, and with another program if that is far cheaper or may avoid its error.
 async fn with_parts<'a, T>(
     plan: &RowPlan,
-    program: Arc<Program>,
+    mut program: Arc<Program>,
     cx: &RunContext,
     parameters: &[Datum],
     max_rows: Option<usize>,
     run: impl Fn(Arc<Program>, Parts) -> BoxFuture<'a, Result<T>>,
 ) -> Result<T> {
+    if !program.uses_batches {
+        match run(program, Parts::default()).await {
+            Err(error) if overrun::is_overrun(&error) => {}
+            result => return result,
+        }
+        program = plan.program(cx, parameters, Target { executors: Executors::Batches, max_rows });
+    }
     let mark = cx.mark_cursors(plan);
     let prepared = Parts::prepare(plan, &program, cx, parameters).await;
     let result = match prepared {
@@ -171,9 +181,11 @@ pub(super) fn chunks(
     output::generate(move |sink: ChunkSink| {
         async move {
             let environment = StatementEnvironment::new(&plan, &cx);
+            let has_returned_rows = AtomicBool::new(false);
             let mut backend = TransactionBackend::new(&plan, &cx, matches!(mode, Mode::Cursor));
             if let Mode::Large(parts) = mode {
                 backend.set_parts(parts);
+                backend.watch = Watch::new(&plan, &program, &parameters, Some(&has_returned_rows));
             }
             let mut execution = eval::Execution::new(&program.algebra, &parameters, &mut backend, &environment)?;
             let mut rows = Vec::new();
@@ -183,6 +195,7 @@ pub(super) fn chunks(
                 bytes += row.iter().map(Value::size).sum::<usize>();
                 rows.push(row);
                 if output::is_full(rows.len(), bytes) {
+                    has_returned_rows.store(true, Ordering::Relaxed);
                     sink.send(Chunk { rows: std::mem::take(&mut rows), is_last: false }).await;
                     bytes = 0;
                 }

@@ -274,6 +274,11 @@ pub trait Backend: Send {
         None
     }
 
+    /// Is called after each thousand steps or so. An error ends the statement.
+    fn check_progress(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Lets other tasks run.
     async fn yield_now(&mut self) {
         let mut has_yielded = false;

@@ -191,6 +191,7 @@ impl<'a> Machine<'a> {
         }
         self.steps = 0;
         self.backend.yield_now().await;
+        self.backend.check_progress()?;
         self.environment.check_interrupt()
     }
 }
