@@ -112,11 +112,29 @@ impl<'a> Preparer<'a> {
         }
         let bound = Portal::new(&target, &[])?.bound;
         let Bound { syntax, plan, .. } = bound;
-        let declared = &plan.as_ref().ok_or_else(foreign_statement)?.declared_types;
+        let plan = plan.as_ref().ok_or_else(foreign_statement)?;
+        let is_explained = matches!(statement, Statement::Explain { .. });
         let statement = execute::substitute(statement.clone(), &syntax.statement)?;
         let syntax = Arc::new(Syntax { statement, text: syntax.text.clone() });
-        self.bind_with_literals(outer.prepared.sql.clone(), syntax, declared, bound.literals())
-            .map_err(Error::without_position)
+        let sql = outer.prepared.sql.clone();
+        // EXPLAIN shows the physical plan that EXECUTE would take from the cache.
+        let Some(plan) = self.current_plan(bound).filter(|_| is_explained) else {
+            let bound = self.bind_with_literals(sql, syntax, &plan.declared_types, bound.literals());
+            return bound.map_err(Error::without_position);
+        };
+        let param_types = plan.parameter_types.clone();
+        let param_codecs = parameter_codecs(&plan);
+        let bound = Bound::new(syntax, Some(plan), self.block.identity().clone());
+        let columns = self.result_columns(&bound).unwrap_or_default();
+        Ok(Arc::new(Prepared { sql, param_types, param_codecs, columns, returns_rows: true, plan: Arc::new(bound) }))
+    }
+
+    /// Returns the plan with which a statement would run, unless it must first be bound again.
+    fn current_plan(&self, bound: &Bound) -> Option<Arc<RowPlan>> {
+        if bound.is_valid_for(&self.catalog, self.block.identity()) {
+            return bound.dml_plan().cloned();
+        }
+        bound.replacement(&self.catalog, self.block.identity())?.dml_plan().cloned()
     }
 
     /// Rebinds a statement after the catalog or the session's identity has changed.
