@@ -330,6 +330,11 @@ pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     };
     match (value, ty) {
         (Datum::Numeric(_), SqlType::Exact(exact @ ExactType::Numeric(None))) => Ok(Value::exact(exact, text)),
+        (Datum::Jsonb(value), SqlType::Exact(exact @ ExactType::Jsonb))
+            if value.depth() <= text::MAX_STORED_JSONB_DEPTH =>
+        {
+            Ok(Value::exact(exact, text))
+        }
         (Datum::Uuid(_), SqlType::Uuid) => Ok(Value::Text(text)),
         (_, SqlType::Char(length)) => Ok(Value::Text(text::fit_char(&text, *length)?.trim_end_matches(' ').to_owned())),
         (_, SqlType::Interval) => atoll_ports::rows::interval(&text).and_then(|_| text::parse(ty, &text)),

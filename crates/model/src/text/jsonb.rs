@@ -9,8 +9,8 @@ use crate::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The maximum nesting depth, which keeps recursion well within the stack.
-const MAX_DEPTH: usize = 512;
+/// The maximum nesting depth of a stored value, which keeps recursion well within the stack.
+pub const MAX_DEPTH: usize = 512;
 /// The maximum exponent of a number that can be expanded to plain notation.
 const MAX_EXPONENT: u64 = 131_072;
 /// The maximum number of digits that expanding exponents may add to one value.

@@ -35,7 +35,7 @@ pub use error::invalid_text;
 pub use float::{parse_f32, parse_f64, write_canonical_f32 as write_f32, write_canonical_f64 as write_f64};
 pub use inet::Inet;
 pub use json::{JsonParts, json_parts, validate as check_json};
-pub use jsonb::{Json, Key as JsonKey, normalise_jsonb};
+pub use jsonb::{Json, Key as JsonKey, MAX_DEPTH as MAX_STORED_JSONB_DEPTH, normalise_jsonb};
 pub use number::{parse_i16, parse_i32, parse_i64, parse_integer, parse_oid, write_int};
 pub use numeric::{
     fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,

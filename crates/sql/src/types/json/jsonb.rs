@@ -275,7 +275,8 @@ impl Jsonb {
         }
     }
 
-    fn depth(&self) -> usize {
+    /// Returns the number of levels of arrays and objects.
+    pub fn depth(&self) -> usize {
         match self {
             Jsonb::Array(elements) => elements.depth,
             Jsonb::Object(members) => members.depth,

@@ -195,6 +195,12 @@ proptest! {
     }
 
     #[test]
+    fn printed_text_is_the_stored_form(value in values()) {
+        let text = value.to_string();
+        prop_assert_eq!(atoll_model::text::normalise_jsonb(&text)?, text);
+    }
+
+    #[test]
     fn binary_form_is_searched_like_the_tree(
         tree in values(),
         other in values(),
