@@ -116,10 +116,11 @@ impl DeadlockDetector<'_> {
     /// # Errors
     /// `Deadlock`, or any error from the call.
     pub(crate) async fn with_deadlock_detection<T>(self, txn: u64, call: impl Future<Output = Result<T>>) -> Result<T> {
+        // Pinning first keeps a further copy of the call out of this future.
+        let call = pin!(call);
         if self.coordinator.has_single_participant() {
             return call.await;
         }
-        let call = pin!(call);
         tokio::select! {
             biased;
             result = call => result,
