@@ -35,6 +35,12 @@ impl KeyRange {
     pub fn prefix(values: Vec<Value>) -> Self {
         KeyRange { lower: Bound::Included(values.clone()), upper: Bound::Included(values) }
     }
+
+    /// Returns the key, if the range has exactly one key of this length.
+    pub fn only_key(&self, length: usize) -> Option<&[Value]> {
+        let Bound::Included(key) = &self.lower else { return None };
+        (key.len() == length && self.lower == self.upper).then_some(key.as_slice())
+    }
 }
 
 /// A request to scan one replica.

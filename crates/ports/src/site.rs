@@ -36,6 +36,7 @@ mod commit_waits;
 mod fallbacks;
 mod guarded;
 mod lock_timeout;
+mod range_scan;
 mod row_change;
 mod row_stream;
 
@@ -57,6 +58,7 @@ pub use capabilities::{
 pub use commit_waits::{COMMIT_IN_PROGRESS, CommitWaits};
 pub use guarded::GuardedInsert;
 pub use lock_timeout::LockTimeout;
+pub use range_scan::{RangeScan, RangeSequence, SortOrder};
 pub use row_change::RowChange;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
 

@@ -12,12 +12,14 @@ mod leaderless;
 mod member;
 mod member_keys;
 mod physical;
+mod ranges;
 mod reads;
 mod segments;
 mod storage;
 mod views;
 
 use self::member::Members;
+use self::ranges::SequenceScan;
 use self::segments::ReplicaSegments;
 use self::storage::SiteStorage;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
@@ -38,7 +40,7 @@ use atoll_ports::site::{
     QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream, ScanAdvisor, ScanFilter, ScanRequest,
     Shipping, Site, UpdatePushdown, Voting,
 };
-use atoll_ports::site::{CommitWaits, LockTimeout};
+use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv::{self, Export};
 use atoll_storage::rows::{Change, RowLockResult, TableCodec, WriteContext};
@@ -705,6 +707,12 @@ impl EmbeddedReads for EmbeddedBranch {
                 Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
             });
             Ok(stream::iter(chunks).boxed())
+        })
+    }
+
+    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        scan.for_each_sequence(replica, &mut |replica, scan| {
+            self.start_scan(replica, move |codec, view| Ok(stream::iter(SequenceScan::new(codec, view, scan)).boxed()))
         })
     }
 

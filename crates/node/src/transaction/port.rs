@@ -34,8 +34,8 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 use atoll_ports::site::{
-    BranchOptions, COMMIT_IN_PROGRESS, LockMode, LockWait, LockedRow, ParticipantId, RowChange, RowStream, ScanFilter,
-    ScanRequest,
+    BranchOptions, COMMIT_IN_PROGRESS, LockMode, LockWait, LockedRow, ParticipantId, RangeScan, RowChange, RowStream,
+    ScanFilter, ScanRequest,
 };
 use atoll_ports::task;
 use atoll_protocol::locks::Mode;
@@ -242,6 +242,10 @@ impl Transaction for Txn {
     fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
         let reader = self.reader();
         Ok(reader.scan_replica(fragment, request, |branch, replica, request| branch.scan_rows(replica, request))?.1)
+    }
+
+    fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream> {
+        self.reader().scan_ranges(table, site, scan)
     }
 
     fn scan_filtered(&self, fragment: &FragmentRef, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

@@ -12,11 +12,13 @@ use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::registry::OpenSite;
 use crate::sites::route::{self, Route, missing_fragment_error};
-use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, SiteId, Table, Value};
+use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanRequest, Site};
+use atoll_ports::site::{
+    Branch, BranchOptions, Isolation, RangeScan, ReadConsistency, Replica, RowStream, ScanRequest, Site,
+};
 use atoll_ports::work::try_join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -117,9 +119,7 @@ impl Reader<'_> {
         request: ScanRequest,
         scan: impl FnOnce(&dyn Branch, &Replica, ScanRequest) -> Result<Chunks<T>> + Send + 'static,
     ) -> Result<(SiteId, Chunks<T>)> {
-        if request.index.is_some_and(|index| !self.catalog.can_use_index(fragment.table.id, index)) {
-            return Err(Error::internal("the plan uses an index that is newer than its snapshot"));
-        }
+        self.check_index(&fragment.table, request.index)?;
         self.record_read(fragment);
         self.node.meters.count_scan(&fragment.table, fragment.position, Some(&request));
         let replica = self.replica_for_read(fragment)?;
@@ -134,6 +134,42 @@ impl Reader<'_> {
             return Ok((site, batches));
         }
         Ok((site, self.track_scan(&open, batches)))
+    }
+
+    /// Scans ranges of the fragments that the statement reads at `site`.
+    pub(super) fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream> {
+        self.check_index(table, scan.index)?;
+        let mut positions: Vec<usize> = scan.sequences.iter().map(|sequence| sequence.position as usize).collect();
+        positions.dedup();
+        let mut replica = None;
+        for position in &positions {
+            let fragment = FragmentRef { table: table.clone(), position: *position };
+            let chosen = self.replica_for_read(&fragment)?;
+            if chosen.site != site {
+                return Err(Error::internal("the ranges of a scan are on different sites"));
+            }
+            self.record_read(&fragment);
+            replica = Some(chosen);
+        }
+        let Some(replica) = replica else { return Ok(stream::empty().boxed()) };
+        for sequence in &scan.sequences {
+            self.node.meters.count_ranges(table, sequence.position as usize, scan.index, &sequence.ranges);
+        }
+        let open = self.node.sites.get(site)?;
+        let table = table.clone();
+        let indexes = scan.index.map_or(UsedIndexes::None, UsedIndexes::One);
+        let check_serves = move |catalog: &CatalogView<'_>| {
+            positions.iter().try_for_each(|position| catalog.check_serves(&table, *position, site, indexes))
+        };
+        let chunks = self.read_at(&open, check_serves, move |branch| branch.scan_ranges(&replica, scan))?;
+        Ok(self.track_scan(&open, chunks))
+    }
+
+    fn check_index(&self, table: &Table, index: Option<IndexId>) -> Result<()> {
+        if index.is_some_and(|index| !self.catalog.can_use_index(table.id, index)) {
+            return Err(Error::internal("the plan uses an index that is newer than its snapshot"));
+        }
+        Ok(())
     }
 
     /// Runs a query that is pushed down to a site.

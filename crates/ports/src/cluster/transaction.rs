@@ -14,7 +14,7 @@ use crate::query::{SiteExpr, SiteQuery};
 use crate::row_lock::{LockMode, LockWait, LockedRow};
 use crate::scan::{BatchStream, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult, ShippedTable};
-use crate::site::{RowChange, RowStream};
+use crate::site::{RangeScan, RowChange, RowStream};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, EntryTable, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
@@ -268,6 +268,13 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// As above.
     fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream>;
+
+    /// Like [`Transaction::scan`], through [`EmbeddedReads::scan_ranges`](crate::site::EmbeddedReads::scan_ranges).
+    /// All fragments must be [read at](Transaction::site_for_read) `site`.
+    ///
+    /// # Errors
+    /// As above.
+    fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream>;
 
     /// Like [`Transaction::scan`], through [`EmbeddedReads::scan_filtered`](crate::site::EmbeddedReads::scan_filtered).
     ///

@@ -1,5 +1,6 @@
 //! What only some [branches](super::Branch) can do. The contract in [`crate::site`] applies to these calls too.
 
+use super::range_scan::RangeScan;
 use super::row_change::RowChange;
 use super::row_stream::RowStream;
 use crate::calls::{CallOutcome, ShippedCall};
@@ -30,6 +31,13 @@ pub trait EmbeddedReads: Send + Sync {
     /// # Errors
     /// As [`Branch::get`](super::Branch::get).
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream>;
+
+    /// Like [`EmbeddedReads::scan_rows`], for many ranges in any fragments that the table of `replica` has at its site.
+    /// All chunks are decoded. A node of release 0.4 does not accept this request.
+    ///
+    /// # Errors
+    /// As [`Branch::get`](super::Branch::get).
+    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream>;
 
     /// Like [`Branch::scan`](super::Branch::scan), but returns only the rows that pass `filter`. The limit counts rows
     /// before the filter. Batches may have any size, including zero. Only this scan reads column segments, and may

@@ -4,8 +4,9 @@
 //! The methods are inherent, so no implementation can override them, and their futures need no further box.
 
 use super::{
-    Branch, BranchOptions, CommitTiming, GuardedInsert, KeyRange, ParentLookup, PlacementCheck, Replica, RowChange,
-    RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, StoredOwnershipMarker, scan_rows_in_batches,
+    Branch, BranchOptions, CommitTiming, GuardedInsert, KeyRange, ParentLookup, PlacementCheck, RangeScan, Replica,
+    RowChange, RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, StoredOwnershipMarker,
+    scan_rows_in_batches,
 };
 use crate::calls::{CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
@@ -167,6 +168,14 @@ impl dyn Branch + '_ {
             Some(reads) => reads.scan_rows(replica, request),
             None => scan_rows_in_batches(request, |request| self.scan(replica, request)),
         }
+    }
+
+    /// Scans many ranges, or fails with `NotSupported`.
+    pub fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        let Some(reads) = self.embedded_reads() else {
+            return Err(Error::unsupported("this site cannot scan several ranges in one request"));
+        };
+        reads.scan_ranges(replica, scan)
     }
 
     /// Scans with a filter, or else filters the batches of an ordinary scan.

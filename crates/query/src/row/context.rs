@@ -9,7 +9,7 @@ use crate::broker::ExternalServices;
 use crate::read::{DistributionMode, Engine, Interrupt, PartialAggregateCache};
 use crate::system::functions::CallContext;
 use atoll_model::{IndexId, Result, Row, Table};
-use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, Release, Transaction};
 use atoll_ports::site::FragmentStatistics;
 use atoll_sql::planner::Switches;
 use atoll_sql::types::Settings;
@@ -123,5 +123,16 @@ impl ScanContext for RunContext {
 
     fn is_remote(&self, fragment: &FragmentRef) -> bool {
         self.cluster.sites().supports_query_pushdown(self.txn.site_for_read(fragment))
+    }
+
+    fn is_sharded(&self, table: &Table) -> bool {
+        table.fragments.len() > 1
+            && table.fragments[0].replicas.iter().any(|site| self.txn.catalog().sites().is_group(*site))
+    }
+
+    fn can_combine_ranges(&self, table: &Table) -> bool {
+        table.leaderless().is_none()
+            && !self.is_external(table)
+            && self.cluster.maintenance().all_nodes_run(Release::V0_5)
     }
 }

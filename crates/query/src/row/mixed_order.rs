@@ -6,7 +6,7 @@
 //! Invariant: the remaining ranges are disjoint, and have exactly the rows that have not been returned.
 
 use atoll_model::{Row, Value};
-use atoll_ports::site::KeyRange;
+use atoll_ports::site::{KeyRange, SortOrder};
 use atoll_sql::algebra::Order;
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -14,15 +14,12 @@ use std::ops::Bound;
 /// The offset of a value in a row, and its order.
 pub(super) type SortKey = (usize, Order);
 
+pub(super) fn sort_order(order: Order) -> SortOrder {
+    SortOrder { descending: order.descending, nulls_first: order.nulls_first }
+}
+
 pub(super) fn compare(keys: &[SortKey], a: &Row, b: &Row) -> Ordering {
-    let compare = |(at, order): &SortKey| {
-        let a = &a[*at];
-        let b = &b[*at];
-        let by_value = a.compare(b).filter(|_| !a.is_null() && !b.is_null());
-        let reverses = if by_value.is_some() { order.descending } else { order.nulls_first };
-        let ordering = by_value.unwrap_or_else(|| a.is_null().cmp(&b.is_null()));
-        if reverses { ordering.reverse() } else { ordering }
-    };
+    let compare = |(at, order): &SortKey| sort_order(*order).compare(&a[*at], &b[*at]);
     keys.iter().map(compare).find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
 }
 

@@ -3,11 +3,11 @@
 //! Invariant: all return the same rows for the same request.
 
 use super::Observer;
-use atoll_model::{IndexId, Result, Row, Table, Value};
+use atoll_model::{Error, IndexId, Result, Row, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::shipping::{ReadAccess, ShippedRead};
-use atoll_ports::site::{Branch, FragmentStatistics, Replica, RowStream, ScanRequest, Site};
+use atoll_ports::site::{Branch, FragmentStatistics, RangeScan, Replica, RowStream, ScanRequest, Site};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -24,6 +24,10 @@ pub(super) trait ScanContext {
     fn announce(&self, fragment: &FragmentRef);
     /// Returns true if each read of a fragment takes a round trip.
     fn is_remote(&self, fragment: &FragmentRef) -> bool;
+    /// Returns true if the table has several fragments in replica groups.
+    fn is_sharded(&self, table: &Table) -> bool;
+    /// Returns true if the sites of a table accept [`RowSource::scan_ranges`].
+    fn can_combine_ranges(&self, table: &Table) -> bool;
 }
 
 /// What a running scan reads.
@@ -76,6 +80,32 @@ impl RowSource {
             }
         }
     }
+
+    /// Returns the site at which the statement reads a fragment.
+    pub(super) fn site_of(&self, fragment: &FragmentRef) -> SiteId {
+        match self {
+            RowSource::Transaction(txn) | RowSource::Observed(txn, _) => txn.site_for_read(fragment),
+            RowSource::Branch(reader) => reader.group.id(),
+        }
+    }
+
+    /// Scans ranges of several fragments at their [site](RowSource::site_of).
+    pub(super) fn scan_ranges(&self, table: &Arc<Table>, site: SiteId, scan: RangeScan) -> Result<RowStream> {
+        match self {
+            RowSource::Transaction(txn) => txn.scan_ranges(table, site, scan),
+            RowSource::Observed(txn, observer) => {
+                let mut fragment = FragmentRef { table: table.clone(), position: 0 };
+                for sequence in &scan.sequences {
+                    fragment.position = sequence.position as usize;
+                    observer.record_rows(site, &fragment, &[]);
+                }
+                let observer = observer.clone();
+                let chunks = txn.scan_ranges(table, site, scan)?;
+                Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
+            }
+            RowSource::Branch(_) => Err(Error::internal("a shipped query has combined its ranges")),
+        }
+    }
 }
 
 /// A branch at a replica group on this node, and the fragments that a shipped query has read there.
@@ -124,6 +154,14 @@ impl ScanContext for Arc<BranchReader> {
     fn announce(&self, _: &FragmentRef) {}
 
     fn is_remote(&self, _: &FragmentRef) -> bool {
+        false
+    }
+
+    fn is_sharded(&self, _: &Table) -> bool {
+        false
+    }
+
+    fn can_combine_ranges(&self, _: &Table) -> bool {
         false
     }
 }

@@ -21,8 +21,8 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
-    LockMode, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, Replica, RowChange,
-    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    LockMode, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
+    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -430,6 +430,16 @@ impl EmbeddedReads for RemoteBranch {
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
         self.start_scan(replica, request, Request::ScanRows).map(Scan::chunks)
+    }
+
+    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        let table = self.numbered_definition(replica);
+        let RangeScan { batch_size, may_stop_early, .. } = scan;
+        let request = Request::ScanRanges(table.replica_ref(replica, &self.node.peer), Box::new(scan));
+        let number = self.stream.enqueue_request(request)?;
+        let mut scan = Scan::new(self.stream.clone(), number, vec![table], Some(batch_size));
+        scan.pauses = may_stop_early;
+        Ok(scan.chunks())
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

@@ -26,6 +26,8 @@ pub(super) struct Scan {
     /// The number of batches consumed since credit was last sent to the server.
     consumed: u32,
     has_small_batches: bool,
+    /// True if the server stops after the first batch, until it is asked for more.
+    pub(super) pauses: bool,
     is_started: bool,
     is_finished: bool,
 }
@@ -45,6 +47,7 @@ impl Scan {
             decoder: StreamDecoder::new(),
             consumed: 0,
             has_small_batches: batch_size.is_some_and(|rows| rows <= MAX_SMALL_BATCH_ROWS),
+            pauses: false,
             is_started: false,
             is_finished: false,
         }
@@ -69,7 +72,8 @@ impl Scan {
         if !std::mem::replace(&mut self.is_started, true) {
             gather_requests().await;
         }
-        if self.consumed >= SCAN_WINDOW / 2 {
+        if self.consumed >= SCAN_WINDOW / 2 || (self.pauses && self.consumed > 0) {
+            self.pauses = false;
             self.branch_stream.send_command(&Command::Credit(self.request_number, self.consumed));
             self.consumed = 0;
         }
@@ -98,7 +102,7 @@ impl Scan {
 impl Drop for Scan {
     fn drop(&mut self) {
         // Before its first batch, a scan may still be waiting at an external database.
-        if self.has_small_batches && self.consumed > 0 && !self.is_finished {
+        if (self.has_small_batches || self.pauses) && self.consumed > 0 && !self.is_finished {
             self.branch_stream.cancel_later(self.request_number);
         } else {
             self.branch_stream.release_request(self.request_number, self.is_finished);

@@ -19,8 +19,8 @@ use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, 
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::shipping::ShippedQuery;
 use atoll_ports::site::{
-    BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, ParentLookup, PreparedName, RowChange,
-    ScanRequest,
+    BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, ParentLookup, PreparedName, RangeScan,
+    RowChange, ScanRequest,
 };
 use atoll_ports::statistics::SampleEffort;
 use atoll_ports::work::WorkCounts;
@@ -173,6 +173,9 @@ pub(super) enum Request<'a> {
     UpdateAndRead(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// Like [`Request::Scan`], but the response may also have [`ScanFrameKind::Rows`].
     ScanRows(ReplicaRef, ScanRequest),
+    /// Like [`Request::ScanRows`], since version 12. If the scan may stop early, its second batch is read only after
+    /// a [`Command::Credit`].
+    ScanRanges(ReplicaRef, Box<RangeScan>),
 }
 
 impl Request<'_> {

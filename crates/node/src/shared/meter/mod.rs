@@ -9,8 +9,8 @@ pub(crate) use sketch::TOP_KEYS;
 
 use crate::rows::{Key, same_values};
 use arc_swap::ArcSwap;
-use atoll_model::{Catalog, ColumnId, FragmentId, PersistentMap, RelationId, Table, Tables, Value};
-use atoll_ports::site::{RowChange, ScanRequest};
+use atoll_model::{Catalog, ColumnId, FragmentId, IndexId, PersistentMap, RelationId, Table, Tables, Value};
+use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sketch::{HeavyHitters, MAX_KEY_BYTES, Sample};
@@ -188,8 +188,16 @@ impl Meters {
 
     /// Counts a scan of a fragment, by Atoll or as part of a query pushed down to its site.
     pub(crate) fn count_scan(&self, table: &Table, position: usize, request: Option<&ScanRequest>) {
-        self.count(table, position, 1, |_| {
-            let ScanRequest { index, range, .. } = request?;
+        match request {
+            Some(request) => self.count_ranges(table, position, request.index, std::slice::from_ref(&request.range)),
+            None => self.count(table, position, 1, |_| None),
+        }
+    }
+
+    /// Counts one scan for each range of an index, or of the primary key.
+    pub(crate) fn count_ranges(&self, table: &Table, position: usize, index: Option<IndexId>, ranges: &[KeyRange]) {
+        self.count(table, position, ranges.len(), |n| {
+            let range = &ranges[n];
             let columns = index.map_or(Some(&table.key), |id| table.index(id).map(|index| &index.columns))?;
             let key_of_bound = |bound: &Bound<Key>| match bound {
                 Bound::Included(values) | Bound::Excluded(values) => fragmentation_key(table, columns, values),

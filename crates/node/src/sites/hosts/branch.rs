@@ -20,8 +20,8 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
-    LockTimeout, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    LockTimeout, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, RangeScan,
+    Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -429,6 +429,14 @@ impl EmbeddedReads for RoutedBranch {
         }
         let replica = replica.clone();
         self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_rows(&replica, request.clone())))
+    }
+
+    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        if let Some(at) = self.0.pinned_local_attempt() {
+            return at.branch.scan_ranges(replica, scan);
+        }
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_ranges(&replica, scan.clone())))
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

@@ -19,8 +19,8 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, LockMode, LockWait,
-    LockedRow, Meta, PreparedName, QueryPushdown, ReadConsistency, Replica, RowChange, RowStream, ScanFilter,
-    ScanRequest, Shipping, UpdatePushdown, Voting,
+    LockedRow, Meta, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica, RowChange, RowStream,
+    ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -297,6 +297,13 @@ impl EmbeddedReads for FollowerBranch {
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
         Ok(self.stream(replica, move |branch, replica| branch.scan_rows(replica, request.clone())))
+    }
+
+    /// Each sequence has a view of its own, so each is checked.
+    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        scan.for_each_sequence(replica, &mut |replica, scan| {
+            Ok(self.stream(replica, move |branch, replica| branch.scan_ranges(replica, scan.clone())))
+        })
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

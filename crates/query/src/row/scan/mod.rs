@@ -1,13 +1,14 @@
 //! Table scans of the row executor, along the path that the planner has chosen.
 //!
 //! `route` finds the fragments and the key ranges of one run, with `key_ranges`. Some paths first need one of the
-//! `searches`, and `locate` asks global indexes. `reader` reads each part, and this file combines the parts: in turn,
-//! merged into an order, or as a union.
+//! `searches`, and `locate` asks global indexes. In a cluster, `range_sets` turns the ranges at each site into one part.
+//! `reader` reads each part, and this file combines the parts: in turn, merged into an order, or as a union.
 //!
 //! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
 
 mod key_ranges;
 mod locate;
+mod range_sets;
 mod reader;
 mod route;
 mod searches;
@@ -28,7 +29,7 @@ use atoll_ports::work::try_join_all;
 use atoll_sql::algebra::{Access, Index, IndexKind, Order, Path, ScanOrder};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
 use locate::Locator;
-use reader::{Part, Reader};
+use reader::{MAX_BATCH_ROWS, Part, Reader};
 use route::{Route, SingleRange};
 use searches::Search;
 use std::collections::{HashSet, VecDeque};
@@ -37,7 +38,8 @@ use std::sync::Arc;
 const MIN_BATCH_ROWS: usize = 16;
 /// The minimum for a local index, where a further batch takes no round trip.
 const MIN_LOCAL_BATCH_ROWS: usize = 4;
-const MAX_BATCH_ROWS: usize = 1024;
+/// The first batch of a set of ranges in an index, if the number of rows is unknown. Most lookups need no other.
+const FIRST_SET_ROWS: usize = 128;
 /// Maximum number of rows that the parts of a merge hold together, unless each has only the minimum.
 const MAX_MERGED_ROWS: usize = 64 * MAX_BATCH_ROWS;
 /// The number of key ranges from which it pays to look for adjacent ones.
@@ -67,6 +69,8 @@ pub(super) struct TableScan {
     is_eager: bool,
     /// True if parts are opened together, so that their requests to other nodes share a round trip.
     is_concurrent: bool,
+    /// True until the parts at each site have been combined.
+    combines: bool,
     /// The number of rows that must be skipped for each returned one, if it can pay to read only the keys of those.
     min_skips_per_row: Option<usize>,
     /// The positions of the columns that are then looked up for each returned row.
@@ -103,15 +107,21 @@ impl TableScan {
         let expected_rows = request.expected_rows;
         let is_remote = (route.ranges.len() > 1 || expected_rows.is_some())
             && fragments.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
-        if route.ranges.len() >= MIN_JOINED_RANGES && !is_remote && !cx.is_external(&stored.table) {
+        // A local scan of whole fragments gains nothing, and keeps their order.
+        let combines = route.ranges.len() > 1
+            && (is_remote || (route.uses_key && cx.is_sharded(&stored.table)))
+            && !route.order.is_some_and(ScanOrder::is_mixed)
+            && cx.can_combine_ranges(&stored.table);
+        let has_request_per_range = is_remote && !combines;
+        if route.ranges.len() >= MIN_JOINED_RANGES && !has_request_per_range && !cx.is_external(&stored.table) {
             route.join_adjacent_ranges();
         }
-        let (parts, order) = arrange(&mut route, is_remote, expected_rows.is_some());
+        let (parts, order) = arrange(&mut route, has_request_per_range, expected_rows.is_some());
         let is_mixed = order.is_some_and(ScanOrder::is_mixed);
         let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&[][..], |order| order.keys.as_slice());
         let is_merged = !compared.is_empty() && parts.len() > 1;
-        // A scan of a whole table gains little from concurrency, and one with a limit may need only its first part.
-        let reads_all_parts = is_merged || (route.uses_key && expected_rows.is_none());
+        // A scan with a limit may need only its first part. A search cannot tell which site has its rows.
+        let reads_all_parts = is_merged || expected_rows.is_none() || (combines && route.uses_key);
         // The scans of an external database share one connection.
         let is_concurrent = is_remote && parts.len() > 1 && reads_all_parts && !cx.is_external(&stored.table);
 
@@ -167,6 +177,7 @@ impl TableScan {
             mixed: order.filter(|_| is_mixed).map(|order| (route.fixed_columns, order.fixed_keys)),
             reverse: order.is_some_and(ScanOrder::is_backward),
             batch_size,
+            may_stop_early: expected_rows.is_some_and(|rows| rows < MAX_BATCH_ROWS),
         };
         TableScan {
             reader,
@@ -178,6 +189,7 @@ impl TableScan {
             sorted_keys: order.map_or(0, |order| order.requested.len()),
             is_eager,
             is_concurrent,
+            combines,
             min_skips_per_row,
             deferred: Vec::new(),
             expected_rows,
@@ -191,7 +203,7 @@ impl TableScan {
 
     /// Returns true if [`TableScan::begin`] has yet to find some of the parts.
     fn needs_search(&self) -> bool {
-        self.search.is_some() || self.locator.is_some()
+        self.search.is_some() || self.locator.is_some() || self.combines
     }
 
     /// Returns true if the result consists of the rows of each part in turn, as they are read.
@@ -223,7 +235,26 @@ impl TableScan {
                 self.parts.push_back(Box::pin(search.run(&self.reader, fragment)).await?);
             }
         }
+        if std::mem::take(&mut self.combines) {
+            self.combine_parts();
+        }
         Ok(())
+    }
+
+    /// Replaces the parts with one for each site, and sizes the batches for those.
+    fn combine_parts(&mut self) {
+        let needs_positions = self.reader.identifies_rows || self.union.is_some() || !self.deferred.is_empty();
+        self.parts = range_sets::combine(&self.reader, std::mem::take(&mut self.parts), needs_positions);
+        let is_merged = !self.reader.order.is_empty();
+        let batch_size = match self.expected_rows {
+            // Any site may have all the rows, and a further batch takes a round trip.
+            Some(rows) if self.is_concurrent => rows.saturating_add(1).max(MIN_BATCH_ROWS),
+            Some(rows) if is_merged => rows.min(rows / self.parts.len().max(1) * 2).saturating_add(1),
+            Some(rows) => rows.saturating_add(1),
+            None if self.reader.uses_key => FIRST_SET_ROWS,
+            None => MAX_BATCH_ROWS,
+        };
+        self.reader.batch_size = batch_size.clamp(MIN_LOCAL_BATCH_ROWS, MAX_BATCH_ROWS);
     }
 
     /// Reads the first rows of several parts from `first` on, unless that part is already open.
@@ -276,7 +307,7 @@ impl TableScan {
         while let Some(first) = queue.pop() {
             let part = &mut self.parts[first];
             merged.extend(part.rows.pop_front().map(|row| (part.fragment, row)));
-            if part.rows.is_empty() || merged.len() == count {
+            if !part.has_rows() || merged.len() == count {
                 break;
             }
             let place = queue.partition_point(|other| compare(&self.parts, *other, first).is_gt());
@@ -331,13 +362,17 @@ impl TableScan {
 }
 
 /// Divides the ranges of a route into parts. Also returns its order, unless too many parts would have to be merged.
-fn arrange<'r>(route: &mut Route<'r>, is_remote: bool, has_limit: bool) -> (VecDeque<Part>, Option<&'r ScanOrder>) {
+fn arrange<'r>(
+    route: &mut Route<'r>,
+    has_request_per_range: bool,
+    has_limit: bool,
+) -> (VecDeque<Part>, Option<&'r ScanOrder>) {
     let Some(order) = route.order.filter(|order| !order.keys.is_empty() && route.ranges.len() > 1) else {
         return (route.take_parts(), route.order);
     };
-    let max_parts = if is_remote { Path::MAX_MERGED_REQUESTS } else { Path::MAX_MERGED_RANGES };
-    // On other nodes, each range of a sequence takes its own round trip.
-    let prefers_sequences = !is_remote || (has_limit && route.ranges.len() > max_parts);
+    let max_parts = if has_request_per_range { Path::MAX_MERGED_REQUESTS } else { Path::MAX_MERGED_RANGES };
+    // Each request of a sequence takes its own round trip.
+    let prefers_sequences = !has_request_per_range || (has_limit && route.ranges.len() > max_parts);
     if order.is_sequential && prefers_sequences && route.fragments().len() <= max_parts {
         return (route.take_sequences(order.is_backward()), Some(order));
     }

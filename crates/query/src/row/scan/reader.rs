@@ -3,22 +3,25 @@
 //! Invariant: a row that is read has the sort columns first, then the key if it is needed, then the requested columns.
 
 use crate::row::collated_keys;
-use crate::row::mixed_order::{Run, Runs, SortKey};
+use crate::row::mixed_order::{self, Run, Runs, SortKey};
 use crate::row::row_source::RowSource;
 use crate::row::stored_table::StoredTable;
 use crate::{row_id, rows};
-use atoll_model::{IndexId, Result, Row, Value};
+use atoll_model::{IndexId, Result, Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::counters::Subject;
-use atoll_ports::site::{KeyRange, RowChunk, RowStream, ScanRequest};
+use atoll_ports::site::{KeyRange, RangeScan, RangeSequence, RowChunk, RowStream, ScanRequest};
 use atoll_sql::eval::{RowId, StoredRow};
 use futures::{FutureExt, TryStreamExt};
 use std::collections::VecDeque;
-use std::ops::Bound;
 use std::sync::Arc;
 
-/// Key ranges of one index in one fragment, which are read in turn.
+/// The greatest number of rows that are read at a time.
+pub(super) const MAX_BATCH_ROWS: usize = 1024;
+
+/// Key ranges of one index. Either they are in one fragment and are read in turn, or they are a [`RangeSet`].
 pub(super) struct Part {
+    /// The position of the fragment of `rows`. In a set without positions, it can be that of any of its fragments.
     pub fragment: usize,
     /// `None` for the primary key.
     pub index: Option<IndexId>,
@@ -29,10 +32,21 @@ pub(super) struct Part {
     runs: Runs,
     /// The further ranges.
     rest: VecDeque<KeyRange>,
+    /// Present for a set with positions. These rows follow `rows`, and still end with the positions of their fragments.
+    unplaced: Option<VecDeque<Row>>,
+}
+
+/// Ranges that one site reads in one request.
+pub(super) struct RangeSet {
+    pub site: SiteId,
+    pub sequences: Vec<RangeSequence>,
+    /// True if the site reports the fragment of each row.
+    pub has_positions: bool,
 }
 
 enum PartState {
     Unopened(KeyRange),
+    UnopenedSet(RangeSet),
     Open(RowStream),
     Finished,
 }
@@ -43,13 +57,50 @@ impl Part {
     }
 
     pub fn of_ranges(fragment: usize, index: Option<IndexId>, rest: VecDeque<KeyRange>) -> Part {
-        Part { fragment, index, rows: VecDeque::new(), state: PartState::Finished, runs: Runs::default(), rest }
+        Part {
+            fragment,
+            index,
+            rows: VecDeque::new(),
+            state: PartState::Finished,
+            runs: Runs::default(),
+            rest,
+            unplaced: None,
+        }
+    }
+
+    pub fn of_set(fragment: usize, index: Option<IndexId>, set: RangeSet) -> Part {
+        let unplaced = set.has_positions.then(VecDeque::new);
+        Part { state: PartState::UnopenedSet(set), unplaced, ..Part::of_ranges(fragment, index, VecDeque::new()) }
+    }
+
+    /// Returns the ranges of a part in one fragment that has not been opened.
+    pub fn into_ranges(mut self) -> VecDeque<KeyRange> {
+        if let PartState::Unopened(first) = self.state {
+            self.rest.push_front(first);
+        }
+        self.rest
+    }
+
+    /// Returns true if rows are at hand. Moves on to those of the next fragment if necessary.
+    pub fn has_rows(&mut self) -> bool {
+        if self.rows.is_empty()
+            && let Some(unplaced) = &mut self.unplaced
+            && let Some(&Value::Int4(position)) = unplaced.front().and_then(|row| row.last())
+        {
+            self.fragment = position.cast_unsigned() as usize;
+            let is_in_fragment = |row: &mut Row| matches!(row.last(), Some(Value::Int4(own)) if *own == position);
+            while let Some(mut row) = unplaced.pop_front_if(is_in_fragment) {
+                row.pop();
+                self.rows.push_back(row);
+            }
+        }
+        !self.rows.is_empty()
     }
 
     /// Returns true if the next rows need another request.
     pub fn is_unopened(&self) -> bool {
         match self.state {
-            PartState::Unopened(_) => true,
+            PartState::Unopened(_) | PartState::UnopenedSet(_) => true,
             PartState::Open(_) => false,
             PartState::Finished => self.rows.is_empty() && !self.rest.is_empty(),
         }
@@ -61,6 +112,7 @@ impl Part {
             && matches!(self.state, PartState::Finished)
             && self.runs.is_empty()
             && self.rest.is_empty()
+            && self.unplaced.as_ref().is_none_or(VecDeque::is_empty)
     }
 }
 
@@ -85,12 +137,14 @@ pub(super) struct Reader {
     pub mixed: Option<(usize, usize)>,
     pub reverse: bool,
     pub batch_size: usize,
+    /// True if the first batch of each part will probably suffice.
+    pub may_stop_early: bool,
 }
 
 impl Reader {
     /// Reads more rows of a part unless it still has some. Returns false if it has none left.
     pub async fn fill(&self, part: &mut Part) -> Result<bool> {
-        while part.rows.is_empty() {
+        while !part.has_rows() {
             match std::mem::replace(&mut part.state, PartState::Finished) {
                 PartState::Unopened(range) => match (self.only_key(part.index, &range), self.mixed) {
                     (Some(key), _) => {
@@ -101,6 +155,7 @@ impl Reader {
                     (None, Some((columns, keys))) => part.runs = Runs::new(range, columns, keys),
                     (None, None) => part.state = PartState::Open(self.open(part, range, self.reverse, None)?),
                 },
+                PartState::UnopenedSet(set) => part.state = PartState::Open(self.open_set(part.index, set)?),
                 PartState::Open(mut chunks) => {
                     let Some(chunk) = chunks.try_next().await? else { continue };
                     self.accept(part, chunk, chunks)?;
@@ -121,7 +176,7 @@ impl Reader {
 
     /// Like [`Reader::fill`], but returns `None` if that function must continue, because a read may have to wait.
     pub fn try_fill(&self, part: &mut Part) -> Result<Option<bool>> {
-        while part.rows.is_empty() {
+        while !part.has_rows() {
             match std::mem::replace(&mut part.state, PartState::Finished) {
                 PartState::Unopened(range) if self.mixed.is_none() && self.only_key(part.index, &range).is_none() => {
                     part.state = PartState::Open(self.open(part, range, self.reverse, None)?);
@@ -153,16 +208,19 @@ impl Reader {
         if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
             part.state = PartState::Open(rest);
         }
-        part.rows = self.sortable_rows(part.index, chunk)?.into();
+        let rows = self.sortable_rows(part.index, chunk)?.into();
+        match &mut part.unplaced {
+            Some(unplaced) => *unplaced = rows,
+            None => part.rows = rows,
+        }
         Ok(())
     }
 
     /// Returns the primary key of a range that has only that, because a lookup is cheaper than a scan.
     fn only_key<'r>(&self, index: Option<IndexId>, range: &'r KeyRange) -> Option<&'r [Value]> {
-        let Bound::Included(key) = &range.lower else { return None };
         // A lock reports a concurrent change only for a row that was scanned.
-        let may_get = index.is_none() && !self.identifies_rows && key.len() == self.stored.key.len();
-        (may_get && range.lower == range.upper).then_some(key.as_slice())
+        let may_get = index.is_none() && !self.identifies_rows;
+        if may_get { range.only_key(self.stored.key.len()) } else { None }
     }
 
     /// Returns some columns of the row with a primary key.
@@ -175,6 +233,30 @@ impl Reader {
         let columns = self.positions.clone();
         let request = ScanRequest { columns, index: part.index, range, reverse, limit, batch_size: self.batch_size };
         self.scan(&self.stored.fragment(part.fragment), request)
+    }
+
+    /// Like [`Reader::scan`], for each range of a set.
+    fn open_set(&self, index: Option<IndexId>, mut set: RangeSet) -> Result<RowStream> {
+        let table = &self.stored.table;
+        if let Some(order) = index.and_then(|id| table.index(id)?.collated.as_deref()) {
+            let ranges = set.sequences.iter_mut().flat_map(|sequence| &mut sequence.ranges);
+            ranges.for_each(|range| collated_keys::restore_strings(order, range));
+        }
+        let scan = RangeScan {
+            columns: self.positions.clone(),
+            index,
+            reverse: self.reverse,
+            sequences: set.sequences,
+            order: self.order.iter().map(|(_, order)| mixed_order::sort_order(*order)).collect(),
+            appends_position: set.has_positions,
+            batch_size: self.batch_size,
+            max_batch_size: MAX_BATCH_ROWS,
+            may_stop_early: self.may_stop_early,
+        };
+        if let subject @ Subject::Index(..) = self.subject(index) {
+            self.source.counters().add_scans(subject, scan.range_count() as u64, 0);
+        }
+        self.source.scan_ranges(table, set.site, scan)
     }
 
     /// Starts a scan, and counts it for its index.

@@ -101,6 +101,9 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
         }
         Command::Request(_, Request::Lock(_, keys, ..)) => keys.len() <= MAX_ROWS,
         Command::Request(_, Request::ScanRows(_, scan)) => scan.batch_size <= MAX_SCAN_ROWS,
+        Command::Request(_, Request::ScanRanges(_, scan)) => {
+            scan.batch_size <= MAX_SCAN_ROWS && scan.range_count() <= MAX_SCAN_ROWS
+        }
         Command::Request(_, Request::Shipped(_, query)) => server.host.is_likely_short(query),
         Command::Request(_, request) => matches!(
             request,

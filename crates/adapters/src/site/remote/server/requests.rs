@@ -125,7 +125,12 @@ pub(super) async fn handle_branch_request(
             let task = task::spawn_unboxed(async move { branch.prepare(&name).await });
             ResponseBody::Done(task.write_result().await?)
         }
-        Request::Scan(..) | Request::ScanRows(..) | Request::Query(_) | Request::ShareViews(..) | Request::Site(_) => {
+        Request::Scan(..)
+        | Request::ScanRows(..)
+        | Request::ScanRanges(..)
+        | Request::Query(_)
+        | Request::ShareViews(..)
+        | Request::Site(_) => {
             return Err(Error::internal("unexpected request type for a branch call"));
         }
     })

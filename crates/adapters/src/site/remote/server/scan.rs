@@ -12,10 +12,10 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::site::{RowChunk, RowStream};
 use atoll_ports::task::{Task, TaskScope};
 use atoll_ports::work::Chain;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 /// A scan that continues in a task. Dropping it aborts the task.
 pub(super) struct ScanTask {
@@ -23,6 +23,8 @@ pub(super) struct ScanTask {
     _task: Task<()>,
     /// False until the scan has returned a batch. It may be waiting for a commit.
     pub(super) has_started: bool,
+    /// Resumes a scan that [pauses](pause_after_first).
+    pub(super) demand: Option<Arc<Notify>>,
 }
 
 impl ScanTask {
@@ -35,7 +37,7 @@ impl ScanTask {
         let has_started = credit < SCAN_WINDOW;
         let credit = Arc::new(Semaphore::new(credit as usize));
         let task = workers.spawn_unboxed(stream_batches(batches, credit.clone(), batch_sender.clone()));
-        ScanTask { credit, _task: task.abort_on_drop(), has_started }
+        ScanTask { credit, _task: task.abort_on_drop(), has_started, demand: None }
     }
 
     /// Adds credit for batches that the client has consumed.
@@ -43,6 +45,9 @@ impl ScanTask {
         // A client cannot have consumed more than one window, so cap the credit.
         let credit = (batches as usize).min(SCAN_WINDOW as usize);
         self.credit.add_permits(credit);
+        if let Some(demand) = &self.demand {
+            demand.notify_one();
+        }
     }
 }
 
@@ -65,6 +70,18 @@ struct BatchWriter {
 
 pub(super) fn into_chunks(batches: BatchStream) -> RowStream {
     batches.map_ok(RowChunk::Batch).boxed()
+}
+
+/// Returns a stream that reads its second chunk only once `demand` is notified.
+pub(super) fn pause_after_first(chunks: RowStream, demand: Arc<Notify>) -> RowStream {
+    let next = |(mut chunks, demand, count): (RowStream, Arc<Notify>, u64)| async move {
+        if count == 1 {
+            demand.notified().await;
+        }
+        let chunk = chunks.next().await?;
+        Some((chunk, (chunks, demand, count + 1)))
+    };
+    stream::unfold((chunks, demand, 0), next).boxed()
 }
 
 /// Starts a scan. Writes the batches that are available immediately, and spawns a task if there may be more.

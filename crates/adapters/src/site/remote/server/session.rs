@@ -18,7 +18,7 @@ use crate::site::remote::wire::{
 };
 use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::site::{Branch, COMMIT_IN_PROGRESS, Replica, RowStream};
+use atoll_ports::site::{Branch, COMMIT_IN_PROGRESS, RangeScan, Replica, RowStream};
 use atoll_ports::transport::{Outgoing, RpcStream};
 use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The interval between reports of the lock owners that the branch is waiting for.
 const BLOCKER_REPORT_INTERVAL: Duration = Duration::from_millis(50);
@@ -179,7 +179,10 @@ impl StreamSession {
     async fn execute(&mut self, command: Command<'static>, outgoing: &Outgoing) -> Result<()> {
         if let Some(error) = self.write_failure.clone() {
             match &command {
-                Command::Request(number, Request::Scan(..) | Request::ScanRows(..) | Request::Query(_)) => {
+                Command::Request(
+                    number,
+                    Request::Scan(..) | Request::ScanRows(..) | Request::ScanRanges(..) | Request::Query(_),
+                ) => {
                     return scan::write_error(*number, &error, &mut self.out);
                 }
                 Command::Request(number, _) => return self.respond(*number, &Err(error)),
@@ -248,6 +251,9 @@ impl StreamSession {
                 let replica = self.server.definitions.replica(replica_ref);
                 self.begin_scan(number, replica.and_then(|replica| branch.scan_rows(&replica, request)), size)?;
             }
+            Command::Request(number, Request::ScanRanges(replica_ref, request)) => {
+                self.scan_ranges(number, replica_ref, *request).await?;
+            }
             Command::Request(number, Request::Query(query)) => {
                 let branch = self.branch().await?;
                 let server = &self.server;
@@ -291,6 +297,22 @@ impl StreamSession {
             scan::begin(number, stream, chain, batch_size, &mut self.out, &self.batch_sender, &self.server.workers)?
         {
             self.scans.insert(number, scan);
+        }
+        Ok(())
+    }
+
+    async fn scan_ranges(&mut self, number: u64, replica_ref: ReplicaRef, request: RangeScan) -> Result<()> {
+        let branch = self.branch().await?;
+        let RangeScan { batch_size, may_stop_early, .. } = request;
+        let replica = self.server.definitions.replica(replica_ref);
+        let stream = replica.and_then(|replica| branch.scan_ranges(&replica, request));
+        if !may_stop_early {
+            return self.begin_scan(number, stream, batch_size);
+        }
+        let demand = Arc::new(Notify::new());
+        self.begin_scan(number, stream.map(|stream| scan::pause_after_first(stream, demand.clone())), batch_size)?;
+        if let Some(scan) = self.scans.get_mut(&number) {
+            scan.demand = Some(demand);
         }
         Ok(())
     }

@@ -33,8 +33,8 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
-    LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, ReadConsistency, Replica, RowChange,
-    RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, ReadConsistency, Replica,
+    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
 };
 use futures::FutureExt as _;
 use parking_lot::Mutex;
@@ -248,9 +248,18 @@ impl GroupBranch {
         replica: &Replica,
         start: impl FnOnce(&dyn Branch, &Replica) -> Result<Batches<T>> + Send + 'static,
     ) -> Result<Batches<T>> {
+        self.start_scan_within([Scope::Fragment(replica.fragment)], replica, start)
+    }
+
+    fn start_scan_within<T: Send + 'static>(
+        &self,
+        scopes: impl AsRef<[Scope]> + Send + Sync + 'static,
+        replica: &Replica,
+        start: impl FnOnce(&dyn Branch, &Replica) -> Result<Batches<T>> + Send + 'static,
+    ) -> Result<Batches<T>> {
         let member_replica = self.member_replica(replica);
         match &self.reads {
-            Some(reads) => reads.scan(replica.fragment, move |branch| start(branch, &member_replica)),
+            Some(reads) => reads.scan(scopes, move |branch| start(branch, &member_replica)),
             None => self.handle.guard_stream(start(&*self.branch, &member_replica)),
         }
     }
@@ -268,6 +277,16 @@ impl GroupBranch {
         }
         Ok((guard, work))
     }
+}
+
+/// Returns what a scan of one fragment covers. Like lookups, ranges of single keys need not wait for other rows.
+fn scopes_of(replica: &Replica, scan: &RangeScan) -> Vec<Scope> {
+    let row = |range: &KeyRange| {
+        let key = range.only_key(replica.table.key.len()).filter(|_| scan.index.is_none())?;
+        Some(Scope::Row(replica.fragment, row_hash(replica.fragment, key)))
+    };
+    let rows: Option<Vec<Scope>> = scan.sequences.iter().flat_map(|sequence| &sequence.ranges).map(row).collect();
+    rows.unwrap_or_else(|| vec![Scope::Fragment(replica.fragment)])
 }
 
 fn is_absent(row: &LockedRow) -> bool {
@@ -572,6 +591,13 @@ impl EmbeddedReads for GroupBranch {
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
         self.start_scan(replica, move |branch, replica| branch.scan_rows(replica, request))
+    }
+
+    fn scan_ranges(&self, replica: &Replica, scan: RangeScan) -> Result<RowStream> {
+        scan.for_each_sequence(replica, &mut |replica, scan| {
+            let scopes = scopes_of(replica, &scan);
+            self.start_scan_within(scopes, replica, move |branch, replica| branch.scan_ranges(replica, scan))
+        })
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

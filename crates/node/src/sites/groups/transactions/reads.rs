@@ -11,7 +11,7 @@ use super::leader::Leader;
 use crate::cluster::term::TimestampHold;
 use crate::sites::groups::log::clock::{Awaited, Scope};
 use crate::sites::groups::replication::member_handle::Batches;
-use atoll_model::{CommitTime, Error, FragmentId, Result};
+use atoll_model::{CommitTime, Error, Result};
 use atoll_ports::site::{Branch, CommitWaits, Isolation};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -113,6 +113,13 @@ impl Reader {
         self.wait_for_commits(Awaited::Through(at), scope).await
     }
 
+    async fn wait_for_all(&self, scopes: &[Scope]) -> Result<()> {
+        for scope in scopes {
+            self.wait(*scope).await?;
+        }
+        Ok(())
+    }
+
     async fn wait_for_commits(&self, awaited: Awaited, scope: Scope) -> Result<()> {
         self.waits.count(pin!(self.leader.wait_for_commits(awaited, scope))).await
     }
@@ -201,21 +208,20 @@ impl BranchReads {
         self.reader.waits.blocker()
     }
 
-    /// Calls `start` with the member's branch as soon as the fragment may be read.
+    /// Calls `start` with the member's branch as soon as all `scopes` may be read.
     pub(crate) fn scan<T: Send + 'static>(
         &self,
-        fragment: FragmentId,
+        scopes: impl AsRef<[Scope]> + Send + Sync + 'static,
         start: impl FnOnce(&dyn Branch) -> Result<Batches<T>> + Send + 'static,
     ) -> Result<Batches<T>> {
         let reader = self.reader.clone();
-        let scope = Scope::Fragment(fragment);
-        if self.steps.first().is_none() && reader.is_ready(scope) {
+        if self.steps.first().is_none() && scopes.as_ref().iter().all(|scope| reader.is_ready(*scope)) {
             return reader.leader.handle.guard_stream(start(&*reader.branch));
         }
         let (mut sender, receiver) = oneshot::channel::<Result<Batches<T>>>();
         self.steps.push(async move {
             let waited = tokio::select! {
-                waited = reader.wait(scope) => waited,
+                waited = reader.wait_for_all(scopes.as_ref()) => waited,
                 () = sender.closed() => return,
             };
             // The caller may have dropped the scan.

@@ -1,0 +1,83 @@
+//! Reads the ranges of one sequence of a [`RangeScan`], all in the same view.
+
+use super::segments::scan_plan;
+use atoll_model::{Result, Row, Value};
+use atoll_ports::site::{KeyRange, RangeScan, RowChunk};
+use atoll_storage::View;
+use atoll_storage::rows::{DecodedRows, TableCodec};
+use std::sync::Arc;
+
+/// Returns full batches, however few rows each range has.
+pub(super) struct SequenceScan {
+    codec: Arc<TableCodec>,
+    view: View,
+    fragment: u32,
+    /// The request, without its sequence.
+    scan: RangeScan,
+    /// The value that is appended to each row.
+    position: Option<Value>,
+    current: Option<DecodedRows>,
+    rest: std::vec::IntoIter<KeyRange>,
+    has_ended: bool,
+}
+
+impl SequenceScan {
+    pub(super) fn new(codec: Arc<TableCodec>, view: View, mut scan: RangeScan) -> SequenceScan {
+        let sequence = scan.sequences.pop().expect("each sequence is started separately");
+        SequenceScan {
+            codec,
+            view,
+            fragment: sequence.fragment.0,
+            position: scan.appends_position.then_some(Value::Int4(sequence.position.cast_signed())),
+            scan,
+            current: None,
+            rest: sequence.ranges.into_iter(),
+            has_ended: false,
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.current.is_none() && self.rest.as_slice().is_empty()
+    }
+
+    /// Returns further rows of the current range, or the first ones of the next.
+    fn read(&mut self) -> Result<Vec<Row>> {
+        let mut current = match self.current.take() {
+            Some(current) => current,
+            None => {
+                let Some(range) = self.rest.next() else { return Ok(Vec::new()) };
+                self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range)))?
+            }
+        };
+        let Some(rows) = current.next().transpose()? else { return Ok(Vec::new()) };
+        self.current = (!current.is_finished()).then_some(current);
+        Ok(rows)
+    }
+
+    fn next_chunk(&mut self) -> Result<RowChunk> {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        while !self.scan.is_batch_full(rows.len(), bytes) && !self.is_finished() {
+            for mut row in self.read()? {
+                bytes += row.iter().map(Value::size).sum::<usize>();
+                row.extend(self.position.clone());
+                rows.push(row);
+            }
+        }
+        self.scan.grow_batch();
+        Ok(RowChunk::Decoded { rows, is_last: self.is_finished() })
+    }
+}
+
+impl Iterator for SequenceScan {
+    type Item = Result<RowChunk>;
+
+    fn next(&mut self) -> Option<Result<RowChunk>> {
+        if self.has_ended {
+            return None;
+        }
+        let chunk = self.next_chunk();
+        self.has_ended = chunk.is_err() || self.is_finished();
+        Some(chunk)
+    }
+}
