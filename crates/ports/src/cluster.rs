@@ -10,7 +10,7 @@ pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId};
-pub use transaction::{FragmentRef, FragmentVersion, SharedLock, TableLock, Transaction};
+pub use transaction::{FragmentRef, FragmentVersion, LocalReplicas, SharedLock, TableLock, Transaction};
 
 use crate::branch_options::Isolation;
 use crate::site::PreparedBranch;
@@ -178,6 +178,8 @@ pub struct ReplicaAccess {
     pub site: SiteId,
     /// True if the statement wrote to it.
     pub writes: bool,
+    /// True if the site is a replica group, and the statement chose to read this node's member instead of the leader.
+    pub is_at_follower: bool,
 }
 
 /// The state of a transaction.

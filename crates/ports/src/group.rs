@@ -5,6 +5,7 @@
 mod batch;
 mod log;
 mod votes;
+mod watch;
 
 pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 pub use log::{
@@ -12,6 +13,7 @@ pub use log::{
     PhysicalResponse, TRANSFER_BYTES, UNSURE_BIT,
 };
 pub use votes::{ResolveRequest, ResolveResponse, VoteRequest};
+pub use watch::{MemberPosition, MemberWatch};
 
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};

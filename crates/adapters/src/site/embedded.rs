@@ -29,7 +29,7 @@ use atoll_model::{
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
-    LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, PhysicalRequest, PhysicalResponse, RESTORE_COUNT,
+    LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, MemberWatch, PhysicalRequest, PhysicalResponse, RESTORE_COUNT,
 };
 use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
@@ -376,6 +376,10 @@ impl LocalStore for EmbeddedSite {
             let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
             self.engine.storage.segments.note_load(target, rows);
         }
+    }
+
+    fn watch_member(&self, group: SiteId) -> Result<Arc<dyn MemberWatch>> {
+        self.engine.members.watch(MemberId { group, site: self.id })
     }
 
     async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {

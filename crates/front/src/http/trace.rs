@@ -31,7 +31,8 @@ impl Trace {
     pub(super) fn add(&mut self, kind: StatementKind, Usage { replicas, reads_followers }: Usage) {
         let writes = matches!(kind, StatementKind::Insert | StatementKind::Update | StatementKind::Delete)
             || replicas.iter().any(|replica| replica.writes);
-        self.sites.extend(replicas.iter().map(|replica| (replica.site, reads_followers && !writes)));
+        let may_use_followers = reads_followers && !writes;
+        self.sites.extend(replicas.iter().map(|replica| (replica.site, may_use_followers || replica.is_at_follower)));
         self.writes |= writes;
     }
 

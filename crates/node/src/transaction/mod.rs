@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
+//! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `entry_lookups`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit and change log | `commit`, `commit_metrics`, `outcomes`, `prepared`, `capture` |
@@ -32,6 +32,7 @@ mod formats;
 mod guest;
 mod handlers;
 mod leaderless;
+mod local_replicas;
 mod lock_set;
 mod locks;
 mod outcomes;

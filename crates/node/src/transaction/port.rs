@@ -8,7 +8,7 @@ use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::{self, spread};
-use super::{Savepoint, Txn, outcomes, timestamp, views};
+use super::{Savepoint, Txn, local_replicas, outcomes, timestamp, views};
 use crate::cluster::term::wire::Access;
 use crate::cluster::term::{self, Resource};
 use crate::concurrency::active_transactions::ActiveTransaction;
@@ -22,8 +22,8 @@ use atoll_model::{
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
-    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SharedLock, SnapshotAt,
-    SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
+    DeferredTrigger, FragmentRef, FragmentVersion, LocalReplicas, ParentChanges, ReplicaAccess, RowRules, SharedLock,
+    SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
 };
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::exchange::SharedViews;
@@ -263,6 +263,18 @@ impl Transaction for Txn {
         let site = self.reader().choose_replica(&fragment.table, fragment.position).unwrap_or(SiteId(0));
         self.snapshots().announce(site);
         site
+    }
+
+    fn is_remote(&self, site: SiteId) -> bool {
+        local_replicas::is_remote(self, site)
+    }
+
+    fn local_replicas(&self, groups: &[SiteId]) -> LocalReplicas {
+        local_replicas::state(self, groups)
+    }
+
+    async fn use_local_replicas(&self, groups: &[SiteId]) -> Result<bool> {
+        local_replicas::open(self, groups).await
     }
 
     fn view_node(&self, fragment: &FragmentRef) -> Option<NodeId> {

@@ -6,6 +6,7 @@ use super::Txn;
 use super::branches::{Branches, transaction_ended_error};
 use super::catalog::{CatalogView, UsedIndexes};
 use super::leaderless::{LeaderlessAccess, LeaderlessState};
+use super::local_replicas::reading_branch;
 use super::snapshots::Snapshots;
 use super::statement::ReplicaChoices;
 use super::usage::Usage;
@@ -13,7 +14,7 @@ use crate::shared::context::NodeContext;
 use crate::sites::registry::OpenSite;
 use crate::sites::route::{self, Route, missing_fragment_error};
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SiteEngine, SiteId, Table, Value};
-use atoll_ports::cluster::{FragmentRef, FragmentVersion};
+use atoll_ports::cluster::{FragmentRef, FragmentVersion, ReplicaAccess};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -50,6 +51,7 @@ impl Reader<'_> {
         let replica = self.replica_for_read(fragment)?;
         let branch = self.snapshots.branch_for_read(replica.site).await?;
         self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
+        let branch = reading_branch(self.snapshots.snapshot_state, replica.site, branch);
         self.branches.detect_site_failure(replica.site, branch.get(&replica, key).await)
     }
 
@@ -226,7 +228,7 @@ impl Reader<'_> {
             && self.node.role.term.as_ref().is_none_or(|term| term.check_lease().is_ok())
         {
             check_serves(&self.catalog)?;
-            return read(&*branch);
+            return read(&*reading_branch(self.snapshots.snapshot_state, open.site.id(), branch));
         }
         let this = self.txn.upgrade().ok_or_else(transaction_ended_error)?;
         let site = open.site.id();
@@ -234,7 +236,7 @@ impl Reader<'_> {
             let branch = this.snapshots().branch_for_read(site).await?;
             this.node.role.confirm_term().await?;
             check_serves(&this.catalog_view())?;
-            read(&*branch)
+            read(&*reading_branch(&this.snapshot_state, site, branch))
         };
         Ok(stream::once(opened).try_flatten().boxed())
     }
@@ -275,7 +277,9 @@ impl Reader<'_> {
     /// Records that the statement reads a fragment.
     pub(super) fn record_read(&self, fragment: &FragmentRef) {
         if let Some(site) = self.choose_replica(&fragment.table, fragment.position) {
-            self.usage.record_access(fragment.table.fragments[fragment.position].id, site, false);
+            let fragment = fragment.table.fragments[fragment.position].id;
+            let is_at_follower = self.snapshots.snapshot_state.local_branch(site).is_some();
+            self.usage.record(ReplicaAccess { fragment, site, writes: false, is_at_follower });
         }
         self.usage.record_fragment(fragment);
     }

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use atoll_model::{CatalogVersion, CommitTime};
-use atoll_ports::site::ParticipantId;
+use atoll_model::{CatalogVersion, CommitTime, SiteId};
+use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
 
 use super::snapshot_catalog::SnapshotCatalog;
@@ -72,6 +72,8 @@ pub(super) struct SnapshotState {
     pub(super) timestamp: Mutex<ReadTimestamp>,
     /// Set once DDL has made the transaction's catalog newer than its snapshot.
     pub(super) catalog: OnceLock<SnapshotCatalog>,
+    /// The branches on this node's members of replica groups, which serve the reads of the current statement.
+    pub(super) local_branches: Mutex<Vec<(SiteId, Arc<dyn Branch>)>>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     pub(super) opening: tokio::sync::Mutex<()>,
 }
@@ -90,6 +92,10 @@ impl SnapshotState {
     /// Returns the snapshot of embedded data, if one has been taken.
     pub(super) fn current(&self) -> Option<Arc<Snapshot>> {
         self.timestamp.lock().current.clone()
+    }
+
+    pub(super) fn local_branch(&self, group: SiteId) -> Option<Arc<dyn Branch>> {
+        self.local_branches.lock().iter().find(|(own, _)| *own == group).map(|(_, branch)| branch.clone())
     }
 
     /// Discards a timestamp at which nothing has been read.

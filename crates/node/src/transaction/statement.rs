@@ -47,6 +47,7 @@ impl Statements<'_> {
         let latest = self.node.catalog.current.load_full();
         self.usage.begin_statement();
         self.choices.lock().clear();
+        self.snapshot_state.local_branches.lock().clear();
         if is_read_committed {
             self.leaderless_state.lock().begin_statement();
             if needs_consistent_reads {

@@ -81,7 +81,10 @@ impl Usage<'_> {
     }
 
     pub(super) fn record_access(&self, fragment: FragmentId, site: SiteId, writes: bool) {
-        let new = ReplicaAccess { fragment, site, writes };
+        self.record(ReplicaAccess { fragment, site, writes, is_at_follower: false });
+    }
+
+    pub(super) fn record(&self, new: ReplicaAccess) {
         let mut accesses = self.usage_log.accesses.lock();
         if let Err(position) = accesses.binary_search(&new) {
             accesses.insert(position, new);

@@ -48,6 +48,19 @@ pub struct FragmentVersion {
     pub number: u64,
 }
 
+/// What it would take for a statement to read this node's members of some replica groups, from the least to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum LocalReplicas {
+    /// Nothing. The statement reads them already.
+    InUse,
+    /// A request to each leader.
+    Idle,
+    /// Those requests, and probably a wait for recent commits.
+    Behind,
+    /// A group has no usable member on this node, or the transaction must read from the leaders.
+    Unavailable,
+}
+
 /// A fragment of a table in the transaction's catalog snapshot.
 #[derive(Clone, Debug)]
 pub struct FragmentRef {
@@ -290,6 +303,19 @@ pub trait Transaction: Send + Sync {
 
     /// Returns the site that a scan of this fragment would read. The choice is fixed for the rest of the statement.
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId;
+
+    /// Returns true if each of the statement's reads at a site takes a round trip.
+    fn is_remote(&self, site: SiteId) -> bool;
+
+    /// Predicts [`Transaction::use_local_replicas`], without a request.
+    fn local_replicas(&self, groups: &[SiteId]) -> LocalReplicas;
+
+    /// Lets this node's members of `groups` serve the statement's lookups and scans. The snapshot is the same as at the
+    /// leaders. Returns false, and leaves the reads to those, if a member cannot serve it soon.
+    ///
+    /// # Errors
+    /// Those of taking the snapshot.
+    async fn use_local_replicas(&self, groups: &[SiteId]) -> Result<bool>;
 
     /// Like [`Transaction::site_for_read`], but predicts the node that would hold the fragment's view. Returns `None`
     /// outside a cluster, and for external and leaderless tables.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a [`VoteRequest`] is sent once. A [`ResolveRequest`] can be repeated at any leader.
 
-use atoll_model::{CommitId, CommitOutcome, CommitTime, ParticipantId, VoteStatus};
+use atoll_model::{CommitId, CommitOutcome, CommitTime, ParticipantId, SiteId, VoteStatus};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub enum ResolveRequest {
     Outcomes,
     /// Makes all further commits exceed a timestamp, and returns `Closed`.
     Close(CommitTime),
+    /// Like `Close`, for the reads of one member. Fails unless that member votes. Release 0.4.0 lacks this request.
+    CloseFor(CommitTime, SiteId),
 }
 
 /// The response to a [`ResolveRequest`].

@@ -3,7 +3,7 @@
 use super::branch::Branch;
 use super::guarded::GuardedInsert;
 use crate::branch_options::BranchOptions;
-use crate::group::{LogRequest, LogResponse, ResolveRequest, ResolveResponse};
+use crate::group::{LogRequest, LogResponse, MemberWatch, ResolveRequest, ResolveResponse};
 use crate::query::SiteQuery;
 use crate::replica::Replica;
 use crate::scan::ScanAdvisor;
@@ -147,6 +147,12 @@ pub trait LocalStore: Send + Sync {
     /// Reports that this site, as the leader of a group, inserts `rows` at once, so that it builds column segments.
     /// The writes to a group's member do not cause builds by themselves, because followers are rarely scanned.
     fn note_load(&self, replica: &Replica, rows: usize);
+
+    /// Returns a view of this site as a member of `group`.
+    ///
+    /// # Errors
+    /// Any error from reading the store.
+    fn watch_member(&self, group: SiteId) -> Result<Arc<dyn MemberWatch>>;
 
     /// Deletes the entries of a dropped index. No transaction may still use it.
     ///

@@ -56,7 +56,8 @@ impl Explanation {
         let reads =
             [("Fragments", self.reads.fragments_json()), ("Sites", self.reads.sites_json(catalog, options.analyze))];
         let reads = reads.map(|(name, value)| (name, format!("{value:#}").replace('\n', "\n    ")));
-        for (name, value) in reads.into_iter().chain(counts).chain(times) {
+        let replicas = self.reads.uses_local_replicas.then(|| ("Replicas", r#""local""#.to_owned()));
+        for (name, value) in reads.into_iter().chain(replicas).chain(counts).chain(times) {
             document.push_str(&format!(",\n    \"{name}\": {value}"));
         }
         document.push_str("\n  }\n]");

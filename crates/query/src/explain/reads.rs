@@ -79,10 +79,12 @@ pub(crate) fn work_fields(work: WorkCounts) -> Vec<(&'static str, u64)> {
 pub(crate) struct Reads {
     pub tables: Vec<TableFragments>,
     pub sites: BTreeMap<SiteId, SiteReads>,
+    /// True if the members on the session's node serve the reads in place of their leaders.
+    pub uses_local_replicas: bool,
 }
 
 impl Reads {
-    /// Returns the `Fragments of` and `Site` lines. `has_run` adds the shipped rows and bytes.
+    /// Returns the `Fragments of`, `Site` and `Replicas` lines. `has_run` adds the shipped rows and bytes.
     pub(crate) fn lines(&self, catalog: &Catalog, has_run: bool) -> Vec<String> {
         let mut lines: Vec<String> = self.tables.iter().map(TableFragments::line).collect();
         for (site, reads) in &self.sites {
@@ -92,6 +94,7 @@ impl Reads {
             }
             lines.push(line);
         }
+        lines.extend(self.uses_local_replicas.then(|| "Replicas: local".to_owned()));
         lines
     }
 

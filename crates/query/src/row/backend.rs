@@ -268,7 +268,7 @@ impl Backend for TransactionBackend<'_> {
             _ => return LookupCost::LOCAL,
         };
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
-        if !sites.any(|site| self.cx.cluster.sites().supports_query_pushdown(*site)) {
+        if !sites.any(|site| self.cx.txn.is_remote(*site)) {
             return LookupCost::LOCAL;
         }
         // Each further row that a serializable transaction reads can make it fail.

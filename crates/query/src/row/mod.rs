@@ -33,6 +33,7 @@ mod index_build;
 mod index_keys;
 mod literals;
 mod load_size;
+mod location;
 mod lock_filter;
 mod locking_cursor;
 mod lookup;
@@ -80,7 +81,7 @@ pub use crate::access::{TransitionTable, TriggerCall};
 pub use crate::metrics::record_shipped;
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
-pub use context::RunContext;
+pub use context::{LocalReads, RunContext};
 pub use explain::explain;
 pub use index_build::IndexBuild;
 pub use literals::LiteralSettings;
@@ -166,7 +167,7 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
         }
     }
     let executors = plan.executors(&cx);
-    let program = plan.program(&cx, &parameters, executors);
+    let program = location::query_program(plan, &cx, &parameters, executors.into()).await?;
     if program.uses_batches || executors == Executors::Batches {
         plan.history.record_steps(u64::MAX);
         return run_in_batches(plan, program, cx, parameters, is_inline).await;

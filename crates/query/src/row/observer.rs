@@ -42,6 +42,8 @@ pub(super) struct Record {
     pub(super) planning: Duration,
     /// The replica group on whose host the statement runs.
     pub(super) shipped_to: Option<SiteId>,
+    /// True if this node's members of replica groups serve the reads in place of their leaders.
+    pub(super) uses_local_replicas: bool,
     /// The rows that a point plan has changed.
     pub(super) point_rows: Option<usize>,
     /// The operators that the row evaluator has opened on this node.
@@ -73,6 +75,11 @@ impl Observer {
     /// Begins an attempt on this node.
     pub(super) fn record_restart(&self, program: Arc<Program>) {
         *self.record.lock() = Record { program: Some(program), ..Record::default() };
+    }
+
+    /// Begins an attempt that reads only this node's rows.
+    pub(super) fn record_local_run(&self, program: Arc<Program>, uses_local_replicas: bool) {
+        *self.record.lock() = Record { program: Some(program), uses_local_replicas, ..Record::default() };
     }
 
     /// Begins an attempt whose shipped part has returned its rows.

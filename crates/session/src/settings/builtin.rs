@@ -34,6 +34,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("atoll.explain_internal", "off"),
     ("atoll.forwarding", "on"),
     (LAST_WRITE, ""),
+    ("atoll.local_reads", "auto"),
     ("atoll.read_consistency", "cluster"),
     ("atoll.report_writes", "off"),
     ("atoll.request_id", ""),

@@ -20,6 +20,7 @@ use atoll_ports::calls::CallSettings;
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use atoll_query::read::DistributionMode;
+use atoll_query::row::LocalReads;
 use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS};
 use clock::ClockChange;
 use parsed::ParsedSettings;
@@ -544,6 +545,11 @@ impl Settings {
     /// Returns the value of `atoll.explain_internal`.
     pub(crate) fn explains_internally(&self) -> bool {
         matches!(self.get("atoll.explain_internal"), Ok("on"))
+    }
+
+    /// Returns the value of `atoll.local_reads`.
+    pub(crate) fn local_reads(&self) -> LocalReads {
+        self.parsed.local_reads
     }
 
     /// Returns the value of `atoll.distribute`.

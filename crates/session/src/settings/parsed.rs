@@ -5,6 +5,7 @@
 use super::values::{Forwarding, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::read::DistributionMode;
+use atoll_query::row::LocalReads;
 use atoll_sql::planner::Switches;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(super) struct ParsedSettings {
     pub(super) small_plans: bool,
     pub(super) switches: Switches,
     pub(super) distribution: DistributionMode,
+    pub(super) local_reads: LocalReads,
     pub(super) allows_batches: bool,
     pub(super) has_request_id: bool,
     pub(super) reports_writes: bool,
@@ -70,6 +72,7 @@ impl ParsedSettings {
                 sort: is_on("enable_sort"),
             },
             distribution: DistributionMode::from_setting(&values["atoll.distribute"]),
+            local_reads: LocalReads::from_setting(&values["atoll.local_reads"]),
             allows_batches: values["atoll.executor"] != "rows",
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }

@@ -55,6 +55,7 @@ pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
         "atoll.distribute" => &["auto", "on", "off", "shuffle"],
         "atoll.executor" => &["auto", "rows"],
         "atoll.forwarding" => &["on", "notice", "off"],
+        "atoll.local_reads" => &["auto", "on", "off"],
         "atoll.small_plans" => &["on", "off"],
         "atoll.read_consistency" => &["site", "cluster", "follower"],
         "default_transaction_isolation" | "transaction_isolation" => {

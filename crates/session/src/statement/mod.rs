@@ -136,6 +136,7 @@ impl StatementContext {
             small_plans: settings.small_plans(),
             switches: settings.switches(),
             distribution: settings.distribution(),
+            local_reads: settings.local_reads(),
             workers: self.shared.workers.get().cloned(),
             partials: None,
             past: Vec::new(),

@@ -36,6 +36,8 @@ pub const WRITTEN_ROW: f64 = 5.0;
 pub const ROUND_TRIP: f64 = 200.0;
 /// A further request to another node, in the same round trip.
 pub const SHARED_REQUEST: f64 = 15.0;
+/// Waiting until a follower has applied the latest commits.
+pub const CATCH_UP: f64 = 3000.0;
 /// Sending a row to another server.
 pub const TRANSFERRED_ROW: f64 = 0.6;
 /// Lowering, planning and starting a part for the batch executor, apart from its operators.

@@ -1,43 +1,72 @@
 //! This node's member of a group that another node hosts, as a reader uses it.
 //!
-//! A member counts as complete only while it votes. It stops voting before a rebuild or its removal deletes
-//! a row.
+//! A member counts as complete only while it votes. It stops voting before a rebuild or its removal deletes a row, and
+//! its *revision* then changes. So its role needs to be read only once for each revision.
 
 use super::replication::member::Member;
 use super::replication::setup::DriverContext;
-use atoll_model::{Catalog, CommitTime, Result, SiteId};
+use atoll_model::{Catalog, CommitTime, Result, SiteEngine, SiteId};
+use atoll_ports::group::MemberWatch;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, Replica};
 use atoll_protocol::group::{Index, MemberRole};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// An embedded member on this node.
-#[derive(Clone)]
-pub(crate) struct LocalMember(Arc<Member>);
+pub(crate) struct LocalMember {
+    member: Arc<Member>,
+    pub(crate) watch: Arc<dyn MemberWatch>,
+    /// The last revision in which the member was found to be complete.
+    verified: Mutex<Option<u64>>,
+}
 
 impl LocalMember {
-    /// Opens this node's member of a group, if it has one.
+    /// Opens this node's member of a group of embedded sites, if it has one.
     pub(crate) fn open(node: &DriverContext, catalog: &Catalog, group: SiteId) -> Option<LocalMember> {
-        let mut members = catalog.sites().storage_sites(group).into_iter().filter_map(|id| catalog.sites().get(&id));
-        let member = members.find(|member| member.node() == Some(node.me.node))?;
-        let group = catalog.sites().get(&group)?;
+        let ids = catalog.sites().storage_sites(group);
+        let members = || ids.iter().filter_map(|id| catalog.sites().get(id));
+        if members().any(|member| member.engine != SiteEngine::Embedded) {
+            return None;
+        }
+        let member = members().find(|member| member.node() == Some(node.me.node))?;
+        let definition = catalog.sites().get(&group)?;
         let sites = node.sites.upgrade()?;
-        Member::open(node.cluster, group, member, |site| sites.open_member(site)).ok().map(LocalMember)
+        let member = Member::open(node.cluster, definition, member, |site| sites.open_member(site)).ok()?;
+        let watch = member.site.local_store()?.watch_member(group).ok()?;
+        Some(LocalMember { member, watch, verified: Mutex::default() })
     }
 
-    /// Returns the last batch that the member has applied, or `None` if its rows may be incomplete.
-    pub(crate) async fn applied(&self) -> Option<Index> {
-        let found = self.0.log().inspect().await.ok()?;
-        (found.log.role == MemberRole::Voter && !found.is_marked_stale).then_some(found.applied.index)
+    pub(crate) fn id(&self) -> SiteId {
+        self.member.id()
+    }
+
+    /// Returns the member's revision, or `None` if its rows may be incomplete.
+    pub(crate) async fn complete_revision(&self) -> Option<u64> {
+        let revision = self.watch.position()?.revision;
+        let is_verified = *self.verified.lock() == Some(revision);
+        if !is_verified {
+            let found = self.member.log().inspect().await.ok()?;
+            if found.log.role != MemberRole::Voter || found.is_marked_stale {
+                return None;
+            }
+            *self.verified.lock() = Some(revision);
+        }
+        Some(revision)
+    }
+
+    /// Returns true if the member still has this revision, and has applied a batch.
+    pub(crate) fn has_applied(&self, revision: u64, index: Index) -> bool {
+        self.watch.position().is_some_and(|position| position.revision == revision && position.applied >= index)
     }
 
     /// Begins a read-only branch at a timestamp, for [translated](LocalMember::replica) replicas.
     pub(crate) async fn begin_at(&self, at: CommitTime) -> Result<Arc<dyn Branch>> {
         let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..Default::default() };
-        self.0.site.begin_at(options, at).await
+        self.member.site.begin_at(options, at).await
     }
 
     /// Translates a replica of the group to the member's replica.
     pub(crate) fn replica(&self, replica: &Replica) -> Replica {
-        self.0.replica(replica)
+        self.member.replica(replica)
     }
 }

@@ -7,12 +7,14 @@
 //! read, including one that fails at the member, goes to the leader. A scan that meets damage after its first rows
 //! fails as in a failover.
 
+use super::GroupHosts;
 use super::branch::RoutedBranch;
 use super::router::{Closed, Router};
 use crate::sites::damage;
 use crate::sites::groups::LocalMember;
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, clock};
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, SiteId, Table, Timestamp, Value, clock};
+use atoll_ports::cluster::{LocalReplicas, Release};
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
@@ -27,11 +29,15 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// Maximum time for closing a timestamp and applying its batch.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The same for a statement that has not asked for a follower, in addition to [`CATCH_UP_ROUND_TRIPS`].
+const OPTIONAL_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
+const CATCH_UP_ROUND_TRIPS: u32 = 6;
+/// The time for which such statements read from the leader after one has waited in vain.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A read that is this many microseconds old closes the present instead, which also serves the reads that follow it.
 const MIN_AGE_TO_CLOSE_AHEAD: u64 = 100_000;
 
@@ -48,20 +54,78 @@ pub(super) async fn begin_at(
     // A branch on another node sends nothing until it is used.
     let leader = RoutedBranch::begin(router.clone(), options).await?;
     leader.read_at(at);
-    if !allows_member || router.current().is_some_and(|host| host.is_local()) || is_store_damaged(router) {
+    if !allows_member || router.current().is_some_and(|host| host.is_local()) {
         return Ok(leader);
     }
-    let Ok(Some(closed)) = timeout(CATCH_UP_TIMEOUT, Box::pin(close(router, at))).await else { return Ok(leader) };
-    let Ok(local) = closed.member.begin_at(at).await else { return Ok(leader) };
-    let router = router.clone();
-    let isolation = options.isolation;
-    let is_at_timestamp = AtomicBool::new(true);
-    Ok(Arc::new(FollowerBranch(Arc::new(Shared { router, closed, local, leader, at, isolation, is_at_timestamp }))))
+    let follower = timeout(CATCH_UP_TIMEOUT, Box::pin(follow(router, leader.clone(), at, options.isolation))).await;
+    Ok(follower.ok().flatten().unwrap_or(leader))
 }
 
-fn is_store_damaged(router: &Router) -> bool {
-    let Ok(hosts) = router.hosts() else { return false };
-    hosts.context().is_ok_and(|context| context.role.is_damaged(context.driver.me.node))
+impl GroupHosts {
+    /// Predicts [`GroupHosts::read_own_member`].
+    pub(crate) fn own_member_state(&self, group: SiteId) -> LocalReplicas {
+        let Some(router) = self.routers.read().get(&group).cloned() else { return LocalReplicas::Unavailable };
+        let has_failed = router.own.read().failed_at.is_some_and(|time| time.elapsed() < RETRY_DELAY);
+        match own_member(&router).filter(|member| !has_failed && member.watch.position().is_some()) {
+            Some(member) if member.watch.has_backlog() => LocalReplicas::Behind,
+            Some(_) => LocalReplicas::Idle,
+            None => LocalReplicas::Unavailable,
+        }
+    }
+
+    /// Returns a branch that serves the reads of `leader` from this node's member, unless that takes long. `leader`
+    /// must read at `at`, and must not have written.
+    pub(crate) async fn read_own_member(
+        &self,
+        group: SiteId,
+        leader: Arc<dyn Branch>,
+        at: CommitTime,
+    ) -> Option<Arc<dyn Branch>> {
+        let router = self.routers.read().get(&group)?.clone();
+        let round_trip = router.current()?.site.round_trip().unwrap_or_default();
+        let limit = OPTIONAL_CATCH_UP_TIMEOUT + round_trip.saturating_mul(CATCH_UP_ROUND_TRIPS);
+        let follower = timeout(limit, follow(&router, leader, at, Isolation::RepeatableRead)).await.ok().flatten();
+        if follower.is_none() {
+            router.own.write().failed_at = Some(Instant::now());
+        }
+        follower
+    }
+}
+
+/// Puts this node's member in front of a branch at the leader. Returns `None` if it has no complete member.
+async fn follow(
+    router: &Arc<Router>,
+    leader: Arc<dyn Branch>,
+    at: CommitTime,
+    isolation: Isolation,
+) -> Option<Arc<dyn Branch>> {
+    let closed = close(router, at).await?;
+    let local = closed.member.begin_at(at).await.ok()?;
+    let router = router.clone();
+    let is_at_timestamp = AtomicBool::new(true);
+    let shared = Shared { router, closed, local, leader, at, isolation, is_at_timestamp };
+    let branch: Arc<dyn Branch> = Arc::new(FollowerBranch(Arc::new(shared)));
+    Some(branch)
+}
+
+/// Returns this node's member, unless the group has none here or this node's store is damaged.
+fn own_member(router: &Router) -> Option<Arc<LocalMember>> {
+    let hosts = router.hosts().ok()?;
+    let context = hosts.context().ok()?;
+    let catalog = hosts.catalog().ok()?;
+    if context.role.is_damaged(context.driver.me.node) {
+        return None;
+    }
+    let known = router.own.read();
+    if known.catalog == Some(catalog.version()) {
+        return known.member.clone();
+    }
+    drop(known);
+    let member = LocalMember::open(&context.driver, &catalog, router.id).map(Arc::new);
+    let mut own = router.own.write();
+    own.catalog = Some(catalog.version());
+    own.member.clone_from(&member);
+    member
 }
 
 /// Makes an error of the member retryable if it shows damage, because the next attempt reads from the leader.
@@ -71,27 +135,30 @@ fn retry_after_damage(error: Error) -> Error {
 
 /// Returns a closed timestamp that is not below `at`, or `None` if this node has no complete member.
 async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
-    let known = router.closed.read().clone();
-    if let Some(closed) = known.filter(|closed| closed.time >= at) {
+    let member = own_member(router)?;
+    let known = router.own.read().closed.clone();
+    if let Some(closed) = known.filter(|closed| closed.time >= at && closed.is_applied()) {
         return Some(closed);
     }
     let hosts = router.hosts().ok()?;
-    let node = &hosts.context().ok()?.driver;
-    let catalog = hosts.catalog().ok()?;
-    let member = LocalMember::open(node, &catalog, router.id)?;
-    let mut applied = member.applied().await?;
+    let context = hosts.context().ok()?;
+    let revision = member.complete_revision().await?;
     let is_old = clock::now().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
-    let time = if is_old { node.term.as_ref()?.now().await.ok()?.max(at) } else { at };
-    let response = router.call(|host| async move { host.site.resolve(ResolveRequest::Close(time)).await }).await;
+    let time = if is_old { context.driver.term.as_ref()?.now().await.ok()?.max(at) } else { at };
+    let request = if context.role.all_nodes_run(Release::V0_5) {
+        ResolveRequest::CloseFor(time, member.id())
+    } else {
+        ResolveRequest::Close(time)
+    };
+    let response = router.call(|host| async move { host.site.resolve(request).await }).await;
     let Ok(ResolveResponse::Closed(index)) = response else { return None };
-    while applied < index {
-        sleep(POLL_INTERVAL).await;
-        applied = member.applied().await?;
+    if !member.has_applied(revision, index) {
+        member.watch.wait_until_applied(index).await;
     }
-    let closed = Closed { member, time, index };
-    let mut known = router.closed.write();
-    if known.as_ref().is_none_or(|known| known.time < time) {
-        *known = Some(closed.clone());
+    let closed = Some(Closed { member, revision, time, index }).filter(Closed::is_applied)?;
+    let mut own = router.own.write();
+    if own.closed.as_ref().is_none_or(|known| known.time < time || !known.is_applied()) {
+        own.closed = Some(closed.clone());
     }
     Some(closed)
 }
@@ -111,11 +178,11 @@ struct Shared {
 impl Shared {
     /// Runs a read of the member. Returns `None` if the leader must serve it instead.
     async fn try_local<T>(&self, read: impl Future<Output = Result<T>>) -> Option<T> {
-        if !self.is_at_timestamp.load(Ordering::Relaxed) || !self.closed.is_applied().await {
+        if !self.is_at_timestamp.load(Ordering::Relaxed) || !self.closed.is_applied() {
             return None;
         }
         let result = read.await.ok()?;
-        self.closed.is_applied().await.then_some(result)
+        self.closed.is_applied().then_some(result)
     }
 }
 

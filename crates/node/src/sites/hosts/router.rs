@@ -6,7 +6,8 @@ use super::context::{HostSites, HostView};
 use crate::cluster::term::term_ended;
 use crate::sites::groups::{GroupSite, LocalMember, unavailable};
 use atoll_model::{
-    Catalog, Cause, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId,
+    Catalog, CatalogVersion, Cause, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
+    SiteId,
 };
 use atoll_ports::site::Site;
 use atoll_protocol::group::Index;
@@ -26,15 +27,28 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// A closed timestamp, and the member that has applied its batch.
 #[derive(Clone)]
 pub(super) struct Closed {
-    pub(super) member: LocalMember,
+    pub(super) member: Arc<LocalMember>,
+    pub(super) revision: u64,
     pub(super) time: CommitTime,
     pub(super) index: Index,
 }
 
 impl Closed {
-    pub(super) async fn is_applied(&self) -> bool {
-        self.member.applied().await.is_some_and(|applied| applied >= self.index)
+    pub(super) fn is_applied(&self) -> bool {
+        self.member.has_applied(self.revision, self.index)
     }
+}
+
+/// What this node knows about its own member of a group.
+#[derive(Default)]
+pub(super) struct OwnMember {
+    /// The catalog in which `member` was looked up.
+    pub(super) catalog: Option<CatalogVersion>,
+    pub(super) member: Option<Arc<LocalMember>>,
+    /// The highest timestamp that it can serve.
+    pub(super) closed: Option<Closed>,
+    /// The last time that it has failed to serve a statement that could also read from the leader.
+    pub(super) failed_at: Option<Instant>,
 }
 
 /// Where a group's requests go.
@@ -134,8 +148,7 @@ pub(super) struct Router {
     route: watch::Sender<Route>,
     /// The members, if they are external databases.
     external_members: RwLock<Vec<SiteId>>,
-    /// The highest timestamp that this node's member can serve.
-    pub(super) closed: RwLock<Option<Closed>>,
+    pub(super) own: RwLock<OwnMember>,
     /// The branches and point reads of this node since [`Router::take_requests`].
     requests: AtomicU64,
 }
@@ -144,9 +157,9 @@ impl Router {
     pub(super) fn new(definition: &Definition, hosts: Weak<dyn HostView>) -> Router {
         let route = watch::Sender::new(Route::Undefined);
         let external_members = RwLock::default();
-        let closed = RwLock::default();
+        let own = RwLock::default();
         let requests = AtomicU64::new(0);
-        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed, requests }
+        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, own, requests }
     }
 
     pub(super) fn count_request(&self) {

@@ -10,6 +10,7 @@ mod scans;
 use super::batch::{self, Parts};
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::location::{self, LocalProgram};
 use super::observer::{Observer, Record};
 use super::plan::{Choices, RowPlan};
 use super::program::Program;
@@ -133,7 +134,13 @@ async fn predict(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Resul
     if let Some(Shipper { program, group, .. }) = Shipper::new(plan, cx, parameters, None) {
         return Ok(Record { program: Some(program), shipped_to: Some(group), ..Record::default() });
     }
-    let program = plan.program(cx, parameters, plan.executors(cx));
+    let executors = plan.executors(cx);
+    if !plan.writes_or_locks()
+        && let Some(LocalProgram { program, groups }) = location::choose(plan, cx, parameters, executors.into())
+    {
+        return Ok(Record { program: Some(program), uses_local_replicas: !groups.is_empty(), ..Record::default() });
+    }
+    let program = plan.program(cx, parameters, executors);
     if !program.uses_batches {
         return Ok(Record { program: Some(program), ..Record::default() });
     }
@@ -154,9 +161,9 @@ async fn describe(
     options: &ExplainOptions,
 ) -> Result<(Tree, Reads)> {
     let plan = statement.plan;
-    let Record { mut parts, shipped_to, actuals, sites, point_rows, .. } = record;
+    let Record { mut parts, shipped_to, actuals, sites, point_rows, uses_local_replicas, .. } = record;
     let mut tree = Tree::default();
-    let mut reads = Reads { tables: Vec::new(), sites };
+    let mut reads = Reads { tables: Vec::new(), sites, uses_local_replicas };
     let part_options = DescribeOptions {
         qualifies: statement.qualifies,
         combines_tasks: !options.verbose,

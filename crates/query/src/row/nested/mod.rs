@@ -15,6 +15,7 @@ use super::attempts::{self, Outcome};
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::location;
 use super::nesting::Nesting;
 use super::plan::RowPlan;
 use super::point::{PointContext, run_point};
@@ -136,8 +137,12 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
     }
     let mut backend = TransactionBackend::new(plan, cx, false);
     let shipped = backend.ship(parameters, max_rows).await?;
-    let program =
-        shipped.unwrap_or_else(|| plan.program(cx, parameters, Target { executors: executors(plan, cx), max_rows }));
+    let program = match shipped {
+        Some(program) => program,
+        None => {
+            location::query_program(plan, cx, parameters, Target { executors: executors(plan, cx), max_rows }).await?
+        }
+    };
     if program.uses_batches {
         backend.abandon();
         let rows = query::collect(plan, program, cx, parameters, max_rows).await?;

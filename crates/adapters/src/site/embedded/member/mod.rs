@@ -5,6 +5,7 @@
 //! cancelled. Test: `seal_fences_earlier_sessions`.
 
 mod applier;
+mod observer;
 mod progress;
 mod promise;
 mod rebuild;
@@ -29,6 +30,7 @@ use bytes::Bytes;
 use std::collections::HashSet;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
@@ -47,6 +49,8 @@ struct Member {
     id: LogId,
     keys: MemberKeys,
     progress: watch::Sender<Progress>,
+    /// See [`MemberPosition::revision`](atoll_ports::group::MemberPosition::revision).
+    revision: AtomicU64,
     /// Held by seals, and by the commands that write to the store.
     seal_lock: AsyncMutex<()>,
     /// Held while the applied position or the start of the log changes. It is taken after `seal_lock`.
@@ -171,7 +175,9 @@ impl Member {
             let metadata = Promise { epoch: fence.epoch, metadata: &metadata.0 }.encode();
             Ok(LogChange::Set(StoredLog { trimmed: log.trimmed, last, metadata }))
         };
-        self.write_log(fence, update).await
+        let updated = self.write_log(fence, update).await;
+        self.revision.fetch_add(1, Ordering::SeqCst);
+        updated
     }
 
     async fn apply(&self, fence: Fence, committed: u64, sync: bool) -> Result<Applied> {

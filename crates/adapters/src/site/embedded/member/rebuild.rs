@@ -11,6 +11,7 @@ use atoll_ports::group::{Applied, Blob, Fence};
 use atoll_storage::kv::Priority;
 use atoll_storage::log::{LogChange, StoredLog};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::MutexGuard;
 
 impl Member {
@@ -89,6 +90,7 @@ impl Member {
 
     async fn stop_applier(&self) -> MutexGuard<'_, Applier> {
         self.progress.send_modify(Progress::stop);
+        self.revision.fetch_add(1, Ordering::SeqCst);
         let mut applier = self.applier.lock().await;
         *applier = Applier::default();
         applier

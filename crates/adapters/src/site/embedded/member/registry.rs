@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use atoll_model::{FragmentId, Result, SiteId};
-use atoll_ports::group::{Blob, LogRequest, LogResponse, MemberId};
+use atoll_ports::group::{Blob, LogRequest, LogResponse, MemberId, MemberWatch};
 use atoll_ports::task::TaskScope;
 use atoll_storage::TxnOptions;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
+use super::observer::Observer;
 use super::progress::Progress;
 use super::{Member, applier, blocking, log_id};
 use crate::site::embedded::member_keys::MemberKeys;
@@ -60,6 +62,11 @@ impl Members {
         }
     }
 
+    /// See [`LocalStore::watch_member`](atoll_ports::site::LocalStore::watch_member).
+    pub(in crate::site::embedded) fn watch(&self, id: MemberId) -> Result<Arc<dyn MemberWatch>> {
+        Ok(Arc::new(Observer(Arc::downgrade(&self.member(id)?))))
+    }
+
     /// Removes a member's log and its state in the store, if `fragment` has the ID of a group.
     pub(in crate::site::embedded) async fn purge_member(
         &self,
@@ -93,6 +100,7 @@ impl Members {
             id: log_id(id),
             keys,
             progress: watch::Sender::new(Progress { applied, ..Progress::default() }),
+            revision: AtomicU64::new(0),
             seal_lock: AsyncMutex::default(),
             applier: AsyncMutex::default(),
             workers: self.workers.clone().unwrap_or_else(TaskScope::current),

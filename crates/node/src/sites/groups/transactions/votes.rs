@@ -14,7 +14,7 @@ use atoll_model::{CommitId, CommitOutcome, CommitTime, Error, ErrorKind, Partici
 use atoll_ports::group::{ResolveRequest, ResolveResponse, Vote, VoteRequest};
 use atoll_ports::site::{BranchOptions, PreparedName};
 use atoll_ports::task::run_to_completion;
-use atoll_protocol::group::Index;
+use atoll_protocol::group::{Index, Progress};
 use atoll_protocol::{Gid, TransactionId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +114,8 @@ impl Leader {
             ResolveRequest::Inquire(id) => ResolveResponse::Status(self.report(id).await?),
             ResolveRequest::Recover(id) => ResolveResponse::Status(self.recover(id).await?),
             ResolveRequest::Outcomes => ResolveResponse::Outcomes(self.unsettled_outcomes().await?),
-            ResolveRequest::Close(at) => ResolveResponse::Closed(self.close(at).await?),
+            ResolveRequest::Close(at) => ResolveResponse::Closed(self.close(at, None).await?),
+            ResolveRequest::CloseFor(at, member) => ResolveResponse::Closed(self.close(at, Some(member)).await?),
         })
     }
 
@@ -143,15 +144,22 @@ impl Leader {
         })
     }
 
-    async fn close(&self, at: CommitTime) -> Result<Index> {
+    /// Closes a timestamp for the reads of one member, or of all.
+    async fn close(&self, at: CommitTime, reader: Option<SiteId>) -> Result<Index> {
         let driver = &self.handle.driver;
+        // Only the driver knows whether the member's log is a part of its own.
+        let votes = |id: SiteId| driver.with_state(|state| state.log.progress(id).is_some_and(Progress::votes));
+        if !reader.is_none_or(votes) {
+            return Err(driver.unavailable("the member does not follow its log"));
+        }
         let waited = timeout(CLOSE_TIMEOUT, self.clock.wait(Awaited::Through(at), Scope::Group)).await;
         waited.map_err(|_| driver.unavailable("it has transactions in doubt"))?;
         self.handle.flush_outcomes().await?;
         driver.setup.confirm_lease().await?;
         self.handle.check(Ok(driver.with_state(|state| {
             let committed = state.log.committed();
-            let lagging = state.members.values().filter(|member_state| member_state.applied < committed);
+            let readers = state.members.values().filter(|own| reader.is_none_or(|id| id == own.member.id()));
+            let lagging = readers.filter(|member_state| member_state.applied < committed);
             lagging.for_each(|member_state| member_state.member.request_apply());
             committed
         })))

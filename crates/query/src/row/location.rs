@@ -1,0 +1,119 @@
+//! Chooses where a query reads the tables of replica groups: at their leaders, or at this node's own members.
+//!
+//! The members need one round trip after the timestamp, however many steps the plan has. They have no column segments,
+//! so only the row executor reads them. The choice compares its cost with that of the best plan for the leaders.
+//!
+//! Invariant: the choice changes no result, because both places have the same snapshot.
+
+use super::context::{LocalReads, RunContext};
+use super::environment::StatementEnvironment;
+use super::plan::{Choices, RowPlan};
+use super::program::Program;
+use super::scan;
+use crate::schema::Source;
+use atoll_model::{Result, SiteId};
+use atoll_ports::cluster::LocalReplicas;
+use atoll_sql::planner::{Executors, Target, cost};
+use atoll_sql::types::Datum;
+use atoll_sql::{algebra, eval};
+use std::sync::Arc;
+
+/// Returns true if all tables of a statement are in groups of embedded members, and another node hosts one of them.
+pub(super) fn reads_remote_groups(plan: &RowPlan, cx: &RunContext) -> bool {
+    let sites = plan.catalog.sites();
+    plan.reads_remote_site(&*cx.cluster)
+        && plan.sources.sites.iter().all(|site| sites.is_group(*site) && sites.is_stored_embedded(*site))
+        && plan.algebra.system_times.is_empty()
+        && plan.can_use_all_indexes(&*cx.txn)
+}
+
+/// Returns the sites of the fragments that a program can read with these parameters, in ascending order.
+pub(super) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, parameters: &[Datum]) -> Vec<SiteId> {
+    if plan.sources.sites.len() == 1 {
+        return plan.sources.sites.iter().copied().collect();
+    }
+    let environment = StatementEnvironment::new(plan, cx);
+    let mut sites = Vec::new();
+    for (operator, conditions) in algebra::scans(&program.algebra.root) {
+        let Ok(Source::Table(_) | Source::Fragment(..)) = plan.source(&operator.table) else { continue };
+        let Ok(stored) = plan.table(&operator.table) else { return plan.sources.sites.iter().copied().collect() };
+        let mut restrictions = Vec::new();
+        for bound in algebra::bounds(operator, &conditions, &mut algebra::Expr::is_constant) {
+            let restriction = eval::constant_restriction(&bound.kind, parameters, &environment);
+            restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
+        }
+        for position in stored.reduce(&scan::domains(stored, &restrictions)) {
+            sites.extend_from_slice(&stored.table.fragments[position].replicas);
+        }
+        sites.sort_unstable();
+        sites.dedup();
+        if sites.len() == plan.sources.sites.len() {
+            break;
+        }
+    }
+    sites
+}
+
+/// A program that counts on reading only this node's rows.
+pub(super) struct LocalProgram {
+    pub(super) program: Arc<Program>,
+    /// The groups whose members must serve it. Empty if this node leads all the groups that it reads.
+    pub(super) groups: Vec<SiteId>,
+}
+
+/// Returns `None` if a query that neither writes nor locks should read from the other nodes.
+pub(super) fn choose(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], target: Target) -> Option<LocalProgram> {
+    // A lookup by a unique key needs only the node of its row, and perhaps that of its index.
+    if plan.choices != Choices::Several || target.executors == Executors::Batches || !reads_remote_groups(plan, cx) {
+        return None;
+    }
+    let mut program = plan.hosted_program(cx, parameters, target);
+    if program.uses_batches {
+        program = plan.hosted_program(cx, parameters, Target { executors: Executors::Rows, ..target });
+    }
+    let groups = sites_of_run(plan, cx, &program, parameters);
+    let cost_of =
+        |program: &Program| program.estimate.cost_of_first(target.max_rows.map_or(f64::INFINITY, |rows| rows as f64));
+    let local_cost = cost_of(&program);
+    let is_short = local_cost < cost::BATCH_STARTUP && !program.is_suspended();
+    let sites = cx.cluster.sites();
+    if !groups.iter().any(|group| sites.supports_query_pushdown(*group)) {
+        return is_short.then_some(LocalProgram { program, groups: Vec::new() });
+    }
+    let preparation = match (cx.local_reads, cx.txn.local_replicas(&groups)) {
+        (LocalReads::Off, _) | (_, LocalReplicas::Unavailable) => return None,
+        (LocalReads::On, _) => return Some(LocalProgram { program, groups }),
+        (_, LocalReplicas::InUse) if is_short => return Some(LocalProgram { program, groups }),
+        (_, LocalReplicas::InUse) => 0.0,
+        (_, LocalReplicas::Idle) => cost::ROUND_TRIP,
+        (_, LocalReplicas::Behind) => cost::ROUND_TRIP + cost::CATCH_UP,
+    };
+    // The leader of a single group needs no timestamp.
+    let timestamp = if groups.len() == 1 && preparation > 0.0 { cost::ROUND_TRIP } else { 0.0 };
+    let is_cheaper = local_cost + preparation + timestamp < cost_of(&plan.program(cx, parameters, target));
+    let has_overrun = || {
+        target.executors == Executors::Cheapest
+            && program.is_suspended()
+            && program.yields_to(&plan.substitute(cx, parameters, target.max_rows))
+    };
+    (is_cheaper && !has_overrun()).then_some(LocalProgram { program, groups })
+}
+
+/// Returns the program for a query that neither writes nor locks, and prepares the members that it reads.
+pub(super) async fn query_program(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+    target: Target,
+) -> Result<Arc<Program>> {
+    let Some(LocalProgram { program, groups }) = choose(plan, cx, parameters, target) else {
+        return Ok(plan.program(cx, parameters, target));
+    };
+    if !groups.is_empty() && !cx.txn.use_local_replicas(&groups).await? {
+        return Ok(plan.program(cx, parameters, target));
+    }
+    if let Some(observer) = cx.observer_of(plan) {
+        observer.record_local_run(program.clone(), !groups.is_empty());
+    }
+    Ok(program)
+}
