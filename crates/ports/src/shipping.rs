@@ -1,4 +1,4 @@
-//! Statement shipping: a query whose tables are all in one replica group runs on that group's host, in the
+//! Statement shipping: a query whose fragments are all in one replica group runs on that group's host, in the
 //! transaction's branch. Only the query layer can read plans, arguments and rows.
 //!
 //! Invariant: a shipped query reads and locks rows, but never writes. The caller can therefore run a declined query

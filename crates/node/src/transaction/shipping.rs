@@ -5,7 +5,7 @@
 use super::Txn;
 use super::catalog::UsedIndexes;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{Error, Result, SiteId};
+use atoll_model::{Error, Result, SiteId, Table};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::shipping::{ReadAccess, ShippedQuery, ShippedRead, ShippedResult, ShippedTable};
 use atoll_ports::site::Branch;
@@ -19,7 +19,8 @@ pub(super) async fn run(
     tables: &[ShippedTable],
     query: &ShippedQuery,
 ) -> Result<ShippedResult> {
-    let replicas = tables.iter().map(|own| route::replica(&own.table, 0, site)).collect::<Result<Vec<_>>>()?;
+    let replica = |own: &ShippedTable| route::replica(&own.table, first_fragment(&own.table, site).unwrap_or(0), site);
+    let replicas = tables.iter().map(replica).collect::<Result<Vec<_>>>()?;
     txn.snapshots().announce(site);
     let branch = txn.snapshots().branch_for_read(site).await?;
     let mut indexes = UsedIndexes::Any;
@@ -37,6 +38,11 @@ pub(super) async fn run(
     Ok(result)
 }
 
+/// Returns the position of a table's first fragment at a site. The query reads none of those at other sites.
+fn first_fragment(table: &Table, site: SiteId) -> Option<usize> {
+    table.fragments.iter().position(|fragment| fragment.replicas.contains(&site))
+}
+
 /// Keeps the replicas in place on which the query will lock rows. Returns the indexes that remain to be checked.
 async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[ShippedTable]) -> Result<UsedIndexes> {
     let locker = txn.locker();
@@ -52,7 +58,10 @@ async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[Shi
             let snapshot = async {
                 txn.branches().detect_site_failure(site, branch.take_snapshot().await)?;
                 txn.node.role.confirm_term().await?;
-                tables.iter().try_for_each(|own| txn.catalog_view().check_serves(&own.table, 0, site, indexes))
+                tables.iter().try_for_each(|own| match first_fragment(&own.table, site) {
+                    Some(position) => txn.catalog_view().check_serves(&own.table, position, site, indexes),
+                    None => Ok(()),
+                })
             };
             try_join(acquire, fork(snapshot)).await?;
         }

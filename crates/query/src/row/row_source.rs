@@ -58,7 +58,7 @@ impl RowSource {
             }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Key(key.to_vec()));
-                reader.branch.get(&reader.replica(fragment), key).await
+                reader.branch.get(&reader.replica(fragment)?, key).await
             }
         }
     }
@@ -76,7 +76,7 @@ impl RowSource {
             }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Scan(request.clone()));
-                reader.branch.scan_rows(&reader.replica(fragment), request)
+                reader.branch.scan_rows(&reader.replica(fragment)?, request)
             }
         }
     }
@@ -119,8 +119,14 @@ pub(super) struct BranchReader {
 }
 
 impl BranchReader {
-    pub(super) fn replica(&self, FragmentRef { table, position }: &FragmentRef) -> Replica {
-        Replica { site: self.group.id(), fragment: table.fragments[*position].id, table: table.clone() }
+    /// Fails for a fragment of another group, which would seem empty here.
+    pub(super) fn replica(&self, FragmentRef { table, position }: &FragmentRef) -> Result<Replica> {
+        let site = self.group.id();
+        let fragment = &table.fragments[*position];
+        if !fragment.replicas.contains(&site) {
+            return Err(Error::internal("a shipped query needs a fragment of another group"));
+        }
+        Ok(Replica { site, fragment: fragment.id, table: table.clone() })
     }
 
     fn record(&self, fragment: &FragmentRef, access: impl FnOnce() -> ReadAccess) {

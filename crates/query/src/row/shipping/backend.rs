@@ -74,7 +74,7 @@ impl<'a> BranchBackend<'a> {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        let replica = self.reader.replica(&self.plan.tables[table].fragment(position));
+        let replica = self.reader.replica(&self.plan.tables[table].fragment(position))?;
         let result = self.reader.branch.lock(&replica, keys, mode, wait).await;
         self.has_failed_lock |= result.is_err();
         let rows = result?;

@@ -1,4 +1,4 @@
-//! Statement shipping: runs a query, or the search of an UPDATE or DELETE, on the node that hosts all its tables.
+//! Statement shipping: runs a query, or the search of an UPDATE or DELETE, on the node that hosts all its fragments.
 //!
 //! This file is the session's side, `plan` decides what is sent, and `host` runs it.
 //!
@@ -15,6 +15,7 @@ pub use host::ShippedPlans;
 use super::backend::TransactionBackend;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::location;
 use super::output;
 use super::plan::RowPlan;
 use super::program::Program;
@@ -79,18 +80,18 @@ impl<'a> Shipper<'a> {
         parameters: &'a [Datum],
         max_rows: Option<usize>,
     ) -> Option<Self> {
-        let group = *plan.sources.sites.first().filter(|_| plan.sources.sites.len() == 1 && cx.small_plans)?;
-        if !plan.catalog.sites().is_group(group)
-            || !plan.reads_remote_site(&*cx.cluster)
+        if !cx.small_plans
+            || plan.is_point()
             || matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle)
-            || !plan.algebra.system_times.is_empty()
-            || !plan.can_use_all_indexes(&*cx.txn)
+            || !location::reads_remote_groups(plan, cx)
         {
             return None;
         }
         let target = |executors| Target { executors, max_rows };
         let program = plan.hosted_program(cx, parameters, target(Executors::Rows));
-        let shipment = program.shipment.get_or_init(|| Shipment::of(plan, &program, group).map(Arc::new)).clone()?;
+        let sites = location::sites_of_run(plan, cx, &program, parameters);
+        let group = *sites.first().filter(|group| sites.len() == 1 && cx.txn.is_remote(**group))?;
+        let shipment = program.shipment.get_or_init(|| Shipment::of(plan, &program).map(Arc::new)).clone()?;
         let cost = program.estimate.cost_of_first(max_rows.map_or(f64::INFINITY, |rows| rows as f64));
         let suits_batches = || plan.hosted_program(cx, parameters, target(Executors::Cheapest)).uses_batches;
         let max_checks = if !plan.may_use_batches(cx) {

@@ -15,7 +15,6 @@ use crate::row::program::Program;
 use crate::row::shipment::Shipment;
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
-use atoll_model::SiteId;
 use atoll_ports::group::Blob;
 use atoll_ports::shipping::ShippedTable;
 use atoll_ports::site::{LockMode, LockWait, Replica};
@@ -69,14 +68,10 @@ pub(super) fn shipped_part<'p>(plan: &RowPlan, program: &'p Program) -> Option<(
 }
 
 impl Shipment {
-    /// Encodes a plan that reads only from `group`. Returns `None` if it cannot be shipped.
-    pub(super) fn of(plan: &RowPlan, program: &Program, group: SiteId) -> Option<Shipment> {
+    /// Encodes a plan for any group that has all the fragments of a run. Returns `None` if it cannot be shipped.
+    pub(super) fn of(plan: &RowPlan, program: &Program) -> Option<Shipment> {
         let needs_session = plan.has_effects || plan.summary.locks_ahead();
-        if needs_session
-            || plan.is_point()
-            || !plan.sources.versioned.is_empty()
-            || !plan.catalog.sites().is_stored_embedded(group)
-        {
+        if needs_session || !plan.sources.versioned.is_empty() {
             return None;
         }
         let (relation, change) = shipped_part(plan, program)?;
