@@ -15,6 +15,7 @@ use super::overrun::Watch;
 use super::plan::{RowPlan, WriteTiming};
 use super::program::Program;
 use super::recheck::MatchedRows;
+use super::row_source::ScanContext as _;
 use super::scalar::InlinedCalls;
 use super::scan::{self, TableScan};
 use super::shipping::{Shipped, ShippedRows, Shipper};
@@ -291,9 +292,8 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn batches_lookups(&self, table: &algebra::Table) -> bool {
-        matches!(self.plan.source(table), Ok(Source::Table(stored)) if stored.fragments.len() > 1)
-            && self.plan.reads_remote_site(&*self.cx.cluster)
-            && self.may_read_ahead(table)
+        let Ok(Source::Table(stored)) = self.plan.source(table) else { return false };
+        (self.cx.is_sharded(stored) || self.lookup_cost(table).is_remote) && self.may_read_ahead(table)
     }
 
     fn scan(&mut self, mut request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {

@@ -256,7 +256,7 @@ pub trait Backend: Send {
         false
     }
 
-    /// Returns true if a join should read its left rows ahead, and look up their keys in this table together.
+    /// Returns true if the keys of several outer rows should be looked up in this table together.
     fn batches_lookups(&self, _table: &Table) -> bool {
         false
     }

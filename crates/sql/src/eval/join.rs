@@ -1,5 +1,6 @@
 //! Joins, as nested loops. As the plan says, the right rows come from a lookup or from a hash table of all of them.
 //! On other nodes and in a recursion, the matches of several left rows are looked up together, into a hash table.
+//! [`read_ahead`] does the same for joins that have more than one equality, and for lateral ones.
 //! A join that runs repeatedly keeps its hash table, if the right rows are the same each time.
 //!
 //! Invariant: lookups and hash tables only narrow the candidates. The whole condition is evaluated for each of them.
@@ -11,6 +12,7 @@ use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
+use super::read_ahead::{self, BatchSize, MAX_BATCH_BYTES};
 use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -19,11 +21,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The maximum number of left rows whose matches are looked up together.
-const MAX_BATCH_ROWS: usize = 64;
-/// The maximum size of those rows, and that of their matches.
-const MAX_BATCH_BYTES: usize = 4 << 20;
-
 pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
     let expected_rows = hints.expected_rows;
@@ -31,6 +28,8 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
     let sorted_keys = left.sorted_keys;
     let is_indirect = join.lookup && algebra::filtered_scan(&join.right).is_none();
     let key = is_indirect.then(|| algebra::lookup_key(&join.right, &join.condition)).flatten();
+    let batch = Batch::new(m, join, expected_rows);
+    let left = if batch.is_none() { read_ahead::for_join(m, left, join, expected_rows) } else { left };
     let joined = Joined {
         join,
         left,
@@ -38,7 +37,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         columns: join.right.written_columns(),
         key,
         expected_rows,
-        batch: Batch::new(m, join, expected_rows),
+        batch,
         table: kept_table(m, join),
         left_key: Vec::new(),
         candidates: Candidates::None,
@@ -75,28 +74,31 @@ struct Batch<'a> {
     /// The right column and the value to look up. `None` once the join starts no further batches.
     key: Option<(ColumnId, &'a Expr)>,
     columns: Vec<ColumnId>,
-    /// The maximum number of rows in the next batch. Below a LIMIT it starts small, and doubles.
-    size: usize,
+    size: BatchSize,
     rows: VecDeque<Vec<Datum>>,
     /// The error of the left input after these rows. The statement may end before it gets that far.
     error: Option<Error>,
 }
 
 impl<'a> Batch<'a> {
-    /// Returns `None` unless the join's lookups can be batched, and either take round trips or are those of one
-    /// iteration of a recursion. Its rows are at hand, and their keys are often adjacent.
+    /// Returns `None` unless the join has one equality, and its lookups either are costly or are those of one iteration
+    /// of a recursion. Its rows are at hand, and their keys are often adjacent.
     fn new(m: &Machine<'a>, join: &'a Join, expected_rows: Option<usize>) -> Option<Self> {
         let (scan, _) = join.lookup.then(|| algebra::filtered_scan(&join.right))??;
-        let is_wanted = m.backend.batches_lookups(&scan.table)
-            || (is_iteration(&join.left) && m.backend.may_read_ahead(&scan.table));
-        if !is_wanted || join.condition.conjuncts().len() != 1 || join.left.has_effects() {
+        let is_recursive = is_iteration(&join.left) && m.backend.may_read_ahead(&scan.table);
+        let is_possible = is_recursive || m.backend.batches_lookups(&scan.table);
+        if !is_possible || join.condition.conjuncts().len() != 1 || join.left.has_effects() {
             return None;
         }
         let (values, keys) = join.hash_keys();
+        let column = keys.first()?.as_column()?;
+        if !is_recursive && !read_ahead::pays_off(m, scan, |index| scan.columns.get(index) == Some(&column)) {
+            return None;
+        }
         Some(Batch {
-            key: Some((keys.first()?.as_column()?, *values.first()?)),
+            key: Some((column, *values.first()?)),
             columns: join.left.written_columns(),
-            size: expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(1, MAX_BATCH_ROWS)),
+            size: BatchSize::new(expected_rows),
             rows: VecDeque::new(),
             error: None,
         })
@@ -105,14 +107,14 @@ impl<'a> Batch<'a> {
     /// Reads the next left rows, and returns the values to look up.
     async fn fill(&mut self, m: &mut Machine<'a>, left: &mut Cursor<'a>, value: &'a Expr) -> Result<Vec<Datum>> {
         let mut values = Vec::new();
+        let size = self.size.take();
         let mut bytes = 0;
-        while values.len() < self.size && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
+        while values.len() < size && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
             let row = m.row(&self.columns);
             bytes += row.iter().map(Datum::memory_size).sum::<usize>();
             values.push(evaluate(m, value).await?);
             self.rows.push_back(row);
         }
-        self.size = MAX_BATCH_ROWS.min(2 * self.size);
         Ok(values)
     }
 }

@@ -6,6 +6,7 @@ use super::constant_cache::ConstantCache;
 use super::cursor::Cursor;
 use super::join::HashedInput;
 use super::memo::Memo;
+use super::read_ahead::Prefetch;
 use super::rescan::Rescan;
 use super::scan::ScanKey;
 use super::spool::Spool;
@@ -53,6 +54,8 @@ pub(super) struct Machine<'a> {
     pub scans: BTreeMap<ScanKey, (Arc<BoundPath<'a>>, u64)>,
     /// The scans that have or may get a temporary index.
     pub rescans: BTreeMap<ScanKey, Rescan>,
+    /// The scans whose outer rows are read ahead, by their address.
+    pub prefetches: BTreeMap<usize, Prefetch>,
     /// The joins that have hashed their whole right input, by their address.
     pub hashed_inputs: BTreeMap<usize, HashedInput<'a>>,
     /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
@@ -87,6 +90,7 @@ impl<'a> Machine<'a> {
             changed: HashSet::new(),
             scans: BTreeMap::new(),
             rescans: BTreeMap::new(),
+            prefetches: BTreeMap::new(),
             hashed_inputs: BTreeMap::new(),
             steps: 0,
             processed_bytes: 0,

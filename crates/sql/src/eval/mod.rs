@@ -35,6 +35,7 @@ mod operators;
 mod percentile;
 mod plain_aggregate;
 mod program;
+mod read_ahead;
 mod rescan;
 mod routine;
 mod scalar;

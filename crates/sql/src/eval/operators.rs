@@ -8,8 +8,8 @@ use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::spool::{self, Spool};
 use super::{
-    aggregate, identities, join, limit, measure, modify, plain_aggregate, scan, sets, sort, sorted_groups, sorted_join,
-    source, window,
+    aggregate, identities, join, limit, measure, modify, plain_aggregate, read_ahead, scan, sets, sort, sorted_groups,
+    sorted_join, source, window,
 };
 use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
@@ -79,11 +79,15 @@ pub(super) fn open_unmeasured<'a, 'm>(
         Relation::Functions { calls, ordinality } => opening(source::functions(m, calls, *ordinality)),
         Relation::Filter(input, condition) => opening(async move {
             hints.conditions.push(condition);
-            Ok(open(m, input, Hints { is_exact: false, ..hints }).await?.keep_if(condition))
+            let expected_rows = hints.expected_rows;
+            let rows = open(m, input, Hints { is_exact: false, ..hints }).await?;
+            Ok(read_ahead::filter(m, rows, input, condition, expected_rows))
         }),
-        Relation::Map(input, columns) => {
-            opening(async move { Ok(open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns))) })
-        }
+        Relation::Map(input, columns) => opening(async move {
+            let expected_rows = hints.expected_rows;
+            let rows = open(m, input, hints.below_map(columns)).await?;
+            Ok(read_ahead::for_columns(m, rows, input, columns, expected_rows).then(Step::Map(columns)))
+        }),
         Relation::Project(input, _) => opening(async move { open(m, input, hints.below_map(&[])).await }),
         Relation::Join(operator) if let Some(key) = operator.merge => {
             opening(sorted_join::open(m, operator, key, hints))

@@ -2,7 +2,7 @@
 //!
 //! Such a scan is in a correlated subquery, on the right of a join, or in the step of a recursion. The index is built
 //! if the plan says so. Otherwise it is built once the lookups have cost as much as building it, which shows that their
-//! number was underestimated. Costs are counted in rows that are read sequentially.
+//! number was underestimated. Until then, [`read_ahead`] may serve the runs in batches. Costs are counted in rows that are read sequentially.
 //!
 //! Invariant: a wrong table size costs only time. A build reads at most a fixed multiple of the planned rows, or of the
 //! cost so far.
@@ -11,6 +11,7 @@ use super::backend::{LookupCost, Restriction, ScanRequest, StoredRow, TableRows}
 use super::cursor::Cursor;
 use super::join::is_data_error;
 use super::machine::Machine;
+use super::read_ahead;
 use super::scan::{self, ScanKey};
 use super::temporary_index::{self, TemporaryIndex};
 use crate::algebra::{BoundPath, Reach, Scan};
@@ -29,6 +30,8 @@ const INDEXED_ROW_COST: u64 = LookupCost::LOCAL.rows / 2;
 const COPIED_ROW_COST: u64 = 4;
 /// The number of rows that a local scan below a LIMIT may read ahead. They count as part of starting the scan.
 const READ_AHEAD_ROWS: u64 = 16;
+/// The number of runs in a batch that cost as much as one lookup on another node.
+const BATCHED_RUNS_PER_LOOKUP: u64 = 8;
 /// A build stops at this multiple of the rows that are planned, or that the cost so far justifies.
 const MAX_OVERRUN: u64 = 4;
 /// The maximum size of all temporary indexes of a statement.
@@ -63,26 +66,38 @@ pub(super) struct Run<'r, 'a> {
 }
 
 /// Returns true if the run of a scan with this number must start through [`open`].
-pub(super) fn applies(scan: &Scan, number: u64) -> bool {
-    (number >= MIN_RUNS || scan.hashed_rows.is_some()) && scan.sample.is_none()
+pub(super) fn applies(m: &Machine<'_>, scan: &Scan, number: u64) -> bool {
+    ((number >= MIN_RUNS || scan.hashed_rows.is_some()) && scan.sample.is_none()) || read_ahead::applies(m, scan)
 }
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
     if let Some(max_rows) = plan_build(m, &run) {
         Box::pin(build(m, &run, max_rows)).await?;
     }
+    if needs_batch(m, &run) {
+        Box::pin(read_ahead::fetch(m, &run)).await?;
+    }
     read(m, run)
 }
 
-/// Like [`open`], but returns `None` instead of building an index. It may reuse the cursor of the previous run.
+fn needs_batch(m: &Machine<'_>, run: &Run<'_, '_>) -> bool {
+    read_ahead::is_due(m, run.scan) && m.rescans[&run.key].index().is_none()
+}
+
+/// Like [`open`], but returns `None` instead of building an index or fetching a batch. It may reuse the cursor of the previous run.
 pub(super) fn try_open<'a>(
     m: &mut Machine<'a>,
     run: Run<'_, 'a>,
     mut previous: Cursor<'a>,
 ) -> Result<Option<Cursor<'a>>> {
     let Some(max_rows) = plan_build(m, &run) else {
+        if needs_batch(m, &run) {
+            return Ok(None);
+        }
         // The cursor of a run that has not started here does not count its rows.
-        let may_reuse = applies(run.scan, run.number - 1) && m.rescans[&run.key].index().is_none();
+        let may_reuse = applies(m, run.scan, run.number - 1)
+            && m.rescans[&run.key].index().is_none()
+            && !read_ahead::applies(m, run.scan);
         return if may_reuse && previous.rescan(&run.request) { Ok(Some(previous)) } else { read(m, run).map(Some) };
     };
     if let Some(Rescan::Counting(cost)) = m.rescans.get_mut(&run.key) {
@@ -94,6 +109,9 @@ pub(super) fn try_open<'a>(
 fn read<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
     let state = &m.rescans[&run.key];
     if let Some(cursor) = state.index().and_then(|index| index.read(run.scan, &run.request)) {
+        return Ok(cursor);
+    }
+    if let Some(cursor) = read_ahead::read(m, &run) {
         return Ok(cursor);
     }
     let counter = match state {
@@ -113,10 +131,12 @@ fn read<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
 
 /// Returns the number of rows that a build may read, if one is due.
 fn plan_build(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Option<u64> {
+    let is_batched = read_ahead::applies(m, run.scan);
     let backend = &*m.backend;
     let table = &*run.scan.table;
     match m.rescans.entry(run.key).or_insert_with(|| Rescan::Counting(Cost::new(run, backend.lookup_cost(table)))) {
         Rescan::Counting(cost) => {
+            cost.batched_runs += u64::from(is_batched && cost.is_remote);
             cost.postponed.take().or_else(|| cost.allow_build(run.number, || backend.size(table).rows))
         }
         _ => None,
@@ -126,7 +146,9 @@ fn plan_build(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Option<u64> {
 async fn build(m: &mut Machine<'_>, run: &Run<'_, '_>, max_rows: u64) -> Result<()> {
     let used_bytes: usize = m.rescans.values().filter_map(Rescan::index).map(|index| index.bytes()).sum();
     let max_bytes = MAX_INDEX_BYTES.saturating_sub(used_bytes);
-    let state = match TemporaryIndex::build(m, run.scan, &run.path.bounds, &run.request, max_rows, max_bytes).await {
+    let bounds = &run.path.bounds;
+    let fixed = temporary_index::fixed_restrictions(bounds, &run.request);
+    let state = match TemporaryIndex::build(m, run.scan, bounds, &run.request, fixed, max_rows, max_bytes).await {
         Ok(Some(index)) => Rescan::Indexed(Arc::new(index)),
         Ok(None) => return Ok(()),
         // The backend raises a data error again if the statement needs its row.
@@ -145,6 +167,8 @@ pub(super) struct Cost {
     min_runs: u64,
     per_run: u64,
     per_row: u64,
+    /// The number of runs that have shared their round trips with others.
+    batched_runs: u64,
     is_remote: bool,
     /// See [`Scan::hashed_rows`]. The first build takes it.
     planned_rows: Option<u64>,
@@ -180,6 +204,7 @@ impl Cost {
             min_runs: if is_lookup { lookup.min_lookups } else { 0 },
             per_run,
             per_row,
+            batched_runs: 0,
             is_remote: lookup.is_remote,
             planned_rows: run.scan.hashed_rows.map(|rows| rows as u64),
             needs_stored_index: is_union
@@ -199,7 +224,8 @@ impl Cost {
         if let Some(rows) = self.planned_rows.take().filter(|_| !self.needs_stored_index) {
             return Some(rows.max(MIN_COST).saturating_mul(MAX_OVERRUN));
         }
-        let cost = runs * self.per_run + self.rows_read.load(Ordering::Relaxed) * self.per_row;
+        let paid_runs = runs.saturating_sub(self.batched_runs) + self.batched_runs / BATCHED_RUNS_PER_LOOKUP;
+        let cost = paid_runs * self.per_run + self.rows_read.load(Ordering::Relaxed) * self.per_row;
         // Each run may have to test all rows of the temporary index.
         let budget = if self.needs_stored_index { cost / runs } else { cost };
         let justified_rows = if self.is_remote { budget } else { budget / COPIED_ROW_COST };
@@ -271,6 +297,7 @@ mod tests {
             min_runs: 64,
             per_run: 16,
             per_row: 1,
+            batched_runs: 0,
             is_remote,
             planned_rows: None,
             needs_stored_index,

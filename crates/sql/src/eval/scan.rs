@@ -52,7 +52,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     restrictions.extend(keys);
     let requests = Requests { key, scan, path, order, expected_rows };
     let request = requests.request(m, restrictions);
-    let cursor = if has_all_bounds && rescan::applies(scan, number) {
+    let cursor = if has_all_bounds && rescan::applies(m, scan, number) {
         rescan::open(m, requests.run(request, number)).await?
     } else {
         stored(m, scan, has_all_bounds.then_some(&requests.path), request, |rows| rows)?
@@ -106,7 +106,7 @@ impl<'a> Requests<'a> {
         *runs += 1;
         let number = *runs;
         let request = self.request(m, restrictions);
-        if rescan::applies(self.scan, number) {
+        if rescan::applies(m, self.scan, number) {
             return rescan::try_open(m, self.run(request, number), previous);
         }
         if previous.rescan(&request) {

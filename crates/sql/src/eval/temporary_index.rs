@@ -36,6 +36,12 @@ pub(super) fn is_fixed(bound: &Bound<'_>) -> bool {
     !bound.kind.values().iter().any(|value| value.any(&mut |part| varies(part)))
 }
 
+/// Returns the restrictions of a run that all runs share. `bounds` are those of its path.
+pub(super) fn fixed_restrictions(bounds: &[Bound<'_>], request: &ScanRequest<'_>) -> Vec<(usize, Restriction)> {
+    let pairs = bounds.iter().zip(&request.restrictions);
+    pairs.filter(|(bound, _)| is_fixed(bound)).map(|(_, restriction)| restriction.clone()).collect()
+}
+
 /// A restriction that differs between runs.
 #[derive(Clone, Copy)]
 struct Varying {
@@ -156,23 +162,23 @@ pub(super) struct TemporaryIndex {
 }
 
 impl TemporaryIndex {
-    /// Reads the rows within the fixed bounds. Returns `None` if the backend returns more than `max_rows`, and fails
-    /// with 53200 if they need more than `max_bytes`, or more than half of the memory that the statement has left.
+    /// Reads the rows within `restrictions`, which include the [fixed ones](fixed_restrictions). Returns `None` if the
+    /// backend returns more than `max_rows`, and fails with 53200 if they need more than `max_bytes`, or more than half
+    /// of the memory that the statement has left.
     pub async fn build(
         m: &mut Machine<'_>,
         scan: &Scan,
         bounds: &[Bound<'_>],
         request: &ScanRequest<'_>,
+        restrictions: Vec<(usize, Restriction)>,
         max_rows: u64,
         max_bytes: usize,
     ) -> Result<Option<TemporaryIndex>> {
         let layout = Layout::new(scan, bounds, request);
-        let mut restrictions = Vec::new();
         let mut checks = Vec::<(usize, Check)>::new();
         for (nth, restriction) in &layout.fixed {
             let column = layout.columns[*nth];
             checks.extend(scan.read.iter().position(|own| *own == column).zip(Check::new(restriction)));
-            restrictions.push((column, restriction.clone()));
         }
         let whole =
             ScanRequest { restrictions, alternatives: Vec::new(), order: Vec::new(), expected_rows: None, ..*request };

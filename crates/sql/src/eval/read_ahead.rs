@@ -1,0 +1,337 @@
+//! Looks up the keys of many outer rows together, for the scans in correlated subqueries and on the right of joins.
+//!
+//! An operator reads a batch of its input rows ahead, and lists the values that each such scan will search for. The
+//! next run of the scan fetches the rows with all those values into a [`TemporaryIndex`], which serves the further runs.
+//!
+//! Invariant: a wrong list costs only time. The index serves a run only if the lists have all the values of that run.
+
+use super::backend::Restriction;
+use super::cursor::{Cursor, Operator};
+use super::join::is_data_error;
+use super::key_table::KeyTable;
+use super::machine::Machine;
+use super::rescan::Run;
+use super::scan::ScanKey;
+use super::temporary_index::{self, TemporaryIndex};
+use super::{buffer, scalar};
+use crate::algebra::{self, BoundKind, ColumnId, Expr, ExprKind, Join, Relation, Scan};
+use crate::types::Datum;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The number of rows in the first batch, unless fewer are expected to be needed. Each further batch is twice as large.
+const FIRST_BATCH_ROWS: usize = 256;
+const MAX_BATCH_ROWS: usize = 1024;
+/// The maximum size of the rows of a batch, and that of their matches.
+pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
+/// The number of combinations of listed values that a scan may search for each row of the batch.
+const MAX_COMBINATIONS_PER_ROW: usize = 8;
+/// The average number of matches from which single lookups are better. It is lower if a run needs only its first rows.
+const MAX_MATCHES: u64 = 1024;
+const MAX_MATCHES_BELOW_LIMIT: u64 = 32;
+
+/// The number of rows in each of a series of batches.
+pub(super) struct BatchSize(usize);
+
+impl BatchSize {
+    pub fn new(expected_rows: Option<usize>) -> BatchSize {
+        BatchSize(expected_rows.map_or(FIRST_BATCH_ROWS, |rows| rows.clamp(1, FIRST_BATCH_ROWS)))
+    }
+
+    /// Returns the size of the next batch.
+    pub fn take(&mut self) -> usize {
+        let size = self.0;
+        self.0 = MAX_BATCH_ROWS.min(2 * size);
+        size
+    }
+}
+
+/// Returns true if lookups by these columns take round trips, or each has to search several fragments.
+pub(super) fn pays_off(m: &Machine<'_>, scan: &Scan, is_searched: impl Fn(usize) -> bool) -> bool {
+    let fragment_key = &scan.table.fragment_key.columns;
+    let finds_fragment = !fragment_key.is_empty() && fragment_key.iter().all(|column| is_searched(*column));
+    m.backend.batches_lookups(&scan.table) && (!finds_fragment || m.backend.lookup_cost(&scan.table).is_remote)
+}
+
+/// Like [`Cursor::keep_if`], for the rows of `input`. Rows that a plain condition rejects are not looked up.
+pub(super) fn filter<'a>(
+    m: &Machine<'a>,
+    rows: Cursor<'a>,
+    input: &'a Relation,
+    condition: &'a Expr,
+    expected_rows: Option<usize>,
+) -> Cursor<'a> {
+    let lookups = in_subqueries(m, input, [condition]);
+    if lookups.is_empty() {
+        return rows.keep_if(condition);
+    }
+    let mut conjuncts = condition.conjuncts();
+    let rest = conjuncts.split_off(conjuncts.iter().take_while(|own| !own.may_wait()).count());
+    let rows = conjuncts.into_iter().fold(rows, Cursor::keep_if);
+    rest.into_iter().fold(ReadAhead::cursor(rows, input, lookups, expected_rows), Cursor::keep_if)
+}
+
+/// Returns the rows of `input`, for an operator that computes these columns for each.
+pub(super) fn for_columns<'a>(
+    m: &Machine<'a>,
+    rows: Cursor<'a>,
+    input: &'a Relation,
+    columns: &'a [(ColumnId, Expr)],
+    expected_rows: Option<usize>,
+) -> Cursor<'a> {
+    let lookups = in_subqueries(m, input, columns.iter().map(|(_, expr)| expr));
+    ReadAhead::cursor(rows, input, lookups, expected_rows)
+}
+
+/// Returns the left rows of a join.
+pub(super) fn for_join<'a>(
+    m: &Machine<'a>,
+    rows: Cursor<'a>,
+    join: &'a Join,
+    expected_rows: Option<usize>,
+) -> Cursor<'a> {
+    if !join.lookup && !join.lateral {
+        return rows;
+    }
+    let scans = match algebra::filtered_scan(&join.right) {
+        Some((scan, _)) if !m.backend.batches_lookups(&scan.table) => return rows,
+        Some((scan, mut conditions)) => {
+            conditions.push(&join.condition);
+            vec![(scan, conditions)]
+        }
+        None if join.lateral => algebra::scans(&join.right),
+        None => return rows,
+    };
+    let lookups = scans.iter().filter_map(|(scan, conditions)| Lookup::new(m, &join.left, scan, conditions)).collect();
+    ReadAhead::cursor(rows, &join.left, lookups, expected_rows)
+}
+
+fn in_subqueries<'a>(m: &Machine<'a>, input: &Relation, exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<Lookup<'a>> {
+    let mut lookups = Vec::new();
+    for expr in exprs.into_iter().filter(|expr| expr.may_wait()) {
+        expr.walk(&mut |part| {
+            if let ExprKind::Subquery(subquery) = &part.kind
+                && subquery.correlated
+            {
+                for (scan, conditions) in algebra::scans(&subquery.relation) {
+                    lookups.extend(Lookup::new(m, input, scan, &conditions));
+                }
+            }
+        });
+    }
+    lookups
+}
+
+fn address(scan: &Scan) -> usize {
+    std::ptr::from_ref(scan).addr()
+}
+
+/// A scan whose equalities take their values from the rows that are read ahead.
+struct Lookup<'a> {
+    scan: &'a Scan,
+    /// The index of each compared column, with its value.
+    equalities: Vec<(usize, &'a Expr)>,
+}
+
+impl<'a> Lookup<'a> {
+    /// Returns `None` unless a row of `input` determines the values of all equalities that differ between runs.
+    fn new(m: &Machine<'a>, input: &Relation, scan: &'a Scan, conditions: &[&'a Expr]) -> Option<Self> {
+        if scan.hashed_rows.is_some() || scan.sample.is_some() || !m.backend.batches_lookups(&scan.table) {
+            return None;
+        }
+        let columns = input.written_columns();
+        let mut equalities = Vec::new();
+        for bound in algebra::bounds(scan, conditions, &mut |_| true) {
+            let BoundKind::OneOf(values) = &bound.kind else { continue };
+            if values.len() != 1 || temporary_index::is_fixed(&bound) {
+                continue;
+            }
+            let value = values[0];
+            let is_known = !value.may_wait()
+                && !value.is_volatile()
+                && !value.reads(|column| !columns.contains(&column))
+                && !value.any(&mut |part| matches!(part.kind, ExprKind::Operand));
+            if !is_known || !scan.read.contains(&bound.column) {
+                return None;
+            }
+            equalities.push((bound.column, value));
+        }
+        let is_searched = |column: usize| equalities.iter().any(|(own, _)| *own == column);
+        let is_wanted = !equalities.is_empty() && pays_off(m, scan, is_searched) && !input.has_effects();
+        is_wanted.then_some(Lookup { scan, equalities })
+    }
+}
+
+/// The distinct values of one column that a batch searches for.
+pub(super) struct KeyList {
+    column: usize,
+    values: Vec<Datum>,
+    keys: KeyTable,
+}
+
+impl KeyList {
+    fn add(&mut self, value: Datum) {
+        if !value.is_null() && buffer::key([&value]).is_ok_and(|key| self.keys.insert(&key).1) {
+            self.values.push(value);
+        }
+    }
+
+    /// Returns true if a restriction admits only listed values.
+    fn covers(&self, (column, restriction): &(usize, Restriction)) -> bool {
+        let is_listed = |value: &Datum| buffer::key([value]).is_ok_and(|key| self.keys.find(&key).is_some());
+        *column == self.column && matches!(restriction, Restriction::OneOf(values) if values.iter().all(is_listed))
+    }
+}
+
+/// The state of a scan whose outer rows are read ahead.
+pub(super) enum Prefetch {
+    /// The values of this many rows, which the next run fetches.
+    Listed(Vec<KeyList>, usize),
+    Fetched(Vec<KeyList>, ScanKey, Arc<TemporaryIndex>),
+    /// Each run asks the backend, because the lists have had too many matches or cannot be searched.
+    Abandoned,
+}
+
+/// Returns true if the runs of a scan can be served from a batch.
+pub(super) fn applies(m: &Machine<'_>, scan: &Scan) -> bool {
+    m.prefetches.get(&address(scan)).is_some_and(|state| !matches!(state, Prefetch::Abandoned))
+}
+
+/// Returns true if a run must [`fetch`] first.
+pub(super) fn is_due(m: &Machine<'_>, scan: &Scan) -> bool {
+    matches!(m.prefetches.get(&address(scan)), Some(Prefetch::Listed(..)))
+}
+
+/// Reads the matches of the listed values.
+pub(super) async fn fetch(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Result<()> {
+    let Some(Prefetch::Listed(lists, rows)) = m.prefetches.insert(address(run.scan), Prefetch::Abandoned) else {
+        return Ok(());
+    };
+    let bounds = &run.path.bounds;
+    let mut restrictions = temporary_index::fixed_restrictions(bounds, &run.request);
+    restrictions.extend(lists.iter().map(|list| (list.column, Restriction::OneOf(list.values.clone()))));
+    if run.path.path().is_some_and(|path| !path.applies(&run.scan.table, &restrictions, &[])) {
+        return Ok(());
+    }
+    let max_rows =
+        rows as u64 * if run.request.expected_rows.is_some() { MAX_MATCHES_BELOW_LIMIT } else { MAX_MATCHES };
+    match TemporaryIndex::build(m, run.scan, bounds, &run.request, restrictions, max_rows, MAX_BATCH_BYTES).await {
+        Ok(Some(index)) => {
+            m.prefetches.insert(address(run.scan), Prefetch::Fetched(lists, run.key, Arc::new(index)));
+        }
+        Ok(None) => {}
+        // A single lookup raises a data error again if the statement needs its row.
+        Err(error) if error.kind() == ErrorKind::OutOfMemory || is_data_error(&error) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Returns the rows of a run, if its batch has them.
+pub(super) fn read<'a>(m: &Machine<'a>, run: &Run<'_, 'a>) -> Option<Cursor<'a>> {
+    let Prefetch::Fetched(lists, key, index) = m.prefetches.get(&address(run.scan))? else { return None };
+    let is_covered = |list: &KeyList| run.request.restrictions.iter().any(|own| list.covers(own));
+    if *key == run.key && lists.iter().all(is_covered) { index.read(run.scan, &run.request) } else { None }
+}
+
+/// Returns the rows of its input, after it has listed the values of a batch of them.
+struct ReadAhead<'a> {
+    input: Cursor<'a>,
+    columns: Vec<ColumnId>,
+    lookups: Vec<Lookup<'a>>,
+    expected_rows: Option<usize>,
+    size: BatchSize,
+    /// The last row leaves the registers as the input expects them.
+    rows: VecDeque<Vec<Datum>>,
+    /// The error of the input after these rows. The statement may end before it gets that far.
+    error: Option<Error>,
+}
+
+impl<'a> ReadAhead<'a> {
+    fn cursor(input: Cursor<'a>, of: &Relation, lookups: Vec<Lookup<'a>>, expected_rows: Option<usize>) -> Cursor<'a> {
+        if lookups.is_empty() {
+            return input;
+        }
+        let sorted_keys = input.sorted_keys;
+        let exact_path = input.exact_path.clone();
+        let operator = ReadAhead {
+            input,
+            columns: of.written_columns(),
+            lookups,
+            expected_rows,
+            size: BatchSize::new(expected_rows),
+            rows: VecDeque::new(),
+            error: None,
+        };
+        Cursor::new(operator).sorted_by(sorted_keys).following(exact_path)
+    }
+
+    async fn fill(&mut self, m: &mut Machine<'a>) -> Result<()> {
+        let size = self.size.take();
+        let mut bytes = 0;
+        while self.rows.len() < size && bytes < MAX_BATCH_BYTES && self.input.advance(m).await? {
+            let row = m.row(&self.columns);
+            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
+            self.rows.push_back(row);
+        }
+        Ok(())
+    }
+
+    /// Lists the values that the rows will make a scan search for. An error is left to the run that meets it.
+    fn list_values(&self, m: &mut Machine<'a>, lookup: &Lookup<'a>) {
+        let scan = address(lookup.scan);
+        if self.rows.len() < 2 || matches!(m.prefetches.get(&scan), Some(Prefetch::Abandoned)) {
+            return;
+        }
+        let new_list =
+            |(column, _): &(usize, &Expr)| KeyList { column: *column, values: Vec::new(), keys: KeyTable::default() };
+        let mut lists: Vec<KeyList> = lookup.equalities.iter().map(new_list).collect();
+        for row in &self.rows {
+            m.set_row(&self.columns, row);
+            for (list, (_, value)) in lists.iter_mut().zip(&lookup.equalities) {
+                list.add(scalar::evaluate(m, value).unwrap_or_default());
+            }
+        }
+        let combinations = lists.iter().map(|list| list.values.len()).fold(1, usize::saturating_mul);
+        if combinations <= MAX_COMBINATIONS_PER_ROW * self.rows.len() {
+            m.prefetches.insert(scan, Prefetch::Listed(lists, self.rows.len()));
+        }
+    }
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for ReadAhead<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if self.rows.is_empty() && self.error.is_none() {
+            match self.fill(m).await {
+                Err(error) if is_data_error(&error) => self.error = Some(error),
+                result => result?,
+            }
+            for lookup in &self.lookups {
+                self.list_values(m, lookup);
+            }
+        }
+        match self.try_next(m) {
+            Some(found) => Ok(found),
+            None => self.error.take().map_or(Ok(false), Err),
+        }
+    }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        m.set_row(&self.columns, &self.rows.pop_front()?);
+        Some(true)
+    }
+
+    fn end_run(&mut self) -> bool {
+        self.rows.clear();
+        self.error = None;
+        self.input.end_run()
+    }
+
+    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.size = BatchSize::new(self.expected_rows);
+        self.input.rebind(m)
+    }
+}
