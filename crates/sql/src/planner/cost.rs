@@ -34,7 +34,7 @@ pub const LOCKED_ROW: f64 = 2.0;
 pub const WRITTEN_ROW: f64 = 5.0;
 /// A request to another server.
 pub const ROUND_TRIP: f64 = 200.0;
-/// A further request to another node, in the same round trip.
+/// Reading a further fragment on another node, in the same round trip.
 pub const SHARED_REQUEST: f64 = 15.0;
 /// Waiting until a follower has applied the latest commits.
 pub const CATCH_UP: f64 = 3000.0;
@@ -42,6 +42,10 @@ pub const CATCH_UP: f64 = 3000.0;
 pub const TRANSFERRED_ROW: f64 = 0.6;
 /// Lowering, planning and starting a part for the batch executor, apart from its operators.
 pub const BATCH_STARTUP: f64 = 700.0;
+/// Preparing a scan of a part for other nodes, which plan it again.
+pub const REMOTE_SCAN: f64 = 1000.0;
+/// Sending one row of a batch to another node.
+pub const BATCH_TRANSFERRED_ROW: f64 = 0.1;
 /// Planning one operator of a part.
 pub const BATCH_OPERATOR: f64 = 60.0;
 /// Planning a join or a subquery of a part.

@@ -19,6 +19,8 @@ use std::collections::HashMap;
 
 /// The size from which a table gets column segments without ANALYZE.
 const MIN_SEGMENT_ROWS: f64 = 20_000.0;
+/// The size of a fragment on another node up to which a part searches its indexes, instead of scanning its segments.
+const MAX_LOOKUP_FRAGMENT_ROWS: f64 = 65_536.0;
 /// The rows that a table on another server may have gained since it last reported its size.
 const UNREPORTED_ROWS: f64 = 10_000.0;
 /// The factor by which row operators above a part must be cheaper than one larger part. The batch executor suffers
@@ -163,16 +165,29 @@ impl Chooser<'_, '_> {
         let table_rows = if search.is_none() && !demand.is_repeated { estimate.rows } else { all_rows };
         let requests = match placement.location {
             Location::Local => 0.0,
+            Location::Remote => {
+                cost::ROUND_TRIP + cost::SHARED_REQUEST * placement.fragments as f64 + cost::REMOTE_SCAN
+            }
             _ => cost::ROUND_TRIP + cost::SHARED_REQUEST * placement.fragments as f64,
         };
         let has_segments = all_rows >= MIN_SEGMENT_ROWS;
         let row = if has_segments { cost::COLUMN_VALUE * (1 + scan.read.len()) as f64 } else { cost::BATCHED_ROW };
+        // A sharded table that a part joins with outer rows is sent to the join.
+        let is_gathered = demand.is_repeated && placement.location == Location::Remote && placement.fragments > 1;
+        let row = if is_gathered { row + cost::BATCH_TRANSFERRED_ROW } else { row };
         let column_scan = table_rows * row + cost::penalty(switches.seqscan).total;
+        let has_remote_lookups = placement.location == Location::Remote
+            && !demand.is_repeated
+            && all_rows <= MAX_LOOKUP_FRAGMENT_ROWS * placement.fragments as f64;
         let reading = match search {
             // A join without an equality compares all pairs of rows.
             Some(Search { has_equality: false, is_computed, .. }) if demand.is_repeated => {
                 let pair = if is_computed { cost::BATCH_PREDICATE } else { cost::BATCH_OPERATION };
                 column_scan + demand.runs * table_rows * pair
+            }
+            // A part searches an index on other nodes as well, but with a request for each range.
+            Some(Search { is_plain: true, has_equality: true, is_primary: false, .. }) if has_remote_lookups => {
+                estimate.cost.total + estimate.rows * cost::CONVERTED_ROW + cost::penalty(switches.indexscan).total
             }
             Some(search @ Search { is_plain: true, .. }) => {
                 let lookups = match placement.location {

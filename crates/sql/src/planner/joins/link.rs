@@ -2,11 +2,9 @@
 
 use super::graph::{Between, Graph, InputSet, keeps_order, only, passes_conditions};
 use crate::algebra::{self, ColumnId, Cost, Estimate, Executor, Expr, JoinKind, Relation, Subplan};
-use crate::planner::context::{Goal, Location, Planner};
+use crate::planner::context::{Goal, Planner};
 use crate::planner::{cost, operators};
 
-/// The share of its cost that a lookup on other nodes keeps if it is one of a batch.
-const BATCHED_SHARE: f64 = 1.0 / 16.0;
 /// The greatest estimate of a join, so that costs stay finite.
 const MAX_ROWS: f64 = 1e30;
 
@@ -119,18 +117,9 @@ impl Link {
     /// Returns what the join costs beyond its left rows, if `right` runs for each of them.
     pub fn lookup_cost(&self, p: &Planner<'_>, left_rows: f64, right: &Subplan) -> Cost {
         let Estimate { rows, cost: run, .. } = right.estimate();
-        let run = if self.is_batched(p, right) { (run.total * BATCHED_SHARE).max(cost::SEEK) } else { run.total };
-        let lookups = Cost::during_rows(left_rows * (cost::REOPEN + run));
+        let lookups = Cost::during_rows(left_rows * (cost::REOPEN + run.total));
         let penalty = cost::penalty(self.lateral || p.inputs.switches.nestloop);
         lookups + cost::evaluation(&self.condition, left_rows * rows) + penalty
-    }
-
-    /// Returns true if the evaluator is likely to look up the keys of several left rows together.
-    fn is_batched(&self, p: &Planner<'_>, right: &Relation) -> bool {
-        let Some((scan, _)) = algebra::filtered_scan(right) else { return false };
-        let placement = p.inputs.placements.placement(&scan.table);
-        let has_one_key = self.key_selectivity.is_some() && self.condition.conjuncts().len() == 1;
-        placement.location == Location::Remote && placement.fragments > 1 && has_one_key && !self.lateral
     }
 
     /// Returns true if the condition has an equality by which the rows can be hashed.

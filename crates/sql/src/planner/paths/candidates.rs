@@ -20,6 +20,8 @@ const MAX_INTERSECTED_ROWS: f64 = 100_000.0;
 const MAX_SKIPPED_VALUES: f64 = 512.0;
 /// The share of a small table up to which an open range is read by index. Without a sample, a larger one is assumed.
 const MAX_SELECTIVE_SHARE: f64 = 0.25;
+/// The greatest number of runs that are assumed to share their requests.
+const MAX_BATCHED_RUNS: f64 = 64.0;
 /// The assumed share of the rows within a range of `ctid`.
 const ADDRESS_RANGE_SHARE: f64 = 0.1;
 
@@ -118,7 +120,7 @@ impl<'c> Candidates<'c> {
             share: reader.fragment_share,
             is_narrow: false,
             is_certain: true,
-            fixed_cost: self.starting(reader.fragments, cost::SEEK, false)
+            fixed_cost: self.starting(reader.fragments, cost::SEEK, 1.0)
                 + cost::penalty(reader.p.inputs.switches.seqscan),
             row_cost: Cost::during_rows(reader.fragment_share * reader.row_cost()),
             ranges: reader.fragments,
@@ -137,7 +139,7 @@ impl<'c> Candidates<'c> {
             path: Path { access: Access::Address, ..Path::default() },
             share,
             is_narrow: true,
-            fixed_cost: self.starting(reader.fragments, cost::SEEK, true),
+            fixed_cost: self.starting(reader.fragments, cost::SEEK, 1.0),
             row_cost: Cost::during_rows(share * reader.row_cost()),
             ..self.whole_table()
         })
@@ -270,34 +272,38 @@ impl<'c> Candidates<'c> {
         let sum = |value: fn(&Reading) -> f64| readings.iter().map(value).sum::<f64>();
         let ranges = sum(|own| own.ranges);
         let reads_rows = !self.reader.p.inputs.switches.indexonlyscan;
+        // The evaluator looks up the keys of many outer rows together.
+        let is_batched = matches!(readings, [only] if only.read.equalities > 0 && !only.is_certain);
+        let batched_runs = if is_batched { self.goal.runs.clamp(1.0, MAX_BATCHED_RUNS) } else { 1.0 };
         Candidate {
             is_narrow: readings.len() > 1 || readings.iter().all(|own| own.is_narrow),
             is_certain: readings.iter().all(|own| own.is_certain),
             share: sum(|own| own.share).min(1.0),
-            fixed_cost: self.starting(ranges, sum(|own| own.ranges * own.range_cost) / ranges, true),
+            fixed_cost: self.starting(ranges, sum(|own| own.ranges * own.range_cost) / ranges, batched_runs),
             row_cost: Cost::during_rows(sum(|own| own.share * own.row_cost)),
             path: Path { access, order: ScanOrder::default(), reads_rows },
             ranges,
         }
     }
 
-    /// Returns the cost of starting this many ranges. Requests to other nodes can share round trips.
-    fn starting(&self, ranges: f64, range_cost: f64, is_concurrent: bool) -> Cost {
+    /// Returns the cost of starting this many ranges. Other nodes receive all of them in one round trip, which
+    /// `batched_runs` runs share. An external database takes one for each.
+    fn starting(&self, ranges: f64, range_cost: f64, batched_runs: f64) -> Cost {
         let placement = self.reader.placement;
-        let shares_trips = is_concurrent && placement.location == Location::Remote;
-        let round_trips = if shares_trips { (ranges / Path::MAX_CONCURRENT_REQUESTS as f64).ceil() } else { ranges };
-        let range_cost = range_cost + if shares_trips { cost::SHARED_REQUEST } else { 0.0 };
-        Cost {
-            startup: range_cost + placement.request_cost(),
-            total: ranges * range_cost + round_trips * placement.request_cost(),
-        }
+        let (shared, each) = if placement.location == Location::Remote {
+            let requests = cost::ROUND_TRIP + cost::SHARED_REQUEST * ranges.min(self.reader.fragments);
+            (requests / batched_runs, range_cost + cost::TRANSFERRED_ROW)
+        } else {
+            (0.0, range_cost + placement.request_cost())
+        };
+        Cost { startup: shared + each, total: shared + ranges * each }
     }
 
     /// Makes a candidate deliver an order, unless it would have to merge too many ranges.
     fn ordered(&self, mut candidate: Candidate, order: ScanOrder) -> Option<Candidate> {
         let reader = self.reader;
-        let is_local = reader.placement.location == Location::Local;
-        let limit = if is_local { Path::MAX_MERGED_RANGES } else { Path::MAX_MERGED_REQUESTS };
+        let is_embedded = matches!(reader.placement.location, Location::Local | Location::Remote);
+        let limit = if is_embedded { Path::MAX_MERGED_RANGES } else { Path::MAX_MERGED_REQUESTS };
         let merged = if order.is_sequential { candidate.ranges.min(reader.fragments) } else { candidate.ranges };
         if merged > limit as f64 && !order.keys.is_empty() {
             return None;
