@@ -24,6 +24,7 @@ mod removal;
 mod restarts;
 mod serializable;
 mod shard_keys;
+mod sharded_reads;
 mod shared_state;
 mod shipping;
 mod slow_disks;

@@ -1,0 +1,251 @@
+//! A query on sharded tables sends each node one request for each step of its plan, or reads its own node's replicas.
+
+use super::TestResult;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Every twentieth user has no organization, and every fifth has no orders.
+const TABLES: &str = r#"
+    CREATE TABLE users (id int PRIMARY KEY, org int, boss int, name text COLLATE "en-US-x-icu") $layout;
+    CREATE TABLE orders (id int PRIMARY KEY, owner int, at int, note text) $layout;
+    INSERT INTO users SELECT g, CASE WHEN g % 20 > 0 THEN g % 199 END, g / 4, initcap(md5(g::text))
+      FROM generate_series(1, 5000) g;
+    INSERT INTO orders SELECT g, g % 5000, g * 7919 % 20011, 'n' || g FROM generate_series(1, 20000) g WHERE g % 5 > 0;
+    CREATE INDEX ON users (org);
+    CREATE INDEX ON users (boss);
+    CREATE INDEX ON users (name);
+    CREATE INDEX ON orders (owner, at);
+    CREATE INDEX ON orders (at);
+    CREATE FUNCTION latest(who int) RETURNS int STABLE LANGUAGE plpgsql
+      AS 'BEGIN RETURN (SELECT max(at) FROM orders WHERE owner = who); END';
+    ANALYZE users, orders"#;
+
+/// Queries with the number of their steps. Each step is one round trip, after that for the timestamp.
+const QUERIES: [(&str, u64); 15] = [
+    ("SELECT id FROM users WHERE org = 7 ORDER BY id", 1),
+    ("SELECT id, note FROM orders WHERE owner IN (1, 3, 5, 7, 9, 11, 13, 17, 19, 23) ORDER BY id", 1),
+    ("SELECT id, note FROM orders WHERE id IN (1, 3, 5, 7, 9, 11, 13, 17, 19, 23, 29, 31, 37, 41) ORDER BY id", 1),
+    ("SELECT id, at FROM orders ORDER BY at DESC LIMIT 20", 1),
+    ("SELECT id, at FROM orders WHERE at > 900 ORDER BY at OFFSET 100 LIMIT 20", 1),
+    ("SELECT id, at FROM orders WHERE owner IN (1, 2, 3) ORDER BY owner DESC, at DESC LIMIT 7", 1),
+    ("SELECT min(at), max(at) FROM orders", 2),
+    ("SELECT o.id, name FROM orders o JOIN users u ON u.id = owner ORDER BY at DESC LIMIT 20", 2),
+    ("SELECT o.id FROM users u JOIN orders o ON owner = u.id WHERE org = 7 ORDER BY 1", 2),
+    ("SELECT u.id, o.id FROM users u LEFT JOIN orders o ON owner = u.id AND at > boss WHERE org = 7 ORDER BY 1, 2", 2),
+    ("SELECT id, (SELECT count(*) FROM orders WHERE owner = u.id) FROM users u WHERE org = 7 ORDER BY 1", 2),
+    ("SELECT id, (SELECT sum(at) FROM orders WHERE owner = u.org) FROM users u WHERE id < 45 ORDER BY 1", 2),
+    ("SELECT id FROM users u WHERE org = 7 AND NOT EXISTS (SELECT FROM orders WHERE owner = u.id) ORDER BY 1", 2),
+    (
+        "SELECT u.id, o.id FROM users u, LATERAL (SELECT id FROM orders WHERE owner = u.id ORDER BY at DESC LIMIT 2) o
+         WHERE org = 7 ORDER BY 1, 2",
+        2,
+    ),
+    ("WITH RECURSIVE t AS (SELECT 30 n UNION ALL SELECT id FROM users JOIN t ON boss = n) SELECT sum(n) FROM t", 4),
+];
+
+/// Queries whose steps on other nodes are not counted.
+const OTHERS: [&str; 5] = [
+    "SELECT id FROM users WHERE name > 'c' ORDER BY name LIMIT 30",
+    "SELECT id FROM users WHERE org = 7 OR boss = 7 ORDER BY id",
+    "SELECT id, note FROM orders WHERE note LIKE '%77' ORDER BY at LIMIT 40",
+    "SELECT id, note FROM orders ORDER BY at OFFSET 3000 LIMIT 5",
+    "SELECT id, latest(id) FROM users WHERE org = 7 ORDER BY 1",
+];
+
+/// What `EXPLAIN ANALYZE` reports.
+#[derive(Debug)]
+struct Work {
+    requests: u64,
+    round_trips: u64,
+    is_local: bool,
+    plan: Vec<String>,
+}
+
+fn work(client: &mut Client, sql: &str) -> Work {
+    let plan = rows(client, &format!("EXPLAIN ANALYZE {sql}"));
+    let count = |field: &str| {
+        let count = plan.iter().find_map(|line| line.strip_prefix(field)?.parse::<u64>().ok());
+        count.unwrap_or_else(|| panic!("{field} is missing: {plan:#?}"))
+    };
+    let requests = count("Requests: ");
+    let round_trips = count("Round Trips: ");
+    Work { requests, round_trips, is_local: plan.iter().any(|line| line == "Replicas: local"), plan }
+}
+
+/// Repeats a query until its work is accepted. A first run sends definitions, and a slow member is passed over.
+fn await_work(cluster: &Cluster, client: &mut Client, sql: &str, is_expected: impl Fn(&Work) -> bool) -> TestResult {
+    let mut last = Vec::new();
+    let waited = cluster.eventually("the query takes its expected path", |_| {
+        let work = work(client, sql);
+        let is_done = is_expected(&work);
+        last = work.plan;
+        Ok(is_done)
+    });
+    waited.map_err(|_| format!("{sql}:\n{}", last.join("\n")).into())
+}
+
+/// Creates the tables in one piece, and then sharded. Returns the results of all queries on the former.
+fn create_tables(client: &mut Client, fragments: u64) -> Vec<Vec<String>> {
+    run(client, &TABLES.replace("$layout", "WITH (fragments = 1)"));
+    let results = all_queries().map(|sql| rows(client, sql)).collect();
+    run(client, "CREATE SCHEMA sharded; SET search_path = sharded");
+    run(client, &TABLES.replace("$layout", &format!("WITH (fragments = {fragments})")));
+    results
+}
+
+fn all_queries() -> impl Iterator<Item = &'static str> {
+    QUERIES.into_iter().map(|(sql, _)| sql).chain(OTHERS)
+}
+
+fn check_results(client: &mut Client, expected: &[Vec<String>]) {
+    for (sql, expected) in all_queries().zip(expected) {
+        assert!(!expected.is_empty(), "{sql}");
+        assert_eq!(rows(client, sql), *expected, "{sql}");
+    }
+}
+
+fn check_steps(cluster: &Cluster, client: &mut Client) -> TestResult {
+    let other_nodes = cluster.size() as u64 - 1;
+    for (sql, steps) in QUERIES {
+        await_work(cluster, client, sql, |work| {
+            !work.is_local
+                && work.plan.iter().any(|line| line.trim() == "Executor: rows")
+                && work.round_trips <= 1 + steps
+                && work.requests <= 1 + steps * other_nodes
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn queries_take_one_request_for_each_node_and_step() -> TestResult {
+    let cluster = Cluster::start(3);
+    cluster.wait_for_default_groups()?;
+    let client = &mut connect(cluster.node(2));
+    run(client, "SET atoll.local_reads = off");
+    let expected = create_tables(client, 12);
+    check_results(client, &expected);
+    check_steps(&cluster, client)?;
+
+    // An idle cluster serves them from the node's own members, whatever their steps.
+    run(client, "RESET atoll.local_reads");
+    let takes_one_step = |work: &Work| work.is_local && work.round_trips <= 2 && work.requests <= 3;
+    for sql in all_queries() {
+        await_work(&cluster, client, sql, takes_one_step)?;
+    }
+    run(client, "SET atoll.local_reads = on");
+    check_results(client, &expected);
+
+    // A change must know the fragment of each row that a site has merged or combined.
+    run(client, "SET atoll.executor = rows");
+    for change in [
+        "UPDATE orders SET note = 'x' WHERE owner IN (1, 2, 3, 4)",
+        "DELETE FROM orders WHERE id IN (SELECT id FROM orders ORDER BY at LIMIT 30 FOR UPDATE)",
+        "UPDATE users u SET boss = (SELECT min(at) FROM orders WHERE owner = u.id) WHERE org = 7",
+    ] {
+        run(client, &format!("{change}; SET search_path = public; {change}; SET search_path = sharded"));
+    }
+    for table in ["users", "orders"] {
+        let digest = |schema: &str| format!("SELECT md5(string_agg(t::text, '' ORDER BY id)) FROM {schema}.{table} t");
+        assert_eq!(rows(client, &digest("sharded")), rows(client, &digest("public")), "{table}");
+    }
+
+    // Rows that are read ahead raise their errors only if the statement needs them.
+    let guarded = "SELECT (SELECT max(at) FROM orders WHERE owner = n)
+                   FROM (SELECT 9 / (5 - id) n FROM users WHERE id < 9 ORDER BY id OFFSET 0) t";
+    run(client, "SET atoll.local_reads = off");
+    assert_eq!(rows(client, &format!("SELECT * FROM ({guarded} OFFSET 0) t (at) WHERE at > 0 LIMIT 4")).len(), 4);
+    assert_eq!(expect_sql_error(client, guarded).0, "22012");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier: starts nine nodes"]
+fn queries_take_no_more_steps_on_nine_nodes() -> TestResult {
+    let cluster = Cluster::start(9);
+    cluster.wait_for_default_groups()?;
+    let client = &mut connect(cluster.node(2));
+    let expected = create_tables(client, 18);
+    check_results(client, &expected);
+    check_steps(&cluster, client)
+}
+
+#[test]
+fn local_replicas_have_the_snapshot_of_the_leaders() -> TestResult {
+    const SUM: &str = "SELECT sum(n), max(version) FROM accounts WHERE bank = 1";
+    let cluster = Cluster::start(3);
+    cluster.wait_for_default_groups()?;
+    let writer = &mut connect(cluster.node(1));
+    run(writer, "CREATE TABLE accounts (id int PRIMARY KEY, bank int, n int, version int) WITH (fragments = 6)");
+    run(writer, "CREATE INDEX ON accounts (bank)");
+    run(writer, "INSERT INTO accounts SELECT g, 1, 10, 0 FROM generate_series(1, 12) g");
+    let reader = &mut connect(cluster.node(2));
+    run(reader, "SET atoll.local_reads = on");
+    await_work(&cluster, reader, SUM, |work| work.is_local)?;
+
+    // A read sees each acknowledged commit, and all or nothing of those in progress.
+    let stop = AtomicBool::new(false);
+    let mut other = connect(cluster.node(3));
+    let sums: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for from in (1..=5).cycle().take_while(|_| !stop.load(Ordering::Relaxed)) {
+                let amount = format!("CASE id WHEN {from} THEN -1 ELSE 1 END");
+                run(&mut other, &format!("UPDATE accounts SET n = n + {amount} WHERE id IN ({from}, {from} + 1)"));
+            }
+        });
+        let write_and_read = |version: u32| {
+            writer.query(&format!("UPDATE accounts SET version = {version} WHERE id = 7 + {version} % 6"))?;
+            reader.query(SUM).map(|reply| reply.rows)
+        };
+        let sums = (1..=40).map(write_and_read).collect();
+        stop.store(true, Ordering::Relaxed);
+        sums
+    });
+    for (version, sum) in (1..).zip(sums) {
+        assert_eq!(sum?, [[Some("120".to_owned()), Some(format!("{version}"))]]);
+    }
+
+    // The leaders serve a transaction that has written, and a serializable one.
+    run(reader, "BEGIN");
+    await_work(&cluster, reader, SUM, |work| work.is_local)?;
+    run(reader, "UPDATE accounts SET n = n + 1");
+    assert_eq!(rows(reader, SUM), ["132,40"]);
+    assert!(!work(reader, SUM).is_local);
+    run(reader, "ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE");
+    assert!(!work(reader, SUM).is_local);
+
+    run(reader, "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ");
+    assert_eq!(rows(reader, SUM), ["120,40"]);
+    run(writer, "UPDATE accounts SET version = 41");
+    await_work(&cluster, reader, SUM, |work| work.is_local)?;
+    assert_eq!(rows(reader, SUM), ["120,40"]);
+    run(reader, "COMMIT");
+
+    // A prepared transaction is in the logs of the members, but its rows are not visible before it commits.
+    run(writer, "CREATE TABLE notes (id int PRIMARY KEY) WITH (fragments = 6)");
+    run(writer, "INSERT INTO notes SELECT generate_series(1, 12)");
+    run(writer, "BEGIN; INSERT INTO notes SELECT generate_series(13, 40); PREPARE TRANSACTION 'open'");
+    assert_eq!(rows(reader, SUM), ["120,41"]);
+    assert_eq!(rows(reader, "SELECT count(*) FROM notes WHERE id > 0"), ["12"]);
+    run(writer, "COMMIT PREPARED 'open'");
+    assert_eq!(rows(reader, "SELECT count(*) FROM notes WHERE id > 0"), ["40"]);
+
+    // A statement for one value of the shard key runs whole at that value's leader.
+    let by_tenant = "PARTITION BY HASH (tenant) WITH (fragments = 6)";
+    run(writer, &format!("CREATE TABLE items (tenant int, id int, parent int, PRIMARY KEY (tenant, id)) {by_tenant}"));
+    run(writer, "INSERT INTO items SELECT t, g, g / 2 + t FROM generate_series(1, 9) t, generate_series(1, 50) g");
+    let mut requests = 0;
+    for tenant in 1..=9 {
+        let join = format!(
+            "SELECT sum(b.parent) FROM items a JOIN items b ON b.tenant = a.tenant AND b.id = a.parent
+             WHERE a.tenant = {tenant} AND a.id IN (20, 21)"
+        );
+        assert_eq!(rows(reader, &join), [(2 * ((10 + tenant) / 2 + tenant)).to_string()]);
+        await_work(&cluster, reader, &join, |work| !work.is_local && work.requests <= 1)?;
+        requests += work(reader, &join).requests;
+    }
+    assert!(requests > 0, "another node should lead some of the tenants");
+    Ok(())
+}
