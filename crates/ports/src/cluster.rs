@@ -10,7 +10,10 @@ pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId};
-pub use transaction::{FragmentRef, FragmentVersion, LocalReplicas, SharedLock, TableLock, Transaction};
+pub use transaction::{
+    FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, SharedLock, TableLock, Transaction,
+    UniqueLookup,
+};
 
 use crate::branch_options::Isolation;
 use crate::site::PreparedBranch;

@@ -36,9 +36,11 @@ mod commit_waits;
 mod fallbacks;
 mod guarded;
 mod lock_timeout;
+mod perform;
 mod range_scan;
 mod row_change;
 mod row_stream;
+mod steps;
 
 pub use crate::branch_options::{BranchOptions, Isolation, ReadConsistency};
 pub use crate::prepared_name::PreparedName;
@@ -48,8 +50,8 @@ pub use crate::scan::{Condition, KeyRange, RowTest, ScanAdvisor, ScanFilter, Sca
 pub use atoll_model::ParticipantId;
 pub use branch::{Branch, Drift, Meta};
 pub use branch_capabilities::{
-    CommitTiming, EmbeddedReads, EmbeddedWrites, ExternalTables, Misplaced, ParentLookup, PlacementCheck,
-    QueryPushdown, Shipping, UpdatePushdown, Voting,
+    CommitTiming, EmbeddedReads, EmbeddedWrites, ExternalTables, Misplaced, PlacementCheck, QueryPushdown, Shipping,
+    UpdatePushdown, Voting,
 };
 pub use capabilities::{
     EmbeddedStore, Estimation, ExternalDatabase, Introspection, LocalStore, Pushdown, ReplicaGroup, SiteColumn,
@@ -57,10 +59,12 @@ pub use capabilities::{
 };
 pub use commit_waits::{COMMIT_IN_PROGRESS, CommitWaits};
 pub use guarded::GuardedInsert;
-pub use lock_timeout::LockTimeout;
+pub use lock_timeout::{LockTimeout, NO_LOCK_WAIT};
+pub use perform::perform_steps;
 pub use range_scan::{RangeScan, RangeSequence, SortOrder};
 pub use row_change::RowChange;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
+pub use steps::{Step, StepAction, StepResult};
 
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, FragmentId, Result, Row, SiteEngine, SiteId, Value};

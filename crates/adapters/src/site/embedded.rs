@@ -36,9 +36,9 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, CommitTiming, Drift, EmbeddedReads, EmbeddedStore, EmbeddedWrites, Estimation,
     ExternalDatabase, ExternalTables, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Introspection,
-    Isolation, LocalStore, LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Pushdown,
-    QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream, ScanAdvisor, ScanFilter, ScanRequest,
-    Shipping, Site, UpdatePushdown, Voting,
+    Isolation, LocalStore, LockMode, LockWait, LockedRow, Meta, NO_LOCK_WAIT, ParticipantId, PreparedBranch,
+    PreparedName, Pushdown, QueryPushdown, Replica, ReplicaGroup, RowChange, RowChunk, RowStream, ScanAdvisor,
+    ScanFilter, ScanRequest, Shipping, Site, UpdatePushdown, Voting,
 };
 use atoll_ports::site::{CommitWaits, LockTimeout, RangeScan};
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
@@ -457,7 +457,8 @@ impl EmbeddedBranch {
     }
 
     fn lock_wait(&self) -> kv::LockWait {
-        kv::LockWait::Timeout(self.lock_timeout.get())
+        let timeout = self.lock_timeout.get();
+        if timeout == NO_LOCK_WAIT { kv::LockWait::Never } else { kv::LockWait::Timeout(timeout) }
     }
 
     /// Marks the branch as failed if `outcome` is an error. Only a rollback clears the mark.
@@ -550,7 +551,7 @@ impl Branch for EmbeddedBranch {
                 to_store_lock_mode(lock_mode, self.txn.options().isolation),
             )
             .await?;
-        if wait == LockWait::NoWait && rows.iter().any(|row| !row.locked) {
+        if wait != LockWait::SkipLocked && rows.iter().any(|row| !row.locked) {
             return Err(codec.lock_not_available());
         }
         Ok(rows.into_iter().map(|RowLockResult { locked, row, changed }| LockedRow { locked, row, changed }).collect())

@@ -18,7 +18,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Branches with their participants.
@@ -35,6 +35,8 @@ pub(super) struct BranchSet {
     is_single_read: AtomicBool,
     /// True if the transaction reads from group leaders even though its options request follower reads.
     requires_leader_reads: AtomicBool,
+    /// The rows in the transaction's [phases](super::phase).
+    phase_rows: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -119,6 +121,11 @@ impl BranchSet {
         if !sites.contains(&site) {
             sites.push(site);
         }
+    }
+
+    /// Adds the rows of a phase, and returns those of all phases.
+    pub(super) fn count_phase_rows(&self, rows: usize) -> usize {
+        self.phase_rows.fetch_add(rows, Ordering::Relaxed) + rows
     }
 
     pub(super) fn set_single_read(&self) {

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
-//! | writes | `placement`, `entry_lookups`, `write`, `constraints`, `leaderless`, `target_backfill` |
+//! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
 //! | commit and change log | `commit`, `commit_metrics`, `outcomes`, `prepared`, `capture` |
 //!
@@ -37,6 +37,7 @@ mod lock_set;
 mod locks;
 mod outcomes;
 mod pending_catalog;
+mod phase;
 mod placement;
 mod port;
 pub(crate) mod prepared;
@@ -53,6 +54,7 @@ mod statement;
 mod target_backfill;
 mod timestamp;
 mod trigger_events;
+mod unique_search;
 mod usage;
 mod views;
 mod write;

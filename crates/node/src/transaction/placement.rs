@@ -18,6 +18,7 @@ use atoll_ports::site::{LockMode, RowChange};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of cached parent rows. The cache is cleared when it is full, but the locks are retained.
@@ -27,6 +28,7 @@ const MAX_CACHED_PARENTS: usize = 100_000;
 pub(super) const MAX_CONCURRENT_LOOKUPS: usize = 256;
 
 /// A row change and the fragments that it affects.
+#[derive(Clone)]
 pub(super) struct PlacedChange {
     pub(super) change: RowChange,
     /// The fragment of the old row.
@@ -195,14 +197,7 @@ impl Placement<'_> {
     ) -> Result<Vec<usize>> {
         let columns = unique_columns(table, index)?;
         if table.fragments.len() > 1 && table.is_fragment_local(columns) {
-            // Only the columns of the unique index have values, but they are enough to determine the fragment.
-            let mut row = vec![Value::Null; table.columns.len()];
-            let Some(values) = references::convert_all(values, table, columns) else { return Ok(vec![]) };
-            for (column, value) in columns.iter().zip(values) {
-                if let Some(position) = table.position(*column) {
-                    row[position] = value;
-                }
-            }
+            let Some(row) = partial_row(table, columns, values) else { return Ok(vec![]) };
             let in_snapshot = match self.place_in_snapshot(table, &row).await {
                 Ok(fragment_index) => Some(fragment_index),
                 Err(e) if matches!(e.kind(), ErrorKind::CheckViolation | ErrorKind::ForeignKeyViolation) => None,
@@ -222,6 +217,30 @@ impl Placement<'_> {
         let others = (0..table.fragments.len()).filter(|position| Some(*position) != likely);
         Ok(likely.into_iter().chain(others).collect())
     }
+}
+
+/// Like [`Placement::fragments_of_unique`], without reading any row.
+pub(super) fn candidate_fragments(table: &Table, index: Option<IndexId>, values: &[Value]) -> Result<Range<usize>> {
+    let columns = unique_columns(table, index)?;
+    let all = 0..table.fragments.len();
+    if all.len() == 1 || !table.is_fragment_local(columns) {
+        return Ok(all);
+    }
+    Ok(match partial_row(table, columns, values).map(|row| table.place(&row)) {
+        Some(RowPlacement::Fragment(position)) => position..position + 1,
+        Some(RowPlacement::WithParent) => all,
+        Some(RowPlacement::Nowhere) | None => 0..0,
+    })
+}
+
+/// Returns a row that has only the values of a fragment-local unique index, which are enough to place it. Returns
+/// `None` if no row can have them.
+fn partial_row(table: &Table, columns: &[ColumnId], values: &[Value]) -> Option<Vec<Value>> {
+    let mut row = vec![Value::Null; table.columns.len()];
+    for (column, value) in columns.iter().zip(references::convert_all(values, table, columns)?) {
+        row[table.position(*column)?] = value;
+    }
+    Some(row)
 }
 
 /// Returns the columns of a unique index, or of the primary key.

@@ -22,8 +22,9 @@ use atoll_model::{
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
-    DeferredTrigger, FragmentRef, FragmentVersion, LocalReplicas, ParentChanges, ReplicaAccess, RowRules, SharedLock,
-    SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
+    DeferredTrigger, FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, ParentChanges, ReplicaAccess,
+    RowRules, SharedLock, SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
+    UniqueLookup,
 };
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::exchange::SharedViews;
@@ -342,6 +343,30 @@ impl Transaction for Txn {
                 self.row_locks().lock_rows(&fragment.table, fragment.position, keys, mode, wait),
             )
             .await
+    }
+
+    async fn lock_in_fragments(
+        &self,
+        table: &Arc<Table>,
+        sets: &[FragmentKeys],
+        mode: LockMode,
+    ) -> Result<Vec<LockedRow>> {
+        self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
+        sets.iter().try_for_each(|(position, _)| self.catalog_view().check_locks(table, *position))?;
+        self.node
+            .deadlocks()
+            .with_deadlock_detection(self.id, self.row_locks().lock_in_fragments(table, sets, mode))
+            .await
+    }
+
+    async fn try_find_unique(
+        &self,
+        table: &Arc<Table>,
+        lookups: &[UniqueLookup],
+        row_lock: Option<LockMode>,
+    ) -> Result<Option<Vec<FoundRow>>> {
+        let locker = self.row_locks();
+        self.node.deadlocks().with_deadlock_detection(self.id, locker.try_find_unique(table, lookups, row_lock)).await
     }
 
     async fn find_unique(

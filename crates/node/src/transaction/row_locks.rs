@@ -4,14 +4,18 @@
 
 use super::branches::Branches;
 use super::leaderless::LeaderlessAccess;
-use super::placement::Placement;
+use super::phase::Phase;
+use super::placement::{Placement, candidate_fragments};
 use super::snapshots::Snapshots;
+use super::unique_search::UniqueSearch;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{IndexId, Result, Row, Table, Value};
-use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica};
+use atoll_model::{IndexId, Result, Row, SiteId, Table, Value};
+use atoll_ports::cluster::{FoundRow, FragmentKeys, UniqueLookup};
+use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica, StepAction};
 use atoll_ports::work::try_join_all;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Provides a [`RowLocker`] on demand, for handlers that rarely need one.
@@ -49,13 +53,7 @@ impl RowLocker<'_> {
         let locked =
             self.snapshots.branch_for_locking(first.site, replicas).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.branches.detect_site_failure(first.site, locked)?;
-        if locked.iter().any(|locked| locked.row.is_none()) {
-            self.snapshots.confirm_absence(replicas).await?;
-        }
-        // A change by key that finds no row neither scans nor writes, but it has still used the replica.
-        if locked.iter().all(|locked| locked.row.is_none()) {
-            self.usage.record_access(table.fragments[fragment_index].id, first.site, false);
-        }
+        self.note_missing_rows(table, fragment_index, replicas, &locked).await?;
         if replicas.len() > 1 {
             let mut locked_participants = vec![self.node.sites.participant(first.site)?];
             for site in &replicas[1..] {
@@ -76,6 +74,124 @@ impl RowLocker<'_> {
             }
         }
         Ok(locked)
+    }
+
+    /// See [`Transaction::lock_in_fragments`](atoll_ports::cluster::Transaction::lock_in_fragments).
+    pub(super) async fn lock_in_fragments(
+        &self,
+        table: &Arc<Table>,
+        sets: &[FragmentKeys],
+        mode: LockMode,
+    ) -> Result<Vec<LockedRow>> {
+        if sets.len() > 1
+            && self.branches.has_remote_fragment(table)
+            && let Some(locked) = Box::pin(self.try_lock(table, sets, mode)).await?
+        {
+            return Ok(locked);
+        }
+        let mut locked = vec![];
+        for (position, keys) in sets {
+            locked.extend(self.lock_rows(table, *position, keys, mode, LockWait::Wait).await?);
+        }
+        Ok(locked)
+    }
+
+    /// Locks rows in one phase. Returns `None` if that is not possible, or if a lock is not free.
+    async fn try_lock(
+        &self,
+        table: &Arc<Table>,
+        sets: &[FragmentKeys],
+        mode: LockMode,
+    ) -> Result<Option<Vec<LockedRow>>> {
+        let mut phase = Phase::new(&self.branches);
+        for (position, keys) in sets {
+            if !phase.try_add(table, *position, StepAction::Lock(keys.clone(), mode))? {
+                return Ok(None);
+            }
+        }
+        for site in phase.sites() {
+            self.snapshots.branch_for_locking(site, &[site]).await?;
+        }
+        let Some(results) = phase.try_run().await? else { return Ok(None) };
+        let mut locked = vec![];
+        for ((position, _), result) in sets.iter().zip(results) {
+            let rows = result.into_locked()?;
+            self.note_missing_rows(table, *position, route::of_fragment(table, *position)?.locks, &rows).await?;
+            locked.extend(rows);
+        }
+        Ok(Some(locked))
+    }
+
+    /// Treats the keys without a row as reads of the first of `replicas`.
+    async fn note_missing_rows(
+        &self,
+        table: &Table,
+        position: usize,
+        replicas: &[SiteId],
+        locked: &[LockedRow],
+    ) -> Result<()> {
+        if locked.iter().any(|locked| locked.row.is_none()) {
+            self.snapshots.confirm_absence(replicas).await?;
+        }
+        // A change by key that finds no row neither scans nor writes, but it has still used the replica.
+        if let Some(first) = replicas.first().filter(|_| locked.iter().all(|locked| locked.row.is_none())) {
+            self.usage.record_access(table.fragments[position].id, *first, false);
+        }
+        Ok(())
+    }
+
+    /// See [`Transaction::try_find_unique`](atoll_ports::cluster::Transaction::try_find_unique).
+    pub(super) async fn try_find_unique(
+        &self,
+        table: &Arc<Table>,
+        lookups: &[UniqueLookup],
+        row_lock: Option<LockMode>,
+    ) -> Result<Option<Vec<FoundRow>>> {
+        if !self.branches.has_remote_fragment(table) {
+            return Ok(None);
+        }
+        let mut search = UniqueSearch::default();
+        for (index, values) in lookups {
+            search.add(*index, values, candidate_fragments(table, *index, values)?);
+        }
+        let mut phase = Phase::new(&self.branches);
+        if !search.add_steps(&mut phase, table, LockMode::NoKeyExclusive)? || !phase.saves_round_trips() {
+            return Ok(None);
+        }
+        let Some(results) = phase.try_run().await? else { return Ok(None) };
+        let found = search.finish(&mut results.into_iter())?;
+        match row_lock {
+            Some(mode) => self.try_lock_found(table, found, mode).await,
+            None => Ok(Some(found)),
+        }
+    }
+
+    /// Locks the rows that lookups have found, and returns their latest versions.
+    async fn try_lock_found(
+        &self,
+        table: &Arc<Table>,
+        mut found: Vec<FoundRow>,
+        mode: LockMode,
+    ) -> Result<Option<Vec<FoundRow>>> {
+        let mut by_fragment: BTreeMap<usize, (Vec<usize>, Vec<Vec<Value>>)> = BTreeMap::new();
+        for (number, lookup) in found.iter().enumerate() {
+            let Some((position, row)) = lookup else { continue };
+            let (numbers, keys) = by_fragment.entry(*position).or_default();
+            numbers.push(number);
+            keys.push(table.key_of(row));
+        }
+        let mut lookups = vec![];
+        let mut sets = vec![];
+        for (position, (numbers, keys)) in by_fragment {
+            self.branches.catalog.check_locks(table, position)?;
+            lookups.extend(numbers.into_iter().map(|number| (number, position)));
+            sets.push((position, keys));
+        }
+        let Some(locked) = self.try_lock(table, &sets, mode).await? else { return Ok(None) };
+        for ((number, position), locked) in lookups.into_iter().zip(locked) {
+            found[number] = locked.row.map(|row| (position, row));
+        }
+        Ok(Some(found))
     }
 
     /// Returns the replica that holds this transaction's locks and unique entries for a fragment.

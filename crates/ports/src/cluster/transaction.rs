@@ -19,6 +19,15 @@ use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, EntryTable, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
 
+/// The position of a fragment, and the keys of some of its rows.
+pub type FragmentKeys = (usize, Vec<Vec<Value>>);
+
+/// A unique index, or `None` for the primary key, and the values to find in it.
+pub type UniqueLookup = (Option<IndexId>, Vec<Value>);
+
+/// The row that a [`UniqueLookup`] has found, if any, with the position of its fragment.
+pub type FoundRow = Option<(usize, Row)>;
+
 /// The mode of a table lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableLock {
@@ -387,6 +396,18 @@ pub trait Transaction: Send + Sync {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>>;
 
+    /// Like [`Transaction::lock`], for the rows of several fragments. Their nodes are asked concurrently. If that would
+    /// wait, the rows are locked in the given order instead, which is also that of the result.
+    ///
+    /// # Errors
+    /// As `lock`.
+    async fn lock_in_fragments(
+        &self,
+        table: &Arc<Table>,
+        sets: &[FragmentKeys],
+        mode: LockMode,
+    ) -> Result<Vec<LockedRow>>;
+
     /// Finds the latest row with `values` in a unique index (`None` for the primary key), for ON CONFLICT. Searches the
     /// whole table and locks the values until the transaction ends. Returns the fragment's position and the row.
     ///
@@ -398,6 +419,18 @@ pub trait Transaction: Send + Sync {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>>;
+
+    /// Like [`Transaction::find_unique`] for each lookup, with one concurrent request to each node. With `row_lock`,
+    /// it then locks the rows that it has found. Returns `None` if that saves no round trips, or would wait.
+    ///
+    /// # Errors
+    /// As `lock`.
+    async fn try_find_unique(
+        &self,
+        table: &Arc<Table>,
+        lookups: &[UniqueLookup],
+        row_lock: Option<LockMode>,
+    ) -> Result<Option<Vec<FoundRow>>>;
 
     /// Like [`Transaction::find_unique`], for a row that would conflict with `row` under an exclusion constraint.
     ///

@@ -3,6 +3,7 @@
 use super::range_scan::RangeScan;
 use super::row_change::RowChange;
 use super::row_stream::RowStream;
+use super::steps::{Step, StepResult};
 use crate::calls::{CallOutcome, ShippedCall};
 use crate::digest::Digest;
 use crate::exchange::BranchViews;
@@ -12,7 +13,7 @@ use crate::replica::Replica;
 use crate::scan::{BatchStream, KeyRange, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult};
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, IndexId, Result, Value};
+use atoll_model::{CommitTime, Result, Value};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -179,17 +180,11 @@ pub trait Shipping: Send + Sync {
     /// its later requests then fail with that error.
     async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()>;
 
-    /// Like [`Branch::apply`](super::Branch::apply). A branch on another node then takes key share locks on `parents`
-    /// in the same request, until one is missing. Returns the number of parents that were found and locked.
+    /// Performs steps in order. A branch on another node sends them in one request.
     ///
     /// # Errors
-    /// As `apply` and [`Branch::find_unique`](super::Branch::find_unique).
-    async fn apply_and_lock_parents(
-        &self,
-        replica: &Replica,
-        changes: &[RowChange],
-        parents: &[ParentLookup],
-    ) -> Result<usize>;
+    /// As [`perform_steps`](super::perform_steps).
+    async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>>;
 }
 
 /// A replica group's part in a commit.
@@ -204,17 +199,6 @@ pub trait Voting: Send + Sync {
     /// # Errors
     /// As [`Branch::commit`](super::Branch::commit). After a determinate error, the branch is rolled back.
     async fn vote(&self, request: VoteRequest) -> Result<CommitTime>;
-}
-
-/// The unique values of a row to which a foreign key refers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ParentLookup<R = Replica> {
-    /// The replica of the parent table.
-    pub replica: R,
-    /// The unique index, or `None` for the primary key.
-    pub index: Option<IndexId>,
-    /// The values in that index.
-    pub values: Vec<Value>,
 }
 
 /// The result of a participant's check that a replica's rows belong to its fragment.

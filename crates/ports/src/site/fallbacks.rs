@@ -4,9 +4,9 @@
 //! The methods are inherent, so no implementation can override them, and their futures need no further box.
 
 use super::{
-    Branch, BranchOptions, CommitTiming, GuardedInsert, KeyRange, ParentLookup, PlacementCheck, RangeScan, Replica,
-    RowChange, RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, StoredOwnershipMarker,
-    scan_rows_in_batches,
+    Branch, BranchOptions, CommitTiming, GuardedInsert, KeyRange, PlacementCheck, RangeScan, Replica, RowChange,
+    RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, Step, StepResult, StoredOwnershipMarker,
+    perform_steps, scan_rows_in_batches,
 };
 use crate::calls::{CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
@@ -316,16 +316,11 @@ impl dyn Branch + '_ {
         }
     }
 
-    /// Applies changes, and returns the number of parents that it has locked. Only a branch on another node locks any.
-    pub async fn apply_and_lock_parents(
-        &self,
-        replica: &Replica,
-        changes: &[RowChange],
-        parents: &[ParentLookup],
-    ) -> Result<usize> {
+    /// Performs steps in one request to another node, or else one operation at a time.
+    pub async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>> {
         match self.shipping() {
-            Some(shipping) => shipping.apply_and_lock_parents(replica, changes, parents).await,
-            None => self.apply(replica, changes.to_vec()).await.map(|()| 0),
+            Some(shipping) => shipping.run_steps(steps).await,
+            None => perform_steps(self, steps).await,
         }
     }
 

@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// The timeout with which the embedded engine fails without joining a lock's queue, so that it causes no deadlock.
+pub const NO_LOCK_WAIT: Duration = Duration::from_nanos(1);
+
 /// The limit on the lock waits that begin from now on. Zero means no limit.
 #[derive(Debug, Default)]
 pub struct LockTimeout(AtomicU64);

@@ -8,17 +8,19 @@ use crate::{datums, row_id};
 use atoll_model::leaderless::Rules;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Result, Row, Table, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
-use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_ports::cluster::{Cluster, FragmentKeys, Transaction};
+use atoll_ports::site::{LockMode, RowChange};
 use atoll_sql::eval::RowId;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Rows per write call, which bounds the size of a request to a site.
 pub(super) const CHUNK_ROWS: usize = 8192;
 /// Rows in the first lock call, from which the size of the other rows is estimated.
 const FIRST_LOCK_ROWS: usize = 256;
+/// The most rows for which a lock call spans fragments. With more, a request for each fragment hardly matters.
+const MAX_SCATTERED_ROWS: usize = 4096;
 
 /// Returns the size of the rows in one lock call or write call. Each layer below makes a copy of them.
 pub(super) fn max_chunk_bytes() -> usize {
@@ -96,47 +98,55 @@ impl TableChanges {
         // The write upgrades the lock of each row that needs it.
         let updates = self.changed.iter().any(|change| change.assigned.is_some());
         let mode = if updates { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
-        let mut by_fragment: BTreeMap<usize, Vec<(Vec<Value>, &mut Change)>> = BTreeMap::new();
+        let mut pending: Vec<(usize, Vec<Value>, &mut Change)> = Vec::new();
         for change in self.changed.iter_mut().filter(|change| change.old.is_none()) {
             let (position, key) = row_id::locate(&change.id, &self.table, txn).await?;
-            by_fragment.entry(position).or_default().push((key, change));
+            pending.push((position, key, change));
         }
-        let total_rows: usize = by_fragment.values().map(Vec::len).sum();
+        // Lock in key order, so that two statements on the same rows do not deadlock.
+        pending.sort_by(|(a, a_key, _), (b, b_key, _)| a.cmp(b).then_with(|| compare_keys(a_key, b_key)));
+        let total_rows = pending.len();
+        let mut pending = pending.into_iter().peekable();
         let mut locked_rows = 0;
         let mut bytes = 0;
         let mut chunk_rows = FIRST_LOCK_ROWS;
         let mut is_unchanged = true;
-        for (position, mut changes) in by_fragment {
-            // Lock in key order, so that two statements on the same rows do not deadlock.
-            changes.sort_by(|(a, _), (b, _)| compare_keys(a, b));
-            let fragment = FragmentRef { table: self.table.clone(), position };
-            let mut changes = changes.into_iter();
-            while changes.len() > 0 {
-                let (keys, chunk): (Vec<_>, Vec<_>) = changes.by_ref().take(chunk_rows).unzip();
-                let rows = txn.lock(&fragment, &keys, mode, LockWait::Wait).await?;
-                for (change, locked) in chunk.into_iter().zip(rows) {
-                    is_unchanged &= !locked.changed && locked.row.is_some();
-                    change.old = locked.row;
-                    // The statement has counted the assigned values.
-                    bytes += change.bytes() - change.assigned_bytes();
+        while let Some(&(first, ..)) = pending.peek() {
+            let mut sets: Vec<FragmentKeys> = Vec::new();
+            let mut chunk = Vec::new();
+            while chunk.len() < chunk_rows
+                && let Some((position, key, change)) =
+                    pending.next_if(|(position, ..)| *position == first || total_rows <= MAX_SCATTERED_ROWS)
+            {
+                match sets.last_mut().filter(|(last, _)| *last == position) {
+                    Some((_, keys)) => keys.push(key),
+                    None => sets.push((position, vec![key])),
                 }
-                locked_rows += keys.len();
-                let average = (bytes / locked_rows).max(1);
-                chunk_rows = (max_chunk_bytes() / average).clamp(1, 8 * locked_rows.max(FIRST_LOCK_ROWS));
-                // Take all the memory at once, so that statements do not each hold a part and wait for the rest.
-                let is_first = locked_rows == keys.len();
-                let expected = average * total_rows;
-                if is_first && expected > SMALL_BYTES && wait_for_memory(expected + BUDGET.limit() / 8).await {
-                    self.memory.resize(expected);
-                }
-                self.memory.try_resize(bytes.max(self.memory.bytes()))?;
-                if expected > SMALL_BYTES {
-                    BUDGET.record_progress();
-                }
-                // Free locks are granted without a wait, so a large statement would occupy its thread until it has all.
-                if locked_rows > FIRST_LOCK_ROWS {
-                    tokio::task::yield_now().await;
-                }
+                chunk.push(change);
+            }
+            let rows = txn.lock_in_fragments(&self.table, &sets, mode).await?;
+            let is_first = locked_rows == 0;
+            locked_rows += chunk.len();
+            for (change, locked) in chunk.into_iter().zip(rows) {
+                is_unchanged &= !locked.changed && locked.row.is_some();
+                change.old = locked.row;
+                // The statement has counted the assigned values.
+                bytes += change.bytes() - change.assigned_bytes();
+            }
+            let average = (bytes / locked_rows).max(1);
+            chunk_rows = (max_chunk_bytes() / average).clamp(1, 8 * locked_rows.max(FIRST_LOCK_ROWS));
+            // Take all the memory at once, so that statements do not each hold a part and wait for the rest.
+            let expected = average * total_rows;
+            if is_first && expected > SMALL_BYTES && wait_for_memory(expected + BUDGET.limit() / 8).await {
+                self.memory.resize(expected);
+            }
+            self.memory.try_resize(bytes.max(self.memory.bytes()))?;
+            if expected > SMALL_BYTES {
+                BUDGET.record_progress();
+            }
+            // Free locks are granted without a wait, so a large statement would occupy its thread until it has all.
+            if locked_rows > FIRST_LOCK_ROWS {
+                tokio::task::yield_now().await;
             }
         }
         Ok(is_unchanged)

@@ -8,7 +8,9 @@ use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
-use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, TERM_SEARCH_VERSION};
+use super::wire::{
+    BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, STEPS_VERSION, TERM_SEARCH_VERSION,
+};
 use atoll_macros::dyn_async;
 use atoll_model::term_search::TermSearch;
 use atoll_model::{CommitTime, Error, ErrorKind, HiddenValue, IndexId, Result, Row, Table, Timestamp, Value};
@@ -21,8 +23,8 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, CommitTiming, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange,
-    LockMode, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica,
-    RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    LockMode, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica, RowChange,
+    RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting, perform_steps,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -48,6 +50,8 @@ struct State {
     status: BranchStatus,
     /// For each savepoint, whether the branch had written before it.
     savepoints: Vec<bool>,
+    /// The first savepoint that has not been released.
+    oldest_savepoint: Option<u64>,
     /// The number of the first request after the last rollback to a savepoint. Earlier responses may report writes that
     /// were undone.
     first_after_rollback: u64,
@@ -66,6 +70,7 @@ impl RemoteBranch {
             read_time: None,
             status: BranchStatus::default(),
             savepoints: vec![],
+            oldest_savepoint: None,
             first_after_rollback: 0,
             written_bytes: 0,
             locked_rows: LockedRowCache::default(),
@@ -170,7 +175,7 @@ impl RemoteBranch {
         // A branch with locks takes part in the commit, and already depends on its node. After a savepoint, the
         // transaction must be able to recover from any failed write.
         let can_buffer = state.status.locks
-            && state.savepoints.is_empty()
+            && state.oldest_savepoint.is_none()
             && state.written_bytes <= buffering::MAX_BRANCH_BYTES
             && self.stream.close_reason().is_none()
             && changes.iter().all(|change| buffering::cannot_fail(replica, change, &state.locked_rows));
@@ -318,7 +323,9 @@ impl Branch for RemoteBranch {
         self.stream.send_command(&Command::Savepoint);
         let had_writes = state.status.writes;
         state.savepoints.push(had_writes);
-        state.savepoints.len() as u64 - 1
+        let savepoint = state.savepoints.len() as u64 - 1;
+        state.oldest_savepoint.get_or_insert(savepoint);
+        savepoint
     }
 
     fn rollback_to(&self, savepoint: u64) {
@@ -335,7 +342,9 @@ impl Branch for RemoteBranch {
         self.stream.flush();
     }
 
-    fn release(&self, _: u64) {}
+    fn release(&self, savepoint: u64) {
+        self.state.lock().oldest_savepoint.take_if(|oldest| *oldest >= savepoint);
+    }
 
     fn has_writes(&self) -> bool {
         self.state.lock().status.writes
@@ -575,23 +584,17 @@ impl Shipping for RemoteBranch {
         if self.try_buffer(replica, &mut changes) { Ok(()) } else { self.apply(replica, changes).await }
     }
 
-    async fn apply_and_lock_parents(
-        &self,
-        replica: &Replica,
-        changes: &[RowChange],
-        parents: &[ParentLookup],
-    ) -> Result<usize> {
-        let replicas: Vec<Replica> = parents.iter().map(|parent| &parent.replica).chain([replica]).cloned().collect();
-        let request = |mut references: Vec<ReplicaRef>| {
-            let written = references.swap_remove(parents.len());
-            let lookups = references.into_iter().zip(parents).map(|(replica, parent)| ParentLookup {
-                replica,
-                index: parent.index,
-                values: parent.values.clone(),
-            });
-            Request::ApplyAndLockParents(written, Cow::Borrowed(changes), lookups.collect())
+    async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>> {
+        if self.node.peer.protocol_version() < STEPS_VERSION {
+            return perform_steps(self, steps).await;
+        }
+        let replicas: Vec<Replica> = steps.iter().map(|step| step.replica.clone()).collect();
+        let request = |references: Vec<ReplicaRef>| {
+            Request::Steps(references.into_iter().zip(steps.iter().map(|step| Cow::Borrowed(&step.action))).collect())
         };
-        self.call_for_replicas(&replicas, request).await.map(|(found, _)| found)
+        let (results, numbers) = self.call_for_replicas(&replicas, request).await?;
+        self.state.lock().pinned.extend(numbers);
+        Ok(results)
     }
 }
 

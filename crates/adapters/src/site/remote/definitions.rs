@@ -107,12 +107,13 @@ impl PinnedDefinitions {
 
     /// Pins the definitions of a request that locks rows.
     pub(super) fn add(&mut self, cache: &DefinitionCache, request: &Request<'_>) -> Result<()> {
-        let locked = match request {
-            Request::Lock(replica_ref, ..) => std::slice::from_ref(replica_ref),
-            Request::Shipped(tables, query) if query.lock_wait.is_some() => tables.as_slice(),
-            _ => return Ok(()),
-        };
-        locked.iter().try_for_each(|replica_ref| self.replica(cache, replica_ref.clone()).map(drop))
+        let mut pin = |replica_ref: &ReplicaRef| self.replica(cache, replica_ref.clone()).map(drop);
+        match request {
+            Request::Lock(replica_ref, ..) => pin(replica_ref),
+            Request::Shipped(tables, query) if query.lock_wait.is_some() => tables.iter().try_for_each(pin),
+            Request::Steps(steps) => steps.iter().map(|(replica_ref, _)| replica_ref).try_for_each(pin),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -19,8 +19,8 @@ use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, 
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::shipping::ShippedQuery;
 use atoll_ports::site::{
-    BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, ParentLookup, PreparedName, RangeScan,
-    RowChange, ScanRequest,
+    BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RangeScan, RowChange,
+    ScanRequest, StepAction,
 };
 use atoll_ports::statistics::SampleEffort;
 use atoll_ports::work::WorkCounts;
@@ -34,6 +34,8 @@ pub(super) const VERSION: u16 = 12;
 pub(super) const WORK_VERSION: u16 = 12;
 /// The first version whose scans can have a [search](atoll_model::term_search) in place of a range.
 pub(super) const TERM_SEARCH_VERSION: u16 = 12;
+/// The first version with [`Request::Steps`].
+pub(super) const STEPS_VERSION: u16 = 12;
 
 /// The version in every [`SenderHeader`], including those of release 0.4.0.
 pub(super) const MIN_VERSION: u16 = 2;
@@ -163,8 +165,8 @@ pub(super) enum Request<'a> {
     Physical(MemberId, PhysicalRequest),
     /// `ShippedResult`.
     Shipped(Vec<ReplicaRef>, Cow<'a, ShippedQuery>),
-    /// `usize`.
-    ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup<ReplicaRef>>),
+    /// `usize`: the number of parents that were locked before one was missing. Only release 0.4 sends it.
+    ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup>),
     /// `CommitTime`.
     Vote(VoteRequest),
     /// `CallOutcome`.
@@ -176,6 +178,16 @@ pub(super) enum Request<'a> {
     /// Like [`Request::ScanRows`], since version 12. If the scan may stop early, its second batch is read only after
     /// a [`Command::Credit`].
     ScanRanges(ReplicaRef, Box<RangeScan>),
+    /// `Vec<StepResult>`. Since version 12.
+    Steps(Vec<(ReplicaRef, Cow<'a, StepAction>)>),
+}
+
+/// The unique values of a row to which a foreign key refers.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ParentLookup {
+    pub(super) replica: ReplicaRef,
+    pub(super) index: Option<IndexId>,
+    pub(super) values: Vec<Value>,
 }
 
 impl Request<'_> {

@@ -20,8 +20,8 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, EmbeddedReads, EmbeddedWrites, ExternalTables, Isolation, KeyRange, LockMode,
-    LockTimeout, LockWait, LockedRow, Meta, ParentLookup, PlacementCheck, PreparedName, QueryPushdown, RangeScan,
-    Replica, RowChange, RowStream, ScanFilter, ScanRequest, Shipping, UpdatePushdown, Voting,
+    LockTimeout, LockWait, LockedRow, Meta, PlacementCheck, PreparedName, QueryPushdown, RangeScan, Replica, RowChange,
+    RowStream, ScanFilter, ScanRequest, Shipping, Step, StepResult, UpdatePushdown, Voting,
 };
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -43,6 +43,8 @@ struct State {
     is_pinned: bool,
     /// The host's savepoint that [`INITIAL_SAVEPOINT`] stands for.
     initial_savepoint: Option<u64>,
+    /// The number of times that [`INITIAL_SAVEPOINT`] was returned and not released.
+    initial_savepoint_uses: usize,
     /// Counts the writes and statements. A scan that is repeated after one of them would see the wrong rows.
     changes: u64,
     /// The timestamp of its reads.
@@ -205,6 +207,7 @@ impl RoutedBranch {
             attempt,
             is_pinned,
             initial_savepoint: None,
+            initial_savepoint_uses: 0,
             changes: 0,
             reads_at: None,
             must_stay: options.isolation == Isolation::Serializable,
@@ -327,12 +330,14 @@ impl Branch for RoutedBranch {
     }
 
     fn savepoint(&self) -> u64 {
-        let State { attempt, is_pinned, initial_savepoint, must_stay, .. } = &mut *self.0.state.lock();
+        let State { attempt, is_pinned, initial_savepoint, initial_savepoint_uses, must_stay, .. } =
+            &mut *self.0.state.lock();
         if *is_pinned {
             *must_stay = true;
             return attempt.branch.savepoint();
         }
         initial_savepoint.get_or_insert_with(|| attempt.branch.savepoint());
+        *initial_savepoint_uses += 1;
         INITIAL_SAVEPOINT
     }
 
@@ -343,8 +348,13 @@ impl Branch for RoutedBranch {
     }
 
     fn release(&self, savepoint: u64) {
+        let State { attempt, initial_savepoint, initial_savepoint_uses, .. } = &mut *self.0.state.lock();
         if savepoint != INITIAL_SAVEPOINT {
-            self.0.attempt().branch.release(savepoint);
+            return attempt.branch.release(savepoint);
+        }
+        *initial_savepoint_uses = initial_savepoint_uses.saturating_sub(1);
+        if let Some(initial) = initial_savepoint.take_if(|_| *initial_savepoint_uses == 0) {
+            attempt.branch.release(initial);
         }
     }
 
@@ -529,15 +539,9 @@ impl Shipping for RoutedBranch {
             .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
     }
 
-    async fn apply_and_lock_parents(
-        &self,
-        replica: &Replica,
-        changes: &[RowChange],
-        parents: &[ParentLookup],
-    ) -> Result<usize> {
-        self.changing()
-            .call(|at| async move { at.branch.apply_and_lock_parents(replica, changes, parents).await })
-            .await
+    async fn run_steps(&self, steps: &[Step]) -> Result<Vec<StepResult>> {
+        let _timer = self.0.write_time.start();
+        self.changing().call(|at| async move { at.branch.run_steps(steps).await }).await
     }
 }
 

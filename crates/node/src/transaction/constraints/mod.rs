@@ -6,6 +6,7 @@
 
 pub(super) mod deferred;
 pub(super) mod exclusion;
+mod steps;
 
 use super::branches::Branches;
 use super::foreign_keys::{ParentIndex, missing_parent_detail, missing_parent_error};
@@ -20,6 +21,9 @@ use atoll_ports::work::{join_all, try_join_all};
 use deferred::DeferredChecks;
 use exclusion::NewRow;
 use std::sync::Arc;
+
+/// The maximum number of parent rows that one phase locks.
+const MAX_PARENTS_IN_PHASE: usize = 8192;
 
 /// Values to look up for a uniqueness or foreign key check.
 struct Lookup<K> {
@@ -51,9 +55,6 @@ impl GlobalUniqueIndex<'_> {
             .table(&replica.table.name))
     }
 }
-
-/// A parent table, one of its unique indexes, and the values to find there.
-type ParentValues<'a> = (&'a Arc<Table>, Option<IndexId>, Vec<&'a Value>);
 
 /// The checks that a batch of writes to one table requires.
 pub(super) struct PendingChecks<'t> {
@@ -87,21 +88,14 @@ impl<'t> PendingChecks<'t> {
         })
     }
 
-    /// Returns the parent rows to lock. Returns `None` if there are none or more than `limit`, if a check may be
-    /// deferred, or if another check comes first.
-    pub(super) fn immediate_parents(&self, limit: usize) -> Option<Vec<ParentValues<'_>>> {
-        if !(1..=limit).contains(&self.parent_keys.len()) || !self.exclusions.is_empty() {
-            return None;
-        }
-        let mut parents = Vec::with_capacity(self.parent_keys.len());
-        for Lookup { constraint, values, .. } in &self.parent_keys {
-            let ForeignKeyReference { foreign_key_index, parent, parent_index, .. } = &self.references[*constraint];
-            if !self.table.foreign_keys[*foreign_key_index].deferral.is_never() || values.iter().any(Value::is_null) {
-                return None;
-            }
-            parents.push((parent, parent_index.index, parent_index.permutation.iter().map(|i| &values[*i]).collect()));
-        }
-        Some(parents)
+    /// Returns true if a check looks up a unique value or a parent row.
+    pub(super) fn has_lookups(&self) -> bool {
+        !self.unique_values.is_empty() || !self.parent_keys.is_empty()
+    }
+
+    /// Records that no other fragment has the new unique values.
+    pub(super) fn skip_unique_values(&mut self) {
+        self.unique_values.clear();
     }
 
     /// Adds the checks for a row that is written to the fragment at `fragment_index`.
@@ -148,7 +142,19 @@ impl ConstraintChecker<'_> {
 
     /// Checks that every new foreign key value has a parent row, and locks that row.
     pub(super) async fn check_foreign_keys(&self, checks: &PendingChecks<'_>) -> Result<()> {
-        let PendingChecks { table, definitions, references, parent_keys, .. } = checks;
+        for parent_keys in checks.parent_keys.chunks(MAX_PARENTS_IN_PHASE) {
+            if parent_keys.len() > 1
+                && checks.references.iter().any(|own| self.branches.has_remote_fragment(&own.parent))
+            {
+                Box::pin(self.lock_parents(checks, parent_keys)).await?;
+            }
+            self.check_parents(checks, parent_keys).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_parents(&self, checks: &PendingChecks<'_>, parent_keys: &[Lookup<usize>]) -> Result<()> {
+        let PendingChecks { table, definitions, references, .. } = checks;
         for batch in parent_keys.chunks(self.lookup_concurrency()) {
             if let [key] = batch {
                 self.check_parent(table, &references[key.constraint], key, definitions).await?;

@@ -4,7 +4,7 @@
 //! missing or stale, so writers replace what they find, and still check all fragments.
 //!
 //! Invariant: the entries are written after the rows, one index at a time. Two writers of the same values therefore
-//! take their locks in the same order.
+//! take their locks in the same order. New entries can also join the phase of their rows, which does not wait.
 
 use super::Writer;
 use super::repartition::target_writes;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The changes that a write makes to one entry table.
 pub(super) struct EntryChanges {
-    entries: EntryTable,
+    pub(super) entries: EntryTable,
     removed: Vec<Row>,
     added: Vec<Row>,
 }
@@ -86,12 +86,37 @@ impl Writer<'_> {
             let stored = self.lock_entries(&entries.stored, &removed, replaced).await?;
             let changes = stored.into_iter().map(RowChange::Delete).chain(added.into_iter().map(RowChange::Insert));
             self.apply_entries(&entries, changes.collect()).await?;
-            // Entries that have been invalidated meanwhile prove no uniqueness.
-            if entries.state.is_complete && !self.catalog.latest().global_indexes().has_same_state(&entries) {
-                return Err(changed_index_error(&entries.indexed));
-            }
+            self.check_entries_valid(&entries)?;
         }
         Ok(())
+    }
+
+    /// Checks, after entries were written, that they have not been invalidated. They would prove no uniqueness.
+    pub(super) fn check_entries_valid(&self, entries: &EntryTable) -> Result<()> {
+        if entries.state.is_complete && !self.catalog.latest().global_indexes().has_same_state(entries) {
+            return Err(changed_index_error(&entries.indexed));
+        }
+        Ok(())
+    }
+
+    /// Locks the entry tables and returns their changes, if all are plain insertions. Returns none otherwise.
+    pub(super) async fn entry_insertions(&self, all: &[EntryChanges]) -> Result<Vec<(Arc<Table>, Vec<PlacedChange>)>> {
+        let mut insertions = Vec::with_capacity(all.len());
+        for EntryChanges { entries, removed, added } in all {
+            let stored = &entries.stored;
+            if !removed.is_empty() || !entries.state.is_complete || !stored.target_fragments().is_empty() {
+                return Ok(vec![]);
+            }
+            self.locks.acquire_table_lock(stored.id, TableLock::Write).await?;
+            self.catalog.check_current(stored)?;
+            let mut placed = Vec::with_capacity(added.len());
+            for entry in added {
+                let to = Some(fragment_of(stored, entry)?);
+                placed.push(PlacedChange { change: RowChange::Insert(entry.clone()), from: None, to });
+            }
+            insertions.push((stored.clone(), placed));
+        }
+        Ok(insertions)
     }
 
     /// Locks the keys of some entries, and returns the stored entries that have them.

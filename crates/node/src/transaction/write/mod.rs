@@ -4,10 +4,11 @@
 //! cascades are then checked against the result.
 
 pub(super) mod backfill;
+mod batches;
 mod cascade;
 mod entries;
 pub(super) mod event_buffer;
-mod parents;
+mod in_phase;
 pub(super) mod repartition;
 pub(super) mod row_version;
 
@@ -32,6 +33,7 @@ use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
 use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
+use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
 use cascade::{Cascades, ChangedParents};
 use event_buffer::BrokerEventBuffer;
 use futures::future::BoxFuture;
@@ -300,10 +302,11 @@ impl<'w> Writer<'w> {
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
         let captured = self.capture.encode(table, &placed)?;
-        let entry_changes = self.entry_changes(table, &definitions, &placed)?;
-        match self.parents_to_lock(table, &placed, &checks) {
-            Some(lookups) => Box::pin(self.insert_with_parents(table, placed, lookups)).await?,
-            None => self.apply_placed(table, placed).await?,
+        let mut entry_changes = self.entry_changes(table, &definitions, &placed)?;
+        let is_written = self.prefers_phase(table, &placed, checks.has_lookups() || !entry_changes.is_empty())
+            && Box::pin(self.write_in_phase(table, &placed, &mut entry_changes, Some(&mut checks))).await?;
+        if !is_written {
+            self.apply_by_fragment(table, placed).await?;
         }
         if !captured.is_empty() {
             Box::pin(self.capture.record(table, captured)).await?;
@@ -369,8 +372,15 @@ impl<'w> Writer<'w> {
         Ok(())
     }
 
+    /// Applies changes that need no checks.
+    async fn apply_placed(&self, table: &Arc<Table>, placed: Vec<PlacedChange>) -> Result<()> {
+        let is_written = self.prefers_phase(table, &placed, false)
+            && Box::pin(self.write_in_phase(table, &placed, &mut Vec::new(), None)).await?;
+        if is_written { Ok(()) } else { self.apply_by_fragment(table, placed).await }
+    }
+
     /// Applies changes to the replicas by fragment: first all deletions, then the other changes.
-    async fn apply_placed(&self, table: &Arc<Table>, mut placed: Vec<PlacedChange>) -> Result<()> {
+    async fn apply_by_fragment(&self, table: &Arc<Table>, mut placed: Vec<PlacedChange>) -> Result<()> {
         if let [PlacedChange { from, to, .. }] = placed.as_slice()
             && (from.is_none() || to.is_none() || from == to)
         {
@@ -380,32 +390,25 @@ impl<'w> Writer<'w> {
                 None => Ok(()),
             };
         }
-        let mut removed: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
-        let mut added: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
-        for PlacedChange { change, from, to } in placed {
-            match (change, from, to) {
-                (RowChange::Update { old, new }, Some(from), Some(to)) if from != to => {
-                    removed[from].push(RowChange::Delete(old));
-                    added[to].push(RowChange::Insert(new));
-                }
-                (change @ RowChange::Delete(_), Some(fragment_index), _) => removed[fragment_index].push(change),
-                (change, _, Some(fragment_index)) => added[fragment_index].push(change),
-                _ => return Err(Error::internal("row change has no fragment")),
-            }
-        }
-        self.apply_in_order(table, removed).await?;
-        if added.iter().map(Vec::len).sum::<usize>() < PARALLEL_WRITE_ROWS {
-            return self.apply_in_order(table, added).await;
-        }
-        let concurrent = non_empty_batches(added)
-            .map(|(fragment_index, changes)| self.apply_to_fragment(table, fragment_index, changes));
-        // Run all writes to completion even if one fails, so that none is cancelled midway.
-        join_all(concurrent).await.into_iter().collect()
+        let has_round_trips = table.fragments.len() > 1
+            && self.branches.has_remote_fragment(table)
+            && (0..table.fragments.len()).all(|position| self.branches.sole_replica(table, position).is_some());
+        let needs_no_order = has_round_trips && !takes_new_locks(table, &placed);
+        let (removed, added) = by_fragment(table, placed)?;
+        self.apply_batches(table, removed, has_round_trips).await?;
+        let is_large = added.iter().map(Vec::len).sum::<usize>() >= PARALLEL_WRITE_ROWS;
+        self.apply_batches(table, added, needs_no_order || is_large).await
     }
 
-    /// Applies batches in fragment order, so that two transactions with the same values conflict on the first fragment
-    /// instead of deadlocking.
-    async fn apply_in_order(&self, table: &Arc<Table>, batches: Vec<Vec<RowChange>>) -> Result<()> {
+    /// Applies one batch to each fragment. In fragment order, two transactions with the same values conflict on the
+    /// first fragment instead of deadlocking.
+    async fn apply_batches(&self, table: &Arc<Table>, batches: Batches, is_concurrent: bool) -> Result<()> {
+        if is_concurrent {
+            let writes = non_empty_batches(batches)
+                .map(|(fragment_index, changes)| self.apply_to_fragment(table, fragment_index, changes));
+            // Run all writes to completion even if one fails, so that none is cancelled midway.
+            return join_all(writes).await.into_iter().collect();
+        }
         for (fragment_index, changes) in non_empty_batches(batches) {
             self.apply_to_fragment(table, fragment_index, changes).await?;
         }
@@ -481,9 +484,4 @@ fn new_keys(table: &Table, placed: &[PlacedChange]) -> Vec<(usize, Value)> {
         _ => None,
     });
     new.collect()
-}
-
-/// Returns the non-empty batches with their fragment positions.
-fn non_empty_batches(batches: Vec<Vec<RowChange>>) -> impl Iterator<Item = (usize, Vec<RowChange>)> {
-    batches.into_iter().enumerate().filter(|(_, changes)| !changes.is_empty())
 }

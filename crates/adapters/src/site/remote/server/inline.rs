@@ -7,6 +7,7 @@ use super::state::SharedState;
 use crate::site::clock::Clock;
 use crate::site::remote::wire::{Command, Request};
 use atoll_model::{CommitTime, effort};
+use atoll_ports::site::StepAction;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -100,6 +101,10 @@ fn is_short(server: &SharedState, command: &Command<'_>) -> bool {
             changes.len() <= MAX_ROWS
         }
         Command::Request(_, Request::Lock(_, keys, ..)) => keys.len() <= MAX_ROWS,
+        Command::Request(_, Request::Steps(steps)) => {
+            let has_scans = steps.iter().any(|(_, action)| matches!(**action, StepAction::Scan { .. }));
+            !has_scans && steps.iter().map(|(_, action)| action.items()).sum::<usize>() <= MAX_ROWS
+        }
         Command::Request(_, Request::ScanRows(_, scan)) => scan.batch_size <= MAX_SCAN_ROWS,
         Command::Request(_, Request::ScanRanges(_, scan)) => {
             scan.batch_size <= MAX_SCAN_ROWS && scan.range_count() <= MAX_SCAN_ROWS

@@ -2,16 +2,16 @@
 
 use super::state::SharedState;
 use super::update::{small_new_row, update_row};
-use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
-use atoll_model::{CommitTime, Error, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
+use crate::site::remote::wire::{Outcome, ParentLookup, Request, RowRequest, SenderHeader, SiteRequest};
+use atoll_model::{CommitTime, Error, IndexId, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
 use atoll_ports::pacing;
 use atoll_ports::shipping::ShippedResult;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockMode, LockedRow, ParentLookup, PlacementCheck,
-    PreparedBranch, Site,
+    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockMode, LockedRow, PlacementCheck,
+    PreparedBranch, Replica, Site, Step, StepResult, perform_steps,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use atoll_ports::task::{self, TaskError};
@@ -34,6 +34,7 @@ pub(super) enum ResponseBody {
     Updated(Option<Option<Row>>),
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
+    Steps(Vec<StepResult>),
     Time(Timestamp),
     Proposal(CommitTime),
     Resolved(ResolveResponse),
@@ -76,10 +77,17 @@ pub(super) async fn handle_branch_request(
             // An unknown definition must fail the request before it has any effect.
             let mut lookups = Vec::with_capacity(parents.len());
             for ParentLookup { replica: parent, index, values } in parents {
-                lookups.push(ParentLookup { replica: replica(parent)?, index, values });
+                lookups.push((replica(parent)?, index, values));
             }
             branch.apply(&replica(replica_ref)?, changes.into_owned()).await?;
             ResponseBody::Count(lock_parents(&*branch, &lookups).await?)
+        }
+        Request::Steps(actions) => {
+            let mut steps = Vec::with_capacity(actions.len());
+            for (replica_ref, action) in actions {
+                steps.push(Step { replica: replica(replica_ref)?, action: action.into_owned() });
+            }
+            ResponseBody::Steps(perform_steps(&*branch, &steps).await?)
         }
         Request::Shipped(tables, query) => {
             let tables = tables.into_iter().map(replica).collect::<Result<Vec<_>>>()?;
@@ -137,8 +145,8 @@ pub(super) async fn handle_branch_request(
 }
 
 /// Locks parent rows until one is missing, and returns the number that exist.
-async fn lock_parents(branch: &dyn Branch, parents: &[ParentLookup]) -> Result<usize> {
-    for (found, ParentLookup { replica, index, values }) in parents.iter().enumerate() {
+async fn lock_parents(branch: &dyn Branch, parents: &[(Replica, Option<IndexId>, Vec<Value>)]) -> Result<usize> {
+    for (found, (replica, index, values)) in parents.iter().enumerate() {
         if branch.find_unique(replica, *index, values, LockMode::KeyShared).await?.is_none() {
             return Ok(found);
         }

@@ -1,0 +1,67 @@
+//! Looks up many unique values of one table within a [phase](super::phase).
+
+use super::phase::Phase;
+use atoll_model::{IndexId, Result, Table, Value};
+use atoll_ports::cluster::FoundRow;
+use atoll_ports::site::{LockMode, StepAction, StepResult};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The maximum number of values in the steps of one search. A value counts once for each fragment.
+const MAX_PROBES: usize = 16 << 10;
+
+/// The lookups of one step: their numbers and their values.
+#[derive(Default)]
+struct Probes {
+    numbers: Vec<usize>,
+    values: Vec<Vec<Value>>,
+}
+
+/// Lookups, grouped into one step for each fragment and index.
+#[derive(Default)]
+pub(super) struct UniqueSearch {
+    steps: BTreeMap<(usize, Option<IndexId>), Probes>,
+    lookups: usize,
+    probes: usize,
+}
+
+impl UniqueSearch {
+    /// Adds a lookup in some fragments.
+    pub(super) fn add(&mut self, index: Option<IndexId>, values: &[Value], fragments: impl Iterator<Item = usize>) {
+        for position in fragments.take((MAX_PROBES + 1).saturating_sub(self.probes)) {
+            let probes = self.steps.entry((position, index)).or_default();
+            probes.numbers.push(self.lookups);
+            probes.values.push(values.to_vec());
+            self.probes += 1;
+        }
+        self.lookups += 1;
+    }
+
+    /// Adds the steps to a phase. Returns false instead if they are too many, or if a fragment has no sole replica.
+    pub(super) fn add_steps(&mut self, phase: &mut Phase<'_>, table: &Arc<Table>, mode: LockMode) -> Result<bool> {
+        if self.probes > MAX_PROBES || !self.steps.keys().all(|(position, _)| phase.accepts(table, *position)) {
+            return Ok(false);
+        }
+        for ((position, index), probes) in &mut self.steps {
+            phase.try_add(
+                table,
+                *position,
+                StepAction::FindUnique(*index, std::mem::take(&mut probes.values), mode),
+            )?;
+        }
+        Ok(true)
+    }
+
+    /// Takes the results of the steps. Returns the fragment and the row of each lookup.
+    pub(super) fn finish(self, results: &mut impl Iterator<Item = StepResult>) -> Result<Vec<FoundRow>> {
+        let mut found = vec![None; self.lookups];
+        for (((position, _), probes), result) in self.steps.into_iter().zip(results) {
+            for (number, row) in probes.numbers.into_iter().zip(result.into_found()?) {
+                if let Some(row) = row {
+                    found[number] = Some((position, row));
+                }
+            }
+        }
+        Ok(found)
+    }
+}
