@@ -66,6 +66,30 @@ pub(super) fn missing_parent_detail(parent: &Table) -> String {
     format!("Key is not present in table \"{}\".", parent.name)
 }
 
+/// A B-tree whose first columns are those of a foreign key, in any order.
+pub(super) struct CoveringIndex {
+    /// `None` for the primary key.
+    pub(super) index: Option<IndexId>,
+    /// For each of these first columns, its position among the foreign key's columns.
+    permutation: Vec<usize>,
+}
+
+impl CoveringIndex {
+    pub(super) fn for_columns(table: &Table, columns: &[ColumnId]) -> Option<Self> {
+        let covering = |index: Option<IndexId>, index_columns: &[ColumnId]| {
+            let first = index_columns.get(..columns.len())?.iter();
+            let permutation = first.map(|c| columns.iter().position(|x| x == c)).collect::<Option<_>>()?;
+            Some(CoveringIndex { index, permutation })
+        };
+        covering(None, &table.key).or_else(|| table.valid_indexes().find_map(|i| covering(Some(i.id), &i.columns)))
+    }
+
+    /// Returns the prefix of the entries that have the foreign key's values.
+    pub(super) fn prefix(&self, values: &[Value]) -> Vec<Value> {
+        self.permutation.iter().map(|at| values[*at].clone()).collect()
+    }
+}
+
 /// Returns the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
 /// starts with those columns. The values may come from the other side of a foreign key.
 pub(super) async fn matching_keys(
@@ -78,17 +102,24 @@ pub(super) async fn matching_keys(
     let table = &replica.table;
     let Some(stored) = references::convert_all(values, table, columns) else { return Ok(vec![]) };
     let is_searchable = values.iter().zip(positions).all(|(v, p)| references::is_searchable(v, &table.columns[*p].ty));
-    let prefix = |index_columns: &[ColumnId]| -> Option<Vec<Value>> {
-        let first = index_columns.get(..columns.len()).filter(|_| is_searchable)?;
-        first.iter().map(|c| columns.iter().position(|x| x == c).map(|i| stored[i].clone())).collect()
+    let (index, range) = match CoveringIndex::for_columns(table, columns).filter(|_| is_searchable) {
+        Some(covering) => (covering.index, KeyRange::prefix(covering.prefix(&stored))),
+        None => (None, KeyRange::ALL),
     };
-    let (index, range) = match prefix(&table.key) {
-        Some(values) => (None, KeyRange::prefix(values)),
-        None => table
-            .valid_indexes()
-            .find_map(|i| prefix(&i.columns).map(|values| (Some(i.id), KeyRange::prefix(values))))
-            .unwrap_or((None, KeyRange::ALL)),
-    };
+    let matches = |own: &[Value]| own.iter().zip(values).all(|(a, b)| references::are_equal(a, b));
+    scan_keys(branch, replica, positions, (index, range), &matches, usize::MAX).await
+}
+
+/// Returns the primary keys of the rows in a range whose values at `positions` match. Ends once it has `limit` keys.
+pub(super) async fn scan_keys(
+    branch: &dyn Branch,
+    replica: &Replica,
+    positions: &[usize],
+    (index, range): (Option<IndexId>, KeyRange),
+    matches: &(dyn Fn(&[Value]) -> bool + Sync),
+    limit: usize,
+) -> Result<Vec<Vec<Value>>> {
+    let table = &replica.table;
     let subject = Subject::of_scan(table.id, index, range.lower != Bound::Unbounded);
     counters::add_scans(table.name.schema(), subject, 1, 0);
     let key = table.key_positions();
@@ -104,11 +135,12 @@ pub(super) async fn matching_keys(
     };
     let mut batches = branch.scan(replica, request)?;
     let mut keys = vec![];
-    while let Some(batch) = batches.try_next().await? {
+    while keys.len() < limit
+        && let Some(batch) = batches.try_next().await?
+    {
         counters::add_scans(table.name.schema(), subject, 0, batch.num_rows() as u64);
         for mut row in rows::from_batch(&batch, &types)? {
-            let rest = row.split_off(key.len());
-            if rest.iter().zip(values).all(|(a, b)| references::are_equal(a, b)) {
+            if matches(&row.split_off(key.len())) {
                 keys.push(row);
             }
         }

@@ -148,7 +148,6 @@ impl Txn {
         Writer {
             node: &self.node,
             is_read_only: self.is_read_only(),
-            options: &self.options,
             parent_cache: &self.parent_cache,
             outgoing: &self.outgoing,
             has_events: &self.has_events,

@@ -1,29 +1,22 @@
 //! The parent side of foreign keys: checks and referential actions when a referenced row is deleted, updated or moved.
 //!
-//! A transaction that writes a child row holds a key share lock on the parent row until it ends. A transaction that
-//! deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
-//! therefore either committed or written by this transaction.
-//!
-//! Child rows are searched for in both the transaction's snapshot and a new one, because the statement's snapshot may
-//! be older than the newest child. The rows found are then locked. Locking returns each row's current version, and
-//! fails with 40001 if the isolation level requires it.
-//!
 //! The order of the checks and actions decides whether a statement succeeds, so it is PostgreSQL's: the keys apply in
-//! the order of their creation, and the actions that follow from an action come after all earlier ones.
+//! the order of their creation, and the actions that follow from an action come after all earlier ones. Deleted
+//! rows are handled one at a time, unless [that order cannot matter](super::cascade_order).
 
+use super::cascade_order::is_order_irrelevant;
+use super::children::{ChildQuery, ChildSearch, Children, LostValues};
 use super::{ParentChange, Writer};
 use crate::rows::references;
 use crate::rows::{self, Describe};
-use crate::sites::route::{self, Route};
-use crate::transaction::foreign_keys::{self, ParentIndex};
+use crate::transaction::foreign_keys::ParentIndex;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{
     ColumnId, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Value,
 };
-use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, ParticipantId, Replica, RowChange};
+use atoll_ports::site::{LockMode, RowChange};
 use futures::future::BoxFuture;
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Range;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Written changes to the rows of a referenced table.
@@ -43,13 +36,18 @@ struct Reference<'a> {
 }
 
 impl Reference<'_> {
-    fn children_of(&self, parent_change: &ParentChange) -> ChildQuery<'_> {
+    fn query(&self) -> ChildQuery<'_> {
+        ChildQuery { child: self.child, columns: self.key.compared_columns(), is_co_located: self.is_co_located }
+    }
+
+    /// Returns the referenced values that a change removes from a parent row, if any.
+    fn lost_values(&self, parent_change: &ParentChange) -> Option<LostValues> {
         let Reference { parent, child, key, is_co_located } = *self;
+        let values = removed_values(parent, key, parent_change)?;
         let parent_fragment = moved_to(parent, child, parent_change).unwrap_or(parent_change.from);
         let only =
             child.constrained_fragments(&key.name).or(is_co_located.then_some(parent_fragment..parent_fragment + 1));
-        let fragments = only.unwrap_or(0..child.fragments.len());
-        ChildQuery { child, columns: key.compared_columns(), fragments, is_co_located }
+        Some(LostValues { values, from: parent_change.from, fragments: only.unwrap_or(0..child.fragments.len()) })
     }
 }
 
@@ -77,7 +75,7 @@ impl<'a> Cascades<'a> {
         let Some(children) = definitions.children(&table) else {
             return self.writer.catalog.check_children(&table, &definitions);
         };
-        let mut search = ChildSearch::for_children(self.writer, &table)?;
+        let mut search = ChildSearch::new(&self.writer.row_locks, &table);
         for child in &children.derived {
             let Some(child) = definitions.tables().get(child) else { continue };
             self.move_derived_rows(&mut search, &table, child, &changes, depth).await?;
@@ -95,9 +93,11 @@ impl<'a> Cascades<'a> {
         let mut deleted: Vec<_> =
             changes.extract_if(.., |change| change.new.is_none()).map(|c| (table.key_of(&c.old), c)).collect();
         deleted.sort_by(|(a, _), (b, _)| rows::compare_keys(a, b));
-        for (_, change) in &deleted {
+        let deleted: Vec<ParentChange> = deleted.into_iter().map(|(_, change)| change).collect();
+        let is_one_set = deleted.len() > 1 && is_order_irrelevant(&definitions, table.id);
+        for set in deleted.chunks(if is_one_set { deleted.len() } else { 1 }) {
             for reference in &references {
-                self.enforce(&mut search, reference, std::slice::from_ref(change), depth).await?;
+                self.enforce(&mut search, reference, set, depth).await?;
             }
         }
         // One row may take over the key of another, so the children of all updated rows are found before any changes.
@@ -115,38 +115,48 @@ impl<'a> Cascades<'a> {
         changes: &[ParentChange],
         depth: usize,
     ) -> Result<()> {
-        let Reference { parent, key, .. } = *reference;
-        let removed: Vec<_> =
-            changes.iter().filter_map(|change| Some((change, removed_values(parent, key, change)?))).collect();
-        let Some((first, _)) = removed.first() else { return Ok(()) };
-        let action = if first.new.is_some() { key.on_update } else { key.on_delete };
-        if action != ReferentialAction::NoAction {
-            self.cascade(search, reference, &removed, action, depth).await?;
+        let (changes, lost): (Vec<&ParentChange>, Vec<LostValues>) =
+            changes.iter().filter_map(|change| Some((change, reference.lost_values(change)?))).unzip();
+        let Some(first) = changes.first() else { return Ok(()) };
+        let is_update = first.new.is_some();
+        let action = if is_update { reference.key.on_update } else { reference.key.on_delete };
+        let deletes = action == ReferentialAction::Cascade && !is_update;
+        let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
+        let mut done = 0;
+        while action != ReferentialAction::NoAction && done < lost.len() {
+            let found = if is_update {
+                search.all(reference.query(), &lost, mode).await?
+            } else {
+                search.first(reference.query(), &lost[done..], mode).await?
+            };
+            let set = &changes[done..done + found.len()];
+            done += set.len();
+            self.cascade(reference, set, found, action, depth).await?;
         }
         // The default may be the value that was removed.
-        if matches!(action, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
-            for (change, values) in &removed {
-                self.check_unreferenced(search, reference, change, values).await?;
+        let mut checked = 0;
+        while matches!(action, ReferentialAction::NoAction | ReferentialAction::SetDefault) && checked < lost.len() {
+            for children in search.first(reference.query(), &lost[checked..], LockMode::Shared).await? {
+                if !children.is_empty() {
+                    self.report_referenced(reference, changes[checked], &lost[checked].values).await?;
+                }
+                checked += 1;
             }
         }
         Ok(())
     }
 
-    async fn check_unreferenced(
+    /// Reports that removed values are still referenced, unless another parent row may take their place.
+    async fn report_referenced(
         &self,
-        search: &mut ChildSearch<'_>,
         reference: &Reference<'_>,
         parent_change: &ParentChange,
         values: &[Value],
     ) -> Result<()> {
         let Reference { parent: table, child, key, is_co_located } = *reference;
-        let children = reference.children_of(parent_change);
-        let child_rows = search.rows(table, children, values, parent_change.from, LockMode::Shared).await?;
         let restricts =
             if parent_change.new.is_some() { key.options.restricts_update } else { key.options.restricts_delete };
-        if child_rows.is_empty()
-            || (!restricts && self.has_replacement_parent(table, key, parent_change, values, is_co_located).await?)
-        {
+        if !restricts && self.has_replacement_parent(table, key, parent_change, values, is_co_located).await? {
             return Ok(());
         }
         let error = Error::new(
@@ -190,13 +200,23 @@ impl<'a> Cascades<'a> {
     ) -> Result<()> {
         let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Ok(()) };
         let Some(position) = table.position(parent_column) else { return Ok(()) };
-        let mut moved = vec![];
+        let mut targets = vec![];
+        let mut lost = vec![];
         for parent_change in parent_changes {
             let Some(to) = moved_to(table, child, parent_change) else { continue };
-            let fragments = parent_change.from..parent_change.from + 1;
-            let children = ChildQuery { child, columns: &[column], fragments, is_co_located: true };
-            let value = std::slice::from_ref(&parent_change.old[position]);
-            for (from, row) in search.rows(table, children, value, parent_change.from, LockMode::Exclusive).await? {
+            let from = parent_change.from;
+            targets.push(to);
+            lost.push(LostValues {
+                values: vec![parent_change.old[position].clone()],
+                from,
+                fragments: from..from + 1,
+            });
+        }
+        let columns = [column];
+        let query = ChildQuery { child, columns: &columns, is_co_located: true };
+        let mut moved = vec![];
+        for (children, to) in search.all(query, &lost, LockMode::Exclusive).await?.into_iter().zip(targets) {
+            for (from, row) in children {
                 let change = RowChange::Update { old: row.clone(), new: row };
                 moved.push(PlacedChange { change, from: Some(from), to: Some(to) });
             }
@@ -204,23 +224,21 @@ impl<'a> Cascades<'a> {
         self.write(child, moved, depth).await
     }
 
-    /// Deletes or updates the children of parent rows, each of which comes with the values that it has lost.
+    /// Deletes or updates the locked children of parent rows.
     async fn cascade(
         &mut self,
-        search: &mut ChildSearch<'_>,
         reference: &Reference<'_>,
-        removed: &[(&ParentChange, Vec<Value>)],
+        parent_changes: &[&ParentChange],
+        found: Vec<Children>,
         action: ReferentialAction,
         depth: usize,
     ) -> Result<()> {
         let Reference { parent: table, child, key, .. } = *reference;
-        let is_update = removed.iter().any(|(change, _)| change.new.is_some());
+        let is_update = parent_changes.iter().any(|change| change.new.is_some());
         let deletes = action == ReferentialAction::Cascade && !is_update;
-        let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         let mut child_rows = vec![];
-        for (change, values) in removed {
-            let found = search.rows(table, reference.children_of(change), values, change.from, mode).await?;
-            child_rows.extend(found.into_iter().map(|row| (*change, row)));
+        for (change, children) in parent_changes.iter().zip(found) {
+            child_rows.extend(children.into_iter().map(|row| (*change, row)));
         }
         let listed = &key.options.delete_columns;
         let is_set = |number: &usize| is_update || listed.is_empty() || listed.contains(number);
@@ -359,102 +377,6 @@ fn removed_values(table: &Table, key: &ForeignKey, parent_change: &ParentChange)
     Some(values_of(table, key.compared_parent_columns(), &parent_change.old))
 }
 
-/// Appends those of `further` that `keys` lacks. A parent row can have very many children.
-fn add_missing_keys(keys: &mut Vec<Vec<Value>>, mut further: Vec<Vec<Value>>) {
-    if *keys == further {
-        return;
-    }
-    let mut known: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
-    known.sort_by(|a, b| rows::compare_keys(a, b));
-    further.retain(|key| {
-        let first = known.partition_point(|own| rows::compare_keys(own, key).is_lt());
-        let mut equal = known[first..].iter().take_while(|own| rows::compare_keys(own, key).is_eq());
-        !equal.any(|own| *own == key.as_slice() || rows::same_values(own, key))
-    });
-    keys.append(&mut further);
-}
-
 fn values_of(table: &Table, columns: &[ColumnId], row: &Row) -> Vec<Value> {
     columns.iter().filter_map(|column| Some(row[table.position(*column)?].clone())).collect()
-}
-
-/// The columns and fragments in which to search for child rows.
-struct ChildQuery<'a> {
-    child: &'a Arc<Table>,
-    columns: &'a [ColumnId],
-    fragments: Range<usize>,
-    /// True if the children are co-located with the parent row.
-    is_co_located: bool,
-}
-
-/// Finds and locks child rows.
-struct ChildSearch<'a> {
-    writer: &'a Writer<'a>,
-    /// The participants that store the parent table.
-    parents: Vec<ParticipantId>,
-}
-
-impl<'a> ChildSearch<'a> {
-    fn for_children(writer: &'a Writer<'a>, parent: &Table) -> Result<Self> {
-        let sites = (0..parent.fragments.len())
-            .filter_map(|fragment_index| Route::for_fragment(parent, fragment_index)?.locks.first());
-        let participants = sites.map(|site| writer.node.sites.participant(*site)).collect::<Result<BTreeSet<_>>>()?;
-        Ok(ChildSearch { writer, parents: participants.into_iter().collect() })
-    }
-
-    /// Returns and locks the child rows with the given values, each with its fragment. `fragment_index` is the parent
-    /// row's former fragment.
-    async fn rows(
-        &mut self,
-        parent: &Arc<Table>,
-        ChildQuery { child, columns, fragments, is_co_located }: ChildQuery<'_>,
-        values: &[Value],
-        fragment_index: usize,
-        mode: LockMode,
-    ) -> Result<Vec<(usize, Row)>> {
-        let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
-        // Determine the participants at which a transaction that wrote a child row may have locked the parent row. The
-        // parent row may have moved since.
-        let lock_participants = if is_co_located {
-            vec![self.writer.node.sites.participant(route::first_replica(parent, fragment_index)?.site)?]
-        } else {
-            self.parents.clone()
-        };
-        let mut child_rows = vec![];
-        for fragment_index in fragments {
-            let replica = route::first_replica(child, fragment_index)?;
-            let txn_branch = self.writer.branches.branch_at(replica.site).await?;
-            let mut keys = foreign_keys::matching_keys(&*txn_branch, &replica, &positions, columns, values).await?;
-            // Release this branch before waiting for any lock, because it uses its own connection.
-            let latest_branch = self.open_latest(&lock_participants, &replica).await?;
-            let latest = foreign_keys::matching_keys(&*latest_branch, &replica, &positions, columns, values).await?;
-            add_missing_keys(&mut keys, latest);
-            drop(latest_branch);
-            if keys.is_empty() {
-                continue;
-            }
-            let locked = self.writer.row_locks.lock_rows(child, fragment_index, &keys, mode, LockWait::Wait).await?;
-            let still_matches =
-                |row: &Row| positions.iter().zip(values).all(|(p, v)| references::are_equal(&row[*p], v));
-            child_rows.extend(
-                locked.into_iter().filter_map(|l| l.row).filter(still_matches).map(|row| (fragment_index, row)),
-            );
-        }
-        Ok(child_rows)
-    }
-
-    /// Opens a branch that sees the latest commits. First waits for transactions that have committed at the parent
-    /// row's participant, releasing their lock on it, but have not yet committed at the child's participant.
-    async fn open_latest(&self, lock_participants: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
-        let site = self.writer.node.sites.get(replica.site)?.site;
-        let participant = site.participant();
-        let others = lock_participants.iter().copied().filter(|lock_participants| *lock_participants != participant);
-        let participants: Vec<ParticipantId> = others.chain([participant]).collect();
-        if participants.len() > 1 {
-            self.writer.node.coordinator.wait_for_partial_commits(participants).await?;
-        }
-        let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.writer.options };
-        // Open a new branch for each search, because a lock wait may have occurred since the last one.
-        site.begin(options).await
-    }
 }

@@ -6,6 +6,8 @@
 pub(super) mod backfill;
 mod batches;
 mod cascade;
+mod cascade_order;
+mod children;
 mod entries;
 pub(super) mod event_buffer;
 mod in_phase;
@@ -30,7 +32,7 @@ use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Va
 use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
 use atoll_ports::counters::{Event, Subject, TransactionCounters};
 use atoll_ports::query::SiteExpr;
-use atoll_ports::site::{BranchOptions, RowChange};
+use atoll_ports::site::RowChange;
 use atoll_ports::work::join_all;
 use backfill::BackfillWriter;
 use batches::{Batches, by_fragment, non_empty_batches, takes_new_locks};
@@ -68,7 +70,6 @@ fn count_changes<'a>(changes: impl IntoIterator<Item = &'a RowChange>) -> [(Even
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) is_read_only: bool,
-    pub(super) options: &'a BranchOptions,
     pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,

@@ -1,0 +1,325 @@
+//! Finds and locks the rows that reference a set of changed parent rows.
+//!
+//! A transaction that writes a child row holds a key share lock on the parent row until it ends. A transaction that
+//! deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
+//! therefore either committed or written by this transaction.
+//!
+//! Child rows are searched for in both the transaction's snapshot and a new one, because the statement's snapshot may
+//! be older than the newest child. The rows found are then locked. Locking returns each row's current version, and
+//! fails with 40001 if the isolation level requires it.
+
+use crate::rows::{self, Key, references};
+use crate::sites::route::{self, Route};
+use crate::transaction::foreign_keys::{self, CoveringIndex};
+use crate::transaction::phase::Phase;
+use crate::transaction::row_locks::RowLocker;
+use atoll_model::{ColumnId, Result, Row, SiteId, SqlType, Table, Value, hash_values};
+use atoll_ports::cluster::{FragmentKeys, TableLock};
+use atoll_ports::counters::{self, Subject};
+use atoll_ports::join::try_join_all;
+use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, LockMode, ParticipantId, Replica, StepAction};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The maximum number of parents whose children are found together.
+const MAX_SET_PARENTS: usize = 1024;
+
+/// The number of children at which a set of parents is divided.
+const MAX_SET_ROWS: usize = 16 << 10;
+
+/// The columns in which to search for child rows.
+#[derive(Clone, Copy)]
+pub(super) struct ChildQuery<'a> {
+    pub(super) child: &'a Arc<Table>,
+    pub(super) columns: &'a [ColumnId],
+    /// True if the children are co-located with their parent rows.
+    pub(super) is_co_located: bool,
+}
+
+/// The referenced values that a parent row has lost.
+pub(super) struct LostValues {
+    pub(super) values: Vec<Value>,
+    /// The parent row's former fragment.
+    pub(super) from: usize,
+    /// The fragments that can have its children.
+    pub(super) fragments: Range<usize>,
+}
+
+/// The children of one parent, each with its fragment.
+pub(super) type Children = Vec<(usize, Row)>;
+
+/// Parents whose children are found together.
+struct ParentSet<'a> {
+    query: ChildQuery<'a>,
+    parents: &'a [LostValues],
+    /// The positions of the query's columns.
+    positions: Vec<usize>,
+    /// The values of each parent as the child stores them, unless no child can have them.
+    stored: Vec<Option<Vec<Value>>>,
+    /// The parents by the hash of those values.
+    by_hash: HashMap<u64, Vec<usize>>,
+    /// The parents whose children each fragment can have.
+    by_fragment: BTreeMap<usize, Vec<usize>>,
+    /// True if an index finds all children.
+    is_searchable: bool,
+}
+
+impl<'a> ParentSet<'a> {
+    /// Returns a set of the first parents. It has only one if the children's values need not hash alike.
+    fn new(query: ChildQuery<'a>, parents: &'a [LostValues]) -> Self {
+        let ChildQuery { child, columns, .. } = query;
+        let positions: Vec<usize> = columns.iter().filter_map(|column| child.position(*column)).collect();
+        let holds = |parent: &LostValues, test: fn(&Value, &SqlType) -> bool| {
+            parent.values.iter().zip(&positions).all(|(value, position)| test(value, &child.columns[*position].ty))
+        };
+        let is_searchable = holds(&parents[0], references::is_searchable);
+        let hashed = parents.iter().take_while(|parent| holds(parent, has_one_hash)).count();
+        let parents = &parents[..hashed.max(1)];
+        let stored: Vec<_> = parents.iter().map(|own| references::convert_all(&own.values, child, columns)).collect();
+        let mut by_hash: HashMap<u64, Vec<usize>> = HashMap::new();
+        let mut by_fragment: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for (number, values) in stored.iter().enumerate() {
+            let Some(values) = values else { continue };
+            by_hash.entry(hash_values(&values.iter().collect::<Vec<_>>())).or_default().push(number);
+            parents[number].fragments.clone().for_each(|own| by_fragment.entry(own).or_default().push(number));
+        }
+        ParentSet { query, parents, positions, stored, by_hash, by_fragment, is_searchable }
+    }
+
+    /// Returns the parent that a row of a fragment references, given the row's values in the query's columns.
+    fn parent_of(&self, fragment: usize, values: &[&Value]) -> Option<usize> {
+        let candidates: &[usize] =
+            if self.parents.len() == 1 { &[0] } else { self.by_hash.get(&hash_values(values))? };
+        candidates.iter().copied().find(|number| {
+            let parent = &self.parents[*number];
+            parent.fragments.contains(&fragment)
+                && values.iter().zip(&parent.values).all(|(own, other)| references::are_equal(own, other))
+        })
+    }
+}
+
+/// Returns true if all values of type `ty` that equal `value` have one hash, and an index finds them all.
+fn has_one_hash(value: &Value, ty: &SqlType) -> bool {
+    references::is_searchable(value, ty) && (matches!(ty, SqlType::Exact(_)) || !matches!(value, Value::Exact(_)))
+}
+
+/// The snapshot in which a search reads.
+#[derive(Clone, Copy)]
+enum Snapshot {
+    Own,
+    Latest,
+}
+
+/// Finds and locks the children of a table's rows.
+pub(super) struct ChildSearch<'a> {
+    row_locks: &'a RowLocker<'a>,
+    parent: &'a Arc<Table>,
+    /// The number of parents in the next set.
+    set_size: usize,
+}
+
+impl<'a> ChildSearch<'a> {
+    pub(super) fn new(row_locks: &'a RowLocker<'a>, parent: &'a Arc<Table>) -> Self {
+        ChildSearch { row_locks, parent, set_size: MAX_SET_PARENTS }
+    }
+
+    /// Returns and locks the children of all parents.
+    pub(super) async fn all(
+        &mut self,
+        query: ChildQuery<'_>,
+        parents: &[LostValues],
+        mode: LockMode,
+    ) -> Result<Vec<Children>> {
+        let mut all = Vec::with_capacity(parents.len());
+        while all.len() < parents.len() {
+            let found = self.first(query, &parents[all.len()..], mode).await?;
+            all.extend(found);
+        }
+        Ok(all)
+    }
+
+    /// Returns and locks the children of the first parents, and at least those of one. `parents` must not be empty.
+    pub(super) async fn first(
+        &mut self,
+        query: ChildQuery<'_>,
+        parents: &[LostValues],
+        mode: LockMode,
+    ) -> Result<Vec<Children>> {
+        loop {
+            let set = ParentSet::new(query, &parents[..parents.len().min(self.set_size)]);
+            if let Some(keys) = self.keys(&set).await? {
+                return self.lock(&set, &keys, mode).await;
+            }
+            self.set_size = (set.parents.len() / 8).max(1);
+        }
+    }
+
+    async fn lock(&self, set: &ParentSet<'_>, keys: &[FragmentKeys], mode: LockMode) -> Result<Vec<Children>> {
+        let mut locked = self.row_locks.lock_in_fragments(set.query.child, keys, mode).await?.into_iter();
+        let mut children = vec![vec![]; set.parents.len()];
+        for (fragment, keys) in keys {
+            for row in locked.by_ref().take(keys.len()).filter_map(|locked| locked.row) {
+                let values: Vec<&Value> = set.positions.iter().map(|position| &row[*position]).collect();
+                if let Some(parent) = set.parent_of(*fragment, &values) {
+                    children[parent].push((*fragment, row));
+                }
+            }
+        }
+        Ok(children)
+    }
+
+    /// Returns the keys of the children, or `None` if several parents have too many.
+    async fn keys(&self, set: &ParentSet<'_>) -> Result<Option<Vec<FragmentKeys>>> {
+        let mut keys = vec![vec![]; set.by_fragment.len()];
+        if self.needs_own_snapshot(set.query.child) {
+            let Some(own) = self.keys_in(set, Snapshot::Own).await? else { return Ok(None) };
+            keys = own;
+        }
+        let Some(latest) = self.keys_in(set, Snapshot::Latest).await? else { return Ok(None) };
+        keys.iter_mut().zip(latest).for_each(|(keys, latest)| add_missing_keys(keys, latest));
+        Ok(Some(set.by_fragment.keys().copied().zip(keys).filter(|(_, keys)| !keys.is_empty()).collect()))
+    }
+
+    /// Returns false if only the latest commits matter, because the transaction has not written to the table.
+    fn needs_own_snapshot(&self, child: &Table) -> bool {
+        let branches = &self.row_locks.branches;
+        branches.options.isolation != Isolation::ReadCommitted
+            || branches.branch_set.guest().is_some()
+            || branches.lock_set.holds(child.id, TableLock::Write)
+    }
+
+    /// Returns the keys in each fragment of the set. It releases the branches that it opens, because each may use a
+    /// connection of its own, which must not be held during a lock wait.
+    async fn keys_in(&self, set: &ParentSet<'_>, snapshot: Snapshot) -> Result<Option<Vec<Vec<Key>>>> {
+        let ChildQuery { child, columns, .. } = set.query;
+        let is_single = set.parents.len() == 1;
+        if let Some(covering) = CoveringIndex::for_columns(child, columns).filter(|_| set.is_searchable) {
+            let keys = self.look_up(set, &covering, snapshot).await?;
+            if keys.is_some() || !is_single {
+                return Ok(keys);
+            }
+        }
+        let mut keys = Vec::with_capacity(set.by_fragment.len());
+        let mut remaining = MAX_SET_ROWS;
+        for fragment in set.by_fragment.keys() {
+            let replica = route::first_replica(child, *fragment)?;
+            let branch = self.branch(set, replica.site, snapshot).await?;
+            let found = scan(&*branch, &replica, set, *fragment, remaining).await?;
+            remaining = remaining.saturating_sub(found.len());
+            if remaining == 0 && !is_single {
+                return Ok(None);
+            }
+            keys.push(found);
+        }
+        Ok(Some(keys))
+    }
+
+    /// Searches an index in one phase. Returns `None` if there are too many children for that.
+    async fn look_up(
+        &self,
+        set: &ParentSet<'_>,
+        covering: &CoveringIndex,
+        snapshot: Snapshot,
+    ) -> Result<Option<Vec<Vec<Key>>>> {
+        let child = set.query.child;
+        let mut columns = child.key_positions();
+        let key_length = columns.len();
+        columns.extend(&set.positions);
+        // Most fragments have about their share of the children. One that has far more divides the set.
+        let limit = (4 * MAX_SET_ROWS / set.by_fragment.len().max(1)).clamp(MAX_SET_PARENTS, MAX_SET_ROWS);
+        let mut phase = Phase::new(&self.row_locks.branches);
+        for (fragment, parents) in &set.by_fragment {
+            let values = parents.iter().filter_map(|number| set.stored[*number].as_deref());
+            let prefixes = values.map(|values| covering.prefix(values)).collect();
+            let action = StepAction::Scan { index: covering.index, prefixes, columns: columns.clone(), limit };
+            phase.add(route::first_replica(child, *fragment)?, action)?;
+        }
+        let mut opening = vec![];
+        for site in phase.sites() {
+            opening.push(self.branch(set, site, snapshot));
+        }
+        let opened = try_join_all(opening).await?;
+        let results = phase.run_in(&opened).await?;
+        let subject = Subject::of_scan(child.id, covering.index, true);
+        let mut keys = Vec::with_capacity(results.len());
+        for ((fragment, parents), result) in set.by_fragment.iter().zip(results) {
+            let mut found = result.into_scanned()?;
+            if found.len() >= limit {
+                return Ok(None);
+            }
+            counters::add_scans(child.name.schema(), subject, parents.len() as u64, found.len() as u64);
+            found.retain(|row| set.parent_of(*fragment, &row[key_length..].iter().collect::<Vec<_>>()).is_some());
+            found.iter_mut().for_each(|row| row.truncate(key_length));
+            keys.push(found);
+        }
+        Ok(Some(keys))
+    }
+
+    async fn branch(&self, set: &ParentSet<'_>, site: SiteId, snapshot: Snapshot) -> Result<Arc<dyn Branch>> {
+        match snapshot {
+            Snapshot::Own => self.row_locks.branches.branch_at(site).await,
+            Snapshot::Latest => self.open_latest(set, site).await,
+        }
+    }
+
+    /// Opens a branch that sees the latest commits. First waits for transactions that have committed at a parent
+    /// row's participant, releasing their lock on it, but have not yet committed at the child's participant.
+    async fn open_latest(&self, set: &ParentSet<'_>, site: SiteId) -> Result<Arc<dyn Branch>> {
+        let site = self.row_locks.node.sites.get(site)?.site;
+        let mut participants = self.lock_participants(set)?;
+        participants.retain(|other| *other != site.participant());
+        if !participants.is_empty() {
+            participants.push(site.participant());
+            self.row_locks.node.coordinator.wait_for_partial_commits(participants).await?;
+        }
+        let options =
+            BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.row_locks.branches.options };
+        // Open a new branch for each search, because a lock wait may have occurred since the last one.
+        site.begin(options).await
+    }
+
+    /// Returns the participants at which a transaction that wrote a child row may have locked the parent row. The
+    /// parent row may have moved since.
+    fn lock_participants(&self, set: &ParentSet<'_>) -> Result<Vec<ParticipantId>> {
+        let fragments: BTreeSet<usize> = if set.query.is_co_located {
+            set.parents.iter().map(|parent| parent.from).collect()
+        } else {
+            (0..self.parent.fragments.len()).collect()
+        };
+        let sites = fragments.into_iter().filter_map(|own| Route::for_fragment(self.parent, own)?.locks.first());
+        let participants = sites.map(|site| self.row_locks.node.sites.participant(*site));
+        Ok(participants.collect::<Result<BTreeSet<_>>>()?.into_iter().collect())
+    }
+}
+
+/// Returns the keys of the children in one fragment. One scan serves all parents, and ends after about `limit` keys
+/// unless there is only one.
+async fn scan(
+    branch: &dyn Branch,
+    replica: &Replica,
+    set: &ParentSet<'_>,
+    fragment: usize,
+    limit: usize,
+) -> Result<Vec<Key>> {
+    if let [parent] = set.parents {
+        return foreign_keys::matching_keys(branch, replica, &set.positions, set.query.columns, &parent.values).await;
+    }
+    let matches = |values: &[Value]| set.parent_of(fragment, &values.iter().collect::<Vec<_>>()).is_some();
+    foreign_keys::scan_keys(branch, replica, &set.positions, (None, KeyRange::ALL), &matches, limit).await
+}
+
+/// Appends those of `further` that `keys` lacks. A parent row can have very many children.
+fn add_missing_keys(keys: &mut Vec<Key>, mut further: Vec<Key>) {
+    if *keys == further {
+        return;
+    }
+    let mut known: Vec<&[Value]> = keys.iter().map(Vec::as_slice).collect();
+    known.sort_by(|a, b| rows::compare_keys(a, b));
+    further.retain(|key| {
+        let first = known.partition_point(|own| rows::compare_keys(own, key).is_lt());
+        let mut equal = known[first..].iter().take_while(|own| rows::compare_keys(own, key).is_eq());
+        !equal.any(|own| *own == key.as_slice() || rows::same_values(own, key))
+    });
+    keys.append(&mut further);
+}
