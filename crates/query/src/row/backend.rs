@@ -386,6 +386,19 @@ impl Backend for TransactionBackend<'_> {
         conflicts.find(self.plan, self.cx, self.plan.table(table)?, key, row).await
     }
 
+    fn batches_conflicts(&mut self, table: &algebra::Table) -> bool {
+        let (Some(conflicts), Ok(stored)) = (&mut self.conflicts, self.plan.table(table)) else { return false };
+        self.plan.write_timing != WriteTiming::AfterEachRow && conflicts.is_remote(&stored.table, &*self.cx.cluster)
+    }
+
+    async fn announce_conflicts(&mut self, table: &algebra::Table, keys: &[usize], rows: &[Vec<Datum>]) -> Result<()> {
+        // Once nested statements have needed the buffered rows, each lookup first writes them.
+        let has_flushed = self.frame.as_ref().is_some_and(|frame| frame.has_flushed());
+        let Some(conflicts) = self.conflicts.as_mut().filter(|_| !has_flushed) else { return Ok(()) };
+        let keys: Vec<&UniqueKey> = keys.iter().map(|key| &table.unique_keys[*key]).collect();
+        conflicts.prefetch(self.plan, self.cx, self.plan.table(table)?, &keys, rows).await
+    }
+
     fn normalize(&self, table: &algebra::Table, values: &mut [Datum]) -> Result<()> {
         let stored = self.plan.table(table)?;
         if let Some(version) = values.last_mut().filter(|_| table.has_row_version()) {

@@ -8,10 +8,11 @@
 use super::computed::{self, Computer};
 use super::context::RunContext;
 use super::plan::RowPlan;
+use super::prefetched::Prefetched;
 use super::stored_table::StoredTable;
 use crate::{datums, row_id};
-use atoll_model::{Exclusion, Index, Result, Row, Table, Value, hash_values};
-use atoll_ports::cluster::Transaction;
+use atoll_model::{Exclusion, Index, IndexId, RelationId, Result, Row, Table, Value, hash_values};
+use atoll_ports::cluster::{Cluster, Transaction, UniqueLookup};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, UniqueKey};
 use atoll_sql::eval::{RowId, StoredRow};
@@ -26,6 +27,8 @@ enum Conflict {
     Buffered(RowId),
     /// The position of the fragment, and the row.
     Stored((usize, Row)),
+    /// The same for a row that has its [row lock](Conflicts::row_lock).
+    Locked((usize, Row)),
 }
 
 #[derive(Default)]
@@ -42,6 +45,9 @@ pub(super) struct Conflicts {
     replaced: HashSet<(u32, RowId)>,
     /// The stored row that the last lookup found and locked.
     found: Option<(RowId, Row)>,
+    prefetched: Prefetched,
+    /// The last table for which [`Conflicts::is_remote`] was called, and the result.
+    remote: Option<(RelationId, bool)>,
 }
 
 impl Conflicts {
@@ -66,6 +72,60 @@ impl Conflicts {
         self.found.take().filter(|(found, _)| found == id).map(|(_, row)| row)
     }
 
+    /// Returns true if a lookup in a table can need a request to another node.
+    pub(super) fn is_remote(&mut self, table: &Table, cluster: &dyn Cluster) -> bool {
+        if self.remote.is_none_or(|(id, _)| id != table.id) {
+            let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+            let is_remote = cluster.term() != 0 && sites.any(|site| cluster.sites().supports_query_pushdown(*site));
+            self.remote = Some((table.id, is_remote));
+        }
+        self.remote == Some((table.id, true))
+    }
+
+    /// Makes the lookups of [`Conflicts::find`] for several rows and keys together, if that saves round trips.
+    pub(super) async fn prefetch(
+        &mut self,
+        plan: &RowPlan,
+        cx: &RunContext,
+        stored: &StoredTable,
+        keys: &[&UniqueKey],
+        rows: &[Vec<Datum>],
+    ) -> Result<()> {
+        let table = &stored.table;
+        self.prefetched.revalidate(cx.nesting.writes());
+        if rows.len() > 1 {
+            self.prefetched.clear();
+        }
+        let mut lookups: Vec<UniqueLookup> = Vec::new();
+        let mut row_lock = None;
+        for key in keys {
+            let index = table.indexes.iter().find(|index| index.name == key.name);
+            let id = index.map(|index| index.id);
+            row_lock = row_lock.or(self.row_lock(&*cx.txn, index));
+            // A row whose values cannot be computed fails in its turn.
+            for values in lookup_values(plan, cx, stored, key, index, rows).await.unwrap_or_default() {
+                if self.prefetched.get(table.id, id, &values).is_none() {
+                    lookups.push((id, values));
+                }
+            }
+        }
+        if !lookups.is_empty()
+            && let Some(found) = cx.txn.try_find_unique(table, &lookups, row_lock).await?
+        {
+            lookups.into_iter().zip(found).for_each(|(lookup, found)| self.prefetched.insert(table.id, lookup, found));
+        }
+        Ok(())
+    }
+
+    /// Returns the lock that a conflicting row needs besides that of its unique values.
+    ///
+    /// The lock on the value of an index keeps the row in its place, but does not protect its other columns. Above
+    /// READ COMMITTED, the row lock also rejects a version that the snapshot does not see.
+    fn row_lock(&self, txn: &dyn Transaction, index: Option<&Index>) -> Option<LockMode> {
+        let is_needed = (self.updates && index.is_some()) || txn.options().isolation != Isolation::ReadCommitted;
+        is_needed.then_some(if self.updates { LockMode::NoKeyExclusive } else { LockMode::KeyShared })
+    }
+
     /// Returns the latest row that conflicts with `row` under `key`.
     pub(super) async fn find(
         &mut self,
@@ -78,21 +138,20 @@ impl Conflicts {
         let table = &stored.table;
         let txn = &*cx.txn;
         let index = table.indexes.iter().find(|index| index.name == key.name);
+        self.prefetched.revalidate(cx.nesting.writes());
         let conflict = match index.filter(|index| !index.hidden.is_empty()) {
             Some(index) => Box::pin(self.find_computed(plan, cx, stored, index, row)).await?,
             None => self.find_plain(txn, stored, key, index, row).await?,
         };
-        let (position, mut found) = match conflict {
+        let ((position, mut found), row_lock) = match conflict {
             None => return Ok(None),
             // The evaluator skips or rejects a row that it has written, so it needs no values.
             Some(Conflict::Buffered(id)) => return Ok(Some(StoredRow { id: Some(id), values: Vec::new() })),
-            Some(Conflict::Stored(found)) => found,
+            Some(Conflict::Stored(found)) => (found, self.row_lock(txn, index)),
+            Some(Conflict::Locked(found)) => (found, None),
         };
         let keys = [table.key_of(&found)];
-        // The lock on the value of an index keeps the row in its place, but does not protect its other columns.
-        // Above READ COMMITTED, the row lock also rejects a version that the snapshot does not see.
-        if (self.updates && index.is_some()) || txn.options().isolation != Isolation::ReadCommitted {
-            let mode = if self.updates { LockMode::NoKeyExclusive } else { LockMode::KeyShared };
+        if let Some(mode) = row_lock {
             let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
             let Some(latest) = locked.pop().and_then(|locked| locked.row) else { return Ok(None) };
             found = latest;
@@ -118,9 +177,20 @@ impl Conflicts {
         if let Some(id) = self.written.get(&(stored.table.id.0, value)) {
             return Ok(Some(Conflict::Buffered(id.clone())));
         }
-        let values = key.columns.iter().map(|at| datums::to_stored(&row[*at], &stored.column(*at).ty));
-        let values = values.collect::<Result<Vec<_>>>()?;
-        Ok(txn.find_unique(&stored.table, index.map(|index| index.id), &values).await?.map(Conflict::Stored))
+        self.find_stored(txn, &stored.table, index.map(|index| index.id), &stored_values(stored, key, row)?).await
+    }
+
+    async fn find_stored(
+        &self,
+        txn: &dyn Transaction,
+        table: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+    ) -> Result<Option<Conflict>> {
+        match self.prefetched.get(table.id, index, values) {
+            Some(found) => Ok(found.clone().map(Conflict::Locked)),
+            None => Ok(txn.find_unique(table, index, values).await?.map(Conflict::Stored)),
+        }
     }
 
     async fn find_computed(
@@ -154,12 +224,38 @@ impl Conflicts {
         if let Some((id, _)) = buffered.and_then(|rows| rows.iter().find(|(_, other)| conflicts(other))) {
             return Ok(Some(Conflict::Buffered(id.clone())));
         }
-        let found = match &exclusion {
-            Some(exclusion) => cx.txn.find_excluding(table, exclusion, &row).await?,
-            None => cx.txn.find_unique(table, Some(index.id), &values).await?,
-        };
-        Ok(found.map(Conflict::Stored))
+        match &exclusion {
+            Some(exclusion) => Ok(cx.txn.find_excluding(table, exclusion, &row).await?.map(Conflict::Stored)),
+            None => self.find_stored(&*cx.txn, table, Some(index.id), &values).await,
+        }
     }
+}
+
+/// Returns the values that [`Conflicts::find`] looks up in a unique index, for each row that can conflict.
+async fn lookup_values(
+    plan: &RowPlan,
+    cx: &RunContext,
+    stored: &StoredTable,
+    key: &UniqueKey,
+    index: Option<&Index>,
+    rows: &[Vec<Datum>],
+) -> Result<Vec<Vec<Value>>> {
+    let table = &stored.table;
+    let Some(index) = index.filter(|index| !index.hidden.is_empty()) else {
+        let has_values =
+            |row: &&Vec<Datum>| key.columns.iter().all(|at| row.get(*at).is_some_and(|own| !own.is_null()));
+        return rows.iter().filter(has_values).map(|row| stored_values(stored, key, row)).collect();
+    };
+    if Exclusion::of(table, index).is_some() {
+        return Ok(Vec::new());
+    }
+    let mut rows = rows.iter().map(|row| stored.to_row(row)).collect::<Result<Vec<_>>>()?;
+    Computer::new(plan, cx, table)?.fill(std::slice::from_ref(index), &mut rows).await?;
+    Ok(rows.iter().filter_map(|row| equal_values(table, index, row)).collect())
+}
+
+fn stored_values(stored: &StoredTable, key: &UniqueKey, row: &[Datum]) -> Result<Vec<Value>> {
+    key.columns.iter().map(|at| datums::to_stored(&row[*at], &stored.column(*at).ty)).collect()
 }
 
 /// Returns the values that a conflicting row has too, or `None` if no row can conflict.

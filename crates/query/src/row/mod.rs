@@ -51,6 +51,7 @@ mod planning;
 mod point;
 mod point_formula;
 mod point_plan;
+mod prefetched;
 mod program;
 mod query;
 mod reach;

@@ -310,6 +310,17 @@ pub trait Backend: Send {
     /// Returns the current row that equals `values` in the columns of `key`, including rows that this statement wrote.
     async fn find_conflict(&mut self, table: &Table, key: &UniqueKey, values: &[Datum]) -> Result<Option<StoredRow>>;
 
+    /// Returns true if [`Backend::announce_conflicts`] should be called.
+    fn batches_conflicts(&mut self, _table: &Table) -> bool {
+        false
+    }
+
+    /// Announces rows for which [`Backend::find_conflict`] is likely to be called, with each of the unique keys at
+    /// these indexes into [`Table::unique_keys`].
+    async fn announce_conflicts(&mut self, _table: &Table, _keys: &[usize], _rows: &[Vec<Datum>]) -> Result<()> {
+        Ok(())
+    }
+
     /// Converts a new row to the form in which the table stores it. Constraints and RETURNING see the result.
     fn normalize(&self, _table: &Table, _values: &mut [Datum]) -> Result<()> {
         Ok(())

@@ -51,6 +51,7 @@ mod spool;
 mod subquery;
 mod subscript;
 mod temporary_index;
+mod upsert;
 mod values;
 mod window;
 

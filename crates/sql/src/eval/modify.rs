@@ -182,6 +182,9 @@ async fn insert<'a>(
     let row = complete(m, modify, row, None).await?;
     if let Some(OnConflict { keys, update }) = on_conflict {
         m.set_row(modify.xmax.as_slice(), &[Datum::Oid(0)]);
+        if m.backend.batches_conflicts(table) {
+            m.backend.announce_conflicts(table, keys, std::slice::from_ref(&row)).await?;
+        }
         for key in keys {
             match (m.backend.find_conflict(table, &table.unique_keys[*key], &row).await?, update) {
                 (Some(stored), Some(update)) => return resolve_conflict(m, modify, update, stored, &row).await,

@@ -9,7 +9,7 @@ use super::matcher::{Matcher, Rule};
 use super::spool::{self, Spool};
 use super::{
     aggregate, identities, join, limit, measure, modify, plain_aggregate, read_ahead, scan, sets, sort, sorted_groups,
-    sorted_join, source, window,
+    sorted_join, source, upsert, window,
 };
 use crate::algebra::{ColumnId, CommonTable, Expr, Order, Relation};
 use crate::stack::Growing;
@@ -122,6 +122,7 @@ pub(super) fn open_unmeasured<'a, 'm>(
         Relation::Modify(input, operator) => opening(async move {
             let rows = open(m, input, Hints::default()).await?;
             let rows = modify::locking(m, rows, input, operator).await?;
+            let rows = upsert::announcing(m, rows, input, operator);
             Ok(identities::reserving(m, rows, input, operator).then(Step::Modify(operator)))
         }),
     }
