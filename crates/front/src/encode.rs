@@ -18,6 +18,14 @@ pub(crate) enum Format {
     Binary,
 }
 
+/// Returns true if every value of a column can be written in a format.
+pub(crate) fn cannot_fail(column: &ResultColumn, format: Format) -> bool {
+    use SqlType::{Bool, Bytea, Char, Date, Float4, Float8, Int2, Int4, Int8, Json, Jsonb, Text, Uuid, Varchar};
+    let is_simple = matches!(column.ty, Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Bytea | Uuid | Json | Jsonb)
+        || matches!(column.ty, Text | Varchar(_) | Char(_) | Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_));
+    format == Format::Text || (is_simple && !column.is_oid && column.codec.is_none())
+}
+
 /// Writes a value in text format, formatting timestamps in `zone`. Writes nothing for NULL.
 pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
     if zone.formats() != OutputFormats::DEFAULT

@@ -1,5 +1,6 @@
-//! Shipped calls: a statement with routines or triggers runs whole on the host of the replica group that has its
-//! tables. It runs there in a *guest* transaction, which borrows the caller's branch and table locks.
+//! Shipped calls: a statement runs whole on the host of the replica group that has its tables. It runs there in a
+//! *guest* transaction, which borrows the caller's branch and table locks. If the statement is the caller's whole
+//! transaction, the host can also [commit](CallCommit) it.
 //!
 //! Invariant: a call that the host declines leaves no write or lock behind, so the caller can run it itself.
 
@@ -11,6 +12,7 @@ use crate::group::Blob;
 use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// A request to run a statement.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -86,6 +88,18 @@ pub struct CallScope {
     pub log: Option<RelationId>,
 }
 
+/// The terms on which a host commits a call without a further request.
+///
+/// The caller cannot cancel the statement until it knows whether the host will commit. The host therefore leaves the
+/// commit to the caller if the call waits for a lock, or exceeds the time limit.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CallCommit {
+    /// The time within which the call must succeed.
+    pub time_limit: Duration,
+    /// True if the statement is unlikely to delay the other tasks of its thread.
+    pub is_short: bool,
+}
+
 /// The response to a [`ShippedCall`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum CallOutcome {
@@ -93,6 +107,13 @@ pub enum CallOutcome {
     Declined(SequenceDraws),
     /// The statement has succeeded or failed.
     Answered(Box<CallAnswer>, CallEffects),
+}
+
+impl CallOutcome {
+    /// Returns true if the statement has succeeded, and the caller has nothing to add to its branch.
+    pub fn is_ready_to_commit(&self) -> bool {
+        matches!(self, CallOutcome::Answered(answer, effects) if answer.result.is_ok() && effects.logged.is_empty())
+    }
 }
 
 impl Default for CallOutcome {

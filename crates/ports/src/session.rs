@@ -192,6 +192,10 @@ pub trait Session: Send {
     /// Registers or, for `None`, removes the client's name for a prepared statement, for display in system views.
     fn set_statement_name(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
 
+    /// Declares that [`Session::sync`] will follow the next [`Session::execute`], and that the caller will not fail the
+    /// statement once it has a result. A statement that is alone in its transaction may then commit at once.
+    fn expect_sync(&mut self) {}
+
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///
     /// # Errors

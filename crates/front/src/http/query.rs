@@ -243,7 +243,8 @@ async fn run_with_options(
     {
         return Ok(stored);
     }
-    let mut result = run_statements(queries, session, canceller, steps).await?;
+    let has_later_work = idempotent.is_some() || options.wants_timestamp || options.returns.is_some();
+    let mut result = run_statements(queries, session, canceller, steps, has_later_work).await?;
     if options.wants_timestamp {
         // Allocate the timestamp before the commit, while the rows are still locked, so that the next writer gets a
         // greater timestamp.
@@ -263,6 +264,7 @@ async fn run_statements(
     session: &mut dyn Session,
     canceller: &Canceller,
     steps: &[SqlStep],
+    has_later_work: bool,
 ) -> Result<QueryAnswer> {
     let mut result = JsonRowCollector::default().finish("", None)?;
     let mut trace = Trace::default();
@@ -271,6 +273,7 @@ async fn run_statements(
         if statements.len() > 1 && !step.params.is_empty() {
             return Err(Error::new(ErrorKind::Syntax, "cannot use parameters with multiple statements"));
         }
+        let is_alone = !has_later_work && steps.len() == 1 && statements.len() == 1;
         for statement in statements {
             let started = Instant::now();
             let prepared = session.prepare(statement, &step.declared).await?;
@@ -289,6 +292,10 @@ async fn run_statements(
             let raw_params = prepared.param_types.iter().zip(&step.params);
             let params = raw_params.map(|(ty, raw_params)| budget.admit(raw_params.value(ty, &zone)?));
             let params = params.collect::<Result<Vec<Value>>>()?;
+            // Rows can still exceed the limits of the response.
+            if is_alone && !prepared.returns_rows {
+                session.expect_sync();
+            }
             let execution = session.execute(&prepared, params).await?;
             let (kind, statement_result) = collect(execution, session.zone(), canceller, &queries.limits).await?;
             queries.metrics.record_statement(kind, started.elapsed());

@@ -156,6 +156,11 @@ impl Channel {
         }
     }
 
+    /// Returns true if the next message has already arrived, and is a Sync.
+    pub(super) fn is_sync_next(&self) -> bool {
+        self.input.starts_with(b"S\0\0\0\x04")
+    }
+
     fn shrink_buffers(&mut self) {
         if self.input.capacity() > MAX_IDLE_BUFFER_BYTES {
             self.input = BytesMut::new();

@@ -227,22 +227,23 @@ impl Connection {
         if statements.is_empty() {
             backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
         }
+        let is_alone = statements.len() == 1;
         let mut from = 0;
         for statement in statements {
             let offset = statement_offset(sql, &statement, &mut from);
             self.channel.finalize_complete();
-            self.run_simple_statement(statement).await.map_err(|stop| shift_error_position(stop, offset))?;
+            self.run_simple_statement(statement, is_alone).await.map_err(|stop| shift_error_position(stop, offset))?;
         }
         Ok(())
     }
 
-    async fn run_simple_statement(&mut self, statement: Parsed) -> Result<(), Stop> {
+    async fn run_simple_statement(&mut self, statement: Parsed, is_alone: bool) -> Result<(), Stop> {
         self.check_not_terminated()?;
         let started = Instant::now();
         self.needs_sync = true;
         self.canceller.reset();
         let prepared = self.channel.drive(&self.canceller, self.session.prepare(statement, &[])).await??;
-        let execution = self.execute(&prepared, Vec::new()).await?;
+        let execution = self.execute(&prepared, Vec::new(), is_alone).await?;
         let text_formats = Formats::All(Format::Text);
         let kind = self.send_result(execution, &text_formats, true).await?;
         self.metrics.record_statement(kind, started.elapsed());
@@ -250,11 +251,12 @@ impl Connection {
     }
 
     /// Executes a statement. DEALLOCATE of a protocol-level prepared statement is handled here instead of by the
-    /// engine.
+    /// engine. For `expects_sync`, see [`Session::expect_sync`].
     pub(super) async fn execute(
         &mut self,
         prepared: &Arc<Prepared>,
         params: Vec<atoll_model::Value>,
+        expects_sync: bool,
     ) -> Result<Execution, Stop> {
         if let Some(name) = deallocate_target(&prepared.sql)
             && !name.is_empty()
@@ -263,6 +265,9 @@ impl Connection {
         {
             self.session.set_statement_name(&name, None);
             return Ok(Execution::Done { tag: "DEALLOCATE", rows: None });
+        }
+        if expects_sync {
+            self.session.expect_sync();
         }
         let execution = self.channel.drive(&self.canceller, self.session.execute(prepared, params)).await??;
         if let Execution::Done { tag: "DEALLOCATE ALL" | "DISCARD ALL", .. } = execution {

@@ -10,7 +10,7 @@ use super::frontend::{Bind, Formats, Message, Target, protocol_violation};
 use super::portal::{Portal, PortalState, Statement};
 use super::results::Progress;
 use super::stop::Stop;
-use crate::encode::Format;
+use crate::encode::{self, Format};
 use crate::metrics::StatementKind;
 use crate::params;
 use atoll_model::{Error, ErrorKind, SqlType, TextBudget, Value};
@@ -205,7 +205,10 @@ impl Connection {
                 (StatementKind::Other, None)
             }
             (PortalState::Bound(values), Statement::Prepared(prepared, _)) => {
-                match self.execute(prepared, values).await? {
+                let mut columns = prepared.columns.iter().enumerate();
+                let expects_sync = self.channel.is_sync_next()
+                    && columns.all(|(index, column)| encode::cannot_fail(column, formats.of(index)));
+                match self.execute(prepared, values, expects_sync).await? {
                     Execution::Empty => {
                         backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
                         (StatementKind::Other, None)

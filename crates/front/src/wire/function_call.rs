@@ -31,7 +31,7 @@ impl Connection {
             };
             values.push(budget.admit(value)?);
         }
-        let execution = self.execute(&prepared, values).await?;
+        let execution = self.execute(&prepared, values, false).await?;
         self.send_function_result(execution, call.result_format).await
     }
 

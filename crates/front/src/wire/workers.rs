@@ -166,6 +166,12 @@ impl Session for OffloadingSession {
         }
     }
 
+    fn expect_sync(&mut self) {
+        if let Some(session) = &mut self.session {
+            session.expect_sync();
+        }
+    }
+
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         if self.can_execute_inline(prepared) {
             let execution = self.inner_mut()?.execute(prepared, params).await?;

@@ -10,6 +10,7 @@ use super::recover::prepared_name;
 use crate::cluster::term::{Term, term_ended};
 use crate::sites::groups::Inquiry;
 use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus};
+use atoll_ports::calls::CallCommit;
 use atoll_ports::cluster::Release;
 use atoll_ports::group::VoteRequest;
 use atoll_ports::site::Branch;
@@ -62,6 +63,43 @@ impl Coordinator {
         branches: Vec<(ParticipantId, Arc<dyn Branch>)>,
         floor: Option<CommitTime>,
     ) -> Result<Committed> {
+        run_to_completion(self.begin_group_commit(number, branches)?.run(floor)).await
+    }
+
+    /// Has the host of a group commit the next call of a branch, and recovers the outcome if the response is lost. See
+    /// [`Shipping::commit_next_call`](atoll_ports::site::Shipping::commit_next_call).
+    ///
+    /// # Errors
+    /// As [`Coordinator::commit_in_groups`].
+    pub(crate) async fn commit_next_call(
+        self: &Arc<Self>,
+        number: u64,
+        (group, branch): (ParticipantId, Arc<dyn Branch>),
+        terms: CallCommit,
+    ) -> Result<Option<CommitTime>> {
+        let commit = self.begin_group_commit(number, vec![(group, branch.clone())])?;
+        let vote = VoteRequest {
+            id: commit.id.commit_id(),
+            floor: CommitTime::default(),
+            peers: vec![],
+            is_parallel: false,
+            finished_through: self.finished_through(commit.id),
+            allowance: Duration::ZERO,
+        };
+        let sent_at = Instant::now();
+        match branch.commit_next_call(vote, terms).await {
+            Err(error) if !is_rejection(&error) => {
+                Box::pin(commit.inquire(Tally::new([group]), sent_at)).await.map(Some)
+            }
+            result => result,
+        }
+    }
+
+    fn begin_group_commit(
+        self: &Arc<Self>,
+        number: u64,
+        branches: Vec<(ParticipantId, Arc<dyn Branch>)>,
+    ) -> Result<GroupCommit> {
         let term = self.term.clone().ok_or_else(term_ended)?;
         let id = {
             let mut voting = self.voting.lock();
@@ -72,7 +110,7 @@ impl Coordinator {
             voting.insert(id.sequence);
             id
         };
-        run_to_completion(GroupCommit { coordinator: self.clone(), term, id, branches }.run(floor)).await
+        Ok(GroupCommit { coordinator: self.clone(), term, id, branches })
     }
 }
 

@@ -49,7 +49,7 @@ use crate::snapshots;
 use crate::transaction::{Txn, prepared};
 use admin::Admin;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId};
+use atoll_model::{Catalog, CommitTime, Error, FragmentId, NodeId, RelationId, Result, SiteId};
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::change_log::ChangeCapture;
@@ -57,6 +57,7 @@ use atoll_ports::cluster::{
     AdvisoryLocks, Cluster, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo,
     Transaction,
 };
+use atoll_ports::group::VoteRequest;
 use atoll_ports::monitor::Monitor;
 use atoll_ports::scrub::StoreFiles;
 use atoll_ports::session::Database;
@@ -413,9 +414,18 @@ impl Node {
         &self,
         branch: &Arc<dyn Branch>,
         call: &ShippedCall,
+        is_alone: bool,
         database: &dyn Database,
     ) -> CallOutcome {
-        crate::transaction::host_call(&self.context, branch, call, database).await
+        crate::transaction::host_call(&self.context, branch, call, is_alone, database).await
+    }
+
+    /// Commits the branch of another node's shipped call.
+    ///
+    /// # Errors
+    /// The errors of [`Voting::vote`](atoll_ports::site::Voting::vote).
+    pub async fn commit_call(&self, branch: &dyn Branch, vote: VoteRequest) -> Result<CommitTime> {
+        crate::transaction::commit_call(&self.context, branch, vote).await
     }
 
     /// Returns a replica group that this node hosts, for use by other nodes.

@@ -5,11 +5,11 @@
 //!   left for the commit, the call is undone and declined.
 //! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
 
-use super::Txn;
 use super::guest::Guest;
+use super::{Txn, call_commit};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
-use atoll_ports::calls::{CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
+use atoll_ports::calls::{CallCommit, CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, ParticipantId, ReadConsistency};
@@ -27,6 +27,7 @@ pub(super) async fn ship(
     site: SiteId,
     relations: &[RelationId],
     statement: CallStatement,
+    commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
     if !can_lend(txn, txn.node.sites.participant(site)?) {
         return Ok(None);
@@ -41,7 +42,7 @@ pub(super) async fn ship(
     };
     let is_locked = tokio::time::timeout(MAX_LOCK_WAIT, lock_all).await.is_ok_and(|locked| locked.is_ok());
     let is_ready = is_locked && txn.catalog_view().sees_newest_catalog();
-    let outcome = if is_ready { Some(send(txn, site, statement).await?) } else { None };
+    let outcome = if is_ready { send(txn, site, statement, commit).await? } else { None };
     let mut used: &[RelationId] = &[];
     if let Some(CallOutcome::Answered(_, effects)) = &outcome {
         used = &effects.locked;
@@ -64,7 +65,14 @@ fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
         && txn.branch_set.all().iter().all(|(own, _)| *own == participant)
 }
 
-async fn send(txn: &Txn, site: SiteId, statement: CallStatement) -> Result<CallOutcome> {
+async fn send(
+    txn: &Txn,
+    site: SiteId,
+    statement: CallStatement,
+    commit: Option<CallCommit>,
+) -> Result<Option<CallOutcome>> {
+    let participant = txn.node.sites.participant(site)?;
+    let commit = commit.filter(|_| call_commit::is_possible(txn, participant));
     let locked = txn.lock_set.locked_tables();
     let catalog = txn.catalog().version();
     let log = if locked.is_empty() { None } else { txn.capture().log() };
@@ -74,21 +82,26 @@ async fn send(txn: &Txn, site: SiteId, statement: CallStatement) -> Result<CallO
     txn.set_reads_announced(true);
     txn.snapshots().announce(site);
     let branch = txn.snapshots().branch_for_read(site).await?;
+    if let Some(terms) = commit {
+        return call_commit::send(txn, &branch, &call, terms).await;
+    }
     let outcome = txn.node.deadlocks().with_deadlock_detection(txn.id, branch.run_call(&call)).await;
     let outcome = txn.branches().detect_site_failure(site, outcome)?;
-    txn.node.role.confirm_term().await.map(|()| outcome)
+    txn.node.role.confirm_term().await.map(|()| Some(outcome))
 }
 
-/// Runs a call on the host. If the future is dropped, the caller rolls its statement back.
+/// Runs a call on the host. If the future is dropped, the caller rolls its statement back. A call that
+/// `is_alone` in its branch is undone with the whole branch, because a savepoint would keep its writes in memory.
 pub(crate) async fn host_call(
     node: &Arc<NodeContext>,
     branch: &Arc<dyn Branch>,
     call: &ShippedCall,
+    is_alone: bool,
     database: &dyn Database,
 ) -> CallOutcome {
     let Some(txn) = begin_guest(node, branch, &call.scope).await else { return CallOutcome::default() };
     txn.counters.set_database(call.statement.settings.database);
-    let savepoint = branch.savepoint();
+    let savepoint = (!is_alone).then(|| branch.savepoint());
     let (answer, draws) = database.run_call(txn.clone(), &call.statement).await;
     // The caller's own attempt finds out whether it can retry after the failure of a site.
     let is_served = || txn.failed_replica_site().is_none() && node.sites.hosts.local(call.scope.site).is_some();
@@ -100,10 +113,15 @@ pub(crate) async fn host_call(
         None => CallOutcome::Declined(draws),
     };
     txn.rollback();
-    if matches!(outcome, CallOutcome::Declined(_)) {
-        branch.rollback_to(savepoint);
+    let is_declined = matches!(outcome, CallOutcome::Declined(_));
+    if let Some(savepoint) = savepoint {
+        if is_declined {
+            branch.rollback_to(savepoint);
+        }
+        branch.release(savepoint);
+    } else if is_declined {
+        branch.rollback();
     }
-    branch.release(savepoint);
     outcome
 }
 

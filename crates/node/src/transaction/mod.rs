@@ -9,7 +9,7 @@
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
-//! | commit and change log | `commit`, `commit_metrics`, `outcomes`, `prepared`, `capture` |
+//! | commit and change log | `commit`, `call_commit`, `commit_metrics`, `outcomes`, `prepared`, `capture` |
 //!
 //! Invariants:
 //!
@@ -19,6 +19,7 @@
 //!   the snapshot needs. Only AS OF SYSTEM TIME and DDL can have a newer catalog, and then check each table and index.
 
 mod branches;
+mod call_commit;
 mod calls;
 mod capture;
 mod catalog;
@@ -59,6 +60,7 @@ mod usage;
 mod views;
 mod write;
 
+pub(crate) use call_commit::commit_call;
 pub(crate) use calls::host_call;
 pub(crate) use read_locks::close_gate;
 

@@ -20,7 +20,7 @@ use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, CommitTime, EntryTable, Error, ErrorKind, IndexId, NodeId, Outcome,
     Result, Row, SiteId, Table, Timestamp, Value, clock,
 };
-use atoll_ports::calls::{CallOutcome, CallStatement};
+use atoll_ports::calls::{CallCommit, CallOutcome, CallStatement};
 use atoll_ports::cluster::{
     DeferredTrigger, FoundRow, FragmentKeys, FragmentRef, FragmentVersion, LocalReplicas, ParentChanges, ReplicaAccess,
     RowRules, SharedLock, SnapshotAt, SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
@@ -295,8 +295,9 @@ impl Transaction for Txn {
         site: SiteId,
         relations: &[atoll_model::RelationId],
         statement: CallStatement,
+        commit: Option<CallCommit>,
     ) -> Result<Option<CallOutcome>> {
-        super::calls::ship(self, site, relations, statement).await
+        super::calls::ship(self, site, relations, statement, commit).await
     }
 
     fn require_own_node(&self) -> Result<()> {

@@ -5,7 +5,7 @@
 
 use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
 use crate::branch_options::BranchOptions;
-use crate::calls::{CallOutcome, CallStatement};
+use crate::calls::{CallCommit, CallOutcome, CallStatement};
 use crate::counters::TransactionCounters;
 use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
@@ -346,13 +346,17 @@ pub trait Transaction: Send + Sync {
     /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`. Returns `None` if
     /// the transaction cannot lend its branch now. Unless the call is answered, the statement must begin again.
     ///
+    /// With `commit`, the statement must be the whole transaction, and its success may already be committed. The caller
+    /// must then report no error, and still call [`Transaction::commit`].
+    ///
     /// # Errors
-    /// `Deadlock`, or the failure of the group.
+    /// `Deadlock`, or the failure of the group. `StatementCompletionUnknown` if the call may have committed.
     async fn ship_call(
         &self,
         site: SiteId,
         relations: &[atoll_model::RelationId],
         statement: CallStatement,
+        commit: Option<CallCommit>,
     ) -> Result<Option<CallOutcome>>;
 
     /// Declares that the statement needs state that only the node of its session has.

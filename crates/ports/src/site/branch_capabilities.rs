@@ -4,7 +4,7 @@ use super::range_scan::RangeScan;
 use super::row_change::RowChange;
 use super::row_stream::RowStream;
 use super::steps::{Step, StepResult};
-use crate::calls::{CallOutcome, ShippedCall};
+use crate::calls::{CallCommit, CallOutcome, ShippedCall};
 use crate::digest::Digest;
 use crate::exchange::BranchViews;
 use crate::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
@@ -168,6 +168,16 @@ pub trait Shipping: Send + Sync {
     /// # Errors
     /// As [`Branch::get`](super::Branch::get). The errors of the statement are part of the outcome.
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome>;
+
+    /// Asks the host of a replica group to [vote](Voting::vote) as soon as the next call has succeeded and written. That
+    /// call must be the branch's first work, and must be started before this method returns. Its outcome is sent
+    /// before the vote begins. If it is declined, the branch cannot be used again.
+    ///
+    /// Returns the commit timestamp, or `None` if the host will not vote.
+    ///
+    /// # Errors
+    /// As [`Voting::vote`].
+    async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>>;
 
     /// Returns true if a branch on another node needs no request to lock this row for an update.
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool;

@@ -8,7 +8,7 @@ use super::{
     RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site, SiteTable, Step, StepResult, StoredOwnershipMarker,
     perform_steps, scan_rows_in_batches,
 };
-use crate::calls::{CallOutcome, ShippedCall};
+use crate::calls::{CallCommit, CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
 use crate::exchange::BranchViews;
 use crate::group::{
@@ -301,6 +301,12 @@ impl dyn Branch + '_ {
     pub async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
         let Some(shipping) = self.shipping() else { return Ok(CallOutcome::default()) };
         shipping.run_call(call).await
+    }
+
+    /// Asks another node to commit the next call. Any other branch leaves the commit to the caller.
+    pub async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>> {
+        let Some(shipping) = self.shipping() else { return Ok(None) };
+        shipping.commit_next_call(vote, terms).await
     }
 
     /// Returns true if the branch is on another node, and needs no request to lock this row for an update.

@@ -24,6 +24,7 @@ mod constant;
 mod constraints;
 mod context;
 mod describe;
+mod destination;
 mod environment;
 mod explain;
 mod flush;

@@ -6,9 +6,10 @@ use std::sync::{Arc, Weak};
 
 use atoll_adapters::site::remote::SiteHost;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
 use atoll_ports::calls::{CallOutcome, ShippedCall};
+use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::{BatchStream, Database};
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
@@ -47,6 +48,10 @@ impl GroupHost {
     }
 }
 
+fn term_ended() -> Error {
+    Error::new(ErrorKind::CoordinatorChanged, "replica groups are now served by another node")
+}
+
 #[dyn_async]
 impl SiteHost for GroupHost {
     /// Does nothing, because a group stops when its host leaves the term, and fencing happens at the group's
@@ -57,7 +62,6 @@ impl SiteHost for GroupHost {
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         let (current_epoch, node) = &*self.term.read();
-        let term_ended = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now served by another node");
         node.upgrade().filter(|_| *current_epoch == epoch).ok_or_else(term_ended)?.group(id)
     }
 
@@ -79,13 +83,18 @@ impl SiteHost for GroupHost {
         self.plans.is_likely_short(query)
     }
 
-    async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall) -> CallOutcome {
+    async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall, is_alone: bool) -> CallOutcome {
         let node = self.term.read().1.upgrade();
         let database = self.database.read().as_ref().and_then(Weak::upgrade);
         match node.zip(database) {
-            Some((node, database)) => node.host_call(branch, call, &*database).await,
+            Some((node, database)) => node.host_call(branch, call, is_alone, &*database).await,
             None => CallOutcome::default(),
         }
+    }
+
+    async fn commit_call(&self, branch: &Arc<dyn Branch>, vote: VoteRequest) -> Result<CommitTime> {
+        let node = self.term.read().1.upgrade().ok_or_else(term_ended)?;
+        node.commit_call(&**branch, vote).await
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {

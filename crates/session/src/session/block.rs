@@ -21,6 +21,7 @@ use atoll_query::broker::OutgoingEvents;
 use atoll_sql::syntax::tree::{Statement, TransactionControl};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The only statement of an implicit transaction, and its row count.
 pub(super) struct Replay {
@@ -36,6 +37,10 @@ pub(super) struct TransactionBlock {
     pub(super) activity: ActivityHandle,
     /// True if several statements arrived in one query string, and so form an implicit transaction block.
     pub(super) is_implicit: bool,
+    /// True if the transaction ends after the current statement, unless it is a block.
+    pub(super) expects_sync: bool,
+    /// The number of the transaction's inserts that were candidates for shipping.
+    pub(super) shipped_inserts: AtomicU64,
     /// The time at which the current statement or query string arrived. A transaction that it begins starts then.
     pub(super) received_at: Option<i64>,
     /// Set while the transaction consists of one statement that can be repeated.
@@ -73,6 +78,8 @@ impl TransactionBlock {
             state: Arc::new(state),
             current: CurrentTransaction::default(),
             is_implicit: false,
+            expects_sync: false,
+            shipped_inserts: AtomicU64::new(0),
             received_at: None,
             options: None,
             settings,
@@ -340,6 +347,7 @@ impl TransactionBlock {
             Ok(false)
         };
         self.options = None;
+        *self.shipped_inserts.get_mut() = 0;
         // The next transaction starts after this one, even in the same query string or procedure.
         self.received_at = None;
         if let Some(before) = self.settings_at_begin.take()

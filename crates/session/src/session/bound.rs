@@ -3,6 +3,7 @@
 //! Invariant: a bound statement can be shared by sessions, so it holds no session state.
 
 use crate::privileges::PrivilegeCheckCache;
+use crate::shared::forecast::Forecast;
 use crate::stats::StatsSlot;
 use atoll_model::{Catalog, Error, Result, SiteId, SqlType, Value};
 use atoll_ports::session::Prepared;
@@ -58,6 +59,8 @@ pub(super) struct Bound {
     pub(super) privilege_check: PrivilegeCheckCache,
     pub(super) stats: StatsSlot,
     pub(super) cache_policy: OnceLock<Option<CachePolicy>>,
+    /// Where a change without routines can run.
+    pub(super) forecast: OnceLock<Option<Arc<Forecast>>>,
     /// True if the parameters can stand for constants.
     pub(super) is_valid_template: OnceLock<bool>,
     /// The result of the last rebinding, as long as the plan cache holds it.
@@ -79,6 +82,7 @@ impl Bound {
             privilege_check: PrivilegeCheckCache::default(),
             stats: StatsSlot::default(),
             cache_policy: OnceLock::new(),
+            forecast: OnceLock::new(),
             is_valid_template: OnceLock::new(),
             replacement: Mutex::default(),
         }

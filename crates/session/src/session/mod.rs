@@ -297,6 +297,10 @@ impl Session for SqlSession {
         Ok(prepared)
     }
 
+    fn expect_sync(&mut self) {
+        self.block.expects_sync = true;
+    }
+
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         let portal = Portal::new(prepared, &params)?;
         let started_at = Instant::now();
@@ -316,6 +320,7 @@ impl Session for SqlSession {
         // The statistics need the role and the plan with which a query or a change has run.
         let rebound = runner.rebound.filter(|_| portal.bound.dml_plan().is_some());
         let portal = Portal { bound: rebound.as_deref().unwrap_or(portal.bound), ..portal };
+        self.block.expects_sync = false;
         self.block.received_at = self.block.received_at.filter(|_| self.block.is_implicit);
         if result.is_err() && portal.bound.dml_plan().is_none() {
             self.record_failure();
@@ -357,6 +362,7 @@ impl Session for SqlSession {
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
         self.block.is_implicit = false;
+        self.block.expects_sync = false;
         self.block.received_at = None;
         if self.block.current.is_explicit() {
             self.block.start_timer()

@@ -182,10 +182,10 @@ impl Runner<'_> {
             return Ok(None);
         }
         if may_ship
-            && shipping::is_candidate(self.block, portal.bound)
-            && let Some(forecast) = shipping::choose(self.block, &**txn, portal)
+            && self.block.is_clustered
+            && let Some(destination) = shipping::choose(self.block, &**txn, portal, is_first)
         {
-            return Box::pin(shipping::run(self.block, &**txn, portal, &forecast)).await;
+            return Box::pin(shipping::run(self.block, &**txn, portal, destination)).await;
         }
         self.run_locally(txn, portal, is_first).await.map(Some)
     }
@@ -358,6 +358,10 @@ impl Retries {
 
     /// Prepares the next attempt, or returns `error` if there is none.
     async fn recover(&mut self, block: &mut TransactionBlock, txn: &dyn Transaction, error: Error) -> Result<()> {
+        // A shipped statement may have committed.
+        if error.kind() == ErrorKind::StatementCompletionUnknown {
+            return Err(error);
+        }
         let has_attempts = self.attempts < MAX_ATTEMPTS;
         let can_restart = self.can_restart && txn.options().isolation == Isolation::ReadCommitted;
         if has_attempts && can_restart && error.is_before_any_effect() {

@@ -1,4 +1,5 @@
-//! Sends a statement with routines or triggers to the node that has its tables (see [`atoll_ports::calls`]).
+//! Sends a statement to the node that has its tables (see [`atoll_ports::calls`]), if that saves round trips. It does
+//! for routines and triggers, and for a change that is its whole transaction, which that node can also commit.
 //!
 //! Invariant: a statement is shipped only if the call carries all state of the session that could affect it unnoticed.
 
@@ -6,16 +7,20 @@ use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
 use super::caching;
 use crate::commands::large_load;
+use crate::settings::Forwarding;
 use crate::shared::MAX_STATEMENT_BYTES;
 use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
-use atoll_model::{CompleteError, Result, Value};
-use atoll_ports::calls::{CallAnswer, CallNotice, CallOutcome, CallOutput, CallStatement};
-use atoll_ports::cluster::Transaction;
+use atoll_model::{CompleteError, Result, SiteId, Value};
+use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOutput, CallStatement};
+use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::session::{Execution, Notice};
-use atoll_query::row;
+use atoll_ports::site::Isolation;
+use atoll_query::row::{self, RowPlan};
 use atoll_sql::syntax::tree::Statement;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The maximum size of a call's text and parameters, and that of its result.
 pub(super) const MAX_CALL_BYTES: usize = 4 << 20;
@@ -25,18 +30,21 @@ const MAX_SEQUENCES: usize = 1024;
 
 const SEVERITIES: [&str; 5] = ["DEBUG", "LOG", "INFO", "NOTICE", "WARNING"];
 
-/// Returns true if a statement runs routines, in a session that could ship it.
-pub(super) fn is_candidate(block: &TransactionBlock, bound: &Bound) -> bool {
-    let runs_routines = match &bound.syntax.statement {
-        Statement::Dml(_) => bound.plan.as_ref().is_some_and(|plan| plan.runs_routines()),
-        statement => matches!(statement, Statement::Call(_) | Statement::Do { .. }),
-    };
-    block.is_clustered
-        && runs_routines
-        && block.state.process_id >= 0
-        && block.settings().small_plans()
-        && block.settings().request_id().is_none()
-        && !has_local_state(&block.state)
+/// The maximum length of a change without routines. Binding a longer one twice costs more than its round trips.
+const MAX_CHANGE_TEXT_BYTES: usize = 8 << 10;
+
+/// The number of a transaction's inserts that are shipped without a commit. Each needs a savepoint on the host, which
+/// keeps its rows in memory.
+const MAX_SHIPPED_INSERTS: u64 = 1000;
+
+/// The longest statement that its host commits. A cancel request takes effect only after this time.
+const MAX_TIME_TO_COMMIT: Duration = Duration::from_millis(250);
+
+/// Where and how a statement is shipped.
+pub(super) struct Destination {
+    group: SiteId,
+    forecast: Arc<Forecast>,
+    commit: Option<CallCommit>,
 }
 
 /// Returns true if a session has state that cannot move between nodes.
@@ -48,34 +56,103 @@ pub(super) fn has_local_state(state: &SessionState) -> bool {
         || state.sequences.lock().by_sequence.len() > MAX_SEQUENCES
 }
 
-/// Returns the forecast for a statement that should run on another node now.
-pub(super) fn choose(block: &TransactionBlock, txn: &dyn Transaction, portal: Portal<'_>) -> Option<Arc<Forecast>> {
+/// Returns the destination of a statement that should run on another node now.
+pub(super) fn choose(
+    block: &TransactionBlock,
+    txn: &dyn Transaction,
+    portal: Portal<'_>,
+    is_first: bool,
+) -> Option<Destination> {
     let shared = block.shared();
-    let catalog = txn.catalog();
-    let identity = block.identity();
-    let bytes = portal.prepared.sql.len() + portal.values.iter().map(Value::size).sum::<usize>();
-    if bytes > MAX_CALL_BYTES || !Arc::ptr_eq(&catalog, &shared.cluster.catalog()) {
+    let bound = portal.bound;
+    let runs_routines = match &bound.syntax.statement {
+        Statement::Dml(_) => bound.plan.as_ref()?.runs_routines(),
+        Statement::Call(_) | Statement::Do { .. } => true,
+        _ => return None,
+    };
+    let change = bound.plan.as_ref().filter(|_| !runs_routines);
+    if change.is_some_and(|plan| !plan.changes_remote_table(&*shared.cluster)) || !can_ship(block, txn, portal) {
         return None;
     }
-    let forecast = if let Statement::Do { code, .. } = &portal.bound.syntax.statement {
-        Forecast::of_block(&catalog, identity, code)?
-    } else {
-        let plan = portal.bound.plan.as_ref().filter(|plan| !plan.needs_own_node())?;
-        // The host reads the literals of the text again.
-        if plan.earlier_literals().is_some() {
-            return None;
+    let commit = if is_first { commit_terms(block, txn, bound) } else { None };
+    let forecast = match change {
+        Some(plan) if commit.is_some() || saves_sequence_request(block, plan) => {
+            forecast_change(block, txn, portal, plan)?
         }
-        let may_write = !txn.options().read_only && (plan.writes_or_locks() || plan.algebra.procedure.is_some());
-        shared.forecasts.get(&catalog, identity, plan.objects(), may_write)?
+        Some(_) => return None,
+        None => forecast_routines(block, txn, bound)?,
     };
+    let group = forecast.group.or_else(|| {
+        let now = block.transaction_start();
+        let plan = change?;
+        plan.site_of_changed_row(&plan.parameters(portal.values, portal.types, now).ok()?, now)
+    })?;
     let has_better_path = || {
-        portal.bound.dml_plan().is_some_and(|plan| {
+        bound.dml_plan().is_some_and(|plan| {
             !matches!(caching::lookup(block, txn, portal, plan), Ok(None))
                 || large_load::table_to_spread(plan, txn, &*shared.cluster).is_some()
         })
     };
-    let is_remote = shared.cluster.sites().supports_query_pushdown(forecast.group);
-    (is_remote && !has_better_path() && forecast.begin_run()).then_some(forecast)
+    let is_remote = shared.cluster.sites().supports_query_pushdown(group);
+    let commit = commit.filter(|_| !forecast.relations.is_empty());
+    (is_remote && !has_better_path() && forecast.begin_run()).then_some(Destination { group, forecast, commit })
+}
+
+/// Returns true if a call can carry all that the statement depends on.
+fn can_ship(block: &TransactionBlock, txn: &dyn Transaction, portal: Portal<'_>) -> bool {
+    let bytes = portal.prepared.sql.len() + portal.values.iter().map(Value::size).sum::<usize>();
+    // The host reads the literals of the text again.
+    let is_portable = |plan: &Arc<RowPlan>| !plan.needs_own_node() && plan.earlier_literals().is_none();
+    block.state.process_id >= 0
+        && block.settings().small_plans()
+        && block.settings().request_id().is_none()
+        && !has_local_state(&block.state)
+        && bytes <= MAX_CALL_BYTES
+        && portal.bound.plan.as_ref().is_none_or(is_portable)
+        && Arc::ptr_eq(&txn.catalog(), &block.shared().cluster.catalog())
+}
+
+/// Returns the terms on which the host may commit the first statement of a transaction, if it is also the last.
+fn commit_terms(block: &TransactionBlock, txn: &dyn Transaction, bound: &Bound) -> Option<CallCommit> {
+    let settings = block.settings();
+    // With forwarding off, the statement is rejected after it has run.
+    let is_final = block.expects_sync && !block.is_open() && settings.forwarding() != Forwarding::Off;
+    let can_vote = txn.options().isolation != Isolation::Serializable
+        && txn.catalog().logging().id().is_none()
+        && block.shared().cluster.maintenance().all_nodes_run(Release::V0_5);
+    let timeout = settings.statement_timeout();
+    let time_limit = if timeout.is_zero() { MAX_TIME_TO_COMMIT } else { MAX_TIME_TO_COMMIT.min(timeout / 2) };
+    let is_short = bound.plan.as_ref().is_some_and(|plan| plan.is_point());
+    (is_final && can_vote).then_some(CallCommit { time_limit, is_short })
+}
+
+/// Returns true if a change should be shipped so that it takes its values at the group's host, which is usually the
+/// coordinator that has the sequences.
+fn saves_sequence_request(block: &TransactionBlock, plan: &RowPlan) -> bool {
+    plan.is_short_insert_with_sequence() && block.shipped_inserts.fetch_add(1, Ordering::Relaxed) < MAX_SHIPPED_INSERTS
+}
+
+fn forecast_change(
+    block: &TransactionBlock,
+    txn: &dyn Transaction,
+    portal: Portal<'_>,
+    plan: &RowPlan,
+) -> Option<Arc<Forecast>> {
+    let forecast = portal.bound.forecast.get_or_init(|| {
+        let is_suitable = portal.prepared.sql.len() <= MAX_CHANGE_TEXT_BYTES && !plan.calls_session_functions();
+        if is_suitable { Forecast::of_change(&txn.catalog(), block.identity(), plan) } else { None }
+    });
+    forecast.clone().filter(|_| !txn.options().read_only)
+}
+
+fn forecast_routines(block: &TransactionBlock, txn: &dyn Transaction, bound: &Bound) -> Option<Arc<Forecast>> {
+    let catalog = txn.catalog();
+    if let Statement::Do { code, .. } = &bound.syntax.statement {
+        return Forecast::of_block(&catalog, block.identity(), code);
+    }
+    let plan = bound.plan.as_ref()?;
+    let may_write = !txn.options().read_only && (plan.writes_or_locks() || plan.algebra.procedure.is_some());
+    block.shared().forecasts.get(&catalog, block.identity(), plan.objects(), may_write)
 }
 
 /// Ships a statement. Returns `None` if it must begin again on this node.
@@ -83,7 +160,7 @@ pub(super) async fn run(
     block: &TransactionBlock,
     txn: &dyn Transaction,
     portal: Portal<'_>,
-    forecast: &Forecast,
+    Destination { group, forecast, commit }: Destination,
 ) -> Result<Option<Execution>> {
     let state = &block.state;
     let plan = portal.bound.plan.as_ref();
@@ -107,7 +184,7 @@ pub(super) async fn run(
     if !forecast.reads.iter().all(|relation| txn.try_lock_for_reading(*relation)) {
         return Ok(None);
     }
-    let Some(outcome) = txn.ship_call(forecast.group, &forecast.relations, statement).await? else { return Ok(None) };
+    let Some(outcome) = txn.ship_call(group, &forecast.relations, statement, commit).await? else { return Ok(None) };
     row::record_shipped(matches!(outcome, CallOutcome::Answered(..)));
     match outcome {
         CallOutcome::Answered(answer, _) => accept(state, portal, *answer).map(Some),

@@ -1,4 +1,4 @@
-//! Predicts which relations a statement's routines and triggers use, from the words in their bodies.
+//! Predicts which relations a statement uses. Those of its routines and triggers follow from the words in their bodies.
 //!
 //! Invariant: a wrong forecast costs only time, because the host declines a call that needs anything else. A word
 //! counts only if its routine has a privilege on the object, so that no role can lock a table just by naming it.
@@ -9,6 +9,8 @@ use atoll_model::{
 };
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
+use atoll_query::row::RowPlan;
+use atoll_sql::algebra::Command;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,7 +32,8 @@ const SESSION_COMMANDS: [&str; 7] = ["commit", "rollback", "create", "alter", "d
 
 /// Where a statement can run.
 pub(crate) struct Forecast {
-    pub(crate) group: SiteId,
+    /// The replica group, or `None` if the key of the changed row decides it.
+    pub(crate) group: Option<SiteId>,
     /// The tables and sequences that the statement may write.
     pub(crate) relations: Vec<RelationId>,
     /// The tables and views that the statement may read.
@@ -47,6 +50,35 @@ impl Forecast {
         let mut search = Search::new(catalog, identity, true);
         search.add_text(code, &identity.current_user)?;
         search.run()
+    }
+
+    /// Returns the forecast for a change without routines or triggers, whose relations are known.
+    pub(crate) fn of_change(catalog: &Catalog, identity: &Identity, plan: &RowPlan) -> Option<Arc<Forecast>> {
+        let command = plan.algebra.command;
+        let role = &*identity.current_user;
+        let mut search = Search::new(catalog, identity, true);
+        search.is_placed_by_key =
+            plan.targets.iter().any(|table| table.fragments.len() > 1) && plan.changes_one_fragment();
+        search.runs_actions = !matches!(command, Command::Insert | Command::Update);
+        search.uses_sequences = !matches!(command, Command::Update | Command::Delete);
+        search.pending.extend(plan.targets.iter().map(|table| (table.id, role)));
+        if plan.locks_rows {
+            search.pending.extend(plan.objects().into_iter().map(|id| (id, role)));
+        }
+        let relations = search.visit_pending()?;
+        search.may_write = false;
+        search.pending.extend(plan.objects().into_iter().map(|id| (id, role)));
+        search.visit_pending()?;
+        // The checks of foreign keys must stay in the group too.
+        for table in &plan.targets {
+            for key in table.foreign_keys.iter().filter(|_| command == Command::Insert) {
+                search.add_sites(catalog.tables().get(&key.parent)?)?;
+            }
+            for (child, _) in catalog.tags().references_to(table.id).filter(|_| command == Command::Delete) {
+                search.add_sites(child)?;
+            }
+        }
+        search.finish(relations)
     }
 
     /// Counts an execution, and returns true if it should be shipped.
@@ -100,33 +132,61 @@ struct Search<'a> {
     catalog: &'a Catalog,
     identity: &'a Identity,
     may_write: bool,
+    /// True if a change may run the actions of foreign keys.
+    runs_actions: bool,
+    uses_sequences: bool,
+    /// True if all rows are in the fragments of one key, so that the tables may be in several groups.
+    is_placed_by_key: bool,
     /// The objects to visit, each with the role that uses it.
     pending: Vec<(RelationId, &'a str)>,
+    visited: BTreeSet<RelationId>,
     group: Option<SiteId>,
 }
 
 impl<'a> Search<'a> {
     fn new(catalog: &'a Catalog, identity: &'a Identity, may_write: bool) -> Self {
-        Search { catalog, identity, may_write, pending: vec![], group: None }
+        Search {
+            catalog,
+            identity,
+            may_write,
+            runs_actions: true,
+            uses_sequences: true,
+            is_placed_by_key: false,
+            pending: vec![],
+            visited: BTreeSet::new(),
+            group: None,
+        }
     }
 
     fn run(mut self) -> Option<Arc<Forecast>> {
+        let relations = self.visit_pending()?;
+        self.finish(relations)
+    }
+
+    /// Follows the pending references. Returns the tables and sequences so far, if the statement may write them.
+    fn visit_pending(&mut self) -> Option<Vec<RelationId>> {
         let catalog = self.catalog;
-        let mut visited = BTreeSet::new();
         while let Some((id, role)) = self.pending.pop() {
-            if visited.len() > MAX_OBJECTS {
+            if self.visited.len() > MAX_OBJECTS {
                 return None;
             }
-            if visited.insert(id) {
+            let is_unused = !self.uses_sequences && catalog.sequences().contains_key(&id);
+            if !is_unused && self.visited.insert(id) {
                 self.visit(id, role)?;
             }
         }
+        let is_written = |id: &RelationId| {
+            self.may_write && (catalog.tables().contains_key(id) || catalog.sequences().contains_key(id))
+        };
+        Some(self.visited.iter().copied().filter(is_written).collect())
+    }
+
+    fn finish(self, relations: Vec<RelationId>) -> Option<Arc<Forecast>> {
+        let catalog = self.catalog;
         let is_readable = |id: &RelationId| catalog.tables().contains_key(id) || catalog.views().contains_key(id);
-        let reads = visited.iter().copied().filter(is_readable).collect();
-        visited
-            .retain(|id| self.may_write && (catalog.tables().contains_key(id) || catalog.sequences().contains_key(id)));
-        let relations = visited.into_iter().collect();
-        Some(Arc::new(Forecast { group: self.group?, relations, reads, remaining_local_runs: AtomicU32::new(0) }))
+        let reads = self.visited.iter().copied().filter(is_readable).collect();
+        let group = if self.is_placed_by_key { None } else { Some(self.group?) };
+        Some(Arc::new(Forecast { group, relations, reads, remaining_local_runs: AtomicU32::new(0) }))
     }
 
     fn visit(&mut self, id: RelationId, role: &'a str) -> Option<()> {
@@ -166,22 +226,27 @@ impl<'a> Search<'a> {
         self.add_text(&text, if routine.security_definer { catalog.security().owner_of(routine.id) } else { caller })
     }
 
-    fn add_table(&mut self, table: &Table) -> Option<()> {
-        let catalog = self.catalog;
+    /// Checks that the host of the statement's group has all rows of a table.
+    fn add_sites(&mut self, table: &Table) -> Option<()> {
+        let sites = self.catalog.sites();
         for site in table.fragments.iter().chain(table.target_fragments()).flat_map(|own| own.all_replicas()) {
-            if *self.group.get_or_insert(site) != site
-                || !catalog.sites().is_group(site)
-                || !catalog.sites().is_stored_embedded(site)
-            {
+            let is_same = *self.group.get_or_insert(site) == site;
+            if !(is_same || self.is_placed_by_key) || !sites.is_group(site) || !sites.is_stored_embedded(site) {
                 return None;
             }
         }
+        Some(())
+    }
+
+    fn add_table(&mut self, table: &Table) -> Option<()> {
+        let catalog = self.catalog;
+        self.add_sites(table)?;
         if self.may_write {
             self.pending.extend(
                 catalog.tags().owned_sequences(table.id).map(|own| (own.id, catalog.security().owner_of(own.id))),
             );
             for (child, key) in catalog.tags().references_to(table.id) {
-                if [key.on_delete, key.on_update] != [ReferentialAction::NoAction; 2] {
+                if self.runs_actions && [key.on_delete, key.on_update] != [ReferentialAction::NoAction; 2] {
                     self.pending.push((child.id, catalog.security().owner_of(child.id)));
                 }
             }

@@ -9,12 +9,13 @@ use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
 use super::wire::{
-    BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, STEPS_VERSION, TERM_SEARCH_VERSION,
+    BranchStatus, CALL_COMMIT_VERSION, Command, Definition, Outcome, ReplicaRef, Request, STEPS_VERSION,
+    TERM_SEARCH_VERSION,
 };
 use atoll_macros::dyn_async;
 use atoll_model::term_search::TermSearch;
 use atoll_model::{CommitTime, Error, ErrorKind, HiddenValue, IndexId, Result, Row, Table, Timestamp, Value};
-use atoll_ports::calls::{CallOutcome, ShippedCall};
+use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
@@ -573,6 +574,20 @@ impl Shipping for RemoteBranch {
         // A routine may use NOWAIT.
         self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
         self.call(Request::Call(Box::new(Cow::Borrowed(call)))).await
+    }
+
+    async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>> {
+        if !self.is_unused()? || self.node.peer.protocol_version() < CALL_COMMIT_VERSION {
+            return Ok(None);
+        }
+        let response = self.stream.call(Request::CommitNextCall(vote, terms)).await;
+        let response =
+            response.map_err(|error| if self.stream.is_refused() { error } else { error.indeterminate() })?;
+        let committed: Option<CommitTime> = self.record_response(response)?;
+        if committed.is_some() {
+            self.stream.close(ended());
+        }
+        Ok(committed)
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {

@@ -48,6 +48,8 @@ struct State {
     counted: BTreeMap<u64, CountedRequest>,
     greeting: Option<Greeting>,
     blockers: Vec<u64>,
+    /// True if the stream could not be opened.
+    is_refused: bool,
 }
 
 struct CountedRequest {
@@ -101,6 +103,7 @@ impl BranchStream {
             counted: BTreeMap::new(),
             greeting: None,
             blockers: vec![],
+            is_refused: false,
         };
         let waiters = Arc::new(WakerSet::default());
         let waker = waiters.clone().into();
@@ -126,9 +129,10 @@ impl BranchStream {
     /// # Errors
     /// The reason why the stream was closed. The outcome of the request is then unknown.
     pub(super) async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<BranchResponse<T>> {
-        let is_lookup = matches!(request, Request::Get(..) | Request::FindUnique(..));
+        let shares_message =
+            matches!(request, Request::Get(..) | Request::FindUnique(..) | Request::CommitNextCall(..));
         let mut pending = PendingRequest { stream: self, number: self.enqueue_request(request)?, is_complete: false };
-        if is_lookup {
+        if shares_message {
             gather_requests().await;
         }
         let response = self.next_response(pending.number).await?;
@@ -253,6 +257,11 @@ impl BranchStream {
         !matches!(self.state.lock().stream_state, StreamState::Closed(_))
     }
 
+    /// Returns true if the stream could not be opened, so that the node has received nothing.
+    pub(super) fn is_refused(&self) -> bool {
+        self.state.lock().is_refused
+    }
+
     /// Returns true if no request has been queued yet.
     pub(super) fn is_new(&self) -> bool {
         self.state.lock().next_request_number == wire::NOTIFICATION_NUMBER + 1
@@ -287,7 +296,10 @@ impl BranchStream {
         if let StreamState::Opening(open_future) = &mut state.stream_state {
             match open_future.as_mut().poll(context) {
                 Poll::Pending => return,
-                Poll::Ready(Err(error)) => return self.end(state, error),
+                Poll::Ready(Err(error)) => {
+                    state.is_refused = true;
+                    return self.end(state, error);
+                }
                 Poll::Ready(Ok(rpc)) => {
                     state.outbox.mark_sent();
                     state.stream_state =

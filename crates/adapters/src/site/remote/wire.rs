@@ -14,7 +14,7 @@
 //! Invariant: a table definition is sent to a node once and is referred to by its number afterwards.
 
 use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
-use atoll_ports::calls::ShippedCall;
+use atoll_ports::calls::{CallCommit, ShippedCall};
 use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::shipping::ShippedQuery;
@@ -36,6 +36,8 @@ pub(super) const WORK_VERSION: u16 = 12;
 pub(super) const TERM_SEARCH_VERSION: u16 = 12;
 /// The first version with [`Request::Steps`].
 pub(super) const STEPS_VERSION: u16 = 12;
+/// The first version with [`Request::CommitNextCall`].
+pub(super) const CALL_COMMIT_VERSION: u16 = 12;
 
 /// The version in every [`SenderHeader`], including those of release 0.4.0.
 pub(super) const MIN_VERSION: u16 = 2;
@@ -180,6 +182,8 @@ pub(super) enum Request<'a> {
     ScanRanges(ReplicaRef, Box<RangeScan>),
     /// `Vec<StepResult>`. Since version 12.
     Steps(Vec<(ReplicaRef, Cow<'a, StepAction>)>),
+    /// `Option<CommitTime>`. It concerns the next [`Request::Call`]. Since version 12.
+    CommitNextCall(VoteRequest, CallCommit),
 }
 
 /// The unique values of a row to which a foreign key refers.

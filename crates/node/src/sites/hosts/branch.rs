@@ -11,7 +11,7 @@ use crate::sites::groups;
 use crate::sites::groups::WriteTime;
 use atoll_macros::dyn_async;
 use atoll_model::{Cause, CommitTime, Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
-use atoll_ports::calls::{CallOutcome, ShippedCall};
+use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::VoteRequest;
@@ -520,6 +520,12 @@ impl Shipping for RoutedBranch {
     async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
         let _timer = self.0.write_time.start();
         self.changing().call(|at| async move { at.branch.run_call(call).await }).await
+    }
+
+    /// Pins the branch, so that the call is never repeated at another host.
+    async fn commit_next_call(&self, vote: VoteRequest, terms: CallCommit) -> Result<Option<CommitTime>> {
+        let Attempt { host, branch } = &*self.ending();
+        self.0.decide(host, branch.commit_next_call(vote, terms)).await
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {

@@ -53,7 +53,7 @@ pub fn exists(function: &Function) -> bool {
 }
 
 /// Returns true if a function needs only the catalog, and the state that a shipped call carries.
-fn runs_on_any_node(name: &str) -> bool {
+pub(crate) fn runs_on_any_node(name: &str) -> bool {
     matches!(name, "nextval" | "currval" | "lastval" | "row_address" | "uuidv7" | "current_setting")
         || matches!(name, "inet_client_addr" | "inet_client_port" | "inet_server_addr" | "inet_server_port")
         || matches!(name, "current_user" | "session_user" | "current_schema" | "current_schemas" | "current_database")

@@ -428,8 +428,13 @@ impl Client {
 }
 
 async fn run(session: &mut dyn Session, sql: &str, rows: &mut Vec<Row>) -> Result<()> {
-    for statement in session.parse(sql)? {
+    let statements = session.parse(sql)?;
+    let is_alone = statements.len() == 1;
+    for statement in statements {
         let prepared = session.prepare(statement, &[]).await?;
+        if is_alone {
+            session.expect_sync();
+        }
         match session.execute(&prepared, vec![]).await? {
             Execution::Rows { rows: more, .. } => rows.extend(more),
             Execution::Batches { columns, stream, .. } => {

@@ -39,6 +39,8 @@ const OFFLOAD_MICROS: u64 = 200_000;
 pub(super) struct InlinePermit {
     bytes: usize,
     read_time: Option<CommitTime>,
+    /// True if the client has declared its call short.
+    has_short_call: bool,
     _revoked: oneshot::Sender<()>,
 }
 
@@ -46,7 +48,7 @@ impl InlinePermit {
     /// Returns a permit, and a future that resolves when it is dropped.
     pub(super) fn new() -> (InlinePermit, oneshot::Receiver<()>) {
         let (_revoked, receiver) = oneshot::channel();
-        (InlinePermit { bytes: 0, read_time: None, _revoked }, receiver)
+        (InlinePermit { bytes: 0, read_time: None, has_short_call: false, _revoked }, receiver)
     }
 
     /// Returns true if a command of this encoded size may run on the event loop.
@@ -55,11 +57,13 @@ impl InlinePermit {
         match command {
             Command::ReadAt(at) => self.read_time = Some(*at),
             Command::BeginStatement => self.read_time = None,
+            Command::Request(_, Request::CommitNextCall(_, terms)) => self.has_short_call = terms.is_short,
             _ => {}
         }
         let is_recent = |at: CommitTime| Clock::default().now().0.saturating_sub(at.micros) <= MAX_SNAPSHOT_AGE_MICROS;
+        let is_call = matches!(command, Command::Request(_, Request::Call(_) | Request::CommitNextCall(..)));
         self.bytes <= MAX_BYTES
-            && is_short(server, command)
+            && ((is_call && self.has_short_call) || is_short(server, command))
             && self.read_time.is_none_or(is_recent)
             && server.now() >= server.offload_branches_until.load(Ordering::Relaxed)
     }

@@ -8,6 +8,7 @@
 //! prepared. Requests and streams are ended in the same way for a node incarnation that has ended, and for all other
 //! nodes while the server is [closed](SiteServer::close).
 
+mod calls;
 mod commits;
 mod inline;
 mod requests;

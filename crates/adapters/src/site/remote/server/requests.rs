@@ -37,6 +37,7 @@ pub(super) enum ResponseBody {
     Steps(Vec<StepResult>),
     Time(Timestamp),
     Proposal(CommitTime),
+    Vote(Option<CommitTime>),
     Resolved(ResolveResponse),
     Placement(PlacementCheck),
     Digest(Digest),
@@ -93,7 +94,6 @@ pub(super) async fn handle_branch_request(
             let tables = tables.into_iter().map(replica).collect::<Result<Vec<_>>>()?;
             ResponseBody::Shipped(server.host.run_shipped(&branch, tables, &query).await?)
         }
-        Request::Call(call) => ResponseBody::Call(server.host.run_call(&branch, &call).await),
         Request::ApplyOnce(replica_ref, changes, request) => {
             ResponseBody::Done(branch.apply_once(&replica(replica_ref)?, changes.into_owned(), &request).await?)
         }
@@ -138,6 +138,8 @@ pub(super) async fn handle_branch_request(
         | Request::ScanRanges(..)
         | Request::Query(_)
         | Request::ShareViews(..)
+        | Request::Call(_)
+        | Request::CommitNextCall(..)
         | Request::Site(_) => {
             return Err(Error::internal("unexpected request type for a branch call"));
         }

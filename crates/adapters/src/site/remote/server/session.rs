@@ -7,6 +7,7 @@
 //! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls the branch
 //! back. A commit or prepare in progress completes first.
 
+use super::calls;
 use super::inline::InlinePermit;
 use super::requests::{self, ResponseBody};
 use super::scan::{self, ScanChunk, ScanTask};
@@ -53,6 +54,8 @@ pub(super) struct StreamSession {
     /// The error of a buffered write. No rollback to a savepoint clears it, because the write's statement has succeeded.
     write_failure: Option<Error>,
     pinned: PinnedDefinitions,
+    /// Tells the pending [`Request::CommitNextCall`] that its call has succeeded.
+    on_call_success: Option<oneshot::Sender<()>>,
     calls: FuturesUnordered<Call>,
     /// The guards of shared views. Unlike calls, they never wait for locks.
     view_guards: FuturesUnordered<Call>,
@@ -90,6 +93,7 @@ impl StreamSession {
             savepoints: vec![],
             write_failure: None,
             pinned: PinnedDefinitions::default(),
+            on_call_success: None,
             calls: FuturesUnordered::new(),
             view_guards: FuturesUnordered::new(),
             abort_handles: HashMap::new(),
@@ -273,6 +277,19 @@ impl StreamSession {
             }
             Command::Request(number, Request::ShareViews(replicas, plan_format)) => {
                 self.share_views(number, replicas, &plan_format, outgoing).await?;
+            }
+            Command::Request(number, Request::CommitNextCall(vote, terms)) => {
+                let branch = self.branch().await?;
+                let (sender, success) = oneshot::channel();
+                self.on_call_success = Some(sender);
+                let response = calls::commit(self.server.clone(), branch, success, vote, terms);
+                self.call(number, response.map(move |response| (number, response)).boxed())?;
+            }
+            Command::Request(number, Request::Call(call)) => {
+                let branch = self.branch().await?;
+                let response =
+                    calls::run(self.server.clone(), branch, (*call).into_owned(), self.on_call_success.take());
+                self.call(number, response.map(move |response| (number, response)).boxed())?;
             }
             Command::Request(number, Request::Site(site_request)) => {
                 let response = requests::handle_site_request(self.server.clone(), self.sender, site_request);

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, SiteId};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
+use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
@@ -46,9 +47,18 @@ pub trait SiteHost: Send + Sync {
         false
     }
 
-    /// Runs a shipped call in this branch, or declines it. Dropping the future cancels the call.
-    async fn run_call(&self, _branch: &Arc<dyn Branch>, _call: &ShippedCall) -> CallOutcome {
+    /// Runs a shipped call in this branch, or declines it. Dropping the future cancels the call. If the call
+    /// `is_alone` in the branch, declining it may roll the branch back.
+    async fn run_call(&self, _branch: &Arc<dyn Branch>, _call: &ShippedCall, _is_alone: bool) -> CallOutcome {
         CallOutcome::default()
+    }
+
+    /// Ends the branch of a call that has succeeded with a vote.
+    ///
+    /// # Errors
+    /// The errors of [`Voting::vote`](atoll_ports::site::Voting::vote).
+    async fn commit_call(&self, _branch: &Arc<dyn Branch>, _vote: VoteRequest) -> Result<CommitTime> {
+        Err(Error::unsupported("this site cannot commit a shipped call"))
     }
 
     /// Admits a coordinator's epoch. When this returns, older epochs are durably fenced, including their operations in

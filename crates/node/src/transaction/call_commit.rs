@@ -1,0 +1,103 @@
+//! Both sides of a [shipped call](super::calls) that its host also commits, which saves the caller a round trip.
+//!
+//! The caller is still the commit's coordinator. It names the commit, holds the table locks, and asks the group for
+//! the outcome if the response is lost. That inquiry also rejects a vote that is still on its way.
+//!
+//! Invariants:
+//! - The statement runs again only if the group has not committed it, and never will.
+//! - Neither an interrupt nor the deadlock detector stops the caller while the host may still commit.
+
+use super::{Txn, commit_metrics};
+use crate::shared::context::NodeContext;
+use atoll_model::{CommitTime, Error, ErrorKind, Outcome, Result};
+use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
+use atoll_ports::cluster::{Release, Transaction as _};
+use atoll_ports::group::VoteRequest;
+use atoll_ports::interrupt::uninterruptible;
+use atoll_ports::site::{Branch, Isolation, ParticipantId};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+/// Returns true if a vote of one group is all that the commit of a new transaction would need. The commit of a
+/// serializable one validates its replicas, and that of a logged one needs a stamp.
+pub(super) fn is_possible(txn: &Txn, group: ParticipantId) -> bool {
+    txn.branch_set.is_empty()
+        && txn.options.isolation != Isolation::Serializable
+        && !txn.has_public_id()
+        && txn.capture().log().is_none()
+        && txn.node.coordinator.timestamp_source().is_some()
+        && txn.node.sites.is_timestamped_group(group)
+        && txn.node.role.all_nodes_run(Release::V0_5)
+}
+
+/// Sends a call with the request to commit it. Returns `None` if it was lost without an effect. The transaction keeps
+/// the branch only if the call was answered, and remains to be committed.
+pub(super) async fn send(
+    txn: &Txn,
+    branch: &Arc<dyn Branch>,
+    call: &ShippedCall,
+    terms: CallCommit,
+) -> Result<Option<CallOutcome>> {
+    let site = call.scope.site;
+    let group = txn.node.sites.participant(site)?;
+    let discard = || {
+        branch.rollback();
+        txn.branches().discard_branch(group);
+    };
+    txn.node.role.confirm_term().await?;
+    let mut voting = pin!(txn.node.coordinator.commit_next_call(txn.id, (group, branch.clone()), terms));
+    let mut running = pin!(branch.run_call(call));
+    let mut answered = None;
+    let both = poll_fn(|context| {
+        let vote = voting.as_mut().poll(context);
+        if answered.is_none()
+            && let Poll::Ready(outcome) = running.as_mut().poll(context)
+        {
+            answered = Some(outcome);
+        }
+        vote
+    });
+    let vote = uninterruptible(both).await;
+    let outcome = pin!(async {
+        match answered {
+            Some(outcome) => outcome,
+            None => running.await,
+        }
+    });
+    match vote {
+        Ok(Some(_)) => {
+            discard();
+            commit_metrics::count(false);
+            let outcome = uninterruptible(outcome).await.ok().filter(CallOutcome::is_ready_to_commit);
+            outcome.map(Some).ok_or_else(lost_result_error)
+        }
+        Ok(None) => {
+            let outcome = txn.node.deadlocks().with_deadlock_detection(txn.id, outcome).await;
+            let outcome = txn.branches().detect_site_failure(site, outcome)?;
+            if matches!(outcome, CallOutcome::Declined(_)) {
+                discard();
+            }
+            txn.node.role.confirm_term().await.map(|()| Some(outcome))
+        }
+        Err(error) => {
+            discard();
+            if error.outcome() == Outcome::Determinate { Ok(None) } else { Err(error) }
+        }
+    }
+}
+
+fn lost_result_error() -> Error {
+    Error::new(ErrorKind::StatementCompletionUnknown, "the result of the statement was lost")
+        .detail("The statement has committed, but the node that ran it failed before its result arrived.")
+        .hint("Do not run the statement again.")
+        .indeterminate()
+}
+
+/// Votes for a call on its host, after the checks that precede every commit.
+pub(crate) async fn commit_call(node: &NodeContext, branch: &dyn Branch, vote: VoteRequest) -> Result<CommitTime> {
+    drop(node.commits.lock_shared().await?);
+    node.role.confirm_term().await?;
+    branch.vote(vote).await
+}

@@ -1,0 +1,98 @@
+//! What a session needs to know in order to run a change on the node that has its rows.
+//!
+//! Invariant: a wrong answer costs only time, because that node declines a statement that needs more.
+
+use super::environment::StatementEnvironment;
+use super::plan::RowPlan;
+use super::point_plan::Operation;
+use crate::datums;
+use crate::system::functions;
+use atoll_model::{ColumnId, ForeignKey, SiteId, Table};
+use atoll_ports::cluster::Cluster;
+use atoll_sql::algebra::{Command, Expr, ExprKind, Relation};
+use atoll_sql::eval;
+use atoll_sql::types::Datum;
+
+/// The maximum number of rows in a short INSERT.
+const MAX_SHORT_ROWS: usize = 16;
+
+impl RowPlan {
+    /// Returns true if the statement changes a table that has rows on another node, or in an external database.
+    pub fn changes_remote_table(&self, cluster: &dyn Cluster) -> bool {
+        let fragments = self.targets.iter().flat_map(|table| &table.fragments);
+        fragments.flat_map(|fragment| &fragment.replicas).any(|site| cluster.sites().supports_query_pushdown(*site))
+    }
+
+    /// Returns true for an INSERT of a few plain rows that takes values from a sequence.
+    pub fn is_short_insert_with_sequence(&self) -> bool {
+        let is_short = |operator: &Relation| match operator {
+            Relation::Values { rows, .. } => rows.len() <= MAX_SHORT_ROWS,
+            _ => matches!(operator, Relation::Unit | Relation::Map(..) | Relation::Project(..) | Relation::Modify(..)),
+        };
+        let draws = |expr: &Expr| match &expr.kind {
+            ExprKind::Call(call) => call.function.name == "nextval",
+            kind => matches!(kind, ExprKind::NextIdentity(_)),
+        };
+        self.algebra.command == Command::Insert
+            && self.point.is_none()
+            && self.algebra.root.operators().into_iter().all(is_short)
+            && self.any_expr(draws)
+    }
+
+    /// Returns true if the statement calls a function that needs the node of its session.
+    pub fn calls_session_functions(&self) -> bool {
+        self.any_call(|call| call.code.is_none() && !functions::runs_on_any_node(call.function.name))
+    }
+
+    /// Returns true for a point plan that changes one row, and needs only the fragment of that row's key.
+    pub fn changes_one_fragment(&self) -> bool {
+        let Some(point) = self.point.as_ref().filter(|point| point.table.is_placed_by_key()) else { return false };
+        let table = &*point.table.table;
+        let is_co_located = |child: &Table, key: &ForeignKey| {
+            let parent = self.catalog.tables().get(&key.parent);
+            parent.is_some_and(|parent| self.catalog.placement().is_foreign_key_co_located(child, parent, key))
+        };
+        let unique = || table.indexes.iter().filter(|index| index.unique);
+        let has_local_indexes =
+            || table.global_indexes.is_empty() && unique().all(|index| table.is_fragment_local(&index.columns));
+        match &point.operation {
+            Operation::Select(_) => false,
+            Operation::Insert(rows, _) => {
+                rows.len() == 1 && has_local_indexes() && table.foreign_keys.iter().all(|key| is_co_located(table, key))
+            }
+            Operation::Update(update) => {
+                let assigns = |columns: &[ColumnId]| {
+                    update.values.iter().any(|(position, _)| columns.contains(&table.columns[*position].id))
+                };
+                !unique().any(|index| assigns(&index.columns))
+                    && !table.foreign_keys.iter().any(|key| assigns(&key.columns))
+            }
+            Operation::Delete => {
+                let mut references = self.catalog.tags().references_to(table.id);
+                has_local_indexes() && references.all(|(child, key)| is_co_located(child, key))
+            }
+        }
+    }
+
+    /// Returns the only site of the row of a plan that [changes one fragment](RowPlan::changes_one_fragment), in a
+    /// transaction that began at `now`.
+    pub fn site_of_changed_row(&self, parameters: &[Datum], now: i64) -> Option<SiteId> {
+        let point = self.point.as_ref()?;
+        let stored = &point.table;
+        let environment = StatementEnvironment::detached(self.settings_at(now), now);
+        let mut key = Vec::with_capacity(stored.key.len());
+        for (offset, position) in stored.key.iter().enumerate() {
+            let expr: &Expr = match &point.operation {
+                Operation::Insert(rows, _) => {
+                    rows.first()?.get(stored.visible.iter().position(|own| own == position)?)?
+                }
+                _ => point.key.get(offset)?,
+            };
+            let value = eval::evaluate_constant(expr, parameters, &environment).ok()?;
+            key.push(datums::equal_stored(&value, &stored.table.columns[*position].ty)?);
+        }
+        let fragment = &stored.table.fragments[stored.fragments_of(&key).next()?];
+        let [site] = fragment.replicas.as_slice() else { return None };
+        (fragment.joining.is_empty() && stored.table.target_fragments().is_empty()).then_some(*site)
+    }
+}
