@@ -180,6 +180,8 @@ fn estimates_follow_the_data_and_keep_intermediate_results_small() {
         "sales s JOIN customers c ON c.id = s.customer JOIN products p ON p.id = s.product WHERE p.name = 'rare'",
         "sales s JOIN products p ON p.id = s.product JOIN customers c ON c.id = s.customer WHERE c.city = 7",
         "sales s LEFT JOIN customers c ON c.id = s.customer JOIN products p ON p.id = s.product WHERE p.name = 'rare'",
+        "sales s, customers c, products p WHERE c.id = customer AND (p.id = product AND p.name = 'rare' AND city < 40 \
+         OR p.id = product AND p.id = 7 AND city > 5)",
         "sales s, customers c WHERE c.id = s.customer AND product IN (SELECT id FROM products WHERE name = 'rare')",
     ] {
         let joins = row_counts(&mut client, &format!("SELECT * FROM {from}"), "Join");

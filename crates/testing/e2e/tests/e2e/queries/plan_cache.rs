@@ -1,7 +1,7 @@
 //! A prepared statement gets a good plan for each run, while its tables, parameters and settings change.
 //!
-//! EXPLAIN binds its statement anew, so these tests watch the cached plans through metrics, and through the rows that
-//! the statements of routines read.
+//! EXPLAIN waits for statistics, so most tests watch the cached plans through metrics, and through the rows that the
+//! statements of routines read.
 
 use atoll_e2e::pause_polling;
 use atoll_e2e::server::Atoll;
@@ -74,6 +74,7 @@ fn each_run_gets_the_plan_for_its_values_and_settings() {
     check_alternating_values(&server, client);
     check_switches(client);
     check_wrong_estimate(&server, client);
+    check_restart(client);
 }
 
 fn check_alternating_values(server: &Atoll, client: &mut Client) {
@@ -98,7 +99,8 @@ fn check_alternating_values(server: &Atoll, client: &mut Client) {
 
 fn check_switches(client: &mut Client) {
     run(client, "SET atoll.executor = rows");
-    let join = "SELECT count(b.size) FROM events a JOIN events b ON b.id = a.at";
+    let join = "SELECT count(b.size) FROM events a JOIN events b ON b.id = a.at + 0";
+    let sorted_join = "SELECT count(b.size) FROM events a JOIN events b ON b.id = a.id";
     let small_join = format!("{join} WHERE a.id < 5");
     for (switch, query, usual, instead) in [
         ("seqscan", "SELECT sum(size) FROM events WHERE status = 'done'", "Seq Scan", "using by_status"),
@@ -106,6 +108,7 @@ fn check_switches(client: &mut Client) {
         ("bitmapscan", "SELECT sum(size) FROM events WHERE at = 7 OR id = 9", "by_time, events_pkey", "Seq Scan"),
         ("nestloop", small_join.as_str(), "Nested Loop", "Hash Join"),
         ("hashjoin", join, "Hash Join", "Nested Loop"),
+        ("mergejoin", sorted_join, "Merge Join", "Hash Join"),
         ("sort", "SELECT id FROM events WHERE status = 'stuck' ORDER BY at", "Sort", "using by_time"),
     ] {
         run(client, &format!("PREPARE query AS {query}"));
@@ -127,5 +130,23 @@ fn check_wrong_estimate(server: &Atoll, client: &mut Client) {
     let overruns = server.metric(OVERRUNS);
     assert!(runs_on_rows(server, client, "EXECUTE oldest", &["15000"]));
     assert_eq!(server.metric(OVERRUNS), overruns + 1.0);
+    let plan = rows(client, "EXPLAIN EXECUTE oldest").join("\n");
+    assert!(plan.contains("Executor: batches"), "EXPLAIN shows the cached choice:\n{plan}");
     assert!(!runs_on_rows(server, client, "EXECUTE oldest", &["15000"]));
+}
+
+/// Here the matches are so far away that even the first run starts again with parts.
+fn check_restart(client: &mut Client) {
+    let last = "SELECT id FROM events WHERE id + 0 < 1500 ORDER BY at DESC LIMIT 1";
+    let update = format!("UPDATE events SET size = size + 7 WHERE id = ({last})");
+    for sql in [last, update.as_str()] {
+        let planned = rows(client, &format!("EXPLAIN {sql}")).join("\n");
+        assert!(!planned.contains("Executor: batches"), "{planned}");
+        let finished = rows(client, &format!("EXPLAIN ANALYZE {sql}")).join("\n");
+        assert!(finished.contains("Executor: batches"), "{finished}");
+    }
+    assert_eq!(rows(client, "SELECT id, size FROM events WHERE size > 1"), ["1499,7"]);
+    create_function(client, "last_id()", last);
+    assert_eq!(rows(client, last), ["1499"]);
+    assert_eq!(rows(client, "SELECT last_id()"), ["1499"]);
 }

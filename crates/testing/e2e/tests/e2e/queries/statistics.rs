@@ -52,8 +52,8 @@ fn estimates_follow_a_table_and_the_changes_of_the_transaction() {
     run(client, "BEGIN");
     let lines: Vec<String> = (1..=5000).map(|id| format!("{id}\tcopied\n")).collect();
     client.copy_in("COPY t FROM STDIN", lines.concat().as_bytes()).expect("COPY should succeed");
-    // The lock keeps the query from the batch executor, whose own optimizer counts only committed rows.
     assert_eq!(estimate(client, "SELECT * FROM t FOR UPDATE"), 5000.0);
+    assert_eq!(estimate(client, "SELECT * FROM t ORDER BY kind"), 5000.0);
     run(client, "ROLLBACK");
 
     fill(client, 8000);

@@ -19,7 +19,7 @@ const SCHEMA: &str = "
     ANALYZE";
 
 /// Queries with the most rows that they may read.
-const QUERIES: [(&str, u64); 21] = [
+const QUERIES: [(&str, u64); 28] = [
     // An index has the order, or a filter leaves few rows to sort.
     ("SELECT o.id, u.name FROM users u JOIN orders o ON u.id = o.user_id ORDER BY o.at DESC LIMIT 20", 100),
     ("SELECT o.id FROM orders o JOIN users u ON u.id = o.user_id WHERE org = 7 ORDER BY o.at DESC LIMIT 20", 150),
@@ -45,6 +45,15 @@ const QUERIES: [(&str, u64); 21] = [
     ("SELECT count(*) FROM users WHERE id IN (SELECT user_id FROM orders WHERE status = 'stuck')", 30),
     ("SELECT count(*) FROM users WHERE org = 7 AND id IN (SELECT user_id FROM orders WHERE total > 9)", 150),
     ("SELECT id FROM users u WHERE EXISTS (SELECT FROM orders WHERE user_id = u.id) ORDER BY id LIMIT 5", 120),
+    // Each alternative has the same equality.
+    ("SELECT count(*) FROM users u, orders o WHERE org = 7 AND (u.id = user_id AND at < 99 OR user_id = u.id AND total < 99)", 150),
+    // A limit stops grouping and DISTINCT early, also if the order has only some of the keys.
+    ("SELECT user_id, count(*), sum(total) FROM orders GROUP BY user_id ORDER BY user_id LIMIT 5", 150),
+    ("SELECT user_id, array_agg(id ORDER BY at) FROM orders GROUP BY 1 HAVING max(total) > 99 ORDER BY 1 DESC LIMIT 5", 250),
+    ("SELECT boss, org % 2, count(*) FROM users GROUP BY 2, 1 ORDER BY 1 DESC, 2 LIMIT 5", 150),
+    ("SELECT u.id, name, count(o.id) FROM users u LEFT JOIN orders o ON user_id = u.id GROUP BY u.id, name ORDER BY u.id LIMIT 5", 150),
+    ("SELECT DISTINCT user_id FROM orders ORDER BY user_id LIMIT 5", 150),
+    ("SELECT DISTINCT ON (user_id) user_id, id FROM orders ORDER BY user_id, at LIMIT 5", 150),
     // A comparison with a NULL of the outer row reads nothing.
     ("SELECT (SELECT count(*) FROM orders WHERE at < u.boss) FROM users u WHERE id = 1", 5),
     // Without an index, the subquery's table is read once.
@@ -54,6 +63,16 @@ const QUERIES: [(&str, u64); 21] = [
          SELECT count(*) FROM t",
         250,
     ),
+];
+
+/// Joins with repeated, missing and NULL keys on either side, with and without indexes.
+const MERGED: [&str; 6] = [
+    "SELECT count(*), sum(o.total + p.code) FROM profiles p JOIN orders o USING (user_id)",
+    "SELECT count(*), sum(u.id - o.id) FROM users u JOIN orders o ON o.user_id = u.boss AND o.total > u.org",
+    "SELECT count(*), count(b.id), sum(b.id) FROM users a LEFT JOIN users b ON b.boss = a.boss AND b.id > a.id",
+    "SELECT count(*), count(u.id), sum(u.org) FROM users u RIGHT JOIN orders o ON u.boss = o.total",
+    "SELECT u.id, o.id FROM users u LEFT JOIN orders o ON o.total = u.id ORDER BY u.id DESC, o.id LIMIT 20",
+    "SELECT sum(total + code) FROM users u JOIN orders o ON o.user_id = u.id JOIN profiles p ON p.user_id = u.id",
 ];
 
 #[test]
@@ -79,6 +98,13 @@ fn joins_read_few_rows_and_agree_with_each_method() {
         }
     }
     assert!(excesses.is_empty(), "{excesses:#?}");
+
+    run(client, "SET enable_nestloop = off; SET enable_hashjoin = off");
+    for sql in MERGED {
+        let plan = rows(client, &format!("EXPLAIN (COSTS OFF) {sql}")).join("\n");
+        assert!(plan.contains("Merge Cond") && !plan.contains("Hash Cond") && !plan.contains("Nested"), "{plan}");
+        assert_eq!(rows(client, sql), rows(reference, sql), "{plan}");
+    }
 }
 
 #[test]
