@@ -6,6 +6,7 @@ use super::object_names;
 use crate::ddl::admin::dependents;
 use crate::ddl::clauses::options::{self, TableOptions, invalid};
 use crate::ddl::clauses::{leaderless, validation};
+use crate::ddl::steps::CatalogPreview;
 use crate::ddl::table_parts::{column, fragment, index, placement};
 use crate::ddl::{Binder, BoundDdl, names, object, undefined_table, user_relation_name};
 use atoll_model::{
@@ -74,13 +75,16 @@ pub(crate) fn convert_storage(binder: &Binder<'_>, change: &ChangeLayout) -> Res
         Some(Partitioning::By(key, _)) if key.strategy != PartitionStrategy::Hash => placement::partition_columns(key)?,
         _ => vec![],
     };
-    if is_leaderless {
-        record_indexes(binder, &table, &mut bound);
-    }
     // The query of a materialized view decides the types of its columns.
     if !binder.catalog.materialized().contains_key(&table.id) {
         let columns = column::visible(&table).filter(|own| is_leaderless || key.contains(&own.name));
         object_names::convert(binder, columns.map(|own| (&*table, own)).collect(), &mut bound)?;
+    }
+    // Converting a column can create the table's indexes again, so they come last.
+    if is_leaderless {
+        let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
+        let (binder, table) = preview.table_after(&bound, &table.name)?;
+        record_indexes(&binder, table, &mut bound);
     }
     Ok(bound)
 }

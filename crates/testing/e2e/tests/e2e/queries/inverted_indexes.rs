@@ -157,8 +157,14 @@ fn leaderless_tables_only_record_gist_indexes() {
     run(client, "INSERT INTO model VALUES (1, '[1,5)')");
     run(client, "ALTER TABLE model SET (replication = 'leaderless')");
     assert_eq!(rows(client, "SELECT id FROM model WHERE slot @> 2"), ["1"]);
+    // The same change converts a column of object IDs.
+    run(client, "CREATE TABLE named (id int PRIMARY KEY, rel regclass, slot int4range)");
+    run(client, "CREATE INDEX plain ON named USING gist (slot); CREATE INDEX wide ON named USING gist (rel, slot)");
+    run(client, "INSERT INTO named VALUES (1, 'copy', '[1,5)')");
+    run(client, "ALTER TABLE named SET (replication = 'leaderless')");
+    assert_eq!(rows(client, "SELECT rel FROM named WHERE slot @> 2"), ["copy"]);
     let recorded = rows(client, "SELECT name FROM atoll.outdated_indexes WHERE reason = 'only recorded' ORDER BY 1");
-    assert_eq!(recorded, ["copy_slot_idx", "later", "model_slot_idx"]);
+    assert_eq!(recorded, ["copy_slot_idx", "later", "model_slot_idx", "plain", "wide"]);
 }
 
 #[test]
