@@ -1,5 +1,5 @@
-//! Rewrites the conditions with which clients search the catalogs as equalities of columns, which [keys](super::keys)
-//! serve.
+//! Rewrites the conditions with which clients search the catalogs as equalities of columns and as prefixes, which
+//! [keys](super::keys) serve.
 //!
 //! Invariant: every expression keeps its value.
 
@@ -19,7 +19,36 @@ pub(crate) fn expose_keys(relation: &mut Relation) {
             ExprKind::Any(call) => remove_casts(call),
             _ => {}
         });
+        let mut conditions: Vec<Expr> = root.conjuncts().into_iter().filter_map(implied_prefix).collect();
+        if !conditions.is_empty() {
+            conditions.push(std::mem::take(root));
+            *root = Expr::conjunction(conditions);
+        }
     });
+}
+
+/// Returns the LIKE condition that follows from a pattern such as the `^(t.*)$` that psql sends for `\d t*`.
+fn implied_prefix(condition: &Expr) -> Option<Expr> {
+    let ExprKind::Call(call) = &condition.kind else { return None };
+    let ("nameregexeq", [name, pattern]) = (call.function.implementation, call.arguments.as_slice()) else {
+        return None;
+    };
+    name.as_column()?;
+    let prefix = regex_prefix(pattern.as_constant()?.get::<&str>().ok()?)?;
+    let pattern = Expr::constant(format!("{}%", prefix.replace('_', "\\_")), TypeId::TEXT);
+    let like = FunctionCall::new(functions_named("namelike").first()?, vec![name.clone(), pattern]);
+    Some(Expr::new(ExprKind::Call(like), TypeId::BOOL, condition.position))
+}
+
+/// Returns a text with which every match of a regular expression starts.
+fn regex_prefix(pattern: &str) -> Option<&str> {
+    let inner = pattern.strip_prefix('^')?;
+    let inner = inner.strip_prefix('(').and_then(|rest| rest.strip_suffix(")$")).unwrap_or(inner);
+    let (literal, rest) =
+        inner.split_at(inner.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(inner.len()));
+    // A quantifier makes the last character optional.
+    let length = literal.len().checked_sub(usize::from(rest.starts_with(['*', '?', '{'])))?;
+    (length > 0 && !rest.contains(['|', '(', ')'])).then(|| &literal[..length])
 }
 
 /// Replaces a pattern that matches only one name, such as the `^(t)$` that psql sends for `\d t`.
@@ -113,5 +142,13 @@ mod tests {
         }
         assert_eq!(like_literal("a\\_b\\\\").as_deref(), Some("a_b\\"));
         assert_eq!(["a_b", "a%", "a\\"].map(like_literal), [None, None, None]);
+    }
+
+    #[test]
+    fn a_prefix_holds_for_every_match() {
+        assert_eq!(["^(a_1.*)$", "^ab?c", "^abé"].map(regex_prefix), [Some("a_1"), Some("a"), Some("ab")]);
+        for pattern in ["ab", "^a*", "^(ab)?c", "^(ab)*(c)$", "^ab|c", "^(a.*|b)$", "^(?i)a", "^ab(?#x)?"] {
+            assert_eq!(regex_prefix(pattern), None, "{pattern}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use super::scope::{Objects, Scope};
 use crate::system::addresses::Address;
 use crate::system::definitions::SCHEMAS;
 use crate::system::members::{self, TableEntry};
-use Key::{Dependency, Object, OptionalObject, Parent, Referenced, Schema, SpecificName, Type};
+use Key::{Dependency, Object, OptionalObject, Parent, Referenced, Relation, Schema, SpecificName, Type};
 use atoll_model::{Catalog, DatabaseId, RelationId, Securable, Table, Tag, TypeRef};
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::eval::Restriction;
@@ -17,11 +17,16 @@ use std::collections::BTreeSet;
 /// The length from which a name that is derived from another one may have been truncated.
 const MIN_TRUNCATED_BYTES: usize = 57;
 
+/// The number of names that can be compared with a prefix in the time that one object is visited.
+const NAMES_PER_VISIT: usize = 64;
+
 /// How the OID or the name in a column relates to the object that has the row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Key {
     /// It belongs to the object or to one of its parts.
     Object,
+    /// Like [`Key::Object`], for the name of a relation. It is also found by a prefix.
+    Relation,
     /// Like [`Key::Object`], but any row can have the OID 0.
     OptionalObject,
     /// Like [`Key::Object`], but the name can also be a routine's `specific_name`.
@@ -40,9 +45,9 @@ pub(super) enum Key {
 
 type Keys = &'static [(&'static str, Key)];
 
-const OF_TABLE: Keys = &[("table_name", Object), ("table_schema", Schema)];
+const OF_TABLE: Keys = &[("table_name", Relation), ("table_schema", Schema)];
 const OF_OWN_CONSTRAINT: Keys =
-    &[("table_name", Object), ("constraint_name", Object), ("table_schema", Schema), ("constraint_schema", Schema)];
+    &[("table_name", Relation), ("constraint_name", Object), ("table_schema", Schema), ("constraint_schema", Schema)];
 const OF_USED_TABLE: Keys = &[("constraint_name", Object), ("table_name", Referenced), ("constraint_schema", Schema)];
 const OF_ROUTINE: Keys = &[("specific_name", SpecificName), ("routine_name", Object), ("routine_schema", Schema)];
 const OF_VIEW: Keys = &[("view_name", Object)];
@@ -52,7 +57,7 @@ const OF_VIEW: Keys = &[("view_name", Object)];
 pub(super) const KEYS: &[(&str, Keys)] = &[
     ("pg_attrdef", &[("adrelid", Object), ("oid", Object)]),
     ("pg_attribute", &[("attrelid", Object)]),
-    ("pg_class", &[("oid", Object), ("relname", Object), ("reltype", OptionalObject), ("relnamespace", Schema)]),
+    ("pg_class", &[("oid", Object), ("relname", Relation), ("reltype", OptionalObject), ("relnamespace", Schema)]),
     ("pg_constraint", &[
         ("oid", Object), ("conrelid", OptionalObject), ("contypid", OptionalObject), ("conname", Object),
         ("conindid", Referenced), ("confrelid", Referenced), ("connamespace", Schema),
@@ -61,12 +66,12 @@ pub(super) const KEYS: &[(&str, Keys)] = &[
     ("pg_description", &[("objoid", Object)]),
     ("pg_enum", &[("enumtypid", Object)]),
     ("pg_index", &[("indexrelid", Object), ("indrelid", Object)]),
-    ("pg_indexes", &[("indexname", Object), ("tablename", Object), ("schemaname", Schema)]),
+    ("pg_indexes", &[("indexname", Object), ("tablename", Relation), ("schemaname", Schema)]),
     ("pg_inherits", &[("inhrelid", Object), ("inhparent", Parent)]),
     ("pg_matviews", &[("matviewname", Object), ("schemaname", Schema)]),
     ("pg_namespace", &[("oid", Schema), ("nspname", Schema)]),
     ("pg_partitioned_table", &[("partrelid", Object)]),
-    ("pg_policies", &[("tablename", Object), ("schemaname", Schema)]),
+    ("pg_policies", &[("tablename", Relation), ("schemaname", Schema)]),
     ("pg_policy", &[("oid", Object), ("polrelid", Object)]),
     ("pg_proc", &[("oid", Object), ("proname", Object), ("pronamespace", Schema)]),
     ("pg_range", &[("rngtypid", Object)]),
@@ -74,8 +79,8 @@ pub(super) const KEYS: &[(&str, Keys)] = &[
     ("pg_sequence", &[("seqrelid", Object)]),
     ("pg_sequences", &[("sequencename", Object), ("schemaname", Schema)]),
     ("pg_statistic", &[("starelid", Object)]),
-    ("pg_stats", &[("tablename", Object), ("schemaname", Schema)]),
-    ("pg_tables", &[("tablename", Object), ("schemaname", Schema)]),
+    ("pg_stats", &[("tablename", Relation), ("schemaname", Schema)]),
+    ("pg_tables", &[("tablename", Relation), ("schemaname", Schema)]),
     ("pg_trigger", &[("oid", Object), ("tgrelid", Object), ("tgname", Object)]),
     ("pg_type", &[("oid", Type), ("typrelid", OptionalObject), ("typname", Object), ("typnamespace", Schema)]),
     ("pg_views", &[("viewname", Object), ("schemaname", Schema)]),
@@ -151,6 +156,16 @@ fn restricted_keys<'r>(keys: &[(usize, Key)], restrictions: &'r Restrictions) ->
     found
 }
 
+/// Returns a text with which the name of each row's relation must start.
+fn restricted_prefix<'r>(keys: &[(usize, Key)], restrictions: &'r Restrictions) -> Option<&'r str> {
+    restrictions.iter().find_map(|(column, restriction)| match restriction {
+        Restriction::StartsWith(prefix) if !prefix.is_empty() && keys.contains(&(*column, Relation)) => {
+            Some(prefix.as_str())
+        }
+        _ => None,
+    })
+}
+
 fn schema_oids(catalog: &Catalog, database: DatabaseId, values: &[Datum]) -> Option<BTreeSet<u32>> {
     let mut oids = BTreeSet::new();
     for value in values {
@@ -181,7 +196,28 @@ struct Finder<'a> {
 impl Finder<'_> {
     fn add_best_key(&mut self, keys: &[(usize, Key)], restrictions: &Restrictions) -> Option<()> {
         let mut usable = restricted_keys(keys, restrictions).into_iter().filter(|(key, _)| *key != Schema);
-        usable.find_map(|(key, values)| values.iter().try_for_each(|value| self.add_value(key, value)))
+        let found = usable.find_map(|(key, values)| values.iter().try_for_each(|value| self.add_value(key, value)));
+        found.or_else(|| restricted_prefix(keys, restrictions).map(|prefix| self.add_prefix(prefix)))
+    }
+
+    /// Adds the objects that may have a relation whose name starts with a prefix.
+    fn add_prefix(&mut self, prefix: &str) {
+        let catalog = self.catalog;
+        let mut oids = Vec::new();
+        for table in catalog.tables().values() {
+            // The names of a partition's indexes are derived when they are listed.
+            let is_partitioned = TableEntry::of(catalog, table).is_partitioned();
+            let has_index = table.index_names().any(|name| name.starts_with(prefix));
+            if is_partitioned || has_index || table.name.starts_with(prefix) {
+                oids.extend(with_partitions(catalog, table.id));
+            }
+        }
+        oids.extend(catalog.views().values().filter(|own| own.name.starts_with(prefix)).map(|own| own.id.0));
+        oids.extend(catalog.sequences().values().filter(|own| own.name.starts_with(prefix)).map(|own| own.id.0));
+        oids.extend(catalog.types().values().filter(|own| own.name.starts_with(prefix)).map(|own| own.id.0));
+        self.visited += oids.len() + catalog.names().len() / NAMES_PER_VISIT;
+        self.objects.oids.extend(oids);
+        self.objects.prefixes.push(prefix.to_owned());
     }
 
     fn add_value(&mut self, key: Key, value: &Datum) -> Option<()> {
@@ -198,7 +234,7 @@ impl Finder<'_> {
             roots.insert(root);
         }
         match key {
-            Object | OptionalObject | Schema => {}
+            Object | Relation | OptionalObject | Schema => {}
             SpecificName => {
                 let (_, suffix) = value.get::<&str>().ok()?.rsplit_once('_').unwrap_or_default();
                 self.objects.oids.extend(suffix.parse::<u32>().ok());

@@ -22,6 +22,8 @@ pub(super) struct Objects {
     pub oids: BTreeSet<u32>,
     /// The names that were looked up. They select built-in objects and indexes.
     pub names: BTreeSet<String>,
+    /// The same for the starts of names.
+    pub prefixes: Vec<String>,
 }
 
 impl Scope {
@@ -35,7 +37,11 @@ impl Scope {
     }
 
     pub(super) fn has_oid_or_name(&self, oid: u32, name: &str) -> bool {
-        self.objects.as_ref().is_none_or(|objects| objects.oids.contains(&oid) || objects.names.contains(name))
+        self.objects.as_ref().is_none_or(|objects| {
+            objects.oids.contains(&oid)
+                || objects.names.contains(name)
+                || objects.prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()))
+        })
     }
 
     pub(super) fn has_schema(&self, oid: u32) -> bool {

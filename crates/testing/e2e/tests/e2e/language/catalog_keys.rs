@@ -3,7 +3,7 @@
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, rows, rows_read, run};
 use atoll_e2e::wire::Client;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const EVERY_OBJECT: &str = include_str!("../../../../../../tests/clients/every_object.sql");
 
@@ -81,11 +81,26 @@ fn check_key(client: &mut Client, relation: &str, key: &str) {
         assert_eq!(sorted(found), sorted(expected[value].clone()), "{relation}.{key} = {value}");
     }
     run(client, "DEALLOCATE lookup");
+    if matches!(key, "relname" | "table_name" | "tablename") {
+        check_prefixes(client, &query, key, &expected);
+    }
     if let [first, .., last] = values.as_slice() {
         let found = rows(client, &format!("{query} WHERE {key} IN ('{first}', '{last}')"));
         let both = [expected[first].clone(), expected[last].clone()].concat();
         assert_eq!(sorted(found), sorted(both), "{relation}.{key} IN ({first}, {last})");
     }
+}
+
+/// Searches for the first letters of each name, given the rows of each.
+fn check_prefixes(client: &mut Client, query: &str, key: &str, by_name: &BTreeMap<String, Vec<String>>) {
+    let prefixes: BTreeSet<String> = by_name.keys().map(|name| name.chars().take(3).collect()).collect();
+    run(client, &format!("PREPARE search AS {query} WHERE {key} LIKE $1"));
+    for prefix in prefixes {
+        let found = rows(client, &format!("EXECUTE search('{}%')", prefix.replace('_', "\\_")));
+        let expected = by_name.iter().filter(|(name, _)| name.starts_with(&prefix)).flat_map(|(_, rows)| rows.clone());
+        assert_eq!(sorted(found), sorted(expected.collect()), "{query}: {prefix}");
+    }
+    run(client, "DEALLOCATE search");
 }
 
 fn sorted(mut rows: Vec<String>) -> Vec<String> {
@@ -118,12 +133,18 @@ fn every_key_finds_the_rows_that_a_full_scan_finds() {
 }
 
 /// What psql, drivers and ORMs ask about the table `t7`, each with the number of rows that it returns.
-const INTROSPECTION: [(&str, usize); 17] = [
+const INTROSPECTION: [(&str, usize); 20] = [
     ("SELECT attname FROM pg_attribute WHERE attrelid = 't7'::regclass AND attnum > 0", 3),
     ("SELECT attname FROM pg_attribute WHERE attrelid::regclass = 't7'::regclass", 3),
     ("SELECT attname FROM pg_attribute a JOIN pg_class c ON c.oid = attrelid WHERE relname::text = 't7'", 3),
     ("SELECT oid FROM pg_class WHERE relname::text = ANY ('{t7,t8}'::text[])", 2),
     ("SELECT oid FROM pg_class WHERE relname LIKE 't7\\_pkey'", 1),
+    ("SELECT oid FROM pg_class WHERE relname ~ '^(t7_.*key)$'", 2),
+    (
+        "SELECT attname FROM pg_attribute a JOIN pg_class c ON c.oid = attrelid WHERE relname LIKE 't0%' AND relkind = 'r'",
+        3,
+    ),
+    ("SELECT column_name FROM information_schema.columns WHERE table_name LIKE 't0%'", 3),
     (
         "SELECT c.oid, n.nspname FROM pg_class c LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
          WHERE c.relname OPERATOR(pg_catalog.~) '^(t7)$' COLLATE pg_catalog.default AND pg_table_is_visible(c.oid)",
