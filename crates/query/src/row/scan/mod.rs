@@ -44,6 +44,8 @@ const FIRST_SET_ROWS: usize = 128;
 const MAX_MERGED_ROWS: usize = 64 * MAX_BATCH_ROWS;
 /// The number of key ranges from which it pays to look for adjacent ones.
 const MIN_JOINED_RANGES: usize = 8;
+/// The number of ranges in each local fragment from which they are read in one request.
+const MIN_LISTED_RANGES: usize = 8;
 /// The number of skipped rows from which only their keys are read.
 const MIN_DEFERRED_ROWS: usize = 64;
 /// The number of rows whose columns cost as much to decode as one row costs to look up.
@@ -107,9 +109,13 @@ impl TableScan {
         let expected_rows = request.expected_rows;
         let is_remote = (route.ranges.len() > 1 || expected_rows.is_some())
             && fragments.iter().any(|position| cx.is_remote(&stored.fragment(*position)));
+        // One request for a long list passes through the transaction's checks only once.
+        let is_long_list = route.ranges.len() >= MIN_LISTED_RANGES * fragments.len()
+            && route.order.is_none()
+            && expected_rows.is_none();
         // A local scan of whole fragments gains nothing, and keeps their order.
         let combines = route.ranges.len() > 1
-            && (is_remote || (route.uses_key && cx.is_sharded(&stored.table)))
+            && (is_remote || is_long_list || (route.uses_key && cx.is_sharded(&stored.table)))
             && !route.order.is_some_and(ScanOrder::is_mixed)
             && cx.can_combine_ranges(&stored.table);
         let has_request_per_range = is_remote && !combines;
