@@ -34,6 +34,9 @@ pub struct RangeScan {
     pub order: Vec<SortOrder>,
     /// True if each row ends with the [position](RangeSequence::position) of its fragment, as an `Int4`.
     pub appends_position: bool,
+    /// The number of leading rows that the caller only counts. If there is one sequence, they have no columns, and come
+    /// in batches of their own.
+    pub skipped_rows: usize,
     /// The number of rows in the first batch. Each further one has twice as many.
     pub batch_size: usize,
     /// The number of rows beyond which batches do not grow.
@@ -111,7 +114,7 @@ impl RangeScan {
             return start(&replica, self);
         }
         let sequences = std::mem::take(&mut self.sequences);
-        let mut each = RangeScan { order: Vec::new(), ..self.clone() };
+        let mut each = RangeScan { order: Vec::new(), skipped_rows: 0, ..self.clone() };
         if !self.order.is_empty() {
             let count = sequences.len().max(1);
             each.max_batch_size = (MAX_MERGED_ROWS / count).max(MIN_MERGED_BATCH_ROWS).min(self.max_batch_size);

@@ -92,6 +92,7 @@ pub trait TableRows: Send {
     }
 
     /// Discards up to `count` rows, and returns their number. That is 0 at the end, or if the scan cannot skip rows.
+    /// Otherwise the caller must repeat the call until it has skipped all `count` rows.
     ///
     /// # Errors
     /// Those of the storage.

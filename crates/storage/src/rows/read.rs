@@ -336,6 +336,27 @@ impl DecodedRows {
         self.source.remaining == 0
     }
 
+    /// Passes up to `count` rows without decoding them or looking them up. Returns fewer only at the end.
+    ///
+    /// # Errors
+    /// Returns `DataCorrupted` or `Io` if the read fails.
+    pub fn skip_rows(&mut self, count: usize) -> Result<usize> {
+        let source = &mut self.source;
+        let mut skipped = 0;
+        while skipped < count {
+            let found = match source.scan {
+                Some(_) => source.next_entry().map(|entry| entry.is_some()),
+                None => source.next_row().map(|row| row.is_some()),
+            };
+            if !found.map_err(|error| source.fail(error))? {
+                break;
+            }
+            skipped += 1;
+        }
+        effort::add_rows_read(skipped as u64);
+        Ok(skipped)
+    }
+
     fn read(&mut self) -> Result<Vec<Row>> {
         let mut rows = Vec::with_capacity(self.row_limit.min(16));
         let mut bytes = 0;

@@ -40,18 +40,35 @@ impl SequenceScan {
         self.current.is_none() && self.rest.as_slice().is_empty()
     }
 
+    /// Takes the scan of the current range, or starts that of the next.
+    fn take_scan(&mut self) -> Result<Option<DecodedRows>> {
+        if self.current.is_some() {
+            return Ok(self.current.take());
+        }
+        let Some(range) = self.rest.next() else { return Ok(None) };
+        self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range))).map(Some)
+    }
+
     /// Returns further rows of the current range, or the first ones of the next.
     fn read(&mut self) -> Result<Vec<Row>> {
-        let mut current = match self.current.take() {
-            Some(current) => current,
-            None => {
-                let Some(range) = self.rest.next() else { return Ok(Vec::new()) };
-                self.codec.scan_rows(&self.view, self.fragment, &scan_plan(self.scan.request(range)))?
-            }
-        };
+        let Some(mut current) = self.take_scan()? else { return Ok(Vec::new()) };
         let Some(rows) = current.next().transpose()? else { return Ok(Vec::new()) };
         self.current = (!current.is_finished()).then_some(current);
         Ok(rows)
+    }
+
+    /// Returns the next of the [skipped rows](RangeScan::skipped_rows).
+    fn skip_chunk(&mut self) -> Result<RowChunk> {
+        let wanted = self.scan.skipped_rows.min(self.scan.max_batch_size.max(1));
+        let mut count = 0;
+        while count < wanted
+            && let Some(mut current) = self.take_scan()?
+        {
+            count += current.skip_rows(wanted - count)?;
+            self.current = (!current.is_finished()).then_some(current);
+        }
+        self.scan.skipped_rows -= count;
+        Ok(RowChunk::Decoded { rows: vec![Row::new(); count], is_last: self.is_finished() })
     }
 
     fn next_chunk(&mut self) -> Result<RowChunk> {
@@ -76,7 +93,7 @@ impl Iterator for SequenceScan {
         if self.has_ended {
             return None;
         }
-        let chunk = self.next_chunk();
+        let chunk = if self.scan.skipped_rows > 0 { self.skip_chunk() } else { self.next_chunk() };
         self.has_ended = chunk.is_err() || self.is_finished();
         Some(chunk)
     }

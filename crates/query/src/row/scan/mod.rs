@@ -73,6 +73,8 @@ pub(super) struct TableScan {
     is_concurrent: bool,
     /// True until the parts at each site have been combined.
     combines: bool,
+    /// True if the site of the only part can pass the rows that are skipped.
+    skips_at_site: bool,
     /// The number of rows that must be skipped for each returned one, if it can pay to read only the keys of those.
     min_skips_per_row: Option<usize>,
     /// The positions of the columns that are then looked up for each returned row.
@@ -140,6 +142,10 @@ impl TableScan {
             Some(index) => (!index.covered.is_empty() && needs_rows(index)).then_some(0),
             None => (request.columns.len() > stored.key.len()).then_some(DECODED_ROWS_PER_LOOKUP),
         };
+        let skips_at_site = expected_rows.is_some_and(|rows| rows > MIN_DEFERRED_ROWS)
+            && parts.len() == 1
+            && !(is_remote || is_mixed || combines)
+            && cx.can_combine_ranges(&stored.table);
         let mut positions: Vec<usize> = compared.iter().map(|(number, _)| stored.position(*number)).collect();
         positions.extend(stored.key.iter().filter(|_| request.identifies_rows || is_union));
         let first_value = positions.len();
@@ -196,6 +202,7 @@ impl TableScan {
             is_eager,
             is_concurrent,
             combines,
+            skips_at_site,
             min_skips_per_row,
             deferred: Vec::new(),
             expected_rows,
@@ -245,6 +252,19 @@ impl TableScan {
             self.combine_parts();
         }
         Ok(())
+    }
+
+    /// Chooses how to read a run whose first `count` rows are skipped.
+    fn prepare_skip(&mut self, count: usize) {
+        let returned = self.expected_rows.map_or(usize::MAX, |rows| rows.saturating_sub(count));
+        if self.skips_at_site
+            && let Some(part) = self.parts.pop_front()
+        {
+            self.parts.push_front(range_sets::skipping(&self.reader, part, count));
+            self.reader.batch_size = returned.clamp(MIN_LOCAL_BATCH_ROWS, MAX_BATCH_ROWS);
+        } else if self.min_skips_per_row.is_some_and(|min| count >= returned.saturating_mul(min)) {
+            self.deferred = self.reader.defer_columns();
+        }
     }
 
     /// Replaces the parts with one for each site, and sizes the batches for those.
@@ -411,11 +431,8 @@ impl TableRows for TableScan {
             return Ok(0);
         }
         if !self.has_started {
-            let returned = self.expected_rows.map_or(usize::MAX, |rows| rows.saturating_sub(count));
-            if count >= MIN_DEFERRED_ROWS
-                && self.min_skips_per_row.is_some_and(|min| count >= returned.saturating_mul(min))
-            {
-                self.deferred = self.reader.defer_columns();
+            if count >= MIN_DEFERRED_ROWS {
+                self.prepare_skip(count);
             }
             self.begin().await?;
         }

@@ -56,6 +56,16 @@ pub(super) fn combine(reader: &Reader, parts: VecDeque<Part>, needs_positions: b
     all.into_iter().map(|combined| combined.into_part(needs_positions)).collect()
 }
 
+/// Returns a part that has not been opened as one whose site does not decode the first `skipped_rows`.
+pub(super) fn skipping(reader: &Reader, part: Part, skipped_rows: usize) -> Part {
+    let position = part.fragment;
+    let index = part.index;
+    let site = reader.source.site_of(&reader.stored.fragment(position));
+    let fragment = reader.stored.table.fragments[position].id;
+    let sequences = vec![RangeSequence { fragment, position: position as u32, ranges: part.into_ranges().into() }];
+    Part::of_set(position, index, RangeSet { site, sequences, has_positions: false, skipped_rows })
+}
+
 impl Combined {
     fn into_part(mut self, needs_positions: bool) -> Part {
         let position = self.sequences[0].position as usize;
@@ -64,6 +74,7 @@ impl Combined {
             return Part::of_ranges(position, self.index, only.ranges.into());
         }
         let has_positions = needs_positions && self.sequences.iter().any(|own| own.position as usize != position);
-        Part::of_set(position, self.index, RangeSet { site: self.site, sequences: self.sequences, has_positions })
+        let set = RangeSet { site: self.site, sequences: self.sequences, has_positions, skipped_rows: 0 };
+        Part::of_set(position, self.index, set)
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct RangeSet {
     pub sequences: Vec<RangeSequence>,
     /// True if the site reports the fragment of each row.
     pub has_positions: bool,
+    /// See [`RangeScan::skipped_rows`].
+    pub skipped_rows: usize,
 }
 
 enum PartState {
@@ -249,6 +251,7 @@ impl Reader {
             sequences: set.sequences,
             order: self.order.iter().map(|(_, order)| mixed_order::sort_order(*order)).collect(),
             appends_position: set.has_positions,
+            skipped_rows: set.skipped_rows,
             batch_size: self.batch_size,
             max_batch_size: MAX_BATCH_ROWS,
             may_stop_early: self.may_stop_early,
@@ -345,6 +348,7 @@ impl Reader {
 
     /// Overwrites `converted` with the ID and the requested columns of a row.
     pub fn convert(&self, fragment: usize, row: Row, converted: &mut StoredRow) -> Result<()> {
+        assert!(row.len() >= self.first_value + self.requested.len(), "a skipped row should not be returned");
         converted.id = self.identifies_rows.then(|| self.id(fragment, &row)).transpose()?;
         converted.values.clear();
         converted.values.reserve_exact(self.requested.len());
