@@ -4,7 +4,7 @@
 
 use super::bounds::{Bound, ROW_ADDRESS, index_bounds};
 use super::implication::Prover;
-use super::{Access, Disjunction, Expr, Index, IndexKey, IndexKind, IndexRead, Path, Scan, Searching};
+use super::{Access, Disjunction, Expr, ExprKind, Index, IndexKey, IndexKind, IndexRead, Path, Scan, Searching};
 use crate::types::Datum;
 
 /// The path that a scan takes with given conditions and parameters, and what it searches for.
@@ -32,6 +32,10 @@ impl<'a> BoundPath<'a> {
         if let Some(Path { access: Access::Index(read), .. }) = bound.path() {
             bound.proved = bound.proved_by(*read, conditions, parameters);
         }
+        if let Some(Path { access: Access::Union(reads), .. }) = bound.path() {
+            let proved = bound.disjunction.as_ref().filter(|disjunction| is_proved_by_union(scan, disjunction, reads));
+            bound.proved = Vec::from_iter(proved.map(|disjunction| disjunction.condition));
+        }
         bound.columns = bound.needed_columns(conditions);
         bound
     }
@@ -50,7 +54,8 @@ impl<'a> BoundPath<'a> {
                 && !index.covered.is_empty()
                 && self.columns.iter().all(|column| index.covered.contains(column))
         };
-        matches!(path.access, Access::Index(_) | Access::Skip(_) | Access::Ranges(_)) && path.reads().iter().all(covers)
+        matches!(path.access, Access::Index(_) | Access::Skip(_) | Access::Ranges(_) | Access::Union(_))
+            && path.reads().iter().all(covers)
     }
 
     /// Returns true if the path searches an index by a conjunct, or has an index whose predicate includes it.
@@ -104,6 +109,21 @@ impl<'a> BoundPath<'a> {
         }
         columns
     }
+}
+
+/// Returns true if each alternative of an OR consists of equalities that its read searches exactly.
+fn is_proved_by_union(scan: &Scan, disjunction: &Disjunction<'_>, reads: &[IndexRead]) -> bool {
+    let ExprKind::Or(operands) = &disjunction.condition.kind else { return false };
+    let is_proved = |operand: &Expr, bounds: &[Bound<'_>], read: IndexRead| {
+        let keys = &scan.table.indexes[read.index].keys;
+        let is_exact = |bound: &Bound<'_>| {
+            bound.is_equivalent() && keys.iter().any(|key| key.is_exact && key.column == bound.column)
+        };
+        let is_searched = |conjunct: &Expr| bounds.iter().any(|bound| bound.stems_from(conjunct) && is_exact(bound));
+        read.is_in_key_order(&scan.table) && operand.conjuncts().into_iter().all(is_searched)
+    };
+    let mut alternatives = operands.iter().zip(&disjunction.alternatives).zip(reads);
+    operands.len() == reads.len() && alternatives.all(|((operand, bounds), read)| is_proved(operand, bounds, *read))
 }
 
 /// Returns the position of the first path that applies, with the disjunction that it needs.

@@ -5,7 +5,7 @@
 //!
 //! Invariant: any path finds all rows within the bounds of a run, so a path only changes the time.
 
-use super::{Index, IndexKind, Order, Search, Table};
+use super::{Index, IndexKey, IndexKind, Order, Search, Table};
 
 /// How a scan finds its rows.
 #[derive(Clone, Debug, Default)]
@@ -121,6 +121,20 @@ impl IndexRead {
     /// Returns true if the read searches a key.
     pub fn is_bounded(self) -> bool {
         self.equalities > 0 || self.has_range
+    }
+
+    /// Returns true if the read searches all keys of a B-tree for values, so that each of its ranges has its rows in the
+    /// order of the primary key.
+    pub fn is_in_key_order(self, table: &Table) -> bool {
+        let index = &table.indexes[self.index];
+        let is_ordered = |key: &IndexKey| {
+            let is_fixed = index.keys.iter().any(|own| own.column == key.column);
+            key.is_ordered && key.is_exact && (is_fixed || index.tie_order.contains(&key.column))
+        };
+        let primary = table.indexes.first().filter(|primary| primary.kind == IndexKind::Rows && primary.is_unique);
+        index.kind != IndexKind::Inverted
+            && self.equalities == index.keys.len()
+            && primary.is_some_and(|primary| primary.keys.iter().all(is_ordered))
     }
 
     /// Returns true if the index has all rows within some bounds, and they narrow its first key if they should.

@@ -168,7 +168,7 @@ pub(super) fn stored<'a>(
     request: ScanRequest<'_>,
     wrap: impl FnOnce(Box<dyn TableRows>) -> Box<dyn TableRows>,
 ) -> Result<Cursor<'a>> {
-    let path = path.filter(|path| !path.proved.is_empty());
+    let path = path.filter(|path| !path.proved.is_empty() && has_all_alternatives(path, &request));
     let is_exact = |rows: &dyn TableRows| path.is_some_and(|path| rows.exact_path() == path.position);
     let keys = request.order.len();
     let mut narrowed = None;
@@ -185,6 +185,12 @@ pub(super) fn stored<'a>(
     let exact_path = path.filter(|_| is_exact(&*rows)).cloned();
     let columns = columns.iter().map(|index| scan.columns[*index]).collect();
     Ok(read(columns, Some(scan.row_id), wrap(rows)).sorted_by(sorted_keys).following(exact_path))
+}
+
+/// Returns false if a bound of an alternative has failed. Its condition must then raise the error, or guard against it.
+fn has_all_alternatives(path: &BoundPath<'_>, request: &ScanRequest<'_>) -> bool {
+    let Some(disjunction) = &path.disjunction else { return true };
+    disjunction.alternatives.iter().map(Vec::len).eq(request.alternatives.iter().map(Vec::len))
 }
 
 /// Returns [`ScanRequest::order`] and [`ScanRequest::expected_rows`].

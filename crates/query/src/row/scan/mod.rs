@@ -61,8 +61,10 @@ pub(super) struct TableScan {
     search: Option<Box<(Search, Vec<usize>)>>,
     /// Present until a global index has shown which parts have rows.
     locator: Option<Box<Locator>>,
-    /// Present if several parts can have the same row.
+    /// Present if several parts can have the same row, and are read in turn.
     union: Option<Box<Union>>,
+    /// Present if such parts are merged by their primary key instead. It has the key of the last row, if any.
+    last_key: Option<Row>,
     /// Present if the scan can be rebound.
     single_range: Option<SingleRange>,
     exact_path: Option<usize>,
@@ -126,14 +128,17 @@ impl TableScan {
         }
         let (parts, order) = arrange(&mut route, has_request_per_range, expected_rows.is_some());
         let is_mixed = order.is_some_and(ScanOrder::is_mixed);
-        let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&[][..], |order| order.keys.as_slice());
+        let has_duplicates = route.path.is_some_and(|path| matches!(path.access, Access::Union(_)));
+        let merges_by_key = has_duplicates && route.exact_path.is_some();
+        let is_union = has_duplicates && !merges_by_key;
+        let key_order = if merges_by_key { key_order(request) } else { Vec::new() };
+        let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&key_order, |order| &order.keys);
         let is_merged = !compared.is_empty() && parts.len() > 1;
         // A scan with a limit may need only its first part. A search cannot tell which site has its rows.
         let reads_all_parts = is_merged || expected_rows.is_none() || (combines && route.uses_key);
         // The scans of an external database share one connection.
         let is_concurrent = is_remote && parts.len() > 1 && reads_all_parts && !cx.is_external(&stored.table);
 
-        let is_union = route.path.is_some_and(|path| matches!(path.access, Access::Union(_)));
         let index = route.path.and_then(|path| only_index(path, request));
         let needs_rows = |index: &Index| !request.columns.iter().all(|column| index.covered.contains(column));
         let min_skips_per_row = match index {
@@ -195,6 +200,7 @@ impl TableScan {
             reader,
             parts,
             search: route.search,
+            last_key: merges_by_key.then(Row::new),
             locator,
             single_range: route.single_range,
             exact_path: route.exact_path,
@@ -219,10 +225,14 @@ impl TableScan {
         self.search.is_some() || self.locator.is_some() || self.combines
     }
 
+    fn has_duplicates(&self) -> bool {
+        self.union.is_some() || self.last_key.is_some()
+    }
+
     /// Returns true if the result consists of the rows of each part in turn, as they are read.
     fn is_sequential(&self) -> bool {
         let is_merged = !self.reader.order.is_empty() && self.parts.len() > 1;
-        let is_combined = is_merged || self.is_concurrent || self.union.is_some();
+        let is_combined = is_merged || self.is_concurrent || self.has_duplicates();
         !is_combined && !self.is_eager && self.deferred.is_empty() && !self.needs_search()
     }
 
@@ -374,6 +384,24 @@ impl TableScan {
         Ok(rows)
     }
 
+    /// Returns further rows of a merge by the primary key, without the repetitions of a key.
+    async fn read_distinct(&mut self) -> Result<Vec<(usize, Row)>> {
+        loop {
+            let mut rows = self.read(self.max_rows).await?;
+            let Some(last_key) = self.last_key.as_mut().filter(|_| !rows.is_empty()) else { return Ok(rows) };
+            let length = self.reader.order.len();
+            rows.retain(|(_, row)| {
+                let is_new = last_key.is_empty() || mixed_order::compare(&self.reader.order, last_key, row).is_ne();
+                last_key.clear();
+                last_key.extend_from_slice(&row[..length]);
+                is_new
+            });
+            if !rows.is_empty() {
+                return Ok(rows);
+            }
+        }
+    }
+
     /// Appends the deferred columns to rows.
     async fn complete(&mut self, entries: Vec<(usize, Row)>) -> Result<Vec<(usize, Row)>> {
         let reader = &self.reader;
@@ -406,6 +434,11 @@ fn arrange<'r>(
     (route.take_parts(), is_merged.then_some(order))
 }
 
+/// Returns the order of the primary key, which is the first index of a stored table.
+fn key_order(request: &ScanRequest<'_>) -> Vec<(usize, Order)> {
+    request.table.indexes[0].keys.iter().map(|key| (key.column, Order::default())).collect()
+}
+
 /// Returns the secondary B-tree of a path that reads no other index.
 fn only_index<'r>(path: &Path, request: &ScanRequest<'r>) -> Option<&'r Index> {
     let read = path.reads().first().filter(|_| !matches!(path.access, Access::Union(_) | Access::Intersection(_)))?;
@@ -427,7 +460,7 @@ impl TableRows for TableScan {
     }
 
     async fn skip_rows(&mut self, count: usize) -> Result<usize> {
-        if self.union.is_some() {
+        if self.has_duplicates() {
             return Ok(0);
         }
         if !self.has_started {
@@ -471,6 +504,8 @@ impl TableRows for TableScan {
         loop {
             let mut batch = if self.union.is_some() {
                 Box::pin(self.read_union()).await?
+            } else if self.last_key.is_some() {
+                Box::pin(self.read_distinct()).await?
             } else {
                 self.read(self.max_rows).await?
             };

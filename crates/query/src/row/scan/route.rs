@@ -223,11 +223,17 @@ impl<'r> Router<'_, 'r> {
                 route.ranges = self.place(self.id(*reads.first()?), key_ranges::merged(all), &[], &self.fragments);
             }
             Access::Union(reads) => {
+                let mut is_exact = self.stored.is_placed_by_key();
                 for (read, own) in reads.iter().zip(alternatives) {
                     let mut fragments = self.stored.reduce(&domains(self.stored, own));
                     fragments.retain(|position| self.fragments.contains(position));
-                    route.ranges.extend(self.place_read(*read, self.ranges(*read, own, 0)?, &fragments));
+                    let ranges = self.ranges(*read, own, 0)?;
+                    is_exact &= ranges.is_exact && ranges.equalities == read.equalities;
+                    is_exact &= read.is_in_key_order(self.request.table);
+                    route.ranges.extend(self.place_read(*read, ranges, &fragments));
                 }
+                // Only a merge is exact, because any other union may end with a scan of whole fragments.
+                route.exact_path = (is_exact && route.ranges.len() <= Path::MAX_MERGED_REQUESTS).then_some(position);
                 route.ranges.sort_by_key(|(fragment, ..)| *fragment);
             }
             Access::Intersection(reads) => {
