@@ -5,7 +5,7 @@
 use super::branches::Branches;
 use super::leaderless::LeaderlessAccess;
 use super::phase::Phase;
-use super::placement::{Placement, candidate_fragments};
+use super::placement::Placement;
 use super::snapshots::Snapshots;
 use super::unique_search::UniqueSearch;
 use super::usage::Usage;
@@ -150,12 +150,17 @@ impl RowLocker<'_> {
         if !self.branches.has_remote_fragment(table) {
             return Ok(None);
         }
+        let Some(fragments) = Box::pin(self.placement.try_lock_entries(table, lookups)).await? else { return Ok(None) };
         let mut search = UniqueSearch::default();
-        for (index, values) in lookups {
-            search.add(*index, values, candidate_fragments(table, *index, values)?);
+        for ((index, values), fragments) in lookups.iter().zip(fragments) {
+            search.add(*index, values, fragments);
         }
         let mut phase = Phase::new(&self.branches);
-        if !search.add_steps(&mut phase, table, LockMode::NoKeyExclusive)? || !phase.saves_round_trips() {
+        // Single lookups would ask for each entry again, also where it has shown that there is no row.
+        let has_entries = lookups.iter().any(|(index, _)| table.global_index(*index).is_some());
+        if !search.add_steps(&mut phase, table, LockMode::NoKeyExclusive)?
+            || !(has_entries || phase.saves_round_trips())
+        {
             return Ok(None);
         }
         let Some(results) = phase.try_run().await? else { return Ok(None) };
@@ -237,7 +242,7 @@ impl RowLocker<'_> {
         if table.global_index(index).is_some() {
             let lookup = Box::pin(self.placement.lock_entry(table, index, values));
             if let Some(fragments) = self.node.deadlocks().with_deadlock_detection(self.id, lookup).await? {
-                return Ok(fragments);
+                return Ok(fragments.collect());
             }
         }
         self.placement.fragments_of_unique(table, index, values).await

@@ -27,6 +27,13 @@ struct ParentSearch<'c> {
     keys: Vec<Vec<&'c Value>>,
 }
 
+impl ForeignKeyReference {
+    /// Returns the values of a lookup in the order of the parent's index.
+    fn parent_key<'c>(&self, lookup: &'c Lookup<usize>) -> Vec<&'c Value> {
+        self.parent_index.permutation.iter().map(|at| &lookup.values[*at]).collect()
+    }
+}
+
 impl ConstraintChecker<'_> {
     /// Adds the lookups that can follow the writes of `checks` in their phase.
     pub(in crate::transaction) fn add_steps<'c>(
@@ -46,7 +53,10 @@ impl ConstraintChecker<'_> {
         }
         let unique = search.add_steps(phase, checks.table, LockMode::Exclusive)?.then_some(search);
         let parent_keys = if checks_parents { checks.parent_keys.as_slice() } else { &[] };
-        Ok(CheckSteps { unique, parents: self.add_parent_steps(phase, checks, parent_keys)? })
+        Ok(CheckSteps {
+            unique,
+            parents: self.add_parent_steps(phase, checks, parent_keys, &LockedParents::default())?,
+        })
     }
 
     /// Takes the results of [`ConstraintChecker::add_steps`]. Returns true if they prove the new values unique.
@@ -62,8 +72,9 @@ impl ConstraintChecker<'_> {
 
     /// Locks parent rows in a phase of their own.
     pub(super) async fn lock_parents(&self, checks: &PendingChecks<'_>, parent_keys: &[Lookup<usize>]) -> Result<()> {
+        let likely = self.locate_parents(checks, parent_keys).await?;
         let mut phase = Phase::new(&self.branches);
-        let parents = self.add_parent_steps(&mut phase, checks, parent_keys)?;
+        let parents = self.add_parent_steps(&mut phase, checks, parent_keys, &likely)?;
         if !phase.saves_round_trips() {
             return Ok(());
         }
@@ -71,18 +82,41 @@ impl ConstraintChecker<'_> {
         self.cache_parents(parents, &mut results.into_iter())
     }
 
+    /// Returns the fragments in which global indexes expect the parents that are not locked yet, by their stored values.
+    async fn locate_parents(&self, checks: &PendingChecks<'_>, parent_keys: &[Lookup<usize>]) -> Result<LockedParents> {
+        let mut likely = LockedParents::default();
+        for (constraint, reference) in checks.references.iter().enumerate() {
+            let parent = &reference.parent;
+            let index = reference.parent_index.index;
+            let entries = checks.definitions.global_indexes().complete_entry_table(parent, index);
+            let Some(entries) = entries.filter(|_| parent.is_placed_by_values()) else { continue };
+            let columns = unique_columns(parent, index)?;
+            let mut keys = vec![];
+            for lookup in parent_keys.iter().filter(|lookup| lookup.constraint == constraint) {
+                let key = reference.parent_key(lookup);
+                let is_locked = self.placement.parent_cache.lock().get(parent.id, index, &key).is_some();
+                if !is_locked && !key.iter().any(|value| value.is_null()) {
+                    keys.extend(references::convert_all(key, parent, columns));
+                }
+            }
+            self.placement.find_likely_fragments(&entries, keys, &mut likely).await?;
+        }
+        Ok(likely)
+    }
+
     fn add_parent_steps<'c>(
         &self,
         phase: &mut Phase<'_>,
         checks: &'c PendingChecks<'_>,
         parent_keys: &'c [Lookup<usize>],
+        likely: &LockedParents,
     ) -> Result<Vec<ParentSearch<'c>>> {
         let mut parents = vec![];
         for (constraint, reference) in checks.references.iter().enumerate() {
             // A deferred check must not lock the values of a parent that does not exist yet.
             if checks.table.foreign_keys[reference.foreign_key_index].deferral.is_never() {
                 let lookups: Vec<_> = parent_keys.iter().filter(|lookup| lookup.constraint == constraint).collect();
-                let mut own = self.parent_search(checks, reference, &lookups)?;
+                let mut own = self.parent_search(checks, reference, &lookups, likely)?;
                 if !own.keys.is_empty() && own.search.add_steps(phase, &reference.parent, LockMode::KeyShared)? {
                     parents.push(own);
                 }
@@ -91,12 +125,13 @@ impl ConstraintChecker<'_> {
         Ok(parents)
     }
 
-    /// Returns the search for the distinct parents that are not locked yet, and whose values determine their fragment.
+    /// Returns the search for the distinct parents that are not locked yet, and whose fragment is known or `likely`.
     fn parent_search<'c>(
         &self,
         checks: &PendingChecks<'_>,
         reference: &'c ForeignKeyReference,
         lookups: &[&'c Lookup<usize>],
+        likely: &LockedParents,
     ) -> Result<ParentSearch<'c>> {
         let parent = &reference.parent;
         let index = reference.parent_index.index;
@@ -106,7 +141,7 @@ impl ConstraintChecker<'_> {
         let mut added = LockedParents::default();
         let mut own = ParentSearch { reference, search: UniqueSearch::default(), keys: vec![] };
         for &lookup in lookups {
-            let key: Vec<&Value> = reference.parent_index.permutation.iter().map(|at| &lookup.values[*at]).collect();
+            let key = reference.parent_key(lookup);
             let is_known = locked.get(parent.id, index, &key).or_else(|| added.get(parent.id, index, &key)).is_some();
             if is_known || key.iter().any(|value| value.is_null()) {
                 continue;
@@ -114,6 +149,8 @@ impl ConstraintChecker<'_> {
             let Some(values) = references::convert_all(key.iter().copied(), parent, columns) else { continue };
             let fragments = if is_co_located {
                 lookup.fragment_index..lookup.fragment_index + 1
+            } else if let Some(position) = likely.get(parent.id, index, &values.iter().collect::<Vec<_>>()) {
+                position..position + 1
             } else {
                 candidate_fragments(parent, index, &values)?
             };

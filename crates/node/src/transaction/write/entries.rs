@@ -12,8 +12,7 @@ use crate::rows;
 use crate::transaction::placement::PlacedChange;
 use atoll_model::{Catalog, EntryTable, Error, ErrorKind, Result, Row, RowPlacement, Table};
 use atoll_ports::cluster::TableLock;
-use atoll_ports::site::{LockMode, LockWait, RowChange};
-use atoll_ports::work::join_all;
+use atoll_ports::site::{LockMode, RowChange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -125,17 +124,13 @@ impl Writer<'_> {
         for entry in removed.iter().chain(replaced) {
             keys.entry(fragment_of(stored, entry)?).or_default().push(stored.key_of(entry));
         }
-        let mut requests = Vec::with_capacity(keys.len());
-        for (position, keys) in &mut keys {
+        for keys in keys.values_mut() {
             keys.sort_by(|a, b| rows::compare_keys(a, b));
             keys.dedup_by(|a, b| rows::same_values(a, b));
-            requests.push(self.row_locks.lock_rows(stored, *position, keys, LockMode::Exclusive, LockWait::Wait));
         }
-        let mut found = vec![];
-        for locked in join_all(requests).await {
-            found.extend(locked?.into_iter().filter_map(|locked| locked.row));
-        }
-        Ok(found)
+        let sets = Vec::from_iter(keys);
+        let locked = self.row_locks.lock_in_fragments(stored, &sets, LockMode::Exclusive).await?;
+        Ok(locked.into_iter().filter_map(|locked| locked.row).collect())
     }
 
     /// Inserts entries, and deletes locked ones. A duplicate violates the constraint of the indexed table.
