@@ -55,6 +55,94 @@ fn entry_fragment(client: &mut Client, number: usize) -> String {
     format!("\"{entries}_{number}\"")
 }
 
+/// Checks that values collide, and are found, if they are equal in any sense that an index can have.
+fn check_equal_values(client: &mut Client) {
+    run(client, "CREATE EXTENSION IF NOT EXISTS citext");
+    run(client, "CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false)");
+    let cases = [
+        ("numeric UNIQUE", "1.0", "1.00"),
+        ("numeric(8, 3) UNIQUE", "1.5", "1.50"),
+        ("float8 UNIQUE", "'0'", "'-0'"),
+        ("float4 UNIQUE", "'NaN'", "'nan'"),
+        ("interval UNIQUE", "'1 day'", "'24 hours'"),
+        ("char(4) UNIQUE", "'a'", "'a  '"),
+        ("citext UNIQUE", "'Ab'", "'aB'"),
+        ("text COLLATE blind UNIQUE", "'Ab'", "'aB'"),
+        ("jsonb UNIQUE", r#"'{"a": 1}'"#, r#"'{"a": 1.0}'"#),
+        ("numeric[] UNIQUE", "'{1.0, NULL}'", "'{1.00, NULL}'"),
+        ("float8[] UNIQUE", "'{0}'", "'{-0}'"),
+        ("timestamptz UNIQUE", "'2027-01-01 12:00+00'", "'2027-01-01 13:00+01'"),
+        ("int UNIQUE NULLS NOT DISTINCT", "NULL", "NULL"),
+    ];
+    let columns: Vec<String> = cases.iter().enumerate().map(|(n, case)| format!("c{n} {}", case.0)).collect();
+    run(client, &format!("CREATE TABLE equal (id int PRIMARY KEY, {}) {SHARDED}", columns.join(", ")));
+    let firsts: Vec<&str> = cases.iter().map(|case| case.1).collect();
+    run(client, &format!("INSERT INTO equal VALUES (0, {})", firsts.join(", ")));
+    let count = "SELECT count(*) FROM atoll.global_indexes WHERE table_name = 'equal' AND state = 'ready'";
+    assert_eq!(rows(client, count), [cases.len().to_string()]);
+    let last = cases.len() - 1;
+    for (n, (column, _, other)) in cases.into_iter().enumerate() {
+        let condition = if n == last { format!("c{n} IS NULL") } else { format!("c{n} = {other}") };
+        for output in ["id", "id + 0"] {
+            assert_eq!(rows(client, &format!("SELECT {output} FROM equal WHERE {condition}")), ["0"], "{column}");
+        }
+        let (names, values) = if n == last {
+            (format!("c{n}"), other.to_owned())
+        } else {
+            (format!("c{n}, c{last}"), format!("{other}, 1"))
+        };
+        // The local index rejects only those that are meant for the fragment of the first row.
+        for id in 1..=3 {
+            let insert = format!("INSERT INTO equal (id, {names}) VALUES ({id}, {values})");
+            assert_eq!(expect_sql_error(client, &insert).0, "23505", "{column}");
+            assert_eq!(client.constraint(), Some(format!("equal_c{n}_key").as_str()));
+        }
+    }
+    assert_eq!(verify_findings(client, "VERIFY TABLE equal"), [""; 0]);
+    run(client, "DROP TABLE equal");
+}
+
+/// Checks that no statement changes an entry table of `users`, and that it shows no values to ordinary roles.
+fn check_access(cluster: &Cluster) -> TestResult {
+    let admin = &mut connect(cluster.node(1));
+    let entries = rows(admin, "SELECT entry_table FROM atoll.global_indexes WHERE name = 'users_email_key'").concat();
+    for sql in [
+        "DELETE FROM #",
+        "UPDATE # SET id = 0",
+        "INSERT INTO # VALUES (0, 'forged')",
+        "TRUNCATE #",
+        "DROP TABLE #",
+        "ALTER TABLE # ADD COLUMN extra int",
+        "ALTER TABLE # SET (fragments = 1)",
+        "CREATE INDEX ON # (id)",
+    ] {
+        expect_sql_error(admin, &sql.replace('#', &entries));
+    }
+    assert!(admin.copy_in(&format!("COPY {entries} FROM STDIN"), b"0\tforged\n").is_err());
+
+    run(admin, "CREATE DATABASE other");
+    run(admin, "ANALYZE; ALTER TABLE users ENABLE ROW LEVEL SECURITY");
+    run(admin, "CREATE ROLE stranger; CREATE ROLE auditor IN ROLE pg_read_all_data, pg_write_all_data");
+    for (role, database) in [("stranger", "atoll"), ("auditor", "atoll"), ("stranger", "other")] {
+        let client = &mut Client::connect(cluster.node(2).address(), "atoll", database)?;
+        run(client, &format!("SET SESSION AUTHORIZATION {role}"));
+        for sql in ["TABLE #", "COPY # TO STDOUT", "BEGIN; LOCK TABLE #"] {
+            let (sqlstate, message) = expect_sql_error(client, &sql.replace('#', &entries));
+            assert!(["42501", "42P01"].contains(&sqlstate.as_str()), "{role}: {sql}: {message}");
+        }
+        run(client, "ROLLBACK");
+        assert_eq!(rows(client, "SELECT attname FROM pg_stats WHERE tablename LIKE '%entries%'"), [""; 0]);
+        assert_eq!(rows(client, "SELECT name FROM atoll.fragments WHERE hot_keys::text LIKE '%\"u%'"), [""; 0]);
+    }
+
+    run(admin, "ALTER TABLE users DISABLE ROW LEVEL SECURITY; GRANT INSERT ON users TO stranger; SET ROLE stranger");
+    for id in 4000..4004 {
+        assert_eq!(expect_sql_error(admin, &format!("INSERT INTO users VALUES ({id}, 'u160', 60)")).0, "23505");
+        assert!(!admin.detail_and_hint().contains("u160"));
+    }
+    Ok(())
+}
+
 #[test]
 fn entries_follow_every_kind_of_write() -> TestResult {
     let cluster = Cluster::start(3);
@@ -84,6 +172,13 @@ fn entries_follow_every_kind_of_write() -> TestResult {
     ] {
         run(client, sql);
     }
+    run(client, "BEGIN; UPDATE users SET email = 'prepared' WHERE id = 161; PREPARE TRANSACTION 'a'");
+    run(client, "BEGIN; UPDATE users SET email = 'abandoned' WHERE id = 162; PREPARE TRANSACTION 'b'");
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'u161'"), ["161"]);
+    run(client, "COMMIT PREPARED 'a'");
+    run(client, "ROLLBACK PREPARED 'b'");
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'prepared'"), ["161"]);
+    assert_eq!(rows(client, "SELECT id FROM users WHERE email = 'abandoned'"), [""; 0]);
     client.copy_in("COPY users (id, email, org) FROM STDIN", b"900\tcopied\t5\n901\t\\N\t5\n")?;
     check(client, "users", &indexes);
     check(client, "badges", &["badges_email_key"]);
@@ -121,11 +216,10 @@ fn entries_follow_every_kind_of_write() -> TestResult {
     let (_, message) = expect_sql_error(client, "CREATE UNIQUE INDEX by_v ON users (v)");
     assert_eq!(message, "could not create unique index \"by_v\"");
 
-    // Only Atoll's own views show the entry tables, and no statement changes one.
-    let entries = rows(client, "SELECT entry_table FROM atoll.global_indexes WHERE name = 'by_org'").concat();
-    for sql in ["DELETE FROM", "TRUNCATE", "DROP TABLE"] {
-        expect_sql_error(client, &format!("{sql} {entries}"));
-    }
+    check_equal_values(client);
+    check_access(&cluster)?;
+
+    // Only Atoll's own views show the entry tables.
     assert_eq!(rows(client, "SELECT relname FROM pg_class WHERE relname LIKE '%entries%'"), [""; 0]);
     let definition = "SELECT indexdef FROM pg_indexes WHERE indexname = 'by_org'";
     assert_eq!(rows(client, definition), ["CREATE INDEX by_org ON public.users USING btree (org)"]);
@@ -178,6 +272,10 @@ fn global_indexes_survive_changes_of_their_table() -> TestResult {
     run(client, &format!("RESTORE TABLE users AS restored FROM {repository}"));
     check(client, "restored", &["restored_email_key"]);
     check_lookups(client, "restored");
+
+    run(client, "DRAIN NODE 1");
+    check(client, "users", &email);
+    check_lookups(client, "users");
 
     // A primary key that lacks the shard key is global too.
     run(client, "ALTER TABLE users PARTITION BY HASH (org)");
