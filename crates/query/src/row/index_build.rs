@@ -7,20 +7,28 @@ use super::context::RunContext;
 use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
 use crate::rows;
-use crate::schema::Definitions;
+use crate::schema::{Definitions, is_embedded};
 use atoll_model::{HiddenValue, Index, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_ports::join::join_all;
 use atoll_ports::progress::Progress;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use atoll_sql::syntax::tree::{Query, Select};
 use datafusion::arrow::array::Array as _;
 use futures::TryStreamExt;
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
 const CHUNK_ROWS: usize = 1024;
 
+/// The number of fragments of a cluster's table that are read and written together.
+const CONCURRENT_FRAGMENTS: usize = 4;
+
 type Key = Vec<Value>;
+
+/// The position of a fragment, and the last key that was read from it.
+type Cursor = (usize, Option<Key>);
 
 /// One transaction's part in the build of an index. Each method can fail with the errors of the index's expressions,
 /// and with a violation of its constraint.
@@ -56,22 +64,47 @@ impl<'a> IndexBuild<'a> {
         let txn = &self.cx.txn;
         txn.lock_definitions(std::slice::from_ref(self.table)).await?;
         txn.check_sees_all_rows(self.table).await?;
-        for position in 0..self.table.fragments.len() {
-            let mut rows = self.chunk(position, None).await?;
-            while let Some(last) = rows.last().map(|row| self.table.key_of(row)) {
-                let count = rows.len() as u64;
-                let (old, new) = self.changes(rows).await?;
-                if !old.is_empty() {
-                    let fragment = self.fragment(position);
-                    let keys = self.keys(&old);
-                    txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
-                    self.write(old, new).await?;
-                }
-                progress.update(|state| state.rows += count);
-                rows = self.chunk(position, Some(last)).await?;
+        let is_clustered = self.cx.cluster.term() != 0 && is_embedded(&txn.catalog(), self.table);
+        let concurrency = if is_clustered { CONCURRENT_FRAGMENTS } else { 1 };
+        let mut unfinished: VecDeque<Cursor> = (0..self.table.fragments.len()).map(|at| (at, None)).collect();
+        while !unfinished.is_empty() {
+            let cursors = unfinished.drain(..concurrency.min(unfinished.len())).collect();
+            for cursor in self.update_next_chunks(cursors, progress).await?.into_iter().rev() {
+                unfinished.push_front(cursor);
             }
         }
         Ok(())
+    }
+
+    /// Updates one chunk of each fragment, with one write. Returns the cursors of those that may have more rows.
+    async fn update_next_chunks(&self, cursors: Vec<Cursor>, progress: &Progress) -> Result<Vec<Cursor>> {
+        let mut reads = Vec::with_capacity(cursors.len());
+        for (position, after) in cursors {
+            reads.push(async move { (position, self.chunk(position, after).await) });
+        }
+        let mut advanced = Vec::new();
+        let mut keys = Vec::new();
+        let mut all_old = Vec::new();
+        let mut all_new = Vec::new();
+        let mut count = 0;
+        for (position, rows) in join_all(reads).await {
+            let rows = rows?;
+            let Some(last) = rows.last() else { continue };
+            advanced.push((position, Some(self.table.key_of(last))));
+            count += rows.len() as u64;
+            let (old, new) = self.changes(rows).await?;
+            if !old.is_empty() {
+                keys.push((position, self.keys(&old)));
+                all_old.extend(old);
+                all_new.extend(new);
+            }
+        }
+        if !keys.is_empty() {
+            self.cx.txn.lock_in_fragments(self.table, &keys, LockMode::NoKeyExclusive).await?;
+            self.write(all_old, all_new).await?;
+        }
+        progress.update(|state| state.rows += count);
+        Ok(advanced)
     }
 
     /// Updates the next rows of a fragment, apart from those that other transactions have locked. Returns the last key

@@ -17,7 +17,7 @@ use atoll_model::{
     SiteEngine, SiteId, Table, Value,
 };
 use atoll_ports::join::join_all;
-use atoll_ports::site::{BranchOptions, LockMode, RowChange};
+use atoll_ports::site::{Branch, BranchOptions, LockMode, ParticipantId, Replica, RowChange};
 use futures::TryStreamExt as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,12 +104,7 @@ impl StorageChange<'_> {
             };
             let with_entries = table.valid_indexes().filter(|index| index.is_btree() || index.collated.is_some());
             for index in with_entries.filter(|index| old.index(index.id).is_none()) {
-                for fragment_index in 0..table.fragments.len() {
-                    for site in table.fragments[fragment_index].written_replicas() {
-                        let replica = route::replica(table, fragment_index, site)?;
-                        self.branches.branch_at(site).await?.build_index(&replica, index.id).await?;
-                    }
-                }
+                self.build_index(next, table, index.id).await?;
                 // Hidden columns are still NULL. Their values are checked when they are written.
                 if let Some(entries) = next.global_indexes().complete_entry_table(table, Some(index.id)) {
                     let filled = self.fill_entry_table(&entries).await;
@@ -120,6 +115,25 @@ impl StorageChange<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Builds an index in every replica. Participants with embedded storage work concurrently.
+    async fn build_index(&self, catalog: &Catalog, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        let mut queues: BTreeMap<Option<ParticipantId>, Vec<_>> = BTreeMap::new();
+        for (position, fragment) in table.fragments.iter().enumerate() {
+            for site in fragment.written_replicas() {
+                let participant = self.node.sites.participant(site)?;
+                let queue = catalog.sites().is_stored_embedded(site).then_some(participant);
+                let replica = route::replica(table, position, site)?;
+                let branch = self.branches.branch_at(site).await?;
+                queues.entry(queue).or_default().push((branch, replica));
+            }
+        }
+        let mut builds = Vec::with_capacity(queues.len());
+        for queue in queues.into_values() {
+            builds.push(build_in_order(queue, index));
+        }
+        join_all(builds).await.into_iter().collect()
     }
 
     /// Writes the entries of all rows to a new entry table, whose key rejects the duplicates of a unique index.
@@ -239,6 +253,13 @@ impl StorageChange<'_> {
         }
         Ok(())
     }
+}
+
+async fn build_in_order(replicas: Vec<(Arc<dyn Branch>, Replica)>, index: IndexId) -> Result<()> {
+    for (branch, replica) in replicas {
+        branch.build_index(&replica, index).await?;
+    }
+    Ok(())
 }
 
 /// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table.
