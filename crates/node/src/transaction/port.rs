@@ -521,6 +521,15 @@ impl Transaction for Txn {
         self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_run_ddl) || self.branch_set.has_writes()
     }
 
+    fn written_default_groups(&self) -> Vec<SiteId> {
+        let catalog = self.node.catalog.current.load();
+        let written = self.branch_set.all().into_iter().filter(|(_, branch)| branch.has_writes());
+        written
+            .map(|(participant, _)| SiteId(participant.0))
+            .filter(|site| catalog.sites().is_default_group(*site))
+            .collect()
+    }
+
     fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)> {
         self.outgoing.lock().take()
     }

@@ -566,6 +566,9 @@ pub trait Transaction: Send + Sync {
     /// Returns true if the transaction has written anything.
     fn has_writes(&self) -> bool;
 
+    /// Returns the default groups in which the transaction has written.
+    fn written_default_groups(&self) -> Vec<SiteId>;
+
     /// Returns true if the transaction has written events to a topic that has consumers.
     fn has_events(&self) -> bool;
 

@@ -194,7 +194,7 @@ impl BulkInsert {
         self.cx.interrupt.check()?;
         let table = &self.table.table;
         if !self.positions.iter().copied().eq(0..table.columns.len()) {
-            changes::assign_hidden_keys(table, &mut rows, &*self.cx.cluster);
+            changes::assign_hidden_keys(table, &mut rows, &*self.cx.cluster, &*self.cx.txn);
         }
         let mut backend = TransactionBackend::new(&self.plan, &self.cx, false);
         let completed = self.complete(&mut rows, &mut backend).await;

@@ -15,6 +15,10 @@ use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+/// The keys that a single row without a primary key may try. A group thus gets at most this multiple of its share of
+/// such rows.
+const MAX_KEY_DRAWS: usize = 3;
+
 /// Rows per write call, which bounds the size of a request to a site.
 pub(super) const CHUNK_ROWS: usize = 8192;
 /// Rows in the first lock call, from which the size of the other rows is estimated.
@@ -208,12 +212,36 @@ impl TableChanges {
 }
 
 /// Gives new rows their keys, if the table has no primary key.
-pub(super) fn assign_hidden_keys(table: &Table, rows: &mut [Row], cluster: &dyn Cluster) {
-    if table.has_hidden_key() && !rows.is_empty() {
-        let hidden = table.key_positions()[0];
-        let first = cluster.sequences().row_ids(rows.len() as u32);
-        rows.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
+pub(super) fn assign_hidden_keys(table: &Table, rows: &mut [Row], cluster: &dyn Cluster, txn: &dyn Transaction) {
+    if !table.has_hidden_key() || rows.is_empty() {
+        return;
     }
+    let hidden = table.key_positions()[0];
+    if let [row] = rows
+        && table.fragments.len() > 1
+        && table.fragmentation.columns() == table.key
+    {
+        row[hidden] = key_in_written_group(table, cluster, txn);
+        return;
+    }
+    let first = cluster.sequences().row_ids(rows.len() as u32);
+    rows.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
+}
+
+/// Draws the hidden key of a row that may go to any fragment. An entry in a history or a log then rarely adds a
+/// participant to its transaction.
+fn key_in_written_group(table: &Table, cluster: &dyn Cluster, txn: &dyn Transaction) -> Value {
+    let groups = txn.written_default_groups();
+    let sequences = cluster.sequences();
+    let is_written = |position: usize| table.fragments[position].replicas.iter().all(|site| groups.contains(site));
+    let mut key = Value::Int8(sequences.row_ids(1));
+    for _ in 1..MAX_KEY_DRAWS {
+        if groups.is_empty() || table.place_key(&[&key]).is_none_or(is_written) {
+            break;
+        }
+        key = Value::Int8(sequences.row_ids(1));
+    }
+    key
 }
 
 /// Converts a row of a leaderless table to the form in which it is stored.

@@ -44,7 +44,7 @@ pub(super) async fn write(
 
 impl TableChanges {
     async fn write(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
-        assign_hidden_keys(&self.table, &mut self.inserted, &*cx.cluster);
+        assign_hidden_keys(&self.table, &mut self.inserted, &*cx.cluster, &*cx.txn);
         let sizes = self.changed.iter().map(Change::bytes).chain(self.inserted.iter().map(|row| row_bytes(row)));
         let mut bytes: usize = sizes.sum();
         self.memory.resize(bytes);

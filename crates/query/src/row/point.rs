@@ -194,7 +194,7 @@ impl Run<'_> {
             rows.push(row);
         }
         constraints.check(&mut evaluator, stored, &rows).await?;
-        changes::assign_hidden_keys(table, &mut rows, self.cx.cluster);
+        changes::assign_hidden_keys(table, &mut rows, self.cx.cluster, self.cx.txn);
         let changes = rows.into_iter().map(RowChange::Insert).collect();
         self.cx.txn.write(table, changes).await.map(|()| values.len() as u64)
     }

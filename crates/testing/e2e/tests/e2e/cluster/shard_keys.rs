@@ -129,6 +129,19 @@ fn sharded_cluster_shortens_keys_that_then_yield_to_ddl() {
 }
 
 #[test]
+fn row_without_a_key_prefers_a_group_of_its_transaction() {
+    let cluster = Cluster::start_spread(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, "CREATE TABLE counter (n int) WITH (fragments = 1); CREATE TABLE log (n int)");
+    run(client, "INSERT INTO counter VALUES (0)");
+    (0..60).for_each(|_| run(client, "BEGIN; UPDATE counter SET n = n + 1; INSERT INTO log VALUES (1); COMMIT"));
+    // One draw would put 20 rows there on average, and three put 42. The other groups keep a part.
+    let beside_counter = "SELECT sum(rows) BETWEEN 31 AND 55 FROM atoll.fragments
+        WHERE table_name = 'log' AND sites = (SELECT sites FROM atoll.fragments WHERE table_name = 'counter')";
+    await_query_result(client, beside_counter, &["t"]);
+}
+
+#[test]
 fn advice_follows_the_lookups_and_ends_with_its_commands() {
     let cluster = Cluster::start_spread(3);
     let client = &mut connect(cluster.node(2));
