@@ -36,7 +36,7 @@ impl Mailbox {
                 continue;
             };
             let result = client.query(&sql).await;
-            self.results.lock().push(result.map_err(|error| format!("{sql}: {error}")));
+            self.results.lock().push(result.map_err(|error| format!("{sql}: {error} ({})", error.sqlstate())));
             self.statements.lock().pop_front();
         }
     }
@@ -121,6 +121,16 @@ impl<'a> Console<'a> {
             }
             self.wait(POLL_INTERVAL)?;
         }
+    }
+
+    /// Returns the node that leads the group of a table with one fragment.
+    pub fn leader_of(&mut self, node: u16, table: &str) -> Result<u16, String> {
+        let sql = format!(
+            "SELECT s.node::bigint FROM atoll.replicas r JOIN atoll.groups g ON g.name = r.site
+             JOIN atoll.sites s ON s.name = g.leader WHERE r.table_name = '{table}'"
+        );
+        let leader = self.query(node, &sql)?.first().and_then(number).and_then(|leader| u16::try_from(leader).ok());
+        leader.ok_or_else(|| format!("{table} has no leader"))
     }
 
     /// Advances virtual time.

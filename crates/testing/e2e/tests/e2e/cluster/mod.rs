@@ -35,6 +35,7 @@ mod transaction_status;
 mod version_gate;
 mod voters;
 mod workload;
+mod writes;
 
 use atoll_e2e::bank::{Teller, create_in_cluster, wait_and_audit};
 use atoll_e2e::budget;
