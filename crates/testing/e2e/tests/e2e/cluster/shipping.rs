@@ -92,7 +92,7 @@ const DECLINED: [&str; 4] = [
     "UPDATE stock SET owner = 99 WHERE id = 1",
 ];
 
-fn shipped_count(node: &Node) -> io::Result<u64> {
+pub(super) fn shipped_count(node: &Node) -> io::Result<u64> {
     let (_, metrics) = node.get("/metrics")?;
     let series = "atoll_shipped_statements_total{outcome=\"answered\"} ";
     Ok(metrics.lines().find_map(|line| line.strip_prefix(series)?.parse().ok()).unwrap_or(0))

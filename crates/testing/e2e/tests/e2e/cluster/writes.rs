@@ -2,6 +2,7 @@
 //! in phases over the nodes of sharded tables.
 
 use super::TestResult;
+use super::shipping::shipped_count;
 use atoll_e2e::cluster::{Cluster, Node};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::{Client, Error};
@@ -9,6 +10,7 @@ use bytes::BytesMut;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::{backend, frontend};
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const SCHEMA: &str = "
     CREATE TABLE users (id int PRIMARY KEY, email text UNIQUE, visits int DEFAULT 0 CHECK (visits < 100)) :layout;
@@ -94,14 +96,14 @@ fn create_schema(node: &Node, schema: &str, layout: &str) {
     run(client, &SCHEMA.replace(":layout", layout));
 }
 
-/// Returns the node that leads the group of a schema's tables, and another one.
-fn leader_and_other<'c>(cluster: &'c Cluster, schema: &str) -> Result<[&'c Node; 2], std::num::ParseIntError> {
+/// Returns the node that leads the group of a table, and another one.
+fn leader_and_other(cluster: &Cluster, table: &str) -> Result<[usize; 2], std::num::ParseIntError> {
     let sql = format!(
         "SELECT s.node FROM atoll.replicas r JOIN atoll.groups g ON g.name = r.site
-         JOIN atoll.sites s ON s.name = g.leader WHERE r.table_name = '{schema}.users'"
+         JOIN atoll.sites s ON s.name = g.leader WHERE r.table_name = '{table}'"
     );
     let leader: usize = rows(&mut connect(cluster.node(1)), &sql).concat().parse()?;
-    Ok([cluster.node(leader), cluster.node(leader % 3 + 1)])
+    Ok([leader, leader % 3 + 1])
 }
 
 #[test]
@@ -111,9 +113,9 @@ fn writes_have_the_same_outcome_everywhere() -> TestResult {
     for (schema, layout) in [("near", ""), ("far", ""), ("sharded", "WITH (fragments = 6)")] {
         create_schema(cluster.node(1), schema, layout);
     }
-    let [leader, _] = leader_and_other(&cluster, "near")?;
+    let [leader, _] = leader_and_other(&cluster, "near.users")?.map(|id| cluster.node(id));
     let expected = outcomes(leader, "near")?;
-    let [leader, other] = leader_and_other(&cluster, "far")?;
+    let [leader, other] = leader_and_other(&cluster, "far.users")?.map(|id| cluster.node(id));
     for schema in ["far", "sharded"] {
         for (actual, expected) in outcomes(other, schema)?.iter().zip(&expected) {
             assert_eq!(actual, expected, "{schema}");
@@ -183,14 +185,19 @@ fn check_waits(leader: &Node, other: &Node, schema: &str) -> TestResult {
     Ok(())
 }
 
+/// Appends the messages that run a statement and return at most `max_rows` of its rows.
+fn encode_execution(sql: &str, max_rows: i32, request: &mut BytesMut) -> io::Result<()> {
+    frontend::parse("", sql, [], request)?;
+    frontend::bind("", "", [], [(); 0], |(), _: &mut BytesMut| Ok(IsNull::Yes), [], request)
+        .map_err(|_| io::Error::other("could not encode the message"))?;
+    frontend::execute("", max_rows, request)
+}
+
 /// The statements before one Sync are one transaction, so the leader must not commit the first.
 fn check_pipeline(client: &mut Client) -> io::Result<()> {
     let mut request = BytesMut::new();
     for sql in ["INSERT INTO users VALUES (800)", "INSERT INTO users VALUES (801, 'u30')"] {
-        frontend::parse("", sql, [], &mut request)?;
-        frontend::bind("", "", [], [(); 0], |(), _: &mut BytesMut| Ok(IsNull::Yes), [], &mut request)
-            .map_err(|_| io::Error::other("could not encode the message"))?;
-        frontend::execute("", 0, &mut request)?;
+        encode_execution(sql, 0, &mut request)?;
     }
     frontend::sync(&mut request);
     let responses = client.exchange(&request)?;
@@ -228,4 +235,131 @@ fn check_round_trips(client: &mut Client) {
         let count = plan.iter().find_map(|line| line.strip_prefix("Round Trips: ")?.parse::<u64>().ok());
         assert!(count.is_some_and(|count| (1..=budget).contains(&count)), "{sql}: {plan:#?}");
     }
+}
+
+const EVENTS: &str = "
+    CREATE TABLE events (id serial PRIMARY KEY, client int, n int);
+    CREATE TABLE with_key (id int PRIMARY KEY, event int REFERENCES events INITIALLY DEFERRED);
+    CREATE TABLE with_unique (id int PRIMARY KEY, code int UNIQUE INITIALLY DEFERRED);
+    CREATE TABLE with_trigger (id int PRIMARY KEY);
+    CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rejected'; END $$;
+    CREATE CONSTRAINT TRIGGER reject AFTER INSERT ON with_trigger INITIALLY DEFERRED
+      FOR EACH ROW EXECUTE FUNCTION reject();
+    CREATE TABLE announced (id int PRIMARY KEY);
+    CREATE FUNCTION announce() RETURNS trigger LANGUAGE plpgsql
+      AS $$ BEGIN PERFORM pg_notify('news', new.id::text); RETURN new; END $$;
+    CREATE TRIGGER announce AFTER INSERT ON announced FOR EACH ROW EXECUTE FUNCTION announce()";
+
+#[test]
+fn writes_that_commit_at_the_leader_act_as_local_ones() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    run(&mut connect(cluster.node(1)), EVENTS);
+    let [leader, other] = leader_and_other(&cluster, "events")?;
+    let client = &mut connect(cluster.node(other));
+    // Otherwise the checks below would not test the commit at the leader.
+    cluster.eventually("an insert is shipped", |_| {
+        let before = shipped_count(cluster.node(other))?;
+        client.query("INSERT INTO events (client) VALUES (-1)")?;
+        Ok(shipped_count(cluster.node(other))? > before)
+    })?;
+    check_failures_at_commit(client);
+    check_notifications(client, &mut connect(cluster.node(leader)))?;
+    check_row_limit(client)?;
+    check_session_state(client);
+    check_loss_of_leader(&mut cluster, leader, other)
+}
+
+fn check_failures_at_commit(client: &mut Client) {
+    for (table, values, sqlstate) in
+        [("with_key", "(1, -1)", "23503"), ("with_unique", "(1, 7), (2, 7)", "23505"), ("with_trigger", "(1)", "P0001")]
+    {
+        assert_eq!(expect_sql_error(client, &format!("INSERT INTO {table} VALUES {values}")).0, sqlstate);
+        assert_eq!(rows(client, &format!("SELECT count(*) FROM {table}")), ["0"], "{table}");
+    }
+}
+
+fn check_notifications(client: &mut Client, listener: &mut Client) -> Result<(), Error> {
+    run(listener, "LISTEN news");
+    run(client, "INSERT INTO announced VALUES (1)");
+    assert_eq!(expect_sql_error(client, "INSERT INTO announced VALUES (2), (1)").0, "23505");
+    run(client, "INSERT INTO announced VALUES (3)");
+    assert_eq!([listener.await_notification()?, listener.await_notification()?], ["news:1", "news:3"]);
+    Ok(())
+}
+
+/// As in PostgreSQL, a change runs to its end although the client fetches only some of its rows.
+fn check_row_limit(client: &mut Client) -> io::Result<()> {
+    let mut request = BytesMut::new();
+    encode_execution("INSERT INTO events (client) VALUES (-2), (-2), (-2) RETURNING id", 1, &mut request)?;
+    frontend::sync(&mut request);
+    let responses = client.exchange(&request)?;
+    assert!(matches!(responses[..], [_, _, backend::Message::DataRow(_), backend::Message::PortalSuspended]));
+    assert_eq!(rows(client, "SELECT count(*) FROM events WHERE client = -2"), ["3"]);
+    Ok(())
+}
+
+/// The session has the sequence's value, reads its write on its own node's replica, and is the one that counts it.
+fn check_session_state(client: &mut Client) {
+    run(client, "SET atoll.local_reads = on");
+    for count in 1..=10 {
+        let id = rows(client, "INSERT INTO events (n, client) VALUES (0, -3) RETURNING id").concat();
+        assert_eq!(rows(client, "SELECT count(*), max(id) FROM events WHERE client = -3"), [format!("{count},{id}")]);
+        assert_eq!(rows(client, "SELECT currval('events_id_seq'), lastval()"), [format!("{id},{id}")]);
+    }
+    let statistics = "SELECT calls, rows FROM atoll.statements WHERE query ILIKE 'INSERT INTO events (n, %'";
+    await_query_result(client, statistics, &["10,10"]);
+}
+
+/// Kills the leader under inserts that no constraint would keep from running twice.
+fn check_loss_of_leader(cluster: &mut Cluster, leader: usize, other: usize) -> TestResult {
+    let acknowledged = &AtomicUsize::new(0);
+    let outcomes = std::thread::scope(|scope| {
+        let mut workers = vec![];
+        for id in 0..4 {
+            let client = connect(cluster.node(other));
+            workers.push(scope.spawn(move || insert_events(client, id, acknowledged)));
+        }
+        while acknowledged.load(Ordering::Relaxed) < INSERTS / 2 && workers.iter().all(|own| !own.is_finished()) {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        cluster.kill(leader);
+        workers.into_iter().map(|worker| worker.join().expect("the client should not panic")).collect::<Vec<_>>()
+    });
+    let present = rows(&mut connect(cluster.node(other)), "SELECT client, n FROM events WHERE client >= 0");
+    for outcome in outcomes {
+        for (event, sqlstate) in outcome? {
+            let copies = match sqlstate.as_deref() {
+                None => 1..=1,
+                Some("40003") => 0..=1,
+                Some(_) => 0..=0,
+            };
+            let found = present.iter().filter(|row| **row == event).count();
+            assert!(copies.contains(&found), "{event} is stored {found} times after {sqlstate:?}");
+        }
+    }
+    Ok(())
+}
+
+/// The number of inserts that all clients together complete.
+const INSERTS: usize = 200;
+
+/// Returns each event that was sent, with the SQLSTATE of its error.
+fn insert_events(
+    mut client: Client,
+    id: usize,
+    acknowledged: &AtomicUsize,
+) -> io::Result<Vec<(String, Option<String>)>> {
+    let mut outcomes = vec![];
+    while acknowledged.load(Ordering::Relaxed) < INSERTS {
+        assert!(outcomes.len() < 100 * INSERTS, "the inserts do not resume: {:?}", outcomes.last());
+        let event = format!("{id},{}", outcomes.len());
+        let sqlstate = match client.query(&format!("INSERT INTO events (client, n) VALUES ({event})")) {
+            Ok(_) => None,
+            Err(Error::Sql { sqlstate, .. }) => Some(sqlstate),
+            Err(Error::Io(error)) => return Err(error),
+        };
+        acknowledged.fetch_add(usize::from(sqlstate.is_none()), Ordering::Relaxed);
+        outcomes.push((event, sqlstate));
+    }
+    Ok(outcomes)
 }
