@@ -30,7 +30,7 @@ use atoll_sql::algebra::{Access, Index, IndexKind, Order, Path, ScanOrder};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
 use locate::Locator;
 use reader::{MAX_BATCH_ROWS, Part, Reader};
-use route::{Route, SingleRange};
+use route::{MIN_JOINED_RANGES, Route, SingleRange};
 use searches::Search;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -42,8 +42,6 @@ const MIN_LOCAL_BATCH_ROWS: usize = 4;
 const FIRST_SET_ROWS: usize = 128;
 /// Maximum number of rows that the parts of a merge hold together, unless each has only the minimum.
 const MAX_MERGED_ROWS: usize = 64 * MAX_BATCH_ROWS;
-/// The number of key ranges from which it pays to look for adjacent ones.
-const MIN_JOINED_RANGES: usize = 8;
 /// The number of ranges in each local fragment from which they are read in one request.
 const MIN_LISTED_RANGES: usize = 8;
 /// The number of skipped rows from which only their keys are read.

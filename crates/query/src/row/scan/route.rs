@@ -20,6 +20,8 @@ const MIN_RANGE_LIMIT: u64 = 512;
 const MAX_RANGE_LIMIT: u64 = 1 << 20;
 /// Between those, a table has at least this many rows for each range.
 const ROWS_PER_RANGE: u64 = 4;
+/// The number of key ranges from which it pays to look for adjacent ones.
+pub(super) const MIN_JOINED_RANGES: usize = 8;
 
 /// Returns the size of all fragments of a table.
 pub(in crate::row) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
@@ -127,13 +129,7 @@ impl<'r> Route<'r> {
         if self.order.is_some() {
             return;
         }
-        self.ranges.dedup_by(|next, last| {
-            let is_adjacent = (next.0, next.1) == (last.0, last.1) && key_ranges::are_adjacent(&last.2, &next.2);
-            if is_adjacent {
-                last.2.upper = next.2.upper.clone();
-            }
-            is_adjacent
-        });
+        self.ranges.dedup_by(|next, last| (next.0, next.1) == (last.0, last.1) && absorb(&mut last.2, &next.2));
     }
 
     /// Takes the ranges as one part each.
@@ -154,6 +150,15 @@ impl<'r> Route<'r> {
         }
         parts
     }
+}
+
+/// Extends a range by the next one, if that is adjacent. Returns true if so.
+fn absorb(range: &mut KeyRange, next: &KeyRange) -> bool {
+    let is_adjacent = key_ranges::are_adjacent(range, next);
+    if is_adjacent {
+        range.upper = next.upper.clone();
+    }
+    is_adjacent
 }
 
 struct Router<'a, 'r> {
@@ -203,7 +208,7 @@ impl<'r> Router<'_, 'r> {
                 route.order = requested_order(path, self.request).filter(|_| ranges.equalities == read.equalities);
                 route.fixed_columns = ranges.equalities + usize::from(self.index(*read).member.is_some());
                 route.single_range = self.single_range(*read, &ranges, route.order.is_some()).filter(|_| position == 0);
-                route.ranges = self.place_read(*read, ranges, &self.fragments);
+                route.ranges = self.place_read(*read, ranges, &self.fragments, route.order.is_none());
             }
             Access::Skip(read) => {
                 let position = self.stored.position(self.index(*read).keys[0].column);
@@ -230,7 +235,7 @@ impl<'r> Router<'_, 'r> {
                     let ranges = self.ranges(*read, own, 0)?;
                     is_exact &= ranges.is_exact && ranges.equalities == read.equalities;
                     is_exact &= read.is_in_key_order(self.request.table);
-                    route.ranges.extend(self.place_read(*read, ranges, &fragments));
+                    route.ranges.extend(self.place_read(*read, ranges, &fragments, false));
                 }
                 // Only a merge is exact, because any other union may end with a scan of whole fragments.
                 route.exact_path = (is_exact && route.ranges.len() <= Path::MAX_MERGED_REQUESTS).then_some(position);
@@ -276,11 +281,13 @@ impl<'r> Router<'_, 'r> {
         is_single.then(|| SingleRange { read, index: self.id(read), equalities, is_exact, is_ordered })
     }
 
+    /// Like [`Router::place`]. If it `may_join` adjacent ranges, it does so before it copies them for each fragment.
     fn place_read(
         &self,
         read: IndexRead,
-        ranges: Ranges,
+        mut ranges: Ranges,
         fragments: &[usize],
+        may_join: bool,
     ) -> Vec<(usize, Option<IndexId>, KeyRange)> {
         let stored = self.stored;
         let index = self.index(read);
@@ -290,8 +297,22 @@ impl<'r> Router<'_, 'r> {
             let columns =
                 keys.map(|key| (key.sort_column < stored.visible.len()).then(|| stored.column(key.column).id));
             fixed.extend(index.member.map(|_| None).into_iter().chain(columns));
+            if may_join
+                && ranges.list.len() >= MIN_JOINED_RANGES
+                && !self.can_select_fragments(&fixed)
+                && !self.cx.is_external(&stored.table)
+            {
+                ranges.list.dedup_by(|next, last| absorb(last, next));
+            }
         }
         self.place(self.id(read), ranges.list, &fixed, fragments)
+    }
+
+    /// Returns false if the values of these columns say nothing about the fragment of a row.
+    fn can_select_fragments(&self, columns: &[Option<ColumnId>]) -> bool {
+        let fragmentation = &self.stored.table.fragmentation;
+        let is_nested = matches!(fragmentation, Fragmentation::Nested { .. });
+        columns.iter().flatten().any(|column| is_nested || fragmentation.columns().contains(column))
     }
 
     /// Returns the ranges that each fragment can have rows in. Each range has one value in each of the `fixed` columns.
@@ -305,16 +326,22 @@ impl<'r> Router<'_, 'r> {
         if let [only] = fragments {
             return ranges.into_iter().map(|range| (*only, index, range)).collect();
         }
+        if ranges.len() == 1 || !self.can_select_fragments(fixed) {
+            return fragments
+                .iter()
+                .flat_map(|at| ranges.iter().map(move |range| (*at, index, range.clone())))
+                .collect();
+        }
         let mut placed = Vec::new();
         for range in &ranges {
             let narrowed = match &range.lower {
-                Bound::Included(key) | Bound::Excluded(key) if ranges.len() > 1 && !fixed.is_empty() => {
+                Bound::Included(key) | Bound::Excluded(key) => {
                     let domain = |(column, value): (&Option<ColumnId>, &Value)| {
                         Some(((*column)?, Domain::Values(vec![value.clone()])))
                     };
                     Some(self.stored.table.reduce(&fixed.iter().zip(key).filter_map(domain).collect::<Domains>()))
                 }
-                _ => None,
+                Bound::Unbounded => None,
             };
             let kept = fragments.iter().filter(|at| narrowed.as_ref().is_none_or(|kept| kept.contains(at)));
             placed.extend(kept.map(|at| (*at, index, range.clone())));
