@@ -30,7 +30,7 @@ pub(super) fn state(txn: &Txn, groups: &[SiteId]) -> LocalReplicas {
         return LocalReplicas::Unavailable;
     }
     let remote = groups.iter().filter(|group| is_remote(txn, **group));
-    remote.map(|group| txn.node.sites.hosts.own_member_state(*group)).max().unwrap_or(LocalReplicas::InUse)
+    remote.map(|group| txn.node.sites.hosts.own_member_state(*group)).max().unwrap_or(LocalReplicas::Idle)
 }
 
 fn is_permitted(txn: &Txn) -> bool {

@@ -60,8 +60,6 @@ pub struct FragmentVersion {
 /// What it would take for a statement to read this node's members of some replica groups, from the least to the most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum LocalReplicas {
-    /// Nothing. The statement reads them already.
-    InUse,
     /// A request to each leader.
     Idle,
     /// Those requests, and probably a wait for recent commits.

@@ -27,6 +27,11 @@ pub(super) fn reads_remote_groups(plan: &RowPlan, cx: &RunContext) -> bool {
         && plan.can_use_all_indexes(&*cx.txn)
 }
 
+/// Returns false if this node serves all groups of a statement, as it does once an enclosing query has chosen that.
+pub(super) fn is_any_remote(plan: &RowPlan, cx: &RunContext) -> bool {
+    plan.sources.sites.iter().any(|site| cx.txn.is_remote(*site))
+}
+
 /// Returns the sites of the fragments that a program can read with these parameters, in ascending order.
 pub(super) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, parameters: &[Datum]) -> Vec<SiteId> {
     if plan.sources.sites.len() == 1 {
@@ -57,7 +62,7 @@ pub(super) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, p
 /// A program that counts on reading only this node's rows.
 pub(super) struct LocalProgram {
     pub(super) program: Arc<Program>,
-    /// The groups whose members must serve it. Empty if this node leads all the groups that it reads.
+    /// The groups whose members must serve it. Empty if this node already serves all the groups that it reads.
     pub(super) groups: Vec<SiteId>,
 }
 
@@ -71,25 +76,22 @@ pub(super) fn choose(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], targ
     if program.uses_batches {
         program = plan.hosted_program(cx, parameters, Target { executors: Executors::Rows, ..target });
     }
-    let groups = sites_of_run(plan, cx, &program, parameters);
+    let groups = if is_any_remote(plan, cx) { sites_of_run(plan, cx, &program, parameters) } else { Vec::new() };
     let cost_of =
         |program: &Program| program.estimate.cost_of_first(target.max_rows.map_or(f64::INFINITY, |rows| rows as f64));
     let local_cost = cost_of(&program);
     let is_short = local_cost < cost::BATCH_STARTUP && !program.is_suspended();
-    let sites = cx.cluster.sites();
-    if !groups.iter().any(|group| sites.supports_query_pushdown(*group)) {
+    if !groups.iter().any(|group| cx.txn.is_remote(*group)) {
         return is_short.then_some(LocalProgram { program, groups: Vec::new() });
     }
     let preparation = match (cx.local_reads, cx.txn.local_replicas(&groups)) {
         (LocalReads::Off, _) | (_, LocalReplicas::Unavailable) => return None,
         (LocalReads::On, _) => return Some(LocalProgram { program, groups }),
-        (_, LocalReplicas::InUse) if is_short => return Some(LocalProgram { program, groups }),
-        (_, LocalReplicas::InUse) => 0.0,
         (_, LocalReplicas::Idle) => cost::ROUND_TRIP,
         (_, LocalReplicas::Behind) => cost::ROUND_TRIP + cost::CATCH_UP,
     };
     // The leader of a single group needs no timestamp.
-    let timestamp = if groups.len() == 1 && preparation > 0.0 { cost::ROUND_TRIP } else { 0.0 };
+    let timestamp = if groups.len() == 1 { cost::ROUND_TRIP } else { 0.0 };
     let is_cheaper = local_cost + preparation + timestamp < cost_of(&plan.program(cx, parameters, target));
     let has_overrun = || {
         target.executors == Executors::Cheapest

@@ -83,6 +83,7 @@ impl<'a> Shipper<'a> {
         if !cx.small_plans
             || plan.is_point()
             || matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle)
+            || !location::is_any_remote(plan, cx)
             || !location::reads_remote_groups(plan, cx)
         {
             return None;
