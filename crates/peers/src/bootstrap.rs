@@ -7,6 +7,9 @@
 //!
 //! Invariant: a node creates a cluster on request only if it has been blank (without consensus state) since its process
 //! started, and every node in its join list has reported during that time that it is blank too.
+//!
+//! The service is independent of Raft, because a member without a majority must still report that it belongs to a
+//! cluster. An interrupted bootstrap completes at the next start if Raft has a log. Otherwise the node is blank again.
 
 use crate::marks::HighWaterMarks;
 use crate::node_status::{Request, State, Status, status};

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the set of active transactions is read after a site's list arrives. A transaction that is listed but not
 //! active has therefore ended.
+//!
+//! Recovery runs at startup, at every `sweep` interval, and after a lost request. Every node also scans a node that
+//! joins the term, because a restored store may again have prepared branches of finished transactions.
 
 use super::agents::Agents;
 use super::{

@@ -5,6 +5,10 @@
 //! - The replicas of a stored layout have exactly the table's commits at each time of its period, and are not purged.
 //! - A reader holds back the purge before it lists the layouts, and the purge lists them before it looks for readers.
 //! - Layouts are written and deleted under the catalog lock, so a deleted one never returns.
+//!
+//! TRUNCATE, a refresh or a change of partitions may write new rows at a timestamp that it does not know in advance.
+//! The old layout's period therefore ends just before the commit, and that of the new one begins just after it.
+//! If a node crashes during the switch of a layout, the table cannot be read at the times of the following hour.
 
 use super::retention;
 use crate::concurrency::snapshot_registry::{Origin, Snapshot, TablePart};

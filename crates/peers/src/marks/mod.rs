@@ -5,6 +5,13 @@
 //! store is current before it votes. For the same reason, this exchange finds the peers that run too old a release.
 //!
 //! Invariant: this node's mark is durable before it is sent to any peer.
+//!
+//! - Nodes relay each other's marks, so a node that was down also receives them. The last mark of a clean shutdown is
+//!   recorded even if no majority remains.
+//! - A node publishes a new generation of its mark only after the Raft leader has admitted it. A copy of a running
+//!   node's directory is therefore rejected without disturbing the original.
+//! - A conflict between forked histories is not stored. It is derived from them, so it is detected again at every start
+//!   until the operator has emptied the directories of one side.
 
 mod errors;
 mod state;

@@ -7,6 +7,18 @@
 //! - A write is atomic, and is durable before it is visible. Test: `power_loss_keeps_all_or_none_of_the_last_round`.
 //! - Writes take effect in the order of their submission, even if their callers are cancelled.
 //!   Test: `waiting_writes_share_a_round_and_see_each_other`.
+//!
+//! # Failed writes
+//!
+//! Below the store's reserve of free space, appends and seals fail with 53100, and trimming continues. A round that
+//! finds the disk full fails and is truncated. After any other failed write or flush, the log rejects all writes until
+//! it is reopened.
+//!
+//! # Why not Raft Engine
+//!
+//! The design follows TiKV's Raft Engine. That crate panics when a flush fails, and its recovery either rejects a torn
+//! tail or truncates the newest file at any damage, even before acknowledged records. It also brings protobuf 2,
+//! Prometheus, rayon and a C library, and needs a second version of `nix`, which `deny.toml` forbids.
 
 mod end;
 mod file;

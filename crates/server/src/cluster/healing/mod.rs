@@ -10,6 +10,21 @@
 //! 4. `running`: once its replicas are rebuilt, the node deletes the old store.
 //!
 //! Invariant: a store is set aside only by a process that has not used it, with a permission given to that process.
+//!
+//! # Until the reset
+//!
+//! | Reader of a damaged file | What happens |
+//! |---|---|
+//! | The leader of a group | It is deposed if an intact voter exists. The node also declines groups |
+//! | A new driver | It reads the adopted batches from another member. It seals a member on a damaged node last |
+//! | A compaction, or reclaiming the node log | The store records it. After a compaction it also rejects writes |
+//! | A follower read | It goes to the leader |
+//! | A task of a distributed query | The guard of its view reports the error to the branch that shared the view |
+//! | A rebuild | The next donor is tried. Without one the request fails, so the log is still trimmed |
+//! | A write-all table | The replicas become stale if others can stand in. They do not catch up before the reset |
+//! | A backfill | Its source becomes stale in the same way, and the next replica becomes the source |
+//! | A leaderless table | Other replicas are preferred. One that cannot merge a write counts as down until it has it |
+//! | Raft | The node's replica stops, and the others elect a new leader and coordinator |
 
 mod directory;
 mod examiner;

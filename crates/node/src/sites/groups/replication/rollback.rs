@@ -8,6 +8,10 @@
 //!
 //! Invariant: if a member has applied a commit that is missing from the adopted log, the member is not changed until an
 //! operator accepts the data loss. Test: `restores_on_postgresql`.
+//!
+//! A member is also stale if it no longer has a value that an earlier probe wrote. An unsure member that knows of its
+//! loss only catches up. After an operator has accepted a data loss, every member is stale whose log was last written
+//! in an earlier epoch.
 
 use super::roster::{Roster, Watermarks};
 use crate::sites::groups::log::log_store::Inspection;
