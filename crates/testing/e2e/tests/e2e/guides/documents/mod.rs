@@ -99,17 +99,12 @@ fn applications_guide_examples_work() {
 
 #[test]
 fn layout_guide_examples_work() {
-    assert!(check_document("docs/operate/layouts.md", rejected::LAYOUTS) > 4, "examples are missing");
+    assert!(check_document("docs/operate/layouts.md", rejected::LAYOUTS) > 12, "examples are missing");
 }
 
 #[test]
 fn sharding_guide_examples_work() {
     assert!(check_document("docs/develop/sharding.md", &[]) > 1, "examples are missing");
-}
-
-#[test]
-fn splitting_guide_examples_work() {
-    assert!(check_document("docs/operate/splitting.md", rejected::SPLITTING) > 12, "examples are missing");
 }
 
 #[test]

@@ -63,9 +63,6 @@ pub(super) const LAYOUTS: &[(&str, &str)] = &[
     ("ALTER TABLE lines SET (replication = 'leaderless')", "0A000"),
     ("ALTER TABLE lines SET (replicas = 2), ADD COLUMN note text", "0A000"),
     ("CANCEL LAYOUT CHANGE OF TABLE orders", "55000"),
-];
-
-pub(super) const SPLITTING: &[(&str, &str)] = &[
     ("SPLIT FRAGMENT carts_0 AT ('m')", "22023"),
     ("SPLIT FRAGMENT events_old AT (900)", "22023"),
     ("MERGE FRAGMENTS carts_0, events_old", "22023"),
