@@ -109,9 +109,6 @@ async fn compare_collations(source: &mut Connection, target: &mut Connection) ->
     } else if old.starts_with("libc") {
         warn(format_args!("ICU stands in for {old}, and can sort punctuation and symbols differently."));
     }
-    if new != "C" {
-        warn("ranges and ORDER BY on text read the whole table, unless an index has COLLATE \"default\".");
-    }
     Ok(())
 }
 
