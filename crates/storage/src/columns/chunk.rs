@@ -9,6 +9,9 @@
 //! jsonb:      [encoding: u8][values], in which a string may have the binary form of `jsonb`
 //! ```
 //!
+//! Offsets serve the types that fit in 64 bits, and a dictionary other values if few are distinct. Widths are whole
+//! bytes, so a filter or a decoder reaches any row with one load.
+//!
 //! Invariant: parsing arbitrary bytes returns `DataCorrupted` or a chunk in which every row can be accessed.
 
 use super::corrupt;

@@ -1,7 +1,10 @@
 //! The column segment format: immutable files that hold a range of rows column by column.
 //!
 //! A segment is divided into *blocks* of rows, and each column of a block is one *chunk*. A scan skips blocks by their
-//! bounds, filters the encoded values, and decodes only the rows that pass. See `docs/internals/columns.md`.
+//! bounds, filters the encoded values, and decodes only the rows that pass.
+//!
+//! Row keys are not stored. A search finds the block in the footer, and bisects it by encoding the keys of its rows.
+//! There is no migration between versions of the format: a file with another version is rebuilt.
 //!
 //! Invariant: a segment holds the cells of its rows without loss. Types and defaults are applied when it is read, so
 //! a scan returns what decoding the rows with the same table definition would return.

@@ -1,5 +1,8 @@
 //! The thread that builds segments.
 //!
+//! A build starts at ANALYZE, after a large load, or once scans have read enough rows without a current segment. In a
+//! replica group, a load causes a build only on the leader. A failed build affects neither commits nor scans.
+//!
 //! Invariants:
 //! - A range is registered with the tracker before its snapshot is taken, so each write is in the file or in the log.
 //! - A file is synced before its range is installed and saved.

@@ -2,6 +2,10 @@
 //!
 //! A segment copies its range as of a snapshot T, and the committer logs every key that is later written there.
 //!
+//! Index scans, reverse scans and scans with a limit read only rows. A serializable scan adds its whole range to the
+//! read set, including the blocks that it skips. A replica's last segment ends directly after its last row, so appended
+//! rows are not logged.
+//!
 //! Invariant: in a snapshot S ≥ T, the range consists of the segment's rows without the logged keys, and the rows that
 //! S shows for those keys. Wherever that cannot be computed, a scan reads rows.
 

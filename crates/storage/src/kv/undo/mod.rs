@@ -10,6 +10,9 @@
 //! The records are in a tree of their own, ordered by *generation*, key and time. Only the newest generation is
 //! written, and the oldest is discarded as a whole. Discarding raises the *horizon*, below which reads fail.
 //!
+//! A read at T also fails if a later commit to its fragment was too large for the log, or if the replica has since been
+//! purged.
+//!
 //! Invariants:
 //! - A read at T returns exactly the published commits up to T and those without a time, or fails.
 //!   Test: `reads_at_past_times_match_the_model`.
