@@ -3,6 +3,10 @@
 //! A writer locks the [prefix](Exclusion::prefix) of its row, and then compares the row with all others that have this
 //! prefix, both in its own view and in the latest committed state.
 //!
+//! A guard column, which is always NULL, makes the B-tree a unique index in which no two entries collide. Every engine
+//! can therefore lock the prefix by looking up an entry that no row has. The comparison needs only bytes, so it also
+//! covers cascades and the checks that are deferred to the commit.
+//!
 //! Invariant: the lock is held until the transaction ends. Of two transactions with conflicting rows, the second one
 //! therefore sees the row of the first.
 

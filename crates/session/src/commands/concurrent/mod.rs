@@ -1,6 +1,14 @@
 //! CREATE INDEX CONCURRENTLY, REINDEX CONCURRENTLY and VALIDATE CONSTRAINT outside a transaction block. Each runs as a
 //! series of transactions.
 //!
+//! An index passes through three states. Each starts with a short exclusive lock on the table, so all writers agree on
+//! the state.
+//!
+//! 1. It is invalid. Writers write no entries on embedded sites, and external databases build their own B-trees.
+//! 2. It has a *pending* flag, a hidden column that is true in all older rows and NULL in new ones. Writers maintain
+//!    the entries of the rows without the flag, and the build clears it with ordinary updates.
+//! 3. It is valid. No write sets the flag, so the build is complete when one snapshot has none.
+//!
 //! Invariant: a transaction that locks the catalog or excludes a table's writers reads no rows.
 
 mod build;
