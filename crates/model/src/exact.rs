@@ -1,5 +1,8 @@
 //! The column types that hold all of PostgreSQL's values for `numeric`, `interval`, `jsonb` and arrays.
 //!
+//! Columns from releases without these types keep their *base* types, so no row is rewritten. A foreign key can connect
+//! an exact and a base column. The column by which a table is co-located is exact only if its parent's is.
+//!
 //! Invariant: a value is its canonical text, which is PostgreSQL's output with default settings in UTC. Equal values
 //! such as `1.0` and `1.00` can have different texts, but they have the same key and the same hash.
 

@@ -1,5 +1,7 @@
 //! Sequences. Values are durably reserved in blocks, called *leases*, before they are used.
 //!
+//! Restarting a sequence gives it a new ID, so a rollback leaves the old position intact.
+//!
 //! Invariant: a value is returned only after a later position is on disk, so no value is returned twice, even after a
 //! crash. As in PostgreSQL, a crash leaves a gap of at most one lease.
 //!

@@ -3,6 +3,9 @@
 //! Most DDL locks its [`Footprint`] and shares the *DDL lock*. It takes the catalog lock only to allocate IDs and to
 //! commit. Other DDL holds both the DDL lock and the catalog lock exclusively until it ends.
 //!
+//! A transaction does not upgrade the DDL lock. It releases it, and afterwards checks the changes that have committed
+//! meanwhile.
+//!
 //! Invariant: a catalog is published before its transaction's locks are released, so the next holder sees it.
 
 use super::locks::Locker;
