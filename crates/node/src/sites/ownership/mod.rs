@@ -5,6 +5,9 @@
 //! records the expected marker. The `marker` module compares the stored and expected markers, `guard` acts on the
 //! result, and `site` wraps a site with its guard. The other nodes of a cluster compare markers but do not write them.
 //!
+//! A site that has lost data is first marked as such in the catalog. Its missing tables are then created, and finally
+//! it gets a new marker. After a crash, all three steps are repeated.
+//!
 //! Invariant: a server does not use a site whose marker is renewed by another running server. A site whose marker has
 //! reverted to an older value is not used until the catalog records the data loss.
 
