@@ -5,6 +5,13 @@
 //! versions therefore works the same for every table. Only [conflict resolution](super::resolution) depends on the
 //! table's policy.
 //!
+//! A write's stamp exceeds the wall clock and the stamps of all writes that it has seen. For a row without a version,
+//! it also exceeds the stamps of all deletions that the replica has garbage-collected. Wall clocks therefore decide
+//! only between concurrent writes.
+//!
+//! A counter is the sum of one *share* for each site, and only that site changes its share. An element of a set carries
+//! the dot of the write that added it. It is removed when a write has seen that dot and lacks the element.
+//!
 //! Invariant: the writes of a version are mutually concurrent and sorted by dot.
 
 use super::{Clock, Dot};

@@ -7,6 +7,9 @@
 //! | The coordinator's background task | [`healer`] |
 //! | Statements | [`moves`], [`rebalance`], [`drain`], [`evacuate`] |
 //!
+//! There is no durable state besides the catalog and the rosters. IDs order fragments and sites by age, and automatic
+//! balancing moves a fragment only to a site with a higher ID. It therefore needs no record of which nodes are new.
+//!
 //! Invariant: every decision is an ordinary catalog command, which removes a replica only after its replacement is
 //! built. A decision that is based on outdated information therefore costs time, but never loses a commit.
 

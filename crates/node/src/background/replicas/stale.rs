@@ -1,5 +1,8 @@
 //! Marks replicas stale when their site is down or damaged, and starts their catch-up when it returns.
 //!
+//! A replica that returns may have rows that have since been deleted, and unique values that now belong to other rows.
+//! A row that conflicts with one being written is therefore outdated, and is deleted.
+//!
 //! Invariants: a replica is marked stale by a durable catalog change before any write skips it. The last serving
 //! replica is never marked stale. A stale replica returns to service through a backfill, like a new one.
 

@@ -4,6 +4,9 @@
 //!
 //! Progress is not persisted. After a crash the task starts again at the first row, and writes only the missing rows.
 //!
+//! Targets start empty and miss no write, so the task deletes nothing and ignores rows that have disappeared. It stops
+//! at the key that was the greatest when it began, because writers copy the later rows.
+//!
 //! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
 //! other error aborts the repartition.
 

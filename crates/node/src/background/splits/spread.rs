@@ -1,6 +1,10 @@
 //! The coordinator's job that places default tables. It spreads those that are large, saturate their leader, have
 //! `auto_split` or are related to a spread table, and moves whole databases off a saturated leader.
 //!
+//! A cluster-wide lock request cannot be withdrawn, which is why the job first waits for a gap between the writers.
+//! Deadlock detection ignores its gates and locks, so timeouts break such cycles. The switch waits for long
+//! transactions with snapshots, because they could not write to the table afterwards.
+//!
 //! Invariant: spreading yields to clients. It requests a table's lock only while the table has no writers. DDL on the
 //! table aborts it, and the job tries again later.
 

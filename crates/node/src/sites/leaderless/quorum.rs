@@ -3,6 +3,11 @@
 //! All of them reduce to one operation: making a replica catch up to a given vector clock. The replica then immediately
 //! pulls the changes that background replication would have fetched a little later.
 //!
+//! - After a write, the other replicas are told to reach the writer's position, which costs two round trips.
+//! - Before a read takes its snapshot, its replica catches up to the maximum of the clocks of a quorum.
+//! - A session has a clock for each fragment that it has used. With one clock for all, an idle fragment could not be
+//!   read while a site is down.
+//!
 //! Invariant: only serving replicas count towards a quorum. If the table allows a sloppy quorum, *stand-ins* also
 //! count: sites that store writes for an unavailable replica (hinted handoff).
 

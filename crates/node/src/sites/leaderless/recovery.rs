@@ -1,6 +1,10 @@
 //! Recovery of leaderless replicas that have lost data, called *stale* replicas: rebuilds them from valid replicas, or
 //! accepts the data loss if no valid replica is left.
 //!
+//! A replica has lost data if another one has a commit from its site that its own log lacks, if its clock is below what
+//! another one has garbage-collected, or if its store is found empty or rolled back. If it is merely behind and has
+//! unsent writes, it catches up as usual. Otherwise it lists those as lost updates, is cleared, and receives all rows.
+//!
 //! Invariant: a stale replica serves again only once it has everything that the valid replicas had when its rebuild
 //! began. It may have acknowledged any of those writes, so read quorums rely on it to have them.
 

@@ -3,6 +3,10 @@
 //! A *stale* replica has lost writes and does not serve. A *stand-in* is a site that stores writes for an unavailable
 //! replica (hinted handoff).
 //!
+//! Transferred rows are visible before the transfer ends. A replica therefore also has a *horizon*, an upper bound on
+//! the writes that it may contain. Its *floor* is the clock up to which it has collected garbage. It rejects a transfer
+//! from a snapshot below that floor, so delayed messages and old stand-ins are harmless.
+//!
 //! Invariant: a replica sends nothing if it has lost commits that the receiver has seen, because its later writes would
 //! hide the loss.
 
