@@ -1,5 +1,8 @@
 //! The operator's key file, and the values that are derived from its keys.
 //!
+//! HMAC-SHA-256 derives three values from a key: its ID from `id`, the AES key of an object from `object` with its
+//! header and name, and the name of a chunk or manifest from `name` with its checksum.
+//!
 //! Invariant: only HMACs of a key leave this module. No error repeats the content of the file.
 
 use atoll_model::{Error, ErrorKind, Result};

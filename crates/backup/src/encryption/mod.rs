@@ -6,6 +6,10 @@
 //! | `encrypted/keys/GENERATION_ID` | Empty. It records that the key with this ID has been used |
 //! | `backups/19700101-000000.000-0000`, `data`, `log` | Barriers for releases without encryption |
 //!
+//! The repository's option decides whether to encrypt, so neither a node without a key nor the contents of the location
+//! can turn encryption off. A new key changes the names of all chunks. The first backup with it is therefore a full
+//! one, which also writes the blobs and the catalogs of the log again.
+//!
 //! Invariant: a location is encrypted entirely or not at all. A writer has the location's newest key, and records its
 //! own key before it uses it. A node with the wrong key file therefore writes nothing.
 

@@ -1,5 +1,8 @@
 //! A logged commit in progress.
 //!
+//! A one-phase commit with an unknown outcome could take effect after a drain. The seal has the commit's own key, so
+//! only one of the two can insert it. Until then, the site counts as unreadable.
+//!
 //! Invariant: a ticket is returned only when the commit is visible, decided, or unable to take effect. If its outcome
 //! is unknown or the caller is cancelled, its stamp is first sealed in the outboxes.
 

@@ -1,5 +1,8 @@
 //! The job that publishes a changefeed's events.
 //!
+//! Readers of a Kafka topic skip duplicates by their sequence, so no record may overtake a rejected one. A changefeed
+//! therefore has a producer of its own, with one batch in flight for each partition, and discards it after any failure.
+//!
 //! Invariant: the job locks the stored progress and finds it unchanged before it publishes a batch. Events in a table
 //! commit together with the new progress, so each appears exactly once. Events for a broker are sent before that
 //! commit, so each appears at least once.
