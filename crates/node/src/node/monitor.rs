@@ -1,5 +1,8 @@
 //! Collects the sessions, resource usage, history and jobs of all nodes, and delivers signals to sessions.
 //!
+//! All nodes are asked when a view is read, and nothing is sent in the background. A signal carries the session's start
+//! time, so it cannot reach a later session with the same process ID.
+//!
 //! Invariant: a node answers a [`MonitorRequest`] from its own state, without waiting.
 
 use crate::cluster::term::wire::{self, MonitorRequest};

@@ -1,5 +1,9 @@
 //! The job of a subscription: it creates the slot, copies the tables, and then applies their changes.
 //!
+//! The slot is created through SQL functions, which export no snapshot. It is temporary until the job has locked the
+//! subscription, so DROP SUBSCRIPTION cannot miss it. Each change is a security-restricted operation of its table's
+//! owner.
+//!
 //! Invariants:
 //! - Each table is copied in one transaction, which also records the copy's snapshot. A change is applied only if that
 //!   snapshot does not contain it.
