@@ -76,7 +76,7 @@ groups:
         for: 15m
         annotations:
           summary: "a file or a replica is damaged, and has not been repaired"
-          description: "SELECT * FROM atoll.damage shows what is damaged, and why it is not repaired (see docs/operate/damage.md)."
+          description: "SELECT * FROM atoll.damage shows what is damaged, and why it is not repaired (see docs/operate/disk-faults.md)."
       - alert: AtollDamageRepaired
         expr: max(atoll_damage{state="repaired"}) > 0
         annotations:
