@@ -1,4 +1,4 @@
-//! Tests for `docs/develop/changefeeds.md`. `ATOLL_FEED_CRASHES` sets the number of crashes in the last test.
+//! Tests for changefeeds. `ATOLL_FEED_CRASHES` sets the number of crashes in the last test.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
