@@ -19,7 +19,7 @@ use crate::site::remote::wire::{
 };
 use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::site::{Branch, COMMIT_IN_PROGRESS, RangeScan, Replica, RowStream};
+use atoll_ports::site::{Branch, RangeScan, Replica, RowStream};
 use atoll_ports::transport::{Outgoing, RpcStream};
 use atoll_ports::work::{self, Chain};
 use bytes::Bytes;
@@ -435,8 +435,8 @@ impl StreamSession {
     fn report_blockers(&mut self) -> Result<()> {
         self.report_owner()?;
         let blockers = self.branch.as_ref().map(|branch| branch.blocked_by()).unwrap_or_default();
-        // The client forgets the blockers whenever it ends a request, which may be another scan of the same statement.
-        if blockers == self.reported_blockers && !blockers.contains(&COMMIT_IN_PROGRESS) {
+        // A wait is reported repeatedly, because the client forgets the blockers whenever it ends another request.
+        if blockers.is_empty() && self.reported_blockers.is_empty() {
             return Ok(());
         }
         self.notify(&Notification::Blocked(blockers.clone()))?;
