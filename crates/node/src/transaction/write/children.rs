@@ -28,6 +28,9 @@ const MAX_SET_PARENTS: usize = 1024;
 /// The number of children at which a set of parents is divided.
 const MAX_SET_ROWS: usize = 16 << 10;
 
+/// The number of a cluster's fragments that are scanned together, if no index finds the children.
+const MAX_CONCURRENT_SCANS: usize = 16;
+
 /// The columns in which to search for child rows.
 #[derive(Clone, Copy)]
 pub(super) struct ChildQuery<'a> {
@@ -202,15 +205,25 @@ impl<'a> ChildSearch<'a> {
         }
         let mut keys = Vec::with_capacity(set.by_fragment.len());
         let mut remaining = MAX_SET_ROWS;
-        for fragment in set.by_fragment.keys() {
-            let replica = route::first_replica(child, *fragment)?;
-            let branch = self.branch(set, replica.site, snapshot).await?;
-            let found = scan(&*branch, &replica, set, *fragment, remaining).await?;
-            remaining = remaining.saturating_sub(found.len());
+        let branches = &self.row_locks.branches;
+        let fragments: Vec<usize> = set.by_fragment.keys().copied().collect();
+        let is_concurrent = branches.has_remote_fragment(child)
+            && fragments.iter().all(|fragment| branches.sole_replica(child, *fragment).is_some());
+        for together in fragments.chunks(if is_concurrent { MAX_CONCURRENT_SCANS } else { 1 }) {
+            let mut scans = Vec::with_capacity(together.len());
+            for &fragment in together {
+                let replica = route::first_replica(child, fragment)?;
+                let branch = self.branch(set, replica.site, snapshot).await?;
+                let limit = remaining;
+                scans.push(async move { scan(&*branch, &replica, set, fragment, limit).await });
+            }
+            for found in try_join_all(scans).await? {
+                remaining = remaining.saturating_sub(found.len());
+                keys.push(found);
+            }
             if remaining == 0 && !is_single {
                 return Ok(None);
             }
-            keys.push(found);
         }
         Ok(Some(keys))
     }
