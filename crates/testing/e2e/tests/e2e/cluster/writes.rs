@@ -124,6 +124,7 @@ fn writes_have_the_same_outcome_everywhere() -> TestResult {
         check_pipeline(&mut connect_in(other, schema))?;
         check_concurrent_upserts(&cluster, schema);
     }
+    check_deadlock(leader, other);
     check_round_trips(&mut connect_in(other, "sharded"));
 
     let remote = &mut connect_in(other, "far");
@@ -183,6 +184,22 @@ fn check_waits(leader: &Node, other: &Node, schema: &str) -> TestResult {
         assert_eq!(rows(holder, visits), ["51"], "{schema}: {sql}");
     }
     Ok(())
+}
+
+/// A deadlock with a table lock is detected although one of its statements was sent with the request to commit.
+fn check_deadlock(leader: &Node, other: &Node) {
+    let holder = &mut connect_in(leader, "far");
+    let waiter = &mut connect_in(other, "far");
+    run(holder, "BEGIN; UPDATE users SET visits = 1 WHERE id = 25");
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| waiter.query("UPDATE users SET visits = 2 WHERE id BETWEEN 24 AND 25"));
+        await_query_result(holder, WAITING, &["1"]);
+        let second = holder.query("LOCK users IN EXCLUSIVE MODE");
+        run(holder, "ROLLBACK");
+        let results = [first.join().expect("the client should not panic"), second];
+        let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()?.sqlstate()).collect();
+        assert_eq!(errors, ["40P01"]);
+    });
 }
 
 /// Appends the messages that run a statement and return at most `max_rows` of its rows.
