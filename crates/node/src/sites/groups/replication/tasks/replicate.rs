@@ -25,6 +25,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Interval between deletions of trimmed batches.
 const GC_INTERVAL: Duration = Duration::from_secs(1);
+/// The growth of a node log from which it is trimmed although the group is in use. A trim occupies all members for a
+/// round trip, during which commits wait.
+const MIN_TRIM_BATCHES: Index = 1024;
+const MIN_TRIM_BYTES: u64 = 16 << 20;
 /// Interval at which a member without data is sealed again while the group cannot start, in case its disk has been
 /// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -269,9 +273,28 @@ fn report_checkpoint(driver: &Driver, id: SiteId) {
     }
 }
 
+/// The end of the log, and the bytes that this driver has written up to there.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct LogEnd {
+    index: Index,
+    bytes: u64,
+}
+
+impl LogEnd {
+    fn of(state: &DriverState) -> LogEnd {
+        LogEnd { index: state.log.last(), bytes: state.written_bytes }
+    }
+
+    fn is_far_beyond(self, earlier: LogEnd, max_log: u64) -> bool {
+        self.index >= earlier.index + MIN_TRIM_BATCHES || self.bytes >= earlier.bytes + MIN_TRIM_BYTES.min(max_log / 16)
+    }
+}
+
 /// Deletes trimmed batches in the background, so that appends do not wait for it. Never returns.
 async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut collected = 0;
+    let mut previous_end = LogEnd::default();
+    let mut end_at_report = LogEnd::default();
     loop {
         ticks::pause(GC_INTERVAL).await;
         if driver.with_state(DriverState::has_obsolete_parts) {
@@ -279,7 +302,12 @@ async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
             let _ = driver.barrier().await;
         }
         if driver.uses_node_log {
-            report_checkpoint(&driver, member.id());
+            let end = driver.with_state(LogEnd::of);
+            if end == previous_end || end.is_far_beyond(end_at_report, driver.setup.options.max_log) {
+                report_checkpoint(&driver, member.id());
+                end_at_report = end;
+            }
+            previous_end = end;
             continue;
         }
         let trimmed = driver.with_state(|state| state.log.progress(member.id()).map_or(0, |progress| progress.trimmed));
