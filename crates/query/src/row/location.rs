@@ -32,19 +32,22 @@ pub(super) fn is_any_remote(plan: &RowPlan, cx: &RunContext) -> bool {
     plan.sources.sites.iter().any(|site| cx.txn.is_remote(*site))
 }
 
-/// Returns the sites of the fragments that a program can read with these parameters, in ascending order.
+/// Predicts the sites that a program reads with these parameters, in ascending order. If it needs another one, a shipped
+/// run is declined, and a local one asks that site's leader.
 pub(super) fn sites_of_run(plan: &RowPlan, cx: &RunContext, program: &Program, parameters: &[Datum]) -> Vec<SiteId> {
     if plan.sources.sites.len() == 1 {
         return plan.sources.sites.iter().copied().collect();
     }
     let environment = StatementEnvironment::new(plan, cx);
     let mut sites = Vec::new();
-    for (operator, conditions) in algebra::scans(&program.algebra.root) {
+    let scans = algebra::scans(&program.algebra.root);
+    for (operator, conditions) in &scans {
         let Ok(Source::Table(_) | Source::Fragment(..)) = plan.source(&operator.table) else { continue };
         let Ok(stored) = plan.table(&operator.table) else { return plan.sources.sites.iter().copied().collect() };
         let mut restrictions = Vec::new();
-        for bound in algebra::bounds(operator, &conditions, &mut algebra::Expr::is_constant) {
-            let restriction = eval::constant_restriction(&bound.kind, parameters, &environment);
+        for bound in algebra::bounds(operator, conditions, &mut |_| true) {
+            let kind = algebra::original_bound(&scans, bound.kind);
+            let restriction = eval::constant_restriction(&kind, parameters, &environment);
             restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
         }
         for position in stored.reduce(&scan::domains(stored, &restrictions)) {

@@ -108,6 +108,14 @@ impl<'a> BoundKind<'a> {
         }
     }
 
+    /// Returns the value of a plain equality.
+    fn single_value(&self) -> Option<&'a Expr> {
+        match self {
+            BoundKind::OneOf(values) if values.len() == 1 => Some(values[0]),
+            _ => None,
+        }
+    }
+
     /// Returns true if the bound allows at most one value, which can be NULL.
     pub fn has_one_value(&self) -> bool {
         match self {
@@ -408,6 +416,24 @@ pub fn scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
         }
     }
     found
+}
+
+/// Follows a bound such as `b.tenant = a.tenant` to the one that gives `a.tenant` its value in another of the [`scans`].
+/// Returns any other bound unchanged.
+///
+/// The result only predicts the scan's values, because a subquery can run for a row before that bound rejects the row.
+pub fn original_bound<'a>(scans: &[(&Scan, Vec<&'a Expr>)], mut kind: BoundKind<'a>) -> BoundKind<'a> {
+    for _ in scans {
+        let Some(column) = kind.single_value().and_then(|value| as_text(value).as_column()) else { break };
+        let source = scans.iter().find_map(|(scan, conditions)| {
+            let position = scan.columns.iter().position(|own| *own == column)?;
+            let mut candidates = bounds(scan, conditions, &mut |_| true).into_iter();
+            candidates.find(|own| own.column == position && own.kind.single_value().is_some())
+        });
+        let Some(source) = source else { break };
+        kind = source.kind;
+    }
+    kind
 }
 
 /// Finds an equality by which a join can look up the rows of a view or a subquery on its right in an index. Returns the

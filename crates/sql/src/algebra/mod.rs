@@ -37,7 +37,7 @@ mod visit;
 pub use bound_path::BoundPath;
 pub use bounds::{
     Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, indexed_value,
-    like_prefix, lookup_key, scans, searched_value,
+    like_prefix, lookup_key, original_bound, scans, searched_value,
 };
 pub use column_id::ColumnId;
 pub use computed::*;

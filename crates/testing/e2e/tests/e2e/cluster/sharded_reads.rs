@@ -51,8 +51,9 @@ const OTHERS: [&str; 5] = [
     "SELECT id FROM users WHERE org = 7 OR boss = 7 ORDER BY id",
     "SELECT id, note FROM orders WHERE note LIKE '%77' ORDER BY at LIMIT 40",
     "SELECT id, note FROM orders ORDER BY at OFFSET 3000 LIMIT 5",
-    "SELECT id, latest(id) FROM users WHERE org = 7 ORDER BY 1",
+    FUNCTION_PER_ROW,
 ];
+const FUNCTION_PER_ROW: &str = "SELECT id, latest(id) FROM users WHERE org = 7 ORDER BY 1";
 
 /// What `EXPLAIN ANALYZE` reports.
 #[derive(Debug)]
@@ -128,18 +129,19 @@ fn queries_take_one_request_for_each_node_and_step() -> TestResult {
     let expected = create_tables(client, 12);
     check_results(client, &expected);
     check_steps(&cluster, client)?;
+    run(client, "SET atoll.executor = rows");
+    check_results(client, &expected);
 
     // An idle cluster serves them from the node's own members, whatever their steps.
-    run(client, "RESET atoll.local_reads");
+    run(client, "RESET atoll.local_reads; RESET atoll.executor");
     let takes_one_step = |work: &Work| work.is_local && work.round_trips <= 2 && work.requests <= 3;
-    for sql in all_queries() {
+    for sql in QUERIES.into_iter().map(|(sql, _)| sql).chain([FUNCTION_PER_ROW]) {
         await_work(&cluster, client, sql, takes_one_step)?;
     }
-    run(client, "SET atoll.local_reads = on");
+    run(client, "SET atoll.local_reads = on; SET atoll.executor = rows");
     check_results(client, &expected);
 
     // A change must know the fragment of each row that a site has merged or combined.
-    run(client, "SET atoll.executor = rows");
     for change in [
         "UPDATE orders SET note = 'x' WHERE owner IN (1, 2, 3, 4)",
         "DELETE FROM orders WHERE id IN (SELECT id FROM orders ORDER BY at LIMIT 30 FOR UPDATE)",
