@@ -10,6 +10,8 @@ use std::ops::Bound;
 
 const MAX_COMMON_VALUES: usize = 128;
 const MAX_BUCKETS: usize = 256;
+/// The number of sampled strings from one landmark to the next.
+const LANDMARK_STEP: usize = 4;
 /// Larger values are counted, but not kept.
 const MAX_VALUE_BYTES: usize = 1024;
 /// The number of occurrences in a sample from which the frequency of a value is reliable.
@@ -32,6 +34,8 @@ pub struct Distribution {
     pub bounds: Vec<Datum>,
     /// The correlation between the order of the values and that of the primary key, from -1 to 1.
     pub correlation: f64,
+    /// Every few of the other values, if they are strings. Interpolation misses the clusters that prefixes form.
+    landmarks: Vec<Datum>,
     /// The share of the values that are not common.
     other_share: f64,
     /// The share of one sampled row.
@@ -84,6 +88,8 @@ impl Distribution {
         let buckets = others.len().saturating_sub(1).clamp(1, MAX_BUCKETS);
         let bound = |nth: usize| others.get(nth * others.len().saturating_sub(1) / buckets).copied().cloned();
         let bounds: Vec<Datum> = (0..=buckets).filter_map(bound).collect();
+        let strings = others.iter().copied().filter(|value| matches!(value, Datum::Text(_)));
+        let landmarks = strings.step_by(LANDMARK_STEP).cloned().collect();
         let end = |row: Option<&usize>| row.map(|row| values[*row].clone());
         Distribution {
             null_share: (values.len() - present) as f64 * resolution,
@@ -95,6 +101,7 @@ impl Distribution {
             scale: Scale::new(&bounds),
             common,
             bounds,
+            landmarks,
         }
     }
 
@@ -122,7 +129,7 @@ impl Distribution {
             Bound::Excluded(value) => self.below(value, false),
             Bound::Unbounded => 1.0 - self.null_share,
         };
-        let sampled = (end - start).max(0.0);
+        let sampled = (end - start).max(self.between_landmarks(lower, upper));
         let Some((least, greatest)) = &self.ends else { return sampled.max(self.rare()) };
 
         // The values beyond the ends are assumed to be as dense as those between them.
@@ -142,6 +149,15 @@ impl Distribution {
             sampled
         };
         share.max(missed).max(self.rare()).min(1.0)
+    }
+
+    /// Returns a share of the sampled rows that is certainly within a range.
+    fn between_landmarks(&self, lower: Bound<&Datum>, upper: Bound<&Datum>) -> f64 {
+        let (Bound::Included(lower) | Bound::Excluded(lower)) = lower else { return 0.0 };
+        let (Bound::Included(upper) | Bound::Excluded(upper)) = upper else { return 0.0 };
+        let first = self.landmarks.partition_point(|own| order(own, lower).is_le());
+        let end = self.landmarks.partition_point(|own| order(own, upper).is_lt());
+        (end.saturating_sub(first + 1) * LANDMARK_STEP) as f64 * self.resolution
     }
 
     fn is_ascending(&self) -> bool {
@@ -228,6 +244,18 @@ mod tests {
         let names = Distribution::new(&values, 997_000.0, None, &[]);
         let share = names.range(Bound::Included(&"user5003".into()), Bound::Excluded(&"user5004".into()), 0.0);
         assert!((0.000_02..0.000_5).contains(&share), "{share}");
+    }
+
+    #[test]
+    fn strings_with_one_prefix_are_counted_within_a_bucket() {
+        let first_word = |n: u32| (n / 16).wrapping_mul(2_654_435_761);
+        let values: Vec<Datum> = (0..4096).map(|n| format!("{:010} {n}", first_word(n)).into()).collect();
+        let names = Distribution::new(&values, 1e6, None, &[]);
+        for word in [160, 1600, 3200].map(first_word) {
+            let [lower, upper] = [' ', '!'].map(|end| Datum::from(format!("{word:010}{end}")));
+            let sampled_rows = names.range(Bound::Included(&lower), Bound::Excluded(&upper), 0.0) * 4096.0;
+            assert!((8.0..32.0).contains(&sampled_rows), "{sampled_rows}");
+        }
     }
 
     proptest! {
