@@ -4,7 +4,7 @@
 use super::estimator::{Estimator, Operand, Scope, Spread};
 use super::formula::{Formula, SMALL_SHARE, UNKNOWN_SHARE};
 use super::restrictions::time_comparison;
-use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall, Scan, Subquery, SubqueryKind, Test};
+use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall, Relation, Scan, Subquery, SubqueryKind, Test};
 use crate::planner::statistics::Matches;
 use crate::stack;
 use std::collections::BTreeSet;
@@ -77,7 +77,10 @@ impl Estimator<'_> {
                 && scope.is_read_by(left)
                 && scope.is_read_by(right)
             {
-                equalities.push((self.spread(left, scope), self.spread(right, scope)));
+                match self.extreme_share(left, right, scope).or_else(|| self.extreme_share(right, left, scope)) {
+                    Some(own) => share *= own,
+                    None => equalities.push((self.key_spread(left, scope), self.key_spread(right, scope))),
+                }
             } else {
                 others.push(condition);
             }
@@ -90,6 +93,27 @@ impl Estimator<'_> {
     fn constant_share(&self, condition: &Expr) -> f64 {
         let assumed = || if condition.is_volatile() { UNKNOWN_SHARE } else { 1.0 };
         self.apply(Formula::Truth, &[condition], CONSTANT_ROWS).unwrap_or_else(assumed)
+    }
+
+    /// Estimates `t = (SELECT max(t) … WHERE k = outer.k)`, which about one row of each group satisfies.
+    fn extreme_share(&self, value: &Expr, extreme: &Expr, scope: Scope<'_>) -> Option<f64> {
+        let ExprKind::Subquery(subquery) = &extreme.kind else { return None };
+        self.extreme_argument(&subquery.value, Scope::All)?;
+        let source_of = |expr: &Expr| self.operand(expr, scope).map(|operand| operand.source);
+        let source = source_of(value)?;
+        subquery.outer_columns.iter().all(|column| source_of(&self.column(*column)) == Some(source)).then_some(())?;
+        subquery.relation.operators().into_iter().find_map(|operator| match operator {
+            Relation::Aggregate(group, _) => Some(1.0 / self.rows(group)),
+            _ => None,
+        })
+    }
+
+    /// Like [`Estimator::spread`]. A `min` or `max` counts as its argument, so it forms a composite key with its group's.
+    fn key_spread(&self, key: &Expr, scope: Scope<'_>) -> Spread {
+        match self.extreme_argument(key, scope) {
+            Some(argument) => self.spread(argument, Scope::All),
+            None => self.spread(key, scope),
+        }
     }
 
     /// Estimates equalities between columns. Those between the same two tables form a composite key, which has no

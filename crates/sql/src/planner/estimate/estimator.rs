@@ -2,7 +2,9 @@
 
 use super::formula::Formula;
 use super::sensitivity::{Bindings, Sensitivity};
-use crate::algebra::{ColumnId, CommonTableId, Conversion, Expr, ExprKind, JoinKind, Plan, Relation, Scan, Table};
+use crate::algebra::{
+    AggregateCall, ColumnId, CommonTableId, Conversion, Expr, ExprKind, JoinKind, Plan, Relation, Scan, Table,
+};
 use crate::catalog::TypeId;
 use crate::functions::Environment;
 use crate::planner::statistics::{Distribution, Matches, Statistics, TableSample};
@@ -76,6 +78,8 @@ enum Origin<'a> {
     Computed(&'a Expr),
     /// A column of a common table, or of the first input of a set operation.
     Copy(ColumnId),
+    /// The least or the greatest value of an expression in a group.
+    Extreme(&'a Expr),
 }
 
 /// The columns that differ between the rows which a condition tests. Others are values that are not known yet.
@@ -181,7 +185,10 @@ impl<'a> Estimator<'a> {
         match relation {
             Relation::Scan(scan) => self.add_source(scan, statistics),
             Relation::Map(_, columns) => self.define_computed(columns),
-            Relation::Aggregate(_, aggregate) => self.define_computed(&aggregate.keys),
+            Relation::Aggregate(_, aggregate) => {
+                self.define_computed(&aggregate.keys);
+                self.define_extremes(&aggregate.calls);
+            }
             Relation::SetOperation(operation) => self.define_copies(&operation.columns, &operation.left),
             Relation::With(_, tables) => visible.extend(tables.iter().map(|table| (table.id, &*table.relation))),
             Relation::Recursion(recursion) => {
@@ -225,6 +232,14 @@ impl<'a> Estimator<'a> {
     fn define_computed(&mut self, columns: &'a [(ColumnId, Expr)]) {
         for (column, expr) in columns {
             self.define(*column, Origin::Computed(expr));
+        }
+    }
+
+    fn define_extremes(&mut self, calls: &'a [(ColumnId, AggregateCall)]) {
+        for (column, AggregateCall { call, .. }) in calls {
+            if let ("min" | "max", [argument]) = (call.function.name, call.arguments.as_slice()) {
+                self.define(*column, Origin::Extreme(argument));
+            }
         }
     }
 
@@ -352,6 +367,20 @@ impl<'a> Estimator<'a> {
         let mut distinct = if expr.is_volatile() { ASSUMED_DISTINCT } else { 1.0 };
         expr.for_each_column(&mut |column| distinct = distinct.max(self.spread(&self.column(column), scope).distinct));
         Spread { distinct, ..Spread::ASSUMED }
+    }
+
+    /// Returns the argument of the `min` or `max` whose result an expression is.
+    pub(super) fn extreme_argument(&self, expr: &Expr, scope: Scope<'_>) -> Option<&'a Expr> {
+        let mut origin = self.origin(expr.as_column()?, scope);
+        for _ in 0..MAX_COPIES {
+            origin = match origin {
+                Origin::Extreme(argument) => return Some(argument),
+                Origin::Computed(definition) => self.origin(definition.as_column()?, Scope::All),
+                Origin::Copy(original) => self.origin(original, Scope::All),
+                _ => return None,
+            };
+        }
+        None
     }
 
     fn unique(&self, source: usize) -> Spread {

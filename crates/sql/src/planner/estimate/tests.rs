@@ -52,6 +52,7 @@ fn estimates_are_within_a_factor_of_two() -> Result<()> {
         ("customer % 10 BETWEEN 3 AND 4", 20_000),
         ("customer IN (SELECT id FROM customers WHERE region = 3)", 5000),
         ("EXISTS (SELECT FROM customers c WHERE c.id = customer AND region < 2)", 10_000),
+        ("placed = (SELECT max(placed) FROM orders o WHERE o.customer = orders.customer)", 2000),
         ("1 = 2", 1),
     ];
     let statements = [
@@ -59,6 +60,7 @@ fn estimates_are_within_a_factor_of_two() -> Result<()> {
         ("SELECT * FROM customers c LEFT JOIN orders o ON c.id = o.customer AND o.id < 10", 2000),
         ("SELECT * FROM customers c, LATERAL (SELECT FROM orders WHERE customer = c.id LIMIT 3) o", 6000),
         ("SELECT * FROM customers a, customers b WHERE int4range(a.id, a.id + 200) @> b.id", 380_000),
+        ("SELECT FROM orders NATURAL JOIN (SELECT customer, max(placed) AS placed FROM orders GROUP BY 1) m", 2000),
         ("SELECT status FROM orders GROUP BY status", 3),
         ("SELECT DISTINCT customer FROM orders WHERE id < 5000", 1840),
         ("SELECT customer / 100 FROM orders GROUP BY 1", 20),
