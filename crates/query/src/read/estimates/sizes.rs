@@ -196,7 +196,8 @@ impl<'p> Sizes<'p> {
         }
         // Each key is taken for a foreign key of the smaller table.
         let keys = join.on.iter().map(|(own, other)| source_rows(&join.left, own).min(source_rows(&join.right, other)));
-        let pairs = left.rows * right.rows / keys.fold(1.0, f64::max);
+        let share: f64 = join.filter.iter().flat_map(split_conjunction).map(assumed_share).product();
+        let pairs = left.rows * right.rows * share / keys.fold(1.0, f64::max);
         let rows = match join.join_type {
             JoinType::Inner => pairs,
             JoinType::Left => pairs.max(left.rows),
