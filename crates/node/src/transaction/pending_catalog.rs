@@ -192,11 +192,12 @@ impl CatalogOverlay {
         CatalogOverlay { lock: self.lock, ..CatalogOverlay::new(self.base) }
     }
 
-    /// Returns true if the transaction has created a table and spread another, as co-location does.
+    /// Returns true if the transaction has created a table and spread another, as co-location does. Entry tables do not
+    /// count: the switch of a repartition creates them, and already excludes serializable commits.
     pub(super) fn spreads_parent(&self) -> bool {
         let changes = || self.shared.tables().changes_since(self.base.tables());
         let mut altered = changes().filter_map(|(_, old, new)| old.zip(new));
-        changes().any(|(_, old, _)| old.is_none())
+        changes().any(|(_, old, new)| old.is_none() && new.is_some_and(|new| !new.is_entry_table()))
             && altered.any(|(old, new)| self.base.placement().is_unspread(old) && new.fragments.len() > 1)
     }
 

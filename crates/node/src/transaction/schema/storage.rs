@@ -36,36 +36,39 @@ impl StorageChange<'_> {
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
             }
-            for (fragment_index, fragment) in table.fragments.iter().enumerate() {
-                for site in fragment.written_replicas() {
-                    let has_replica =
-                        |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
-                    let existing = old.filter(|old| old.fragments.iter().any(has_replica));
-                    if existing.is_some_and(|old| old.eq_ignoring_replicas(table)) {
-                        continue;
-                    }
-                    if next.sites().is_group(site) && !self.node.catalog.current.load().sites().is_group(site) {
-                        return Err(uncommitted_group_error());
-                    }
-                    if existing.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
-                        return Err(Error::new(
-                            ErrorKind::NotInPrerequisiteState,
-                            format!(
-                                "an earlier replica of fragment \"{}\" is still being removed from the site",
-                                fragment.name
-                            ),
-                        )
-                        .hint("Retry after older transactions have ended."));
-                    }
-                    if old.is_none() && fragment.adopted.is_empty() && self.defines_on_first_write(next, site).await? {
-                        continue;
-                    }
-                    let replica = route::replica(table, fragment_index, site)?;
-                    let define = async {
-                        self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await
-                    };
-                    define.await.map_err(|error| hint_at_other_sites(next, site, error))?;
+            self.define_table(next, old, table).await?;
+        }
+        Ok(())
+    }
+
+    async fn define_table(&self, next: &Catalog, old: Option<&Arc<Table>>, table: &Arc<Table>) -> Result<()> {
+        for (fragment_index, fragment) in table.fragments.iter().enumerate() {
+            for site in fragment.written_replicas() {
+                let has_replica = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
+                let existing = old.filter(|old| old.fragments.iter().any(has_replica));
+                if existing.is_some_and(|old| old.eq_ignoring_replicas(table)) {
+                    continue;
                 }
+                if next.sites().is_group(site) && !self.node.catalog.current.load().sites().is_group(site) {
+                    return Err(uncommitted_group_error());
+                }
+                if existing.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
+                    return Err(Error::new(
+                        ErrorKind::NotInPrerequisiteState,
+                        format!(
+                            "an earlier replica of fragment \"{}\" is still being removed from the site",
+                            fragment.name
+                        ),
+                    )
+                    .hint("Retry after older transactions have ended."));
+                }
+                if old.is_none() && fragment.adopted.is_empty() && self.defines_on_first_write(next, site).await? {
+                    continue;
+                }
+                let replica = route::replica(table, fragment_index, site)?;
+                let define =
+                    async { self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await };
+                define.await.map_err(|error| hint_at_other_sites(next, site, error))?;
             }
         }
         Ok(())
@@ -81,7 +84,8 @@ impl StorageChange<'_> {
         Ok(Roster::read(&*home, site)?.is_some_and(|roster| roster.uses_node_log))
     }
 
-    /// Creates the storage for the target fragments of a split or merge that starts in `next`.
+    /// Creates the storage for the target fragments of a split or merge that starts in `next`, and for the entry tables
+    /// that its switch adds.
     pub(super) async fn define_targets(&self, previous: &Catalog, next: &Catalog) -> Result<()> {
         let is_new =
             |table: &&Arc<Table>| previous.tables().get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
@@ -92,6 +96,11 @@ impl StorageChange<'_> {
         }
         for replica in replicas {
             self.branches.branch_at(replica.site).await?.define(&replica, None).await?;
+        }
+        for (id, table) in next.tables().updated_since(previous.tables()) {
+            if table.is_entry_table() && !previous.tables().contains_key(id) {
+                self.define_table(next, None, table).await?;
+            }
         }
         Ok(())
     }
