@@ -65,7 +65,7 @@ impl Leader {
         work: TransactionWork,
         options: BranchOptions,
     ) -> Result<Timestamp> {
-        let vote = if self.uses_timestamps() { Some(sole_vote(self.now().await?)) } else { None };
+        let vote = self.uses_timestamps().then(|| sole_vote(CommitTime::default()));
         let mut staged = self.stage(branch, work, options, false, vote).await?;
         let is_large = staged.work.first_part().is_some();
         let leader = self.clone();
@@ -202,16 +202,21 @@ impl Leader {
     }
 
     /// Runs every step that the leader can reject, so that the transaction is certain to be committable. Then
-    /// completes the vote with a proposal, which thus exceeds the commits against which it was validated.
+    /// completes the vote with a proposal, which thus exceeds the commits against which it was validated. A commit
+    /// without a floor gets one here.
     pub(crate) async fn stage(
         &self,
         branch: BranchGuard,
         mut work: TransactionWork,
         options: BranchOptions,
         is_prepare: bool,
-        vote: Option<Vote>,
+        mut vote: Option<Vote>,
     ) -> Result<StagedCommit> {
         let in_flight = self.wait_for_conflicts(work.footprint.on_leader(self.handle.is_resident), options).await?;
+        // This can be slow. If the session's node fails meanwhile and loses its table locks, DDL waits for `in_flight`.
+        if let Some(vote) = vote.as_mut().filter(|vote| !is_prepare && vote.floor == CommitTime::default()) {
+            vote.floor = self.now().await?;
+        }
         let Some(log) = &self.handle.member.node_log else {
             return Box::pin(self.stage_in_table(branch, Arc::new(work), options, in_flight)).await;
         };

@@ -80,7 +80,6 @@ impl Leader {
         options: BranchOptions,
     ) -> Result<CommitTime> {
         let VoteRequest { id, floor, peers, is_parallel, finished_through, allowance } = request;
-        let floor = if peers.is_empty() && floor == CommitTime::default() { self.now().await? } else { floor };
         record.set_allowance(allowance);
         if !self.gate.lock().enter(id) {
             return Err(Error::new(ErrorKind::SerializationFailure, "commit was rejected because it arrived too late"));
