@@ -126,9 +126,8 @@ impl TableScan {
         }
         let (parts, order) = arrange(&mut route, has_request_per_range, expected_rows.is_some());
         let is_mixed = order.is_some_and(ScanOrder::is_mixed);
-        let has_duplicates = route.path.is_some_and(|path| matches!(path.access, Access::Union(_)));
-        let merges_by_key = has_duplicates && route.exact_path.is_some();
-        let is_union = has_duplicates && !merges_by_key;
+        let merges_by_key = route.merges_by_key();
+        let is_union = route.has_duplicates() && !merges_by_key;
         let key_order = if merges_by_key { key_order(request) } else { Vec::new() };
         let compared = order.filter(|_| is_mixed || parts.len() > 1).map_or(&key_order, |order| &order.keys);
         let is_merged = !compared.is_empty() && parts.len() > 1;

@@ -124,9 +124,19 @@ impl<'r> Route<'r> {
         fragments
     }
 
+    /// Returns true if several ranges can have the same row.
+    pub fn has_duplicates(&self) -> bool {
+        self.path.is_some_and(|path| matches!(path.access, Access::Union(_)))
+    }
+
+    /// Returns true if such ranges are merged by the primary key, in whose order each of them is.
+    pub fn merges_by_key(&self) -> bool {
+        self.has_duplicates() && self.exact_path.is_some()
+    }
+
     /// Joins the ranges of consecutive integers in one index, unless an order counts on one value in each range.
     pub fn join_adjacent_ranges(&mut self) {
-        if self.order.is_some() {
+        if self.order.is_some() || self.merges_by_key() {
             return;
         }
         self.ranges.dedup_by(|next, last| (next.0, next.1) == (last.0, last.1) && absorb(&mut last.2, &next.2));

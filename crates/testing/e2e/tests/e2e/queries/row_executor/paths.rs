@@ -36,7 +36,7 @@ fn create_events(client: &mut Client, layout: &str) {
 }
 
 /// Queries with a part of their plan, and the most rows that they may read in one fragment.
-const QUERIES: [(&str, &str, u64); 48] = [
+const QUERIES: [(&str, &str, u64); 49] = [
     // Keys, lists and ranges.
     ("SELECT note FROM events WHERE id = 7 AND id > 7", "events_pkey", 1),
     ("SELECT note FROM events WHERE id = ANY ('{2900,5,NULL,5,1200,9999}') ORDER BY id DESC", "events_pkey", 3),
@@ -80,6 +80,7 @@ const QUERIES: [(&str, &str, u64); 48] = [
     ("SELECT note FROM events WHERE owner = 7 OR name = 'n13' OR id = 301 ORDER BY id", "by_name, by_owner", 12),
     ("SELECT id FROM events WHERE name IN ('n13', 'n26', NULL) OR id IN (2, 3) ORDER BY id", "by_name", 6),
     ("SELECT id FROM events WHERE name = 'n13' OR upper(name) IN ('N13', 'N39') ORDER BY id", "by_upper", 6),
+    ("SELECT id FROM events WHERE a IN (18, 19, 20, 21, 22, 23, 24, 25) OR id = 59 ORDER BY id", "by_a", 310),
     ("SELECT id FROM events WHERE (name = 'n13' AND kind = 2) OR id = 2 ORDER BY id", "by_name", 6),
     ("SELECT note FROM events WHERE tags @> '{1}' OR owner = 7 ORDER BY id", "by_owner, by_tags", 50),
     ("SELECT note FROM events WHERE (owner, kind) IN ((7, 1), (14, 2), (7, 0)) ORDER BY id", "by_owner", 30),
