@@ -134,7 +134,10 @@ fn a_damaged_node_is_used_only_where_no_other_survives() -> std::io::Result<()> 
         assert!(output.contains(&*name), "{output}");
         assert_eq!(query_restored(&repository, "SELECT count(*) FROM t"), ["300"], "{output}");
         let (_, code, output) = salvage(copy.path());
-        assert!(code == Some(3) && output.contains("of table \"t\""), "{word}: {output}");
+        // A journal is read only up to the damage, which may precede the creation of the table.
+        let lacks_table = output.contains("catalog may be outdated") && output.contains("(tables: 0,");
+        let lacks_rows = output.contains("of table \"t\"");
+        assert!(code == Some(3) && (lacks_table || lacks_rows), "{word}: {output}");
     }
     Ok(())
 }
