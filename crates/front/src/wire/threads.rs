@@ -4,9 +4,9 @@
 //! that those messages wake are usually on the same thread, so a short statement needs no cross-thread handoff (thread
 //! per core, as in Seastar). Longer statements are offloaded; see [`super::workers`].
 //!
-//! Only as many threads are used as the load requires. Connections on one thread share wake-ups, and their requests to
-//! other servers are batched. Connections are therefore packed onto the first threads. A saturated thread migrates some
-//! of its connections, and two lightly loaded threads are consolidated into one.
+//! A new connection goes to the thread that has the fewest, and a busy thread migrates some of its connections to a less
+//! busy one. Connections on one thread share wake-ups, and their requests to other servers are batched. Under a light
+//! load, active connections therefore gather on the first threads.
 //!
 //! Invariants: code on these threads never blocks or runs for long without yielding. A connection and its task migrate
 //! only while the task is not waiting for anything.
@@ -37,16 +37,19 @@ const SATURATED_TICKS: u32 = 10;
 /// The number of ticks to wait after a migration before starting another, so that the new loads of both threads can be
 /// measured.
 const COOLDOWN_TICKS: u32 = 12;
+/// The number of ticks that an idle thread takes to measure a new load.
+const WARM_UP_TICKS: u32 = 3;
 
 // Loads are in thousandths of a CPU.
 
-/// Load above which a thread migrates connections to another.
-const OVERLOAD_THRESHOLD: u32 = 900;
+/// Load above which a thread migrates connections to another. Statements queue long before a thread is saturated.
+const SPREAD_THRESHOLD: u32 = 400;
 /// Minimum load difference between two threads for a migration.
 const MIN_IMBALANCE: u32 = 200;
-/// Two threads are consolidated if their combined load is below this threshold. New connections go to the first thread
-/// whose load is below it.
-const CONSOLIDATION_THRESHOLD: u32 = 750;
+/// Two threads are consolidated if their combined load is below this threshold.
+const CONSOLIDATION_THRESHOLD: u32 = 300;
+/// Load below which a thread counts as idle.
+const IDLE_THRESHOLD: u32 = 20;
 
 /// The pool of connection threads. Dropping it stops them.
 pub(super) struct ConnectionThreads {
@@ -57,7 +60,7 @@ pub(super) struct ConnectionThreads {
 struct Thread {
     handle: Handle,
     connections: AtomicUsize,
-    /// Wakes the thread's load monitor when the thread gets its first connection or becomes the target of a migration.
+    /// Wakes the thread's load monitor when a connection is active, or the thread becomes the target of a migration.
     wake_monitor: Notify,
     load: AtomicU32,
     /// The number of ticks so far.
@@ -128,8 +131,9 @@ impl ConnectionThreads {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let loads: Vec<_> = self.all.iter().map(Thread::load).collect();
-        let placement = Arc::new(ThreadPlacement::new(self.all.clone(), choose_thread(&loads)));
+        let threads = self.all.iter().enumerate();
+        let emptiest = threads.min_by_key(|(_, thread)| thread.connections.load(Relaxed)).map_or(0, |(index, _)| index);
+        let placement = Arc::new(ThreadPlacement::new(self.all.clone(), emptiest));
         let connection_task = Box::pin(connection_task(placement.clone()));
         spawn_on_assigned_thread(tasks.clone(), placement, connection_task);
     }
@@ -185,9 +189,7 @@ impl Thread {
     }
 
     fn add_connection(&self) {
-        if self.connections.fetch_add(1, Relaxed) == 0 {
-            self.wake_monitor.notify_one();
-        }
+        self.connections.fetch_add(1, Relaxed);
     }
 
     fn remove_connection(&self) {
@@ -209,10 +211,10 @@ async fn monitor_load(all: Arc<[Thread]>, thread_index: usize) {
     let thread = &all[thread_index];
     let mut previous_share = 0.0;
     let mut saturated_ticks = 0;
-    let mut cooldown = 0u32;
+    let mut cooldown = WARM_UP_TICKS;
     loop {
         // A thread without clients may still have load, because connections to other servers do not migrate.
-        if thread.connections.load(Relaxed) == 0 && thread.load() == 0 {
+        if thread.load() < IDLE_THRESHOLD {
             thread.wake_monitor.notified().await;
         }
         let tick_start = Instant::now();
@@ -227,8 +229,12 @@ async fn monitor_load(all: Arc<[Thread]>, thread_index: usize) {
         previous_share = share;
         let loads: Vec<_> = all.iter().map(Thread::load).collect();
         cooldown = cooldown.saturating_sub(1);
-        let migration =
-            |active_connections| planned_migration(&loads, thread_index, active_connections).filter(|_| cooldown == 0);
+        let migration = |active_connections| {
+            if active_connections == 0 {
+                cooldown = cooldown.max(WARM_UP_TICKS);
+            }
+            planned_migration(&loads, thread_index, active_connections).filter(|_| cooldown == 0)
+        };
         if let Some(Migration { to, count, load }) = thread.begin_tick(migration) {
             // Add the migrating load to the target thread's load now. Otherwise other threads might also choose that
             // target before it has measured the increase.
@@ -254,36 +260,32 @@ fn processor_time() -> [Duration; 2] {
     let mut times = schedstat.split(' ').map_while(|time| time.parse().ok().map(Duration::from_nanos));
     match (times.next(), times.next()) {
         (Some(running), Some(waited)) if !running.is_zero() => [running, waited],
-        // If this clock is also unavailable, all loads are zero and the first thread serves every connection.
+        // If this clock is also unavailable, all loads are zero and active connections gather on the first thread.
         _ => [clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from), Duration::ZERO],
     }
-}
-
-/// Chooses the thread for a new connection.
-fn choose_thread(loads: &[u32]) -> usize {
-    let free = loads.iter().position(|load| *load < CONSOLIDATION_THRESHOLD);
-    free.or_else(|| (0..loads.len()).min_by_key(|index| loads[*index])).unwrap_or(0)
 }
 
 /// Plans a migration away from the thread at `thread_index`, which has `active_connections` active connections.
 fn planned_migration(loads: &[u32], thread_index: usize, active_connections: usize) -> Option<Migration> {
     let load = loads[thread_index];
-    if load > OVERLOAD_THRESHOLD {
+    if load > SPREAD_THRESHOLD && active_connections > 1 {
         let to = (0..loads.len()).min_by_key(|index| loads[*index])?;
         let half = (load - loads[to]) / 2;
-        // Moving the only active connection would just move the load.
-        let count = (active_connections * half as usize).div_ceil(load as usize);
-        return (active_connections > 1 && half > MIN_IMBALANCE / 2).then_some(Migration { to, count, load: half });
+        // Round up only from three quarters, or a connection could move back and forth.
+        let count = (active_connections * half as usize + load as usize / 4) / load as usize;
+        return (count > 0 && half > MIN_IMBALANCE / 2).then_some(Migration { to, count, load: half });
     }
-    let to = loads[..thread_index].iter().position(|other| other + load < CONSOLIDATION_THRESHOLD)?;
-    // Migrate all connections (`usize::MAX`). Idle connections migrate when they next become active.
-    Some(Migration { to, count: usize::MAX, load: if active_connections > 0 { load } else { 0 } })
+    let has_room = |other: &u32| *other < IDLE_THRESHOLD || other + load < CONSOLIDATION_THRESHOLD;
+    let to = loads[..thread_index].iter().position(has_room)?;
+    // Migrate all connections that are active in the next tick.
+    (active_connections > 0).then_some(Migration { to, count: usize::MAX, load })
 }
 
 impl ThreadPlacement {
     fn new(threads: Arc<[Thread]>, index: usize) -> Self {
         threads[index].add_connection();
-        ThreadPlacement { threads, thread_index: AtomicUsize::new(index), last_active_tick: AtomicUsize::new(0) }
+        let last_active_tick = AtomicUsize::new(usize::MAX);
+        ThreadPlacement { threads, thread_index: AtomicUsize::new(index), last_active_tick }
     }
 
     /// Migrates the task if its thread has planned a migration. Returns true if it did, in which case the caller must
@@ -295,10 +297,12 @@ impl ThreadPlacement {
             return false;
         }
         self.last_active_tick.store(tick, Relaxed);
+        thread.wake_monitor.notify_one();
         let Some(to) = thread.tick_state.lock().record_active() else { return false };
         thread.remove_connection();
         self.threads[to].add_connection();
         self.thread_index.store(to, Relaxed);
+        self.last_active_tick.store(usize::MAX, Relaxed);
         // Yield once, so that `spawn_on_assigned_thread` respawns the task on the new thread.
         let mut yielded = false;
         poll_fn(|_| if std::mem::replace(&mut yielded, true) { Poll::Ready(()) } else { Poll::Pending }).await;
@@ -337,7 +341,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
-    fn uses_only_as_many_threads_as_load_requires() {
+    fn spreads_a_high_load_and_gathers_a_light_one() {
         const ALL: usize = usize::MAX;
         // Each case is: loads, thread, active connections, and the expected (target, count, load).
         for (loads, thread_index, active_connections, expected) in [
@@ -345,19 +349,20 @@ mod tests {
             (&[980, 0, 0], 0, 1, None),
             (&[1000, 500], 0, 3, Some((1, 1, 250))),
             (&[980, 850, 960], 0, 8, None),
-            (&[800, 0, 0], 0, 8, None),
-            (&[620, 600, 0], 1, 4, None),
-            (&[400, 300, 0], 1, 4, Some((0, ALL, 300))),
-            (&[400, 300, 0], 1, 0, Some((0, ALL, 0))),
-            (&[400, 300, 0], 0, 4, None),
-            (&[600, 300, 200], 2, 1, Some((1, ALL, 200))),
+            (&[500, 0, 0], 0, 8, Some((1, 4, 250))),
+            (&[350, 0, 0], 0, 8, None),
+            // Moving one of two connections would only reverse the imbalance.
+            (&[600, 300], 0, 2, None),
+            (&[350, 300, 0], 1, 4, None),
+            (&[150, 100, 0], 1, 4, Some((0, ALL, 100))),
+            (&[150, 100, 0], 1, 0, None),
+            (&[150, 100, 0], 0, 4, None),
+            (&[600, 100, 100], 2, 1, Some((1, ALL, 100))),
+            (&[0, 700], 1, 1, Some((0, ALL, 700))),
         ] {
             let migration = planned_migration(loads, thread_index, active_connections)
                 .map(|migration| (migration.to, migration.count, migration.load));
             assert_eq!(migration, expected, "{loads:?} {thread_index} {active_connections}");
-        }
-        for (loads, expected) in [([0, 0, 0], 0), ([700, 0, 0], 0), ([900, 100, 0], 1), ([900, 870, 880], 1)] {
-            assert_eq!(choose_thread(&loads), expected, "{loads:?}");
         }
         let after = |ticks: &[f64]| ticks.windows(2).fold(0, |load, two| smoothed_load(load, [two[0], two[1]]));
         assert_eq!([after(&[0.0, 1.0]), after(&[0.0, 1.0, 0.95]), after(&[1.0, 1.0, 0.0, 0.0])], [500, 975, 765]);
@@ -377,6 +382,18 @@ mod tests {
             }
             stream.write_u8(u8::from(std::thread::current().id() != first)).await?;
         }
+    }
+
+    #[test]
+    fn new_connections_take_turns() -> io::Result<()> {
+        let threads = ConnectionThreads::start(NonZeroUsize::MIN.saturating_add(2))?;
+        let tasks = TaskTracker::new();
+        for _ in 0..7 {
+            threads.serve(&tasks, |_| std::future::pending::<()>());
+        }
+        let connections: Vec<_> = threads.all.iter().map(|thread| thread.connections.load(Relaxed)).collect();
+        assert_eq!(connections, [3, 2, 2]);
+        Ok(())
     }
 
     #[test]
