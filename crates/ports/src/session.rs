@@ -440,7 +440,7 @@ pub struct Prepared {
     /// The types that clients see, by zero-based index, for the parameters that are passed as text.
     pub param_codecs: Vec<(usize, Arc<dyn TypeCodec>)>,
     /// The result columns. Empty if the statement returns no rows.
-    pub columns: Vec<ResultColumn>,
+    pub columns: Arc<[ResultColumn]>,
     /// True if the statement returns rows, possibly with no columns.
     pub returns_rows: bool,
     /// The engine's plan.
@@ -459,7 +459,7 @@ pub enum Execution {
     /// with RETURNING.
     Batches {
         /// The columns, as in [`Prepared::columns`]. They correspond to the fields of each batch.
-        columns: Vec<ResultColumn>,
+        columns: Arc<[ResultColumn]>,
         /// Arrow schema of every batch. It is empty if the batches can differ, because some hold values as text.
         schema: SchemaRef,
         /// The rows.
@@ -470,7 +470,7 @@ pub enum Execution {
     /// A small result that bypasses Arrow, as from a key lookup, SHOW or EXPLAIN.
     Rows {
         /// The columns.
-        columns: Vec<ResultColumn>,
+        columns: Arc<[ResultColumn]>,
         /// The rows: one value per column.
         rows: Vec<Vec<Value>>,
         /// As above.

@@ -321,7 +321,7 @@ async fn collect(
             Ok((StatementKind::from_tag(tag), JsonRowCollector::default().finish(tag, rows)?))
         }
         Execution::Rows { columns, rows, tag } => {
-            let mut collector = JsonRowCollector::new(columns, zone, limits);
+            let mut collector = JsonRowCollector::new(columns.to_vec(), zone, limits);
             for row in &rows {
                 collector.push(row.iter().map(Cell::from))?;
             }
@@ -329,7 +329,7 @@ async fn collect(
             Ok((StatementKind::from_tag(tag), collector.finish(tag, count)?))
         }
         Execution::Batches { columns, mut stream, tag, .. } => {
-            let mut collector = JsonRowCollector::new(columns, zone, limits);
+            let mut collector = JsonRowCollector::new(columns.to_vec(), zone, limits);
             while let Some(batch) = stream.next().await {
                 let batch = batch?;
                 let cells = columns_of(&batch, &collector.columns)?;

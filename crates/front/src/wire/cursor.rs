@@ -1,5 +1,6 @@
 //! The rows of a result that a client has yet to fetch.
 
+use std::sync::Arc;
 use std::vec;
 
 use atoll_model::Value;
@@ -9,17 +10,17 @@ use crate::cells::Column;
 
 /// The rows of a result that remain to be sent.
 pub(super) struct Cursor {
-    pub(super) columns: Vec<ResultColumn>,
+    pub(super) columns: Arc<[ResultColumn]>,
     pub(super) tag: &'static str,
     pub(super) source: Source,
 }
 
 impl Cursor {
-    pub(super) fn rows(columns: Vec<ResultColumn>, rows: Vec<Vec<Value>>, tag: &'static str) -> Self {
+    pub(super) fn rows(columns: Arc<[ResultColumn]>, rows: Vec<Vec<Value>>, tag: &'static str) -> Self {
         Cursor { columns, tag, source: Source::Rows(rows.into_iter()) }
     }
 
-    pub(super) fn batches(columns: Vec<ResultColumn>, stream: BatchStream, tag: &'static str) -> Self {
+    pub(super) fn batches(columns: Arc<[ResultColumn]>, stream: BatchStream, tag: &'static str) -> Self {
         Cursor { columns, tag, source: Source::Batches { stream, current: Vec::new(), next: 0, len: 0 } }
     }
 }

@@ -197,7 +197,7 @@ impl Parts {
         let is_columnar = |(own, result): (&PartColumn, &ResultColumn)| {
             own.codec.is_result_form(&result.ty) || output::is_always_text(&result.ty)
         };
-        let is_columnar = self.parts.get(&root)?.columns.iter().zip(&plan.columns).all(is_columnar);
+        let is_columnar = self.parts.get(&root)?.columns.iter().zip(plan.columns.iter()).all(is_columnar);
         let mut part = (is_columnar && !plan.columns.is_empty()).then(|| self.parts.remove(&root))??;
         crate::metrics::record_statement(part.plan.fragments());
         let results = plan.columns.clone();

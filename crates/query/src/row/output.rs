@@ -37,7 +37,7 @@ pub(super) fn is_full(rows: usize, bytes: usize) -> bool {
 
 pub(super) fn row<'v>(plan: &RowPlan, values: impl IntoIterator<Item = &'v Datum>, settings: &Settings) -> Result<Row> {
     let mut row = Vec::with_capacity(plan.columns.len());
-    for (value, column) in values.into_iter().zip(&plan.columns) {
+    for (value, column) in values.into_iter().zip(plan.columns.iter()) {
         row.push(datums::to_result(value, &column.ty, settings)?);
     }
     Ok(row)

@@ -93,7 +93,7 @@ pub struct RowPlan {
     /// True if the statement has a locking clause.
     pub locks_rows: bool,
     /// The result columns.
-    pub columns: Vec<ResultColumn>,
+    pub columns: Arc<[ResultColumn]>,
     /// The types in which clients send the parameters.
     pub parameter_types: Vec<SqlType>,
     /// The parameter types that the client declared.

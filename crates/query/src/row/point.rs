@@ -166,7 +166,7 @@ impl Run<'_> {
         let mut result = Vec::with_capacity(positions.len());
         let outputs = self.plan.algebra.output.iter().flatten();
         let settings = &self.plan.settings;
-        for ((at, column), output) in positions.iter().zip(&self.plan.columns).zip(outputs) {
+        for ((at, column), output) in positions.iter().zip(self.plan.columns.iter()).zip(outputs) {
             let value = std::mem::replace(&mut row[*at], Value::Null);
             let own = &table.columns[*at];
             result.push(match own.declared {

@@ -20,7 +20,7 @@ impl RowPlan {
     pub fn first_result_row(&self, batch: &RecordBatch) -> Result<Vec<Datum>> {
         let mut row = Vec::with_capacity(self.columns.len());
         for ((array, sent), column) in
-            batch.columns().iter().zip(&self.columns).zip(self.algebra.output.iter().flatten())
+            batch.columns().iter().zip(self.columns.iter()).zip(self.algebra.output.iter().flatten())
         {
             row.extend(self.read_back(&array.slice(0, 1), datums::element_type(&sent.ty), &column.ty)?);
         }

@@ -46,7 +46,7 @@ pub(crate) async fn run(
     if !plan.returns_rows() {
         return Err(Error::unsupported("COPY query must have a RETURNING clause"));
     }
-    let columns = plan.columns.clone();
+    let columns = plan.columns.to_vec();
     check_width(format, &columns)?;
     if let Some(option) = statement.options.iter().rfind(|option| option.name == "force_quote") {
         options.force_quote = forced_columns(option, options.format, &columns)?;

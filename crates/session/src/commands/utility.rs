@@ -54,7 +54,7 @@ pub(crate) async fn run(
             let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
             let lines = row::explain(plan, cx.run_context(), &parameters, &options).await?;
             let rows = lines.into_iter().map(|line| vec![Value::Text(line)]).collect();
-            Ok(Execution::Rows { columns: explain_columns(&options), rows, tag: "EXPLAIN" })
+            Ok(Execution::Rows { columns: explain_columns(&options).into(), rows, tag: "EXPLAIN" })
         }
         (Statement::CreateTable(create), Some(plan)) => {
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await

@@ -19,5 +19,6 @@ pub(crate) fn client_rows(row: &RowType, rows: &[Vec<Datum>], zone: &Zone, tag: 
     let convert = |row: &Vec<Datum>| -> Result<Row> {
         row.iter().zip(&columns).map(|(value, column)| datums::to_result(value, &column.ty, &settings)).collect()
     };
-    Ok(Execution::Rows { rows: rows.iter().map(convert).collect::<Result<_>>()?, columns, tag })
+    let rows = rows.iter().map(convert).collect::<Result<_>>()?;
+    Ok(Execution::Rows { columns: columns.into(), rows, tag })
 }

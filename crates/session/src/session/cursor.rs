@@ -136,7 +136,7 @@ impl Cursors {
     /// Returns the result columns of a cursor.
     pub(super) fn columns(&self, name: &str) -> Option<Vec<ResultColumn>> {
         Some(match &*self.session.cursor(name).ok()? {
-            Cursor::Declared(rows) => rows.plan.columns.clone(),
+            Cursor::Declared(rows) => rows.plan.columns.to_vec(),
             Cursor::Routine(rows) => routines::client_columns(&rows.columns),
         })
     }

@@ -125,7 +125,7 @@ impl<'a> Preparer<'a> {
         let param_types = plan.parameter_types.clone();
         let param_codecs = parameter_codecs(&plan);
         let bound = Bound::new(syntax, Some(plan), self.block.identity().clone());
-        let columns = self.result_columns(&bound).unwrap_or_default();
+        let columns = self.result_columns(&bound).unwrap_or_default().into();
         Ok(Arc::new(Prepared { sql, param_types, param_codecs, columns, returns_rows: true, plan: Arc::new(bound) }))
     }
 
@@ -207,7 +207,7 @@ impl<'a> Preparer<'a> {
         let bound = Bound::new(syntax, plan, self.block.identity().clone());
         let columns = self.result_columns(&bound);
         let returns_rows = columns.is_some();
-        let columns = columns.unwrap_or_default();
+        let columns = columns.unwrap_or_default().into();
         let prepared =
             Arc::new(Prepared { sql, param_types, param_codecs, columns, returns_rows, plan: Arc::new(bound) });
         if let Some(key) = key {
@@ -275,10 +275,10 @@ impl<'a> Preparer<'a> {
             Statement::Fetch { cursor, .. } => self.cursors.columns(cursor),
             Statement::Execute(execute) => {
                 let target = self.block.state.statements.lock().get(&execute.name).ok()?;
-                target.returns_rows.then(|| target.columns.clone())
+                target.returns_rows.then(|| target.columns.to_vec())
             }
             Statement::ClusterOperation(operation) => Some(cluster::columns(operation)).filter(|list| !list.is_empty()),
-            _ => bound.dml_plan().filter(|plan| plan.returns_rows()).map(|plan| plan.columns.clone()),
+            _ => bound.dml_plan().filter(|plan| plan.returns_rows()).map(|plan| plan.columns.to_vec()),
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<E
         None => block.settings().all().map(row).collect(),
         Some(name) => vec![vec![value(name, block.settings().get(name)?)]],
     };
-    Ok(Execution::Rows { columns: columns(name), rows, tag: "SHOW" })
+    Ok(Execution::Rows { columns: columns(name).into(), rows, tag: "SHOW" })
 }
 
 /// Returns the query that SHOW CREATE stands for.

@@ -104,7 +104,7 @@ impl ResultCache {
         &self,
         lookup: &CacheLookup,
         txn: &dyn Transaction,
-        columns: &[ResultColumn],
+        columns: &Arc<[ResultColumn]>,
     ) -> Result<Option<Execution>> {
         txn.start_recording_reads();
         let candidate = match &lookup.server {
@@ -124,7 +124,7 @@ impl ResultCache {
         {
             self.hits.fetch_add(1, Ordering::Relaxed);
             counter!("atoll_cache_hits_total").increment(1);
-            let columns = columns.to_vec();
+            let columns = columns.clone();
             return Ok(Some(match &result.rows {
                 CachedRows::Batches(schema, batches) => {
                     let schema = schema.clone();

@@ -90,7 +90,7 @@ impl Client {
                 let mut lines = vec![];
                 while let Some(batch) = stream.try_next().await? {
                     for row_index in 0..batch.num_rows() {
-                        let cells = batch.columns().iter().zip(&columns);
+                        let cells = batch.columns().iter().zip(columns.iter());
                         let row = cells.map(|(array, column)| {
                             // A column of any type can hold its values as text.
                             let ty = if *array.data_type() == DataType::Utf8 { &SqlType::Text } else { &column.ty };

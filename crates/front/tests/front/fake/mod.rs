@@ -240,6 +240,7 @@ impl Session for FakeSession {
             _ => (vec![], vec![]),
         };
         let returns_rows = !columns.is_empty();
+        let columns = columns.into();
         Ok(Arc::new(Prepared { sql, param_types, param_codecs: vec![], columns, returns_rows, plan: Arc::new(()) }))
     }
 

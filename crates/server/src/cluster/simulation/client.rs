@@ -438,7 +438,7 @@ async fn run(session: &mut dyn Session, sql: &str, rows: &mut Vec<Row>) -> Resul
         match session.execute(&prepared, vec![]).await? {
             Execution::Rows { rows: more, .. } => rows.extend(more),
             Execution::Batches { columns, stream, .. } => {
-                let types: Vec<SqlType> = columns.into_iter().map(|column| column.ty).collect();
+                let types: Vec<SqlType> = columns.iter().map(|column| column.ty.clone()).collect();
                 for batch in stream.try_collect::<Vec<_>>().await? {
                     for index in 0..batch.num_rows() {
                         let values = batch.columns().iter().zip(&types).map(|(column, ty)| value_at(column, index, ty));

@@ -148,7 +148,7 @@ fn take_flag(options: &mut Vec<(Name, String)>, name: &str) -> Result<Option<boo
 }
 
 fn execution(action: &BackupAction, rows: Vec<Row>) -> Execution {
-    Execution::Rows { columns: columns(action), rows, tag: describe(action).0 }
+    Execution::Rows { columns: columns(action).into(), rows, tag: describe(action).0 }
 }
 
 fn verified_row(Verified { backup, objects }: Verified) -> Row {

@@ -84,7 +84,7 @@ pub(super) async fn run(
     let tables = rows::number(restored.tables);
     let count = rows::number(restored.rows);
     let row = vec![Value::Text(backup.id), Value::TimestampTz(time), tables, count];
-    Ok(Execution::Rows { columns: columns(), rows: vec![row], tag: "RESTORE" })
+    Ok(Execution::Rows { columns: columns().into(), rows: vec![row], tag: "RESTORE" })
 }
 
 /// Builds the named indexes of a restored table. The table has already committed, so a failure is only a warning.

@@ -74,7 +74,7 @@ pub(super) async fn split_hot(cx: &ClusterContext<'_>, table: Option<&QualifiedN
         [table, fragment, action.to_owned(), detail].map(Value::Text).to_vec()
     };
     let rows = cx.shared.cluster.splitter().split_hot(table.as_ref()).await?.into_iter().map(row).collect();
-    Ok(Execution::Rows { columns: hot_fragment_columns(), rows, tag: "SPLIT HOT FRAGMENTS" })
+    Ok(Execution::Rows { columns: hot_fragment_columns().into(), rows, tag: "SPLIT HOT FRAGMENTS" })
 }
 
 /// Evaluates values for a table's fragmentation key. Extra values become NULL, and the catalog reports the wrong count.

@@ -59,7 +59,7 @@ pub(super) fn start(cx: &ClusterContext<'_>, catalog: &Catalog, names: &[Qualifi
         let rows: Vec<Row> = events.into_iter().map(|events| events.map(row)).collect::<Result<_>>()?;
         rows::to_batch(&batch_schema, &types, &rows)
     });
-    Ok(Execution::Batches { columns, schema, stream: stream.boxed(), tag: "VERIFY" })
+    Ok(Execution::Batches { columns: columns.into(), schema, stream: stream.boxed(), tag: "VERIFY" })
 }
 
 fn row(event: VerifyEvent) -> Row {
