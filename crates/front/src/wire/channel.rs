@@ -86,8 +86,8 @@ impl Channel {
         }
     }
 
-    /// Moves the connection to another thread if that was requested. Called after a message is received or part of a
-    /// response is sent.
+    /// Moves the connection to another thread if that was requested. Called after a wait for a message, or after part
+    /// of a response is sent.
     async fn migrate_if_requested(&mut self) {
         if let Some(placement) = &self.placement
             && placement.migrate_if_planned().await
@@ -101,6 +101,11 @@ impl Channel {
     /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
     pub(super) async fn fill(&mut self) -> Result<(), Stop> {
         fill(&mut self.io, &mut self.input, self.limit, &self.received).await
+    }
+
+    /// Returns the next message if all of it has arrived.
+    pub(super) fn buffered_frame(&mut self) -> Result<Option<Frame>, Stop> {
+        frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)
     }
 
     /// Returns the next message. Sends any due output before waiting for it.
@@ -120,7 +125,7 @@ impl Channel {
     ) -> Result<Option<Frame>, Stop> {
         let mut event = pin!(event);
         loop {
-            if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
+            if let Some(frame) = self.buffered_frame()? {
                 self.migrate_if_requested().await;
                 return Ok(Some(frame));
             }
@@ -142,7 +147,7 @@ impl Channel {
     /// Like [`Channel::next_frame`], but for COPY data. A cancel request interrupts the wait.
     pub(super) async fn next_copy_frame(&mut self, canceller: &Canceller) -> Result<Frame, Stop> {
         loop {
-            if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
+            if let Some(frame) = self.buffered_frame()? {
                 self.migrate_if_requested().await;
                 return Ok(frame);
             }

@@ -6,11 +6,11 @@
 
 use super::backend::{self, Severity};
 use super::channel::{Channel, SEND_THRESHOLD};
-use super::frontend::{Formats, Message, protocol_violation};
-use super::portal::{Portal, Statement};
+use super::frontend::{Formats, Frame, Message, protocol_violation};
+use super::portal::{Named, Portal, Statement};
 use super::stop::Stop;
 use super::threads::ThreadPlacement;
-use super::workers::Workers;
+use super::workers::{OffloadingSession, Workers};
 use crate::access::DatabaseAccess;
 use crate::config::Limits;
 use crate::encode::Format;
@@ -18,15 +18,14 @@ use crate::metrics::{StatementKind, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::counters::Event;
 use atoll_ports::mailbox::Mailbox;
-use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, Session, TransactionStatus};
-use std::collections::HashMap;
+use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, TransactionStatus};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// An authenticated client connection.
 pub(super) struct Connection {
     pub(super) channel: Channel,
-    pub(super) session: Box<dyn Session>,
+    pub(super) session: OffloadingSession,
     pub(super) canceller: Arc<Canceller>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) access: DatabaseAccess,
@@ -34,9 +33,9 @@ pub(super) struct Connection {
     pub(super) limits: Arc<Limits>,
     pub(super) metrics: Arc<StatementMetrics>,
     /// Prepared statements by name. The unnamed statement has the empty name.
-    pub(super) statements: HashMap<Box<str>, Statement>,
+    pub(super) statements: Named<Statement>,
     /// Portals by name. The unnamed portal has the empty name.
-    pub(super) portals: HashMap<Box<str>, Portal>,
+    pub(super) portals: Named<Portal>,
     /// The time by which the client must send its next message. Set from ReadyForQuery until that message.
     pub(super) idle_deadline: Option<tokio::time::Instant>,
     /// True if the session has been used since the last sync.
@@ -81,14 +80,19 @@ impl Connection {
             self.session.idle_timeout().and_then(|timeout| tokio::time::Instant::now().checked_add(timeout));
     }
 
-    async fn process_next_message(&mut self) -> Result<(), Stop> {
+    /// Waits for the client's next message. Returns `None` if the mailbox needs attention first.
+    async fn wait_for_frame(&mut self) -> Result<Option<Frame>, Stop> {
         let is_idle = !self.needs_sync && self.session.status() == TransactionStatus::Idle;
         let next = self.channel.next_frame_unless(is_idle, self.mailbox.wait(is_idle));
-        let frame = match self.idle_deadline {
-            None => next.await?,
-            Some(deadline) => {
-                Box::pin(tokio::time::timeout_at(deadline, next)).await.map_err(|_| idle_timeout_error(is_idle))??
-            }
+        let Some(deadline) = self.idle_deadline else { return next.await };
+        Box::pin(tokio::time::timeout_at(deadline, next)).await.map_err(|_| idle_timeout_error(is_idle))?
+    }
+
+    async fn process_next_message(&mut self) -> Result<(), Stop> {
+        // The messages from Bind to Sync arrive together.
+        let frame = match self.channel.buffered_frame()? {
+            Some(frame) => Some(frame),
+            None => self.wait_for_frame().await?,
         };
         self.check_not_terminated()?;
         let Some(frame) = frame else { return self.write_notifications().await };
@@ -251,7 +255,7 @@ impl Connection {
     }
 
     /// Executes a statement. DEALLOCATE of a protocol-level prepared statement is handled here instead of by the
-    /// engine. For `expects_sync`, see [`Session::expect_sync`].
+    /// engine. For `expects_sync`, see [`atoll_ports::session::Session::expect_sync`].
     pub(super) async fn execute(
         &mut self,
         prepared: &Arc<Prepared>,

@@ -5,12 +5,12 @@
 //! in flight after [`CopyPipeline::drain`].
 
 use super::stop::Stop;
-use super::workers::Workers;
+use super::workers::{OffloadingSession, Workers};
 use arrow_array::RecordBatch;
 use atoll_model::memory::{BUDGET, Reservation};
 use atoll_model::{Error, Result};
 use atoll_ports::progress::Progress;
-use atoll_ports::session::{RowSink, Session};
+use atoll_ports::session::RowSink;
 use atoll_ports::task::Task;
 
 type PushOutcome = (Box<dyn RowSink>, Result<()>);
@@ -70,7 +70,7 @@ impl CopyPipeline {
     ///
     /// # Errors
     /// The error of a batch, or of the session.
-    pub(super) async fn restart(&mut self, session: &mut dyn Session) -> Result<(), Stop> {
+    pub(super) async fn restart(&mut self, session: &mut OffloadingSession) -> Result<(), Stop> {
         let Some(Replay { batches, memory: _memory, .. }) = self.replay.take() else { return Ok(()) };
         self.drain().await?;
         self.sink = None;

@@ -45,7 +45,7 @@ impl Connection {
         self.channel.finalize_complete();
         if name.is_empty() {
             self.statements.remove("");
-        } else if self.statements.contains_key(name) {
+        } else if self.statements.contains(name) {
             let message = format!("prepared statement \"{name}\" already exists");
             return Err(Error::new(ErrorKind::DuplicatePrepared, message).into());
         }
@@ -73,25 +73,14 @@ impl Connection {
         {
             self.session.set_statement_name(name, Some(prepared));
         }
-        self.statements.insert(name.into(), statement);
+        self.statements.insert(name, statement);
         backend::bodyless_message(&mut self.channel.out, backend::PARSE_COMPLETE);
         Ok(())
     }
 
-    fn statement(&self, name: &str) -> Result<&Statement, Error> {
-        self.statements.get(name).ok_or_else(|| {
-            let message = if name.is_empty() {
-                "unnamed prepared statement does not exist".to_string()
-            } else {
-                format!("prepared statement \"{name}\" does not exist")
-            };
-            Error::new(ErrorKind::InvalidStatementName, message).routine("FetchPreparedStatement")
-        })
-    }
-
     fn bind(&mut self, bind: Bind<'_>) -> Result<(), Stop> {
         self.channel.finalize_complete();
-        let statement = self.statement(bind.statement)?.clone();
+        let statement = self.statements.get(bind.statement).ok_or_else(|| no_statement(bind.statement))?.clone();
         let types = statement.param_types();
         if bind.values.len() != types.len() {
             return Err(protocol_violation(format!(
@@ -141,18 +130,14 @@ impl Connection {
             })
             .collect();
         let state = PortalState::Bound(values?);
-        if !bind.portal.is_empty() && self.portals.contains_key(bind.portal) {
+        if !bind.portal.is_empty() && self.portals.contains(bind.portal) {
             let message = format!("cursor \"{}\" already exists", bind.portal);
             return Err(Error::new(ErrorKind::DuplicateCursor, message).into());
         }
-        if self.portals.len() >= self.limits.max_portals && !self.portals.contains_key(bind.portal) {
+        if self.portals.len() >= self.limits.max_portals && !self.portals.contains(bind.portal) {
             return Err(too_many_objects_error("portals", self.limits.max_portals).into());
         }
-        let portal = Portal { statement, formats: bind.result_formats, state };
-        match self.portals.get_mut(bind.portal) {
-            Some(old) => *old = portal,
-            None => drop(self.portals.insert(bind.portal.into(), portal)),
-        }
+        self.portals.insert(bind.portal, Portal { statement, formats: bind.result_formats, state });
         backend::bodyless_message(&mut self.channel.out, backend::BIND_COMPLETE);
         Ok(())
     }
@@ -162,7 +147,7 @@ impl Connection {
         let text = Formats::All(Format::Text);
         let (statement, formats) = match target {
             Target::Statement => {
-                let statement = self.statement(name)?.clone();
+                let statement = self.statements.get(name).ok_or_else(|| no_statement(name))?;
                 backend::parameter_description(&mut self.channel.out, &statement.param_oids());
                 (statement, &text)
             }
@@ -172,10 +157,10 @@ impl Connection {
                     backend::row_description(&mut self.channel.out, &columns, &text);
                     return Ok(());
                 };
-                (portal.statement.clone(), &portal.formats)
+                (&portal.statement, &portal.formats)
             }
         };
-        match &statement {
+        match statement {
             Statement::Prepared(prepared, _) if prepared.returns_rows => {
                 backend::row_description(&mut self.channel.out, &prepared.columns, formats);
             }
@@ -238,10 +223,19 @@ impl Connection {
                 Progress::Finished => Cursor::rows(cursor.columns, Vec::new(), cursor.tag),
             });
         }
-        self.portals.insert(name.into(), portal);
+        self.portals.insert(name, portal);
         self.metrics.record_statement(kind, started.elapsed());
         Ok(())
     }
+}
+
+fn no_statement(name: &str) -> Error {
+    let message = if name.is_empty() {
+        "unnamed prepared statement does not exist".to_string()
+    } else {
+        format!("prepared statement \"{name}\" does not exist")
+    };
+    Error::new(ErrorKind::InvalidStatementName, message).routine("FetchPreparedStatement")
 }
 
 fn no_portal(name: &str) -> Error {

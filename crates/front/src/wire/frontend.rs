@@ -213,6 +213,10 @@ impl<'a> Fields<'a> {
 
     /// Reads a NUL-terminated string.
     pub(crate) fn text(&mut self) -> Result<&'a str> {
+        if let [0, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Ok("");
+        }
         let end = memchr::memchr(0, self.rest).ok_or_else(|| protocol_violation("invalid string in message"))?;
         let text = self.take(end)?;
         self.take(1)?;

@@ -1,5 +1,6 @@
 //! The prepared statements and the portals of a connection.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use atoll_model::{SqlType, Value};
@@ -7,6 +8,49 @@ use atoll_ports::session::{Prepared, TypeCodec};
 
 use super::cursor::Cursor;
 use super::frontend::Formats;
+
+/// Statements or portals by name. Nearly every message refers to the unnamed one, so that needs no lookup.
+pub(super) struct Named<T> {
+    unnamed: Option<T>,
+    others: HashMap<Box<str>, T>,
+}
+
+impl<T> Default for Named<T> {
+    fn default() -> Self {
+        Named { unnamed: None, others: HashMap::new() }
+    }
+}
+
+impl<T> Named<T> {
+    pub(super) fn len(&self) -> usize {
+        usize::from(self.unnamed.is_some()) + self.others.len()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&T> {
+        if name.is_empty() { self.unnamed.as_ref() } else { self.others.get(name) }
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    pub(super) fn insert(&mut self, name: &str, value: T) {
+        if name.is_empty() {
+            self.unnamed = Some(value);
+        } else {
+            self.others.insert(name.into(), value);
+        }
+    }
+
+    pub(super) fn remove(&mut self, name: &str) -> Option<T> {
+        if name.is_empty() { self.unnamed.take() } else { self.others.remove(name) }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.unnamed = None;
+        self.others.clear();
+    }
+}
 
 /// A prepared statement.
 #[derive(Clone)]

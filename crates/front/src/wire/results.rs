@@ -245,7 +245,7 @@ impl Connection {
     /// Counts input, and restarts the COPY on a spread table once it turns out to be large.
     pub(super) async fn count_copy_data(&mut self, pipeline: &mut CopyPipeline, bytes: usize) -> Result<(), Stop> {
         if pipeline.count(bytes) {
-            self.channel.drive(&self.canceller, Box::pin(pipeline.restart(&mut *self.session))).await??;
+            self.channel.drive(&self.canceller, Box::pin(pipeline.restart(&mut self.session))).await??;
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use super::backend;
 use super::channel::Channel;
 use super::connection::Connection;
 use super::frontend::{Fields, protocol_violation, startup_packet};
+use super::portal::Named;
 use super::scram::{BOUND_MECHANISM, Binding, Exchange, MECHANISM, ScramError, mock_verifier};
 use super::server::{Server, too_many_clients_error};
 use super::stop::Stop;
@@ -19,7 +20,6 @@ use atoll_ports::connection::ClientConnection;
 use atoll_ports::scram::{Verifier, random};
 use atoll_ports::session::{Credentials, Database, Startup};
 use bytes::{Bytes, BytesMut};
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -78,8 +78,8 @@ pub(super) async fn start(
                 workers: server.workers.clone(),
                 limits: server.limits.clone(),
                 metrics: server.metrics.clone(),
-                statements: HashMap::new(),
-                portals: HashMap::new(),
+                statements: Named::default(),
+                portals: Named::default(),
                 idle_deadline: None,
                 needs_sync: false,
                 skip_until_sync: false,

@@ -5,10 +5,9 @@
 //! is no longer awaited. Batches pass through a channel of capacity one, which bounds read-ahead. A panic in a task
 //! propagates to the connection.
 
-use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Value, Zone};
 use atoll_ports::session::{
-    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session, TransactionStatus,
+    Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session, TransactionStatus,
 };
 use atoll_ports::task::{Task, TaskError, TaskScope};
 use futures::StreamExt as _;
@@ -48,8 +47,8 @@ impl Workers {
     }
 
     /// Wraps a session so that its longer statements run on the workers.
-    pub(super) fn wrap_session(&self, session: Box<dyn Session>) -> Box<dyn Session> {
-        Box::new(OffloadingSession { workers: self.clone(), canceller: session.canceller(), session: Some(session) })
+    pub(super) fn wrap_session(&self, session: Box<dyn Session>) -> OffloadingSession {
+        OffloadingSession { workers: self.clone(), session: Some(session) }
     }
 
     fn offload_execution(&self, execution: Execution) -> Execution {
@@ -98,11 +97,15 @@ async fn handle_join_error<T>(error: TaskError) -> T {
     std::future::pending().await
 }
 
-/// A session wrapper that moves the session to the workers for longer statements.
-struct OffloadingSession {
+/// Moves a session to the workers for longer statements. The methods are those of [`Session`].
+pub(super) struct OffloadingSession {
     workers: Workers,
-    canceller: Arc<Canceller>,
     session: Option<Box<dyn Session>>,
+}
+
+/// Builds the error for using a session after an offloaded call was dropped.
+fn session_lost_error() -> Error {
+    Error::internal("session was lost when a statement was abandoned")
 }
 
 impl OffloadingSession {
@@ -111,73 +114,61 @@ impl OffloadingSession {
     }
 
     /// Moves the session to the workers, runs `work` on it, and takes it back.
-    async fn offload<T: Send + 'static>(
+    fn offload<T: Send + 'static>(
         &mut self,
         work: impl for<'s> FnOnce(&'s mut dyn Session) -> BoxFuture<'s, Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let mut session = self.session.take().ok_or_else(session_lost_error)?;
-        let done = self.workers.run(async move {
-            let outcome = work(&mut *session).await;
-            (session, outcome)
-        });
-        let (session, outcome) = done.await;
-        self.session = Some(session);
-        outcome
+    ) -> BoxFuture<'_, Result<T>> {
+        Box::pin(async move {
+            let mut session = self.session.take().ok_or_else(session_lost_error)?;
+            let done = self.workers.run(async move {
+                let outcome = work(&mut *session).await;
+                (session, outcome)
+            });
+            let (session, outcome) = done.await;
+            self.session = Some(session);
+            outcome
+        })
     }
-}
 
-/// Builds the error for using a session after an offloaded call was dropped.
-fn session_lost_error() -> Error {
-    Error::internal("session was lost when a statement was abandoned")
-}
-
-#[dyn_async]
-impl Session for OffloadingSession {
-    fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
+    pub(super) fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
         self.inner_mut()?.parse(sql)
     }
 
-    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
-        self.session.as_ref()?.cached_prepared(statement, param_types)
-    }
-
-    fn can_prepare_inline(&self, statement: &Parsed) -> bool {
-        self.session.as_ref().is_some_and(|s| s.can_prepare_inline(statement))
-    }
-
-    fn can_execute_inline(&self, prepared: &Prepared) -> bool {
-        self.session.as_ref().is_some_and(|s| s.can_execute_inline(prepared))
-    }
-
-    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
-        if let Some(prepared) = self.cached_prepared(&statement, param_types) {
+    pub(super) async fn prepare(
+        &mut self,
+        statement: Parsed,
+        param_types: &[Option<ParameterType>],
+    ) -> Result<Arc<Prepared>> {
+        let session = self.inner_mut()?;
+        if let Some(prepared) = session.cached_prepared(&statement, param_types) {
             return Ok(prepared);
         }
-        if self.can_prepare_inline(&statement) {
-            return self.inner_mut()?.prepare(statement, param_types).await;
+        if session.can_prepare_inline(&statement) {
+            return session.prepare(statement, param_types).await;
         }
         let param_types = param_types.to_vec();
         self.offload(move |session| Box::pin(async move { session.prepare(statement, &param_types).await })).await
     }
 
-    fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
+    pub(super) fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
         if let Some(session) = &mut self.session {
             session.set_statement_name(name, prepared);
         }
     }
 
-    fn expect_sync(&mut self) {
+    pub(super) fn expect_sync(&mut self) {
         if let Some(session) = &mut self.session {
             session.expect_sync();
         }
     }
 
-    async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
-        if self.can_execute_inline(prepared) {
-            let execution = self.inner_mut()?.execute(prepared, params).await?;
+    pub(super) async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
+        let session = self.inner_mut()?;
+        if session.can_execute_inline(prepared) {
+            let execution = session.execute(prepared, params).await?;
             // The query's result may turn out to be larger than on its previous execution. If so, produce its batches
             // on the workers.
-            let has_grown = matches!(execution, Execution::Batches { .. }) && !self.can_execute_inline(prepared);
+            let has_grown = matches!(execution, Execution::Batches { .. }) && !session.can_execute_inline(prepared);
             return Ok(if has_grown { self.workers.offload_execution(execution) } else { execution });
         }
         let prepared = prepared.clone();
@@ -186,49 +177,41 @@ impl Session for OffloadingSession {
         Ok(self.workers.offload_execution(execution))
     }
 
-    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
+    pub(super) async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
         self.offload(|session| Box::pin(async move { session.restart_copy().await })).await
     }
 
-    async fn sync(&mut self, failed: bool) -> Result<()> {
+    pub(super) async fn sync(&mut self, failed: bool) -> Result<()> {
         self.inner_mut()?.sync(failed).await
     }
 
-    fn fail(&mut self) {
+    pub(super) fn fail(&mut self) {
         if let Some(session) = &mut self.session {
             session.fail();
         }
     }
 
-    fn idle_timeout(&self) -> Option<std::time::Duration> {
+    pub(super) fn idle_timeout(&self) -> Option<std::time::Duration> {
         self.session.as_ref()?.idle_timeout()
     }
 
-    fn status(&self) -> TransactionStatus {
+    pub(super) fn status(&self) -> TransactionStatus {
         self.session.as_ref().map_or(TransactionStatus::Failed, |s| s.status())
     }
 
-    fn reported_settings(&self) -> Vec<(String, String)> {
-        self.session.as_ref().map(|s| s.reported_settings()).unwrap_or_default()
-    }
-
-    fn changed_settings(&mut self) -> Vec<(String, String)> {
+    pub(super) fn changed_settings(&mut self) -> Vec<(String, String)> {
         self.session.as_mut().map(|s| s.changed_settings()).unwrap_or_default()
     }
 
-    fn zone(&self) -> Zone {
+    pub(super) fn zone(&self) -> Zone {
         self.session.as_ref().map(|s| s.zone()).unwrap_or_default()
     }
 
-    fn notices(&mut self) -> Vec<Notice> {
+    pub(super) fn notices(&mut self) -> Vec<Notice> {
         self.session.as_mut().map(|s| s.notices()).unwrap_or_default()
     }
 
-    fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>> {
+    pub(super) fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>> {
         self.session.as_ref()?.cursor_columns(name)
-    }
-
-    fn canceller(&self) -> Arc<Canceller> {
-        self.canceller.clone()
     }
 }
