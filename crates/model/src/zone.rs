@@ -52,7 +52,8 @@ pub struct Zone {
 
 impl PartialEq for Zone {
     fn eq(&self, other: &Self) -> bool {
-        self.name() == other.name() && self.dates() == other.dates() && self.formats == other.formats
+        let is_shared = std::ptr::eq(self.settings(), other.settings());
+        (is_shared || (self.name() == other.name() && self.dates() == other.dates())) && self.formats == other.formats
     }
 }
 

@@ -17,6 +17,8 @@ thread_local! {
 }
 
 /// Runs `work`, or returns the error of `interrupt` once that completes and the work may be abandoned.
+/// `interrupt` is first polled when the work has to wait, so work that never waits registers no timer or waker.
+/// A timeout must therefore compute its deadline when it is created.
 ///
 /// # Errors
 /// The error of either future.
@@ -25,7 +27,7 @@ pub async fn interruptible<T>(
     interrupt: impl Future<Output = Error>,
 ) -> Result<T> {
     let mut interrupt = pin!(interrupt);
-    let mut is_protected = false;
+    let mut is_protected = true;
     poll_fn(|cx| {
         if !is_protected && let Poll::Ready(error) = interrupt.as_mut().poll(cx) {
             return Poll::Ready(Err(error));
@@ -72,8 +74,9 @@ mod tests {
             }
             Ok(())
         });
+        let timeout = sleep(Duration::from_secs(1));
         let interrupt = async {
-            sleep(Duration::from_secs(1)).await;
+            timeout.await;
             Error::new(ErrorKind::QueryCanceled, "canceled")
         };
         (interruptible(work, interrupt).await.is_ok(), started_at.elapsed().as_secs())
@@ -84,5 +87,12 @@ mod tests {
         assert_eq!(run(&[false, true]).await, (false, 1));
         assert_eq!(run(&[true, false]).await, (false, 2));
         assert_eq!(run(&[true, true]).await, (true, 4));
+    }
+
+    #[tokio::test]
+    async fn interrupt_is_polled_only_if_the_work_waits() {
+        let interrupt = || std::future::ready(Error::new(ErrorKind::QueryCanceled, "canceled"));
+        assert!(interruptible(pin!(std::future::ready(Ok(()))), interrupt()).await.is_ok());
+        assert!(interruptible(pin!(std::future::pending::<Result<()>>()), interrupt()).await.is_err());
     }
 }

@@ -141,7 +141,7 @@ impl SqlSession {
             Box::pin(self.cursors.materialize()).await?;
         }
         let cx = self.begin_statement().await?;
-        self.block.activity.set_active(sql, cx.settings(), cx.view.transaction_start);
+        self.block.activity.set_active(sql, cx.settings(), cx.view.transaction_start, cx.view.execution_start);
         Ok(cx)
     }
 
@@ -157,7 +157,7 @@ impl SqlSession {
     /// Waits until the tables of a plan can be read. Leaves no new transaction open, so the statement can still retry.
     async fn wait_for_tables(&mut self, sql: &Arc<str>, plan: &RowPlan) -> Result<()> {
         let SqlSession { state, block, .. } = self;
-        block.activity.set_active(sql, block.settings(), block.transaction_start());
+        block.activity.set_active(sql, block.settings(), block.transaction_start(), clock::now());
         block.start_timer();
         let is_first = block.current.txn().is_none();
         let timeout = block.settings().statement_timeout();
@@ -306,8 +306,9 @@ impl Session for SqlSession {
         let started_at = Instant::now();
         let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
-        block.received_at.get_or_insert_with(clock::now);
-        block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start());
+        let now = clock::now();
+        block.received_at.get_or_insert(now);
+        block.activity.set_active(&prepared.sql, block.settings(), block.transaction_start(), now);
         block.replay = None;
         // A rollback does not undo a routine's FETCH from a cursor WITH HOLD.
         let is_alone = block.current.txn().is_none() && cursors.is_empty();

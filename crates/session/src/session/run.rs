@@ -16,7 +16,7 @@ use super::{caching, call, control, execute, shipping, utility};
 use crate::commands::{concurrent, large_load, row_versions};
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
-use crate::statement::StatementContext;
+use crate::statement::{StatementContext, cancelled_error};
 use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::Execution;
@@ -49,6 +49,9 @@ pub(super) struct Runner<'a> {
 
 impl Runner<'_> {
     pub(super) async fn run(&mut self, portal: Portal<'_>) -> Result<Execution> {
+        if self.block.state.canceller.is_cancelled() {
+            return Err(cancelled_error());
+        }
         let statement = &portal.bound.syntax.statement;
         self.block.apply_pending_settings();
         self.block.follow_roles();

@@ -195,8 +195,7 @@ impl SessionEntry {
 
     /// Ends the current state, and logs the statement if it was slow. Its duration therefore includes sending its rows
     /// and an implicit commit.
-    fn end_state(&self) -> MutexGuard<'_, Activity> {
-        let now = clock::now();
+    fn end_state(&self, now: i64) -> MutexGuard<'_, Activity> {
         let mut activity = self.activity.lock();
         let micros = u64::try_from(now - activity.state_changed_at).unwrap_or(0);
         self.count_time(&mut activity, micros);
@@ -253,9 +252,9 @@ impl ActivityHandle {
         self.entry.transaction_id.store(transaction, Ordering::Relaxed);
     }
 
-    /// Records that a statement has started.
-    pub(crate) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_started_at: i64) {
-        let mut activity = self.change_state(SessionInfo::ACTIVE, settings);
+    /// Records that a statement has started at `now`.
+    pub(crate) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_started_at: i64, now: i64) {
+        let mut activity = self.change_state(SessionInfo::ACTIVE, settings, now);
         activity.query = RedactedText::new(query.clone());
         activity.query_started_at = Some(activity.state_changed_at);
         activity.transaction_started_at = Some(transaction_started_at);
@@ -268,14 +267,14 @@ impl ActivityHandle {
             TransactionStatus::InTransaction => "idle in transaction",
             TransactionStatus::Failed => "idle in transaction (aborted)",
         };
-        let mut activity = self.change_state(state, settings);
+        let mut activity = self.change_state(state, settings, clock::now());
         if status == TransactionStatus::Idle {
             activity.transaction_started_at = None;
         }
     }
 
-    fn change_state(&self, state: &'static str, settings: &Arc<Settings>) -> MutexGuard<'_, Activity> {
-        let mut activity = self.entry.end_state();
+    fn change_state(&self, state: &'static str, settings: &Arc<Settings>, now: i64) -> MutexGuard<'_, Activity> {
+        let mut activity = self.entry.end_state(now);
         activity.state = state;
         if !Arc::ptr_eq(&activity.settings, settings) {
             activity.settings = settings.clone();
@@ -286,7 +285,7 @@ impl ActivityHandle {
 
 impl Drop for ActivityHandle {
     fn drop(&mut self) {
-        self.entry.report_times(&mut self.entry.end_state());
+        self.entry.report_times(&mut self.entry.end_state(clock::now()));
         if let Some(event) = self.entry.mailbox.end() {
             counters::record(Subject::Database(self.entry.database), event);
         }

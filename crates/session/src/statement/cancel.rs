@@ -7,14 +7,25 @@ use atoll_ports::session::{BatchStream, Canceller};
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// Waits for a cancel request or for the timeout, and returns the statement's error. Zero disables the timeout.
-pub(crate) async fn interrupted(canceller: &Canceller, timeout: Duration) -> Error {
-    if timeout.is_zero() {
-        canceller.cancelled().await;
-    } else if Box::pin(tokio::time::timeout(timeout, canceller.cancelled())).await.is_err() {
-        return Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout");
+/// Waits for a cancel request or for the timeout, and returns the statement's error. The timeout starts with this call,
+/// and zero disables it.
+pub(crate) fn interrupted(canceller: &Canceller, timeout: Duration) -> impl Future<Output = Error> + Send {
+    let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
+    async move {
+        let Some(deadline) = deadline else {
+            canceller.cancelled().await;
+            return cancelled_error();
+        };
+        match Box::pin(tokio::time::timeout_at(deadline, canceller.cancelled())).await {
+            Ok(()) => cancelled_error(),
+            Err(_) => Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout"),
+        }
     }
+}
+
+pub(crate) fn cancelled_error() -> Error {
     Error::new(ErrorKind::QueryCanceled, "canceling statement due to user request")
 }
 

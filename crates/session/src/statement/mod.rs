@@ -21,7 +21,7 @@ mod state;
 mod undo_log;
 mod view;
 
-pub(crate) use cancel::{cancellable, interrupted};
+pub(crate) use cancel::{cancellable, cancelled_error, interrupted};
 pub(crate) use pending::PendingSettings;
 pub(crate) use state::SessionState;
 pub(crate) use view::{RoutineRunner, SessionView};

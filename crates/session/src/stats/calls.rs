@@ -84,15 +84,20 @@ impl CallStats {
     pub(super) fn add(&self, call: Call, now: i64) {
         let micros = u64::try_from(call.duration.as_micros()).unwrap_or(u64::MAX);
         self.histogram[bucket_of(micros)].fetch_add(1, Relaxed);
-        self.failed.fetch_add(call.failed.into(), Relaxed);
-        self.rows.fetch_add(call.rows, Relaxed);
-        self.fragments.fetch_add(call.fragments, Relaxed);
-        self.sites.fetch_add(call.sites, Relaxed);
-        if call.hash_switches > 0 {
-            self.hash_switches.fetch_add(call.hash_switches, Relaxed);
+        let add = |counter: &AtomicU64, count: u64| {
+            if count > 0 {
+                counter.fetch_add(count, Relaxed);
+            }
+        };
+        add(&self.failed, call.failed.into());
+        add(&self.rows, call.rows);
+        add(&self.fragments, call.fragments);
+        add(&self.sites, call.sites);
+        add(&self.hash_switches, call.hash_switches);
+        add(&self.total_micros, micros);
+        if micros > self.max_micros.load(Relaxed) {
+            self.max_micros.fetch_max(micros, Relaxed);
         }
-        self.total_micros.fetch_add(micros, Relaxed);
-        self.max_micros.fetch_max(micros, Relaxed);
         self.last.store(now, Relaxed);
     }
 
