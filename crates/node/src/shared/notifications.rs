@@ -49,6 +49,10 @@ impl PendingCommands {
         Ok(())
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
     pub(crate) fn savepoint(&self) -> usize {
         self.commands.len()
     }

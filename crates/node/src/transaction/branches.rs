@@ -108,6 +108,13 @@ impl BranchSet {
         self.state.lock().branches.iter().any(|(_, branch)| branch.has_writes())
     }
 
+    /// Returns true if the transaction is open, has neither locks nor writes, and `accepts` all its participants.
+    pub(super) fn has_only_read_at(&self, accepts: impl Fn(ParticipantId) -> bool) -> bool {
+        let state = self.state.lock();
+        let mut branches = state.branches.iter();
+        !state.finished && branches.all(|(at, branch)| accepts(*at) && !branch.has_locks() && !branch.has_writes())
+    }
+
     pub(super) fn has_savepoints(&self) -> bool {
         !self.state.lock().savepoints.is_empty()
     }

@@ -57,6 +57,10 @@ impl LeaderlessState {
         self.used_replicas.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
     }
 
+    pub(super) fn has_used_replicas(&self) -> bool {
+        !self.used_replicas.is_empty()
+    }
+
     /// Returns true, and records a read, if no replica needs to catch up first.
     pub(super) fn may_read(&mut self) -> bool {
         self.has_read |= self.pending_catch_up.is_empty();

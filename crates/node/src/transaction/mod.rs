@@ -207,7 +207,9 @@ impl Txn {
         self.leaderless().update_session_clock();
         self.lock_set.release(&self.node.table_locks);
         self.parent_cache.lock().clear();
-        self.branch_set.release_admission();
+        if self.node.admission.is_needed() {
+            self.branch_set.release_admission();
+        }
         self.node.active.end(self.id);
     }
 }

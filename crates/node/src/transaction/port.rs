@@ -542,6 +542,26 @@ impl Transaction for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().set_deferred(names, deferred)).await
     }
 
+    fn end_if_read_only(&self) -> bool {
+        // An external database may fail the commit of a reader.
+        let is_embedded = |participant: ParticipantId| match self.node.role.term {
+            Some(_) => self.node.sites.is_timestamped_group(participant),
+            None => self.node.coordinator.is_home(participant),
+        };
+        // Deferred checks, triggers and outgoing events stem from writes, which lock their tables.
+        let is_read_only = self.options.isolation != atoll_ports::site::Isolation::Serializable
+            && self.lock_set.table_locks.lock().is_empty()
+            && !self.has_public_id()
+            && self.catalog_state.lock().ddl.is_none()
+            && self.channel_commands.lock().is_empty()
+            && !self.leaderless_state.lock().has_used_replicas()
+            && self.branch_set.has_only_read_at(is_embedded);
+        if is_read_only {
+            self.rollback();
+        }
+        is_read_only
+    }
+
     async fn commit(&self) -> Result<Timestamp> {
         if self.has_deferred_triggers() {
             self.rollback();

@@ -242,17 +242,25 @@ impl Reader<'_> {
     }
 
     /// Returns the site from which a row can be read outside the transaction with the same result. That holds in
-    /// `ReadCommitted` if the transaction has no locks or writes there. The participant of the home site is excluded,
-    /// because a branch there is cheap.
+    /// `ReadCommitted` if the transaction has no locks or writes there.
     fn site_for_direct_read(&self, fragment: &FragmentRef) -> Result<Option<(Arc<dyn Site>, Replica)>> {
-        if self.node.coordinator.has_single_participant() || self.options.isolation != Isolation::ReadCommitted {
+        if self.options.isolation != Isolation::ReadCommitted {
+            return Ok(None);
+        }
+        // At the home site, this saves only the opening of a branch. The result cache and leaderless tables need one.
+        let is_alone = self.node.coordinator.has_single_participant();
+        let is_first_read = || self.branches.branch_set.is_empty() && !self.usage.is_recording();
+        if is_alone && (!is_first_read() || fragment.table.leaderless().is_some()) {
             return Ok(None);
         }
         let replica = self.replica_for_read(fragment)?;
         let site = self.node.sites.get(replica.site)?.site;
-        if self.node.coordinator.is_home(site.participant())
-            || self.branches.options_at(&*site).read_consistency == ReadConsistency::Follower
-        {
+        let needs_branch = if self.node.coordinator.is_home(site.participant()) {
+            !is_alone
+        } else {
+            self.branches.options_at(&*site).read_consistency == ReadConsistency::Follower
+        };
+        if needs_branch {
             return Ok(None);
         }
         let branch = self.branches.existing_branch(site.participant())?;

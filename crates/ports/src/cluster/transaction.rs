@@ -574,6 +574,10 @@ pub trait Transaction: Send + Sync {
     /// caller must send them before committing.
     fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)>;
 
+    /// Ends the transaction if it has only read, so that [`Transaction::commit`] would have nothing to write or check.
+    /// Returns false, and has no effect, if it needs that call.
+    fn end_if_read_only(&self) -> bool;
+
     /// Commits.
     ///
     /// # Errors

@@ -372,7 +372,9 @@ impl TransactionBlock {
         if self.current.txn().is_none() {
             return Ok(true);
         }
-        let committed = self.complete_and_commit().await;
+        // Temporary tables have their ON COMMIT actions even after a read.
+        let has_ended = self.state.temporary.get().is_none() && self.current.end_if_read_only();
+        let committed = if has_ended { Ok(true) } else { self.complete_and_commit().await };
         self.count_outcome(committed)
     }
 

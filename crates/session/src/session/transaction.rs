@@ -132,6 +132,11 @@ impl CurrentTransaction {
         }
     }
 
+    /// Ends the open transaction if it has not failed and has nothing to commit. Returns true if it has ended.
+    pub(super) fn end_if_read_only(&mut self) -> bool {
+        self.0.take_if(|open| !open.failed && open.txn.end_if_read_only()).is_some()
+    }
+
     /// Commits the open transaction. Returns false if it had failed and was rolled back instead.
     ///
     /// # Errors
