@@ -111,7 +111,8 @@ impl DeadlockDetector<'_> {
         self.active.all().iter().map(cluster_locks).collect()
     }
 
-    /// Runs a call that may block, and aborts it if the transaction is chosen as a deadlock victim.
+    /// Runs a call that may block, and aborts it if the transaction is chosen as a deadlock victim. This future has
+    /// room for `call` twice, so a frequent caller should pin it first.
     ///
     /// # Errors
     /// `Deadlock`, or any error from the call.

@@ -16,6 +16,7 @@ use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
+use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -138,7 +139,7 @@ impl Locker<'_> {
             }
             Ok(())
         };
-        self.node.deadlocks().with_deadlock_detection(self.id, acquire).await
+        self.node.deadlocks().with_deadlock_detection(self.id, pin!(acquire)).await
     }
 
     /// Acquires the cluster-wide lock that corresponds to a table lock.

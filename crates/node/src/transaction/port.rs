@@ -8,7 +8,7 @@ use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::{self, spread};
-use super::{Savepoint, Txn, local_replicas, outcomes, timestamp, views};
+use super::{Savepoint, Txn, local_replicas, outcomes, timestamp, views, write};
 use crate::cluster::term::wire::Access;
 use crate::cluster::term::{self, Resource};
 use crate::concurrency::active_transactions::ActiveTransaction;
@@ -337,13 +337,9 @@ impl Transaction for Txn {
         // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.
         self.locker().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.position)?;
-        self.node
-            .deadlocks()
-            .with_deadlock_detection(
-                self.id,
-                self.row_locks().lock_rows(&fragment.table, fragment.position, keys, mode, wait),
-            )
-            .await
+        let locker = self.row_locks();
+        let lock = pin!(locker.lock_rows(&fragment.table, fragment.position, keys, mode, wait));
+        self.node.deadlocks().with_deadlock_detection(self.id, lock).await
     }
 
     async fn lock_in_fragments(
@@ -394,7 +390,9 @@ impl Transaction for Txn {
     }
 
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
-        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().write_rows(table, changes)).await
+        let writer = self.writer();
+        let call = pin!(writer.write_rows(table, changes));
+        self.node.deadlocks().with_deadlock_detection(self.id, call).await
     }
 
     async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()> {
@@ -412,7 +410,8 @@ impl Transaction for Txn {
         rules: Option<&dyn RowRules>,
     ) -> Result<()> {
         let writer = self.writer().with_rules(rules);
-        self.node.deadlocks().with_deadlock_detection(self.id, writer.write_rows(table, changes)).await
+        let call = pin!(writer.write_rows(table, changes));
+        self.node.deadlocks().with_deadlock_detection(self.id, call).await
     }
 
     fn postpone_self_references(&self, table: &Table) {
@@ -460,7 +459,16 @@ impl Transaction for Txn {
         key: &[Value],
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<bool>> {
-        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().update_at_site(fragment, key, set)).await
+        if !write::can_update_at_site(&self.node, fragment, set)? {
+            return Ok(None);
+        }
+        // Updates of local rows have returned above, and need no room for this future.
+        Box::pin(async {
+            let writer = self.writer();
+            let update = pin!(writer.update_at_site(fragment, key, set));
+            self.node.deadlocks().with_deadlock_detection(self.id, update).await
+        })
+        .await
     }
 
     fn queue_channel_command(&self, command: ChannelCommand) -> Result<()> {

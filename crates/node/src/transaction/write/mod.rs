@@ -169,8 +169,8 @@ impl<'w> Writer<'w> {
         self.deferred.check_postponed().await
     }
 
-    /// Updates a row with a single request to its site. Returns `None` unless the row has one replica, the site
-    /// supports this, and the update needs no further checks.
+    /// Updates a row with a single request to its site, if [`can_update_at_site`] has accepted that. Returns `None` if
+    /// the caller must lock and write the row instead.
     pub(super) async fn update_at_site(
         &self,
         fragment: &FragmentRef,
@@ -180,15 +180,6 @@ impl<'w> Writer<'w> {
         let table = &fragment.table;
         let fragment_index = fragment.position;
         let replica = route::first_replica(table, fragment_index)?;
-        if route::of_fragment(table, fragment_index)?.single_write_site().is_none()
-            || table.repartition_of(fragment_index).is_some()
-            || table.leaderless().is_some()
-            || table.row_version_position().is_some()
-            || !self.node.sites.get(replica.site)?.site.supports_update_row()
-            || set.iter().any(|(position, _)| needs_constraint_checks(table, *position))
-        {
-            return Ok(None);
-        }
         // The update of a row that is already locked can be buffered instead.
         let open_branch = self.branches.existing_branch(self.node.sites.participant(replica.site)?)?;
         if open_branch.is_some_and(|branch| branch.has_cached_lock(&replica, key)) {
@@ -465,6 +456,23 @@ impl<'w> Writer<'w> {
         }
         Ok(())
     }
+}
+
+/// Returns true if a fragment has one replica, its site can update a row in one request, and the update needs no further
+/// checks.
+pub(super) fn can_update_at_site(
+    node: &NodeContext,
+    fragment: &FragmentRef,
+    set: &[(usize, SiteExpr)],
+) -> Result<bool> {
+    let FragmentRef { table, position } = fragment;
+    let site = route::first_replica(table, *position)?.site;
+    Ok(route::of_fragment(table, *position)?.single_write_site().is_some()
+        && table.repartition_of(*position).is_none()
+        && table.leaderless().is_none()
+        && table.row_version_position().is_none()
+        && node.sites.get(site)?.site.supports_update_row()
+        && !set.iter().any(|(column, _)| needs_constraint_checks(table, *column)))
 }
 
 /// Returns true if updating a column needs further work, because it determines placement, is in a global index, or is
