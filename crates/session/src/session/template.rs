@@ -8,7 +8,8 @@ use crate::shared::{MAX_STATEMENT_BYTES, PlanCache};
 use atoll_model::{Error, Result, SqlType, Value, Zone, text};
 use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::{self, Constant, Template};
+use atoll_sql::syntax::{self, Constant, Pattern, Template};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Takes the place of the syntax tree of a statement whose template has been parsed.
@@ -22,18 +23,37 @@ pub(super) struct Templated {
 impl Templated {
     /// Returns the only statement of a query string, if it has a valid template.
     pub(super) fn parse(source: &str, cache: &PlanCache) -> Option<Parsed> {
-        let Template { text, constants, span } =
-            (source.len() <= MAX_STATEMENT_BYTES).then(|| Template::of(source))??;
-        let template = cache.parsed(&text).or_else(|| {
-            let statement = syntax::parse(&text).ok()?.pop().filter(|parsed| parsed.notices.is_empty())?.statement;
-            let text: Arc<str> = text.as_str().into();
-            let template = Parsed { sql: text.clone(), tree: Arc::new(Syntax { statement, text }) };
+        if source.len() > MAX_STATEMENT_BYTES {
+            return None;
+        }
+        let fingerprint = Pattern::fingerprint(source);
+        let known = fingerprint.and_then(|fingerprint| cache.pattern(fingerprint));
+        if let Some((pattern, template)) = known.as_deref()
+            && let Some((constants, span)) = pattern.read(source)
+        {
+            return Some(Templated::statement(source, span, template.clone(), constants));
+        }
+        let found = Template::of(source)?;
+        let template = cache.parsed(&found.text).or_else(|| {
+            let parsed = syntax::parse(&found.text).ok()?.pop().filter(|parsed| parsed.notices.is_empty())?;
+            let text: Arc<str> = found.text.as_str().into();
+            let template = Parsed { sql: text.clone(), tree: Arc::new(Syntax { statement: parsed.statement, text }) };
             cache.insert_parsed(&template.sql, &template);
             Some(template)
         })?;
+        // Statements that differ in a number such as a LIMIT share a fingerprint, and must not keep replacing each other.
+        if let Some(fingerprint) = fingerprint.filter(|_| known.is_none())
+            && let Some(pattern) = Pattern::of(source, &found)
+        {
+            cache.insert_pattern(fingerprint, pattern, &template);
+        }
+        Some(Templated::statement(source, found.span, template, found.constants))
+    }
+
+    fn statement(source: &str, span: Range<usize>, template: Parsed, constants: Vec<Constant>) -> Parsed {
         let text: Arc<str> = source[..span.end].into();
         let sql = if span.start == 0 { text.clone() } else { source[span].into() };
-        Some(Parsed { sql, tree: Arc::new(Templated { template, constants, text }) })
+        Parsed { sql, tree: Arc::new(Templated { template, constants, text }) }
     }
 
     /// Parses the statement as it was written.

@@ -8,6 +8,8 @@ use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_query::access::Identity;
 use atoll_query::cache::Cache;
 use atoll_query::row::LiteralSettings;
+use atoll_sql::syntax::Pattern;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(crate) const MAX_STATEMENT_BYTES: usize = 16 << 10;
 
 /// The key of a plan cache entry.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct PlanKey {
     catalog: usize,
     identity: Identity,
@@ -23,6 +25,17 @@ pub(crate) struct PlanKey {
     declared_types: Vec<Option<ParameterType>>,
     /// Present for a prepared statement whose literals were read with other settings than those of `identity`.
     literals: Option<LiteralSettings>,
+}
+
+/// Hashes only the parts in which many entries can differ.
+impl Hash for PlanKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write(self.sql.as_bytes());
+        state.write(self.identity.current_user.as_bytes());
+        state.write(self.identity.search_path.as_bytes());
+        self.identity.database.hash(state);
+        self.catalog.hash(state);
+    }
 }
 
 impl PlanKey {
@@ -38,6 +51,8 @@ pub(crate) struct PlanCache {
     entries: Cache<PlanKey, (Arc<Catalog>, Arc<Prepared>)>,
     /// Syntax trees of single parameterized statements, which are likely to recur.
     syntax_trees: Cache<String, Parsed>,
+    /// The syntax trees of templates, with the patterns of their statements, by fingerprint.
+    patterns: Cache<u64, (Pattern, Parsed)>,
     /// The address of the catalog that the entries belong to.
     catalog: AtomicUsize,
 }
@@ -51,6 +66,7 @@ impl PlanCache {
     pub(crate) fn new(capacity: usize) -> Self {
         PlanCache {
             syntax_trees: Cache::new(capacity as u64),
+            patterns: Cache::new(capacity as u64),
             entries: Cache::new(capacity as u64),
             catalog: AtomicUsize::new(0),
         }
@@ -66,6 +82,15 @@ impl PlanCache {
         if is_likely_to_recur(sql) {
             self.syntax_trees.insert(sql.to_owned(), Arc::new(statement.clone()));
         }
+    }
+
+    /// Returns the pattern that a statement with this fingerprint is likely to match, and its template.
+    pub(crate) fn pattern(&self, fingerprint: u64) -> Option<Arc<(Pattern, Parsed)>> {
+        self.patterns.get(&fingerprint)
+    }
+
+    pub(crate) fn insert_pattern(&self, fingerprint: u64, pattern: Pattern, template: &Parsed) {
+        self.patterns.insert(fingerprint, Arc::new((pattern, template.clone())));
     }
 
     /// Returns the cache key for a statement, or `None` if it is too long. `catalog` is the `published` one with the

@@ -25,6 +25,16 @@ pub struct Template {
     pub constants: Vec<Constant>,
     /// The bytes of the statement in the original text, without its semicolon.
     pub span: Range<usize>,
+    /// The place of each constant in the original text.
+    pub(super) literals: Vec<Literal>,
+}
+
+/// The token of a constant.
+#[derive(Debug)]
+pub(super) struct Literal {
+    pub(super) range: Range<usize>,
+    /// True if the constant includes the minus sign before this token.
+    pub(super) is_negated: bool,
 }
 
 /// A constant of a [`Template`].
@@ -47,7 +57,8 @@ impl Template {
         matches!(tokens[0].kind, T::Keyword(K::Select | K::Insert | K::Update | K::Delete | K::With)).then_some(())?;
         let stores_values = matches!(tokens[0].kind, T::Keyword(K::Insert | K::Update));
         let span = tokens[0].range().start..tokens[length - 1].range().end;
-        let mut template = Template { text: String::with_capacity(span.len()), constants: Vec::new(), span };
+        let mut template =
+            Template { text: String::with_capacity(span.len()), constants: Vec::new(), span, literals: Vec::new() };
         let mut copied = template.span.start;
         let mut is_in_clause = false;
         let mut lists = Vec::new();
@@ -79,6 +90,7 @@ impl Template {
                 continue;
             };
             template.constants.push(constant);
+            template.literals.push(Literal { range: token.range(), is_negated: first < index });
             let before = &text[copied..tokens[first].range().start];
             // `AND'x'` must not become the name `AND$1`.
             let space = if before.ends_with(char::is_alphabetic) { " " } else { "" };
@@ -90,7 +102,7 @@ impl Template {
     }
 }
 
-fn is_decimal(number: &str) -> bool {
+pub(super) fn is_decimal(number: &str) -> bool {
     number.len() <= MAX_DECIMAL_BYTES && number.trim_matches(|c: char| c.is_ascii_digit()) == "."
 }
 
