@@ -12,6 +12,7 @@ mod moves;
 mod private;
 mod rig;
 mod scrub;
+mod short_path;
 mod site_ddl;
 mod transactions;
 mod upgrade;
