@@ -112,7 +112,7 @@ pub struct ServeArgs {
     /// Reject SQL clients that do not use TLS [default: false]
     #[arg(long, env = "ATOLL_TLS_REQUIRED", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     tls_required: Option<bool>,
-    /// Maximum number of concurrent connections [default: 200]
+    /// Maximum number of concurrent connections [default: one for each 4 MiB of the total memory, 200 to 10000]
     #[arg(long, env = "ATOLL_LIMITS_CONNECTIONS", value_name = "N")]
     limits_connections: Option<usize>,
     /// The largest message that a client may send [default: 64 MiB]
@@ -211,7 +211,7 @@ clients"
         set(&mut c.tls.cert, self.tls_cert.map(Some));
         set(&mut c.tls.key, self.tls_key.map(Some));
         set(&mut c.tls.required, self.tls_required);
-        set(&mut c.limits.connections, self.limits_connections);
+        set(&mut c.limits.connections, self.limits_connections.map(Some));
         set(&mut c.limits.message_size, self.limits_message_size);
         set(&mut c.limits.total_memory, self.limits_total_memory.map(Some));
         set(&mut c.limits.memory, self.limits_memory.map(Some));

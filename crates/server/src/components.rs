@@ -13,7 +13,7 @@ use atoll_session::{EngineOptions, SqlEngine};
 use atoll_storage::{SegmentOptions, Store, StoreOptions};
 
 use crate::config::ServeConfig;
-use crate::memory::MemorySizes;
+use crate::memory::{MemorySizes, connection_limit};
 use crate::{password, reload, resources};
 
 /// An error in starting a server.
@@ -87,7 +87,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
     let options = EngineOptions {
         lock_timeout: config.lock_timeout.0,
         synchronous_commit: config.synchronous_commit,
-        max_connections: config.limits.connections,
+        max_connections: connection_limit(config),
         plan_cache_size: config.cache.plans,
         statistics: config.statistics,
         backup_key_file: config.backup_key_file.clone(),
@@ -110,7 +110,7 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
         requires_tls: config.tls.required,
         node_id: config.node_id,
         limits: Limits {
-            max_connections: config.limits.connections,
+            max_connections: connection_limit(config),
             max_message_bytes: config.limits.message_size.as_usize(),
             shutdown_grace: config.shutdown_grace.0,
             ..Limits::default()

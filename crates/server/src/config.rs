@@ -149,8 +149,8 @@ pub struct TlsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Maximum number of concurrent connections. Further ones are rejected with SQLSTATE 53300.
-    pub connections: usize,
+    /// Maximum number of concurrent connections. Further ones are rejected with SQLSTATE 53300. Derived if unset.
+    pub connections: Option<usize>,
     /// The largest message that a client may send.
     pub message_size: ByteSize,
     /// The node's memory, from which the default sizes are derived. Detected if unset. See `MemorySizes`.
@@ -234,7 +234,7 @@ impl Default for LogConfig {
 impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
-            connections: 200,
+            connections: None,
             message_size: ByteSize::mib(64),
             total_memory: None,
             memory: None,
@@ -319,7 +319,7 @@ impl ServeConfig {
         if self.spare && !self.join.is_empty() {
             return invalid("join and spare cannot be used together");
         }
-        if self.limits.connections == 0 {
+        if self.limits.connections == Some(0) {
             return invalid("limits.connections must be at least 1");
         }
         if self.limits.message_size.0 < 64 << 10 || self.limits.message_size.0 > 1 << 30 {

@@ -1,4 +1,4 @@
-//! Detects the memory available to this process, and derives the default cache sizes from it.
+//! Detects the memory available to this process, and derives the default cache sizes and connection limit from it.
 //!
 //! Invariant: a configured size is used unchanged. The available memory is the minimum of the machine's memory and the
 //! limits of this process, of its cgroup and of all the cgroup's ancestors.
@@ -15,6 +15,12 @@ const FALLBACK_MEMORY: ByteSize = ByteSize::mib(2048);
 
 /// The smallest budget in which a node can run.
 const MIN_BUDGET: ByteSize = ByteSize::mib(512);
+
+/// The part of the budget for each connection. An idle one uses 1/32 of that.
+const BYTES_PER_CONNECTION: u64 = 4 << 20;
+/// The bounds of the default connection limit.
+const MIN_CONNECTIONS: u64 = 200;
+const MAX_CONNECTIONS: u64 = 10_000;
 
 /// The memory sizes that a server runs with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +53,20 @@ impl MemorySizes {
     pub fn budget(&self) -> ByteSize {
         ByteSize(self.total.0.max(MIN_BUDGET.0).max(self.blocks.0.saturating_mul(2)))
     }
+}
+
+/// Returns the value of `limits.connections`, or its default.
+pub(crate) fn connection_limit(config: &ServeConfig) -> usize {
+    config.limits.connections.unwrap_or_else(|| {
+        let open_files = number_after(&read(Path::new("/proc/self/limits")), "Max open files");
+        default_connections(MemorySizes::of(config).total, open_files)
+    })
+}
+
+/// Half of the file descriptors remain for the store, HTTP and other nodes.
+fn default_connections(total: ByteSize, open_files: Option<u64>) -> usize {
+    let by_files = open_files.map_or(u64::MAX, |files| files / 2);
+    (total.0 / BYTES_PER_CONNECTION).min(by_files).clamp(MIN_CONNECTIONS, MAX_CONNECTIONS) as usize
 }
 
 /// Returns the `total_memory` for each of `servers` servers that this process starts together.
@@ -88,11 +108,12 @@ fn cgroup_limit(group: &Path) -> Option<u64> {
 }
 
 impl ServeConfig {
-    /// Returns this configuration with the derived memory sizes filled in.
+    /// Returns this configuration with the derived memory sizes and connection limit filled in.
     pub fn with_memory_sizes(mut self) -> Self {
         let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(&self);
         (self.limits.total_memory, self.limits.memory) = (Some(total), Some(queries));
         (self.cache.columns, self.cache.blocks) = (Some(columns), Some(blocks));
+        self.limits.connections = Some(connection_limit(&self));
         self
     }
 }
@@ -150,6 +171,15 @@ mod tests {
     #[test]
     fn nothing_is_detected_without_proc() {
         assert_eq!(detect(tempfile::tempdir().expect("a temporary directory").path()), None);
+    }
+
+    #[test]
+    fn the_connection_limit_follows_the_memory_unless_it_is_set() {
+        let limit = |mib: u64, open_files: u64| default_connections(ByteSize::mib(mib), Some(open_files));
+        assert_eq!([512, 8 << 10, 1 << 20].map(|mib| limit(mib, 1 << 20)), [200, 2048, 10_000]);
+        assert_eq!([256, 1024].map(|open_files| limit(8 << 10, open_files)), [200, 512]);
+        let configured = toml::from_str("limits.total_memory = '8 GiB'\nlimits.connections = 7");
+        assert_eq!(connection_limit(&configured.expect("a valid configuration")), 7);
     }
 
     #[test]
