@@ -12,10 +12,20 @@ use atoll_adapters::site::remote::{Caller, Incarnations, ProbeTiming, RemoteNode
 use atoll_adapters::transport::memory::Network;
 use atoll_adapters::transport::tcp::{Options, RpcServer, TcpTransport, listen};
 use atoll_macros::dyn_async;
-use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Outcome, ParticipantId, Result, SiteId, SqlType, Value};
+use atoll_model::{
+    CatalogVersion, ClusterId, CommitId, CommitTime, DatabaseId, Error, ErrorKind, NodeId, Outcome, ParticipantId,
+    Result, SiteId, SqlType, Value,
+};
+use atoll_ports::calls::{
+    CallAnswer, CallCommit, CallEffects, CallOutcome, CallOutput, CallScope, CallSettings, CallStatement,
+    SequenceValues, ShippedCall,
+};
+use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, BranchOptions, FenceTarget, FinishOutcome, Isolation, PreparedName, RowChange, Site};
+use atoll_ports::site::{
+    Branch, BranchOptions, FenceTarget, FinishOutcome, Isolation, PreparedName, Replica, RowChange, Site,
+};
 use atoll_ports::transport::{RpcError, RpcHandlers, RpcStream, Service, Transport};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -84,6 +94,77 @@ impl SiteHost for TestSiteHost {
     async fn query(&self, _: &Arc<dyn Branch>, _: SiteQuery) -> Result<BatchStream> {
         Err(Error::unsupported("queries"))
     }
+}
+
+/// A host whose calls update a row, and whose commits are paused as by a backup.
+struct PausedHost {
+    sites: TestSiteHost,
+    accounts: Mutex<Option<Replica>>,
+    /// Each commit that waits holds a reference.
+    waiters: Arc<()>,
+}
+
+#[dyn_async]
+impl SiteHost for PausedHost {
+    async fn admit(&self, epoch: u64) -> Result<()> {
+        self.sites.admit(epoch).await
+    }
+
+    fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
+        self.sites.site(id, epoch)
+    }
+
+    async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
+        self.sites.query(branch, query).await
+    }
+
+    async fn run_call(&self, branch: &Arc<dyn Branch>, _: &ShippedCall, _: bool) -> CallOutcome {
+        let accounts = self.accounts.lock().clone().expect("the test has created the table");
+        set_balance(&**branch, &accounts, 1, 5).await.expect("the row should be free");
+        let result = Ok(CallOutput::Done(Some(1)));
+        let answer = CallAnswer { result, notices: vec![], sequences: SequenceValues::default() };
+        CallOutcome::Answered(Box::new(answer), CallEffects::default())
+    }
+
+    async fn admit_commit(&self) -> Result<()> {
+        let _waiter = self.waiters.clone();
+        std::future::pending().await
+    }
+}
+
+/// Sends a call with the request to commit it, and returns the vote.
+async fn call_and_commit(branch: &dyn Branch, time_limit: Duration) -> Result<Option<CommitTime>> {
+    let vote = VoteRequest {
+        id: CommitId { coordinator: (NodeId(1), 3), sequence: 1 },
+        floor: CommitTime::default(),
+        peers: vec![],
+        is_parallel: false,
+        finished_through: 0,
+        allowance: Duration::ZERO,
+    };
+    let statement = CallStatement {
+        sql: String::new(),
+        declared_types: vec![],
+        values: vec![],
+        types: vec![],
+        settings: CallSettings { database: DatabaseId(1), values: vec![], has_fixed_role: false },
+        process_id: 1,
+        addresses: None,
+        transaction_start: 0,
+        statement_start: 0,
+        sequences: SequenceValues::default(),
+    };
+    let scope = CallScope {
+        site: SiteId(1),
+        transaction: 1,
+        options: BranchOptions::default(),
+        catalog: CatalogVersion(1),
+        locked: vec![],
+        log: None,
+    };
+    let call = ShippedCall { statement, scope };
+    let voting = branch.commit_next_call(vote, CallCommit { time_limit, is_short: false });
+    futures::future::join(voting, branch.run_call(&call)).await.0
 }
 
 /// Two nodes connected by a network with fault injection.
@@ -482,6 +563,37 @@ async fn fences_ended_incarnation() -> TestResult {
     // Fencing works in a new epoch in which no other node has used the sites yet.
     nodes.engine.admit(2).await?;
     server.fence_incarnations(&Incarnations::new(5, [1]), 2).await?;
+    Ok(())
+}
+
+/// A node that fails loses its table locks, so DDL would miss the rows of a commit that began later.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_commit_of_a_call_ends_with_its_caller() -> TestResult {
+    let nodes = NodePair::new()?;
+    let sites = TestSiteHost(nodes.engine.clone());
+    let host = Arc::new(PausedHost { sites, accounts: Mutex::default(), waiters: Arc::default() });
+    let server = SiteServer::new(host.clone());
+    nodes.network.kill(REMOTE_ADDRESS);
+    nodes.network.listen(REMOTE_ADDRESS, RpcHandlers::default().with(Service::Sites, server.clone()));
+    let failing_site = nodes.site_for(Caller { epoch: 1, incarnation: 3 });
+    let accounts = create_accounts(&failing_site, 3).await?;
+    *host.accounts.lock() = Some(accounts.clone());
+    let waiters = || Arc::strong_count(&host.waiters) - 1;
+
+    let branch = begin(&failing_site, Isolation::ReadCommitted).await?;
+    let voting = tokio::spawn(async move { call_and_commit(&*branch, 100 * TEST_TIMEOUT).await });
+    wait_until("the commit does not wait", || waiters() == 1).await?;
+    server.fence_incarnations(&Incarnations::new(3, [1, 2]), 1).await?;
+    assert!(voting.await?.is_err());
+    wait_until("the commit outlives its caller", || waiters() == 0).await?;
+
+    // A pause that outlasts the time limit leaves the commit to the caller.
+    let site = nodes.site_for(Caller { epoch: 1, incarnation: 4 });
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    assert_eq!(call_and_commit(&*branch, Duration::from_millis(50)).await?, None);
+    branch.commit().await?;
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    assert_eq!(lock(&*branch, &accounts, 1).await?.row, Some(account(1, "1@x", 5)));
     Ok(())
 }
 

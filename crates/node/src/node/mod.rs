@@ -49,7 +49,7 @@ use crate::snapshots;
 use crate::transaction::{Txn, prepared};
 use admin::Admin;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, CommitTime, Error, FragmentId, NodeId, RelationId, Result, SiteId};
+use atoll_model::{Catalog, Error, FragmentId, NodeId, RelationId, Result, SiteId};
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::change_log::ChangeCapture;
@@ -57,7 +57,6 @@ use atoll_ports::cluster::{
     AdvisoryLocks, Cluster, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo,
     Transaction,
 };
-use atoll_ports::group::VoteRequest;
 use atoll_ports::monitor::Monitor;
 use atoll_ports::scrub::StoreFiles;
 use atoll_ports::session::Database;
@@ -420,12 +419,12 @@ impl Node {
         crate::transaction::host_call(&self.context, branch, call, is_alone, database).await
     }
 
-    /// Commits the branch of another node's shipped call.
+    /// Waits until the branch of another node's shipped call may commit. A backup pauses commits.
     ///
     /// # Errors
-    /// The errors of [`Voting::vote`](atoll_ports::site::Voting::vote).
-    pub async fn commit_call(&self, branch: &dyn Branch, vote: VoteRequest) -> Result<CommitTime> {
-        crate::transaction::commit_call(&self.context, branch, vote).await
+    /// Fails if this node has left its term.
+    pub async fn admit_commit(&self) -> Result<()> {
+        crate::transaction::admit_commit(&self.context).await
     }
 
     /// Returns a replica group that this node hosts, for use by other nodes.

@@ -9,10 +9,9 @@
 
 use super::{Txn, commit_metrics};
 use crate::shared::context::NodeContext;
-use atoll_model::{CommitTime, Error, ErrorKind, Outcome, Result};
+use atoll_model::{Error, ErrorKind, Outcome, Result};
 use atoll_ports::calls::{CallCommit, CallOutcome, ShippedCall};
 use atoll_ports::cluster::{Release, Transaction as _};
-use atoll_ports::group::VoteRequest;
 use atoll_ports::interrupt::uninterruptible;
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::future::poll_fn;
@@ -95,9 +94,8 @@ fn lost_result_error() -> Error {
         .indeterminate()
 }
 
-/// Votes for a call on its host, after the checks that precede every commit.
-pub(crate) async fn commit_call(node: &NodeContext, branch: &dyn Branch, vote: VoteRequest) -> Result<CommitTime> {
+/// Makes the checks that precede every commit, on the host of a call.
+pub(crate) async fn admit_commit(node: &NodeContext) -> Result<()> {
     drop(node.commits.lock_shared().await?);
-    node.role.confirm_term().await?;
-    branch.vote(vote).await
+    node.role.confirm_term().await
 }

@@ -60,7 +60,7 @@ mod usage;
 mod views;
 mod write;
 
-pub(crate) use call_commit::commit_call;
+pub(crate) use call_commit::admit_commit;
 pub(crate) use calls::host_call;
 pub(crate) use read_locks::close_gate;
 

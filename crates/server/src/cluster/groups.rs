@@ -6,10 +6,9 @@ use std::sync::{Arc, Weak};
 
 use atoll_adapters::site::remote::SiteHost;
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
 use atoll_ports::calls::{CallOutcome, ShippedCall};
-use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::{BatchStream, Database};
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
@@ -92,9 +91,9 @@ impl SiteHost for GroupHost {
         }
     }
 
-    async fn commit_call(&self, branch: &Arc<dyn Branch>, vote: VoteRequest) -> Result<CommitTime> {
+    async fn admit_commit(&self) -> Result<()> {
         let node = self.term.read().1.upgrade().ok_or_else(term_ended)?;
-        node.commit_call(&**branch, vote).await
+        node.admit_commit().await
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {

@@ -3,6 +3,8 @@
 //! Invariants:
 //! - Once the client has been told that there will be no vote, there is none.
 //! - The call's response is queued before the vote begins, so a client that recovers a lost vote usually has it.
+//! - Every wait before the vote ends with the client's stream. A client that has failed loses its table locks, and DDL
+//!   then waits only for the votes that have begun.
 
 use super::requests::ResponseBody;
 use super::state::SharedState;
@@ -35,7 +37,7 @@ pub(super) async fn run(
     Ok(ResponseBody::Call(outcome))
 }
 
-/// Votes once a call has succeeded within its terms.
+/// Votes if a call succeeds and may commit within its terms. Otherwise, the client commits or finds the error itself.
 pub(super) async fn commit(
     server: Arc<SharedState>,
     branch: Arc<dyn Branch>,
@@ -44,16 +46,17 @@ pub(super) async fn commit(
     terms: CallCommit,
 ) -> Result<ResponseBody> {
     let deadline = Instant::now() + terms.time_limit;
-    let has_succeeded = tokio::select! {
+    let admission = async { success.await.is_ok() && server.host.admit_commit().await.is_ok() };
+    let is_admitted = tokio::select! {
         biased;
-        success = success => success.is_ok(),
+        is_admitted = admission => is_admitted,
         () = becomes_slow(&*branch, deadline) => false,
     };
-    if !has_succeeded || Instant::now() > deadline {
+    if !is_admitted || Instant::now() > deadline {
         return Ok(ResponseBody::Vote(None));
     }
     // A vote must not be interrupted, so it has its own task.
-    let task = task::spawn_unboxed(async move { server.host.commit_call(&branch, vote).await });
+    let task = task::spawn_unboxed(async move { branch.vote(vote).await });
     Ok(ResponseBody::Vote(Some(task.write_result().await?)))
 }
 

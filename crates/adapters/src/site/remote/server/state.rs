@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::calls::{CallOutcome, ShippedCall};
-use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
@@ -53,11 +52,11 @@ pub trait SiteHost: Send + Sync {
         CallOutcome::default()
     }
 
-    /// Ends the branch of a call that has succeeded with a vote.
+    /// Waits until the branch of a call that has succeeded may vote. The future may be dropped.
     ///
     /// # Errors
-    /// The errors of [`Voting::vote`](atoll_ports::site::Voting::vote).
-    async fn commit_call(&self, _branch: &Arc<dyn Branch>, _vote: VoteRequest) -> Result<CommitTime> {
+    /// Fails if this node cannot commit.
+    async fn admit_commit(&self) -> Result<()> {
         Err(Error::unsupported("this site cannot commit a shipped call"))
     }
 
