@@ -532,7 +532,7 @@ impl Branch for GroupBranch {
         if !work.has_ops() {
             return self.handle.call(guard.commit()).await;
         }
-        self.leader()?.clone().commit(guard, work.finish().await?, self.options).await
+        self.leader()?.clone().commit(guard, work, self.options).await
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {

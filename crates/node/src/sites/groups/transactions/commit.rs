@@ -62,11 +62,11 @@ impl Leader {
     pub(crate) async fn commit(
         self: Arc<Self>,
         branch: BranchGuard,
-        work: TransactionWork,
+        record: Record,
         options: BranchOptions,
     ) -> Result<Timestamp> {
         let vote = self.uses_timestamps().then(|| sole_vote(CommitTime::default()));
-        let mut staged = self.stage(branch, work, options, false, vote).await?;
+        let mut staged = self.stage(branch, record, options, None, vote).await?;
         let is_large = staged.work.first_part().is_some();
         let leader = self.clone();
         let at = staged.proposal();
@@ -90,11 +90,7 @@ impl Leader {
         self.prepared.lock().insert(name.clone(), slot);
         run_to_completion(async move {
             let prepared = async {
-                let mut work = record.finish().await?;
-                if let Some(held) = held_branch_of(&name) {
-                    self.add_held_writes(&held, &mut work)?;
-                }
-                let staged = self.stage(branch, work, options, true, vote).await?;
+                let staged = self.stage(branch, record, options, Some(&name), vote).await?;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
                 Ok::<_, Error>(slot_guard.insert(staged.prepared_as(&name)).proposal())
             };
@@ -207,13 +203,18 @@ impl Leader {
     pub(crate) async fn stage(
         &self,
         branch: BranchGuard,
-        mut work: TransactionWork,
+        record: Record,
         options: BranchOptions,
-        is_prepare: bool,
+        prepared_as: Option<&PreparedName>,
         mut vote: Option<Vote>,
     ) -> Result<StagedCommit> {
-        let in_flight = self.wait_for_conflicts(work.footprint.on_leader(self.handle.is_resident), options).await?;
-        // This can be slow. If the session's node fails meanwhile and loses its table locks, DDL waits for `in_flight`.
+        let is_prepare = prepared_as.is_some();
+        // Later steps can be slow. If the session's node fails and loses its table locks, DDL waits for `in_flight`.
+        let in_flight = self.wait_for_conflicts(record.footprint().on_leader(self.handle.is_resident), options).await?;
+        let mut work = record.finish().await?;
+        if let Some(held) = prepared_as.and_then(held_branch_of) {
+            self.add_held_writes(&held, &mut work)?;
+        }
         if let Some(vote) = vote.as_mut().filter(|vote| !is_prepare && vote.floor == CommitTime::default()) {
             vote.floor = self.now().await?;
         }

@@ -201,6 +201,10 @@ impl Record {
         self.footprint.len() == 0
     }
 
+    pub(crate) fn footprint(&self) -> &Footprint {
+        &self.footprint
+    }
+
     /// Waits until all parts are logged, and returns the contents of the transaction's entry.
     pub(crate) async fn finish(self) -> Result<TransactionWork> {
         let Record { parts, pin, tail, footprint, written, rows, has_unlisted_rows, allowance, .. } = self;

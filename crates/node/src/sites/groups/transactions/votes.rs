@@ -97,8 +97,7 @@ impl Leader {
                 let proposal = leader.prepare(name, branch, record, options, Some(vote)).await?;
                 return Ok(proposal.unwrap_or(floor));
             }
-            let mut staged =
-                leader.stage(branch, record.finish().await?, options, false, Some(sole_vote(floor))).await?;
+            let mut staged = leader.stage(branch, record, options, None, Some(sole_vote(floor))).await?;
             let at = staged.proposal().unwrap_or(floor);
             staged.commit(&leader, None, Some(at), Some(CommitOutcome { id, at, peers, is_parallel })).await?;
             Ok::<_, Error>(at)
