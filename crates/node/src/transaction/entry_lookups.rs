@@ -4,6 +4,7 @@
 
 use super::phase::Phase;
 use super::placement::{LockedParents, Placement, candidate_fragments, unique_columns};
+use super::savepoints::Savepoints;
 use super::unique_search::UniqueSearch;
 use crate::rows::references;
 use crate::sites::route;
@@ -103,11 +104,13 @@ impl Placement<'_> {
         table: &Arc<Table>,
         index: Option<IndexId>,
         values: &[Value],
+        held: &mut Savepoints,
     ) -> Result<Option<Range<usize>>> {
         let Some(EntryAddress { entries, replica, key }) = self.entry_address(table, index, values) else {
             return Ok(None);
         };
         let branch = self.branches.branch_at(replica.site).await?;
+        held.include(&branch);
         let entry = branch.find_unique(&replica, None, &key, LockMode::NoKeyExclusive).await;
         let entry = self.branches.detect_site_failure(replica.site, entry)?;
         Ok(self.is_still_complete(&entries)?.then(|| fragments_of(&entries, entry)))
@@ -119,6 +122,7 @@ impl Placement<'_> {
         &self,
         table: &Arc<Table>,
         lookups: &[UniqueLookup],
+        held: &mut Savepoints,
     ) -> Result<Option<Vec<Range<usize>>>> {
         let mut fragments = Vec::with_capacity(lookups.len());
         let mut searches: BTreeMap<Option<IndexId>, EntrySearch> = BTreeMap::new();
@@ -139,6 +143,7 @@ impl Placement<'_> {
                 return Ok(None);
             }
         }
+        phase.include_in(held).await?;
         let Some(results) = phase.try_run().await? else { return Ok(None) };
         let mut results = results.into_iter();
         for EntrySearch { entries, search, numbers } in searches.into_values() {

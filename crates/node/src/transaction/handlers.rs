@@ -106,7 +106,6 @@ impl Txn {
     pub(super) fn row_locks(&self) -> RowLocker<'_> {
         RowLocker {
             node: &self.node,
-            id: self.id,
             branches: self.branches(),
             snapshots: self.snapshots(),
             leaderless: self.leaderless(),

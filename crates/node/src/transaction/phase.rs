@@ -8,6 +8,7 @@
 //! locks anything else while it tries a phase, because that would be undone with it.
 
 use super::branches::Branches;
+use super::savepoints::Savepoints;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
 use atoll_ports::cluster::Release;
@@ -131,6 +132,12 @@ impl<'a> Phase<'a> {
         }
     }
 
+    /// Lets `held` release the locks of the phase after it has succeeded.
+    pub(super) async fn include_in(&self, held: &mut Savepoints) -> Result<()> {
+        self.open().await?.iter().for_each(|branch| held.include(branch));
+        Ok(())
+    }
+
     async fn open(&self) -> Result<Vec<Arc<dyn Branch>>> {
         let mut opened = Vec::with_capacity(self.batches.len());
         for batch in &self.batches {
@@ -194,6 +201,11 @@ impl Branches<'_> {
     /// Returns true if a site is on another node, or in an external database.
     fn is_remote(&self, site: SiteId) -> bool {
         self.node.sites.get(site).is_ok_and(|open| open.site.pushdown().is_some())
+    }
+
+    /// Returns savepoints for the locks of `rows` more rows. They are disabled once the transaction has become large.
+    pub(super) fn savepoints_for(&self, rows: usize) -> Savepoints {
+        Savepoints::new(self.branch_set.count_phase_rows(rows) < MAX_TRIED_ROWS)
     }
 
     /// Returns true if a phase on this table's fragments may save round trips.

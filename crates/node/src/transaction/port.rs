@@ -3,6 +3,7 @@
 //! Invariant: writes, row locks and constraint checks run under the deadlock detector.
 
 use super::branches::{BranchList, transaction_ended_error};
+use super::conflicts::ConflictLookup;
 use super::lock_set;
 use super::outcomes::OutcomeGuard;
 use super::pending_catalog::CatalogOverlay;
@@ -372,7 +373,22 @@ impl Transaction for Txn {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
-        self.row_locks().find_unique(table, index, values).await
+        self.find_conflict(table, index, values, None).await
+    }
+
+    async fn find_conflict(
+        &self,
+        table: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+        row_lock: Option<LockMode>,
+    ) -> Result<FoundRow> {
+        if row_lock.is_some() {
+            self.locker().acquire_table_lock(table.id, TableLock::Write).await?;
+        }
+        let locker = self.row_locks();
+        let lookup = ConflictLookup { table, index, values, row_lock };
+        self.node.deadlocks().with_deadlock_detection(self.id, locker.find_conflict(lookup)).await
     }
 
     async fn find_excluding(

@@ -7,15 +7,12 @@ use super::leaderless::LeaderlessAccess;
 use super::phase::Phase;
 use super::placement::Placement;
 use super::snapshots::Snapshots;
-use super::unique_search::UniqueSearch;
 use super::usage::Usage;
 use crate::shared::context::NodeContext;
 use crate::sites::route::{self, missing_fragment_error};
-use atoll_model::{IndexId, Result, Row, SiteId, Table, Value};
-use atoll_ports::cluster::{FoundRow, FragmentKeys, UniqueLookup};
-use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica, StepAction};
-use atoll_ports::work::try_join_all;
-use std::collections::BTreeMap;
+use atoll_model::{Result, SiteId, Table, Value};
+use atoll_ports::cluster::FragmentKeys;
+use atoll_ports::site::{LockMode, LockWait, LockedRow, StepAction};
 use std::sync::Arc;
 
 /// Provides a [`RowLocker`] on demand, for handlers that rarely need one.
@@ -26,7 +23,6 @@ pub(super) trait RowLockSource: Sync {
 /// Locks rows by key or by a unique value.
 pub(super) struct RowLocker<'a> {
     pub(super) node: &'a NodeContext,
-    pub(super) id: u64,
     pub(super) branches: Branches<'a>,
     pub(super) snapshots: Snapshots<'a>,
     pub(super) leaderless: LeaderlessAccess<'a>,
@@ -97,7 +93,7 @@ impl RowLocker<'_> {
     }
 
     /// Locks rows in one phase. Returns `None` if that is not possible, or if a lock is not free.
-    async fn try_lock(
+    pub(super) async fn try_lock(
         &self,
         table: &Arc<Table>,
         sets: &[FragmentKeys],
@@ -138,131 +134,5 @@ impl RowLocker<'_> {
             self.usage.record_access(table.fragments[position].id, *first, false);
         }
         Ok(())
-    }
-
-    /// See [`Transaction::try_find_unique`](atoll_ports::cluster::Transaction::try_find_unique).
-    pub(super) async fn try_find_unique(
-        &self,
-        table: &Arc<Table>,
-        lookups: &[UniqueLookup],
-        row_lock: Option<LockMode>,
-    ) -> Result<Option<Vec<FoundRow>>> {
-        if !self.branches.has_remote_fragment(table) {
-            return Ok(None);
-        }
-        let Some(fragments) = Box::pin(self.placement.try_lock_entries(table, lookups)).await? else { return Ok(None) };
-        let mut search = UniqueSearch::default();
-        for ((index, values), fragments) in lookups.iter().zip(fragments) {
-            search.add(*index, values, fragments);
-        }
-        let mut phase = Phase::new(&self.branches);
-        // Single lookups would ask for each entry again, also where it has shown that there is no row.
-        let has_entries = lookups.iter().any(|(index, _)| table.global_index(*index).is_some());
-        if !search.add_steps(&mut phase, table, LockMode::NoKeyExclusive)?
-            || !(has_entries || phase.saves_round_trips())
-        {
-            return Ok(None);
-        }
-        let Some(results) = phase.try_run().await? else { return Ok(None) };
-        let found = search.finish(&mut results.into_iter())?;
-        match row_lock {
-            Some(mode) => self.try_lock_found(table, found, mode).await,
-            None => Ok(Some(found)),
-        }
-    }
-
-    /// Locks the rows that lookups have found, and returns their latest versions.
-    async fn try_lock_found(
-        &self,
-        table: &Arc<Table>,
-        mut found: Vec<FoundRow>,
-        mode: LockMode,
-    ) -> Result<Option<Vec<FoundRow>>> {
-        let mut by_fragment: BTreeMap<usize, (Vec<usize>, Vec<Vec<Value>>)> = BTreeMap::new();
-        for (number, lookup) in found.iter().enumerate() {
-            let Some((position, row)) = lookup else { continue };
-            let (numbers, keys) = by_fragment.entry(*position).or_default();
-            numbers.push(number);
-            keys.push(table.key_of(row));
-        }
-        let mut lookups = vec![];
-        let mut sets = vec![];
-        for (position, (numbers, keys)) in by_fragment {
-            self.branches.catalog.check_locks(table, position)?;
-            lookups.extend(numbers.into_iter().map(|number| (number, position)));
-            sets.push((position, keys));
-        }
-        let Some(locked) = self.try_lock(table, &sets, mode).await? else { return Ok(None) };
-        for ((number, position), locked) in lookups.into_iter().zip(locked) {
-            found[number] = locked.row.map(|row| (position, row));
-        }
-        Ok(Some(found))
-    }
-
-    /// Returns the replica that holds this transaction's locks and unique entries for a fragment.
-    async fn locking_replica(&self, table: &Arc<Table>, fragment_index: usize) -> Result<Replica> {
-        let site = self
-            .leaderless
-            .route_for_locking(table, fragment_index)
-            .await?
-            .locks
-            .first()
-            .ok_or_else(|| missing_fragment_error(table, fragment_index))?;
-        route::replica(table, fragment_index, *site)
-    }
-
-    pub(super) async fn find_unique(
-        &self,
-        table: &Arc<Table>,
-        index: Option<IndexId>,
-        values: &[Value],
-    ) -> Result<Option<(usize, Row)>> {
-        let fragments = self.fragments_to_search(table, index, values).await?;
-        let Some((first, others)) = fragments.split_first() else { return Ok(None) };
-        // Transactions that search for the same values queue at the first fragment. They would otherwise deadlock.
-        let found = self.find_unique_in(table, std::slice::from_ref(first), index, values).await?;
-        if found.is_some() || others.is_empty() {
-            return Ok(found);
-        }
-        for together in others.chunks(self.placement.fragments_per_search(table, 1)) {
-            if let Some(found) = self.find_unique_in(table, together, index, values).await? {
-                return Ok(Some(found));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the fragments in which [`RowLocker::find_unique`] must lock unique values, the most likely first.
-    async fn fragments_to_search(
-        &self,
-        table: &Arc<Table>,
-        index: Option<IndexId>,
-        values: &[Value],
-    ) -> Result<Vec<usize>> {
-        if table.global_index(index).is_some() {
-            let lookup = Box::pin(self.placement.lock_entry(table, index, values));
-            if let Some(fragments) = self.node.deadlocks().with_deadlock_detection(self.id, lookup).await? {
-                return Ok(fragments.collect());
-            }
-        }
-        self.placement.fragments_of_unique(table, index, values).await
-    }
-
-    /// Searches fragments concurrently.
-    async fn find_unique_in(
-        &self,
-        table: &Arc<Table>,
-        fragments: &[usize],
-        index: Option<IndexId>,
-        values: &[Value],
-    ) -> Result<Option<(usize, Row)>> {
-        let mut lookups = Vec::with_capacity(fragments.len());
-        for fragment_index in fragments {
-            let replica = self.locking_replica(table, *fragment_index).await?;
-            let branch = self.branches.branch_at(replica.site).await?;
-            lookups.push(async move { branch.find_unique(&replica, index, values, LockMode::NoKeyExclusive).await });
-        }
-        let rows = self.node.deadlocks().with_deadlock_detection(self.id, try_join_all(lookups)).await?;
-        Ok(fragments.iter().zip(rows).find_map(|(fragment_index, row)| Some((*fragment_index, row?))))
     }
 }

@@ -410,8 +410,9 @@ pub trait Transaction: Send + Sync {
         mode: LockMode,
     ) -> Result<Vec<LockedRow>>;
 
-    /// Finds the latest row with `values` in a unique index (`None` for the primary key), for ON CONFLICT. Searches the
-    /// whole table and locks the values until the transaction ends. Returns the fragment's position and the row.
+    /// Finds the latest row with `values` in a unique index (`None` for the primary key). Searches the whole table, and
+    /// returns the fragment's position and the row. The values stay locked until the transaction ends, unless a row has
+    /// them and they are not its primary key.
     ///
     /// # Errors
     /// As `lock`.
@@ -422,8 +423,20 @@ pub trait Transaction: Send + Sync {
         values: &[Value],
     ) -> Result<Option<(usize, Row)>>;
 
-    /// Like [`Transaction::find_unique`] for each lookup, with one concurrent request to each node. With `row_lock`,
-    /// it then locks the rows that it has found. Returns `None` if that saves no round trips, or would wait.
+    /// Like [`Transaction::find_unique`], for ON CONFLICT. With `row_lock`, it also locks the row that it returns.
+    ///
+    /// # Errors
+    /// As `lock`.
+    async fn find_conflict(
+        &self,
+        table: &Arc<Table>,
+        index: Option<IndexId>,
+        values: &[Value],
+        row_lock: Option<LockMode>,
+    ) -> Result<FoundRow>;
+
+    /// Like [`Transaction::find_conflict`] for each lookup, with one concurrent request to each node. Returns `None` if
+    /// that saves no round trips, or would wait.
     ///
     /// # Errors
     /// As `lock`.

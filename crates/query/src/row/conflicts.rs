@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A lookup sees the statement's buffered changes as if they had been written.
-//! - A lookup locks its values, so no other transaction can create a conflict before the write.
+//! - A lookup that finds no row locks its values, so no other transaction can create a conflict before the write.
 //! - Above READ COMMITTED, a conflict with a row that is newer than the snapshot fails with 40001.
 
 use super::computed::{self, Computer};
@@ -11,7 +11,7 @@ use super::plan::RowPlan;
 use super::prefetched::Prefetched;
 use super::stored_table::StoredTable;
 use crate::{datums, row_id};
-use atoll_model::{Exclusion, Index, IndexId, RelationId, Result, Row, Table, Value, hash_values};
+use atoll_model::{Exclusion, Index, RelationId, Result, Row, Table, Value, hash_values};
 use atoll_ports::cluster::{Cluster, Transaction, UniqueLookup};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, UniqueKey};
@@ -25,8 +25,8 @@ type BufferedRow = (RowId, Arc<Row>);
 
 enum Conflict {
     Buffered(RowId),
-    /// The position of the fragment, and the row.
-    Stored((usize, Row)),
+    /// The position of the fragment, and a row that an exclusion constraint has found.
+    Excluding((usize, Row)),
     /// The same for a row that has its [row lock](Conflicts::row_lock).
     Locked((usize, Row)),
 }
@@ -119,8 +119,8 @@ impl Conflicts {
 
     /// Returns the lock that a conflicting row needs besides that of its unique values.
     ///
-    /// The lock on the value of an index keeps the row in its place, but does not protect its other columns. Above
-    /// READ COMMITTED, the row lock also rejects a version that the snapshot does not see.
+    /// Only the lock on a value of the primary key protects the row. Above READ COMMITTED, the row lock also rejects a
+    /// version that the snapshot does not see.
     fn row_lock(&self, txn: &dyn Transaction, index: Option<&Index>) -> Option<LockMode> {
         let is_needed = (self.updates && index.is_some()) || txn.options().isolation != Isolation::ReadCommitted;
         is_needed.then_some(if self.updates { LockMode::NoKeyExclusive } else { LockMode::KeyShared })
@@ -147,7 +147,7 @@ impl Conflicts {
             None => return Ok(None),
             // The evaluator skips or rejects a row that it has written, so it needs no values.
             Some(Conflict::Buffered(id)) => return Ok(Some(StoredRow { id: Some(id), values: Vec::new() })),
-            Some(Conflict::Stored(found)) => (found, self.row_lock(txn, index)),
+            Some(Conflict::Excluding(found)) => (found, self.row_lock(txn, index)),
             Some(Conflict::Locked(found)) => (found, None),
         };
         let keys = [table.key_of(&found)];
@@ -177,20 +177,22 @@ impl Conflicts {
         if let Some(id) = self.written.get(&(stored.table.id.0, value)) {
             return Ok(Some(Conflict::Buffered(id.clone())));
         }
-        self.find_stored(txn, &stored.table, index.map(|index| index.id), &stored_values(stored, key, row)?).await
+        self.find_stored(txn, &stored.table, index, &stored_values(stored, key, row)?).await
     }
 
     async fn find_stored(
         &self,
         txn: &dyn Transaction,
         table: &Arc<Table>,
-        index: Option<IndexId>,
+        index: Option<&Index>,
         values: &[Value],
     ) -> Result<Option<Conflict>> {
-        match self.prefetched.get(table.id, index, values) {
-            Some(found) => Ok(found.clone().map(Conflict::Locked)),
-            None => Ok(txn.find_unique(table, index, values).await?.map(Conflict::Stored)),
-        }
+        let id = index.map(|index| index.id);
+        let found = match self.prefetched.get(table.id, id, values) {
+            Some(found) => found.clone(),
+            None => txn.find_conflict(table, id, values, self.row_lock(txn, index)).await?,
+        };
+        Ok(found.map(Conflict::Locked))
     }
 
     async fn find_computed(
@@ -225,8 +227,8 @@ impl Conflicts {
             return Ok(Some(Conflict::Buffered(id.clone())));
         }
         match &exclusion {
-            Some(exclusion) => Ok(cx.txn.find_excluding(table, exclusion, &row).await?.map(Conflict::Stored)),
-            None => self.find_stored(&*cx.txn, table, Some(index.id), &values).await,
+            Some(exclusion) => Ok(cx.txn.find_excluding(table, exclusion, &row).await?.map(Conflict::Excluding)),
+            None => self.find_stored(&*cx.txn, table, Some(index), &values).await,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The results of the lookups that ON CONFLICT has made ahead of its rows.
 //!
-//! Invariant: the values of each entry are locked, so only a write of this transaction can outdate it. The statement's
-//! own writes replace the whole cache, and a nested write empties it.
+//! Invariant: each entry has the locks that its use needs, so only a write of this transaction can outdate it. The
+//! statement's own writes replace the whole cache, and a nested write empties it.
 
 use atoll_model::{IndexId, RelationId, Value, hash_values};
 use atoll_ports::cluster::{FoundRow, UniqueLookup};

@@ -88,7 +88,8 @@ impl TableCodec {
         Ok(results)
     }
 
-    /// Locks `values` in a unique index (0 is the primary key) and returns the latest row that has them.
+    /// Locks `values` in a unique index (0 is the primary key) and returns the latest row that has them. `KeyShared`,
+    /// the mode of a foreign key check, also locks a row that already has them.
     ///
     /// # Errors
     /// See [`TableCodec::lock_rows`].
@@ -110,6 +111,14 @@ impl TableCodec {
         } else {
             let codec = self.index(index)?;
             let Some(key) = self.unique_entry_key(codec, fragment, values)? else { return Ok(None) };
+            if mode == LockMode::KeyShared
+                && let Some(entry) = txn.latest(space, &key)?
+            {
+                // A writer locks the row first. It would deadlock with a transaction that has only the value, and then
+                // changes the row.
+                let row_key = self.row_key_of_entry(codec, fragment, &key, entry.payload())?;
+                self.lock_key(context, 0, &row_key, mode).await?;
+            }
             self.lock_key(context, index, &key, mode).await?;
             match txn.latest(space, &key)? {
                 None => return Ok(None),

@@ -2,7 +2,7 @@
 //!
 //! The common scenarios also run on PostgreSQL, which validates their expectations.
 
-use atoll_e2e::cluster::Cluster;
+use atoll_e2e::cluster::{Cluster, SHARDED};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
@@ -135,6 +135,42 @@ fn rollback_to_savepoint_releases_locks(server: &dyn Server, waits: &str) {
     assert_eq!(rows(&mut other, "SELECT id FROM child"), ["2"]);
 }
 
+/// A statement that finds a row by a unique value waits for its holder, who can still remove that value.
+fn lookups_by_value_do_not_deadlock(server: &dyn Server, placement: &str, waits: &str) {
+    let mut holder = connect(server);
+    let mut other = connect(server);
+    run(&mut holder, &format!("CREATE TABLE coded (id int PRIMARY KEY, code int UNIQUE, n int) {placement}"));
+    run(&mut holder, "CREATE TABLE uses (code int REFERENCES coded (code))");
+    let upsert = "ON CONFLICT (code) DO UPDATE SET n = coded.n + 1";
+    let contents = "SELECT id, n FROM coded WHERE code = 1";
+    // The IDs are in different fragments, so the row and its entry are not always in the same group.
+    for id in 1..=3 {
+        for (removal, expected) in [
+            (format!("DELETE FROM coded WHERE id = {id}"), "10,0"),
+            (format!("UPDATE coded SET code = 2 WHERE id = {id}"), "10,0"),
+            (format!("UPDATE coded SET id = 20, n = 5 WHERE id = {id}"), "20,6"),
+        ] {
+            let values = if id == 2 { "(11, 11, 0), (10, 1, 0)" } else { "(10, 1, 0)" };
+            run(&mut holder, &format!("DELETE FROM coded; INSERT INTO coded VALUES ({id}, 1, 0)"));
+            run(&mut holder, &format!("BEGIN; SELECT FROM coded WHERE id = {id} FOR UPDATE"));
+            let sql = format!("INSERT INTO coded VALUES {values} {upsert}");
+            run_until_released(server, &sql, waits, || run(&mut holder, &format!("{removal}; COMMIT")));
+            assert_eq!(rows(&mut holder, contents), [expected], "{removal}");
+        }
+    }
+
+    // Skipping a row does not lock it, and a foreign key check does.
+    run(&mut holder, "BEGIN; INSERT INTO coded VALUES (30, 1, 0) ON CONFLICT (code) DO NOTHING");
+    assert_blocked(&mut other, "DELETE FROM coded WHERE id = 20", false);
+    run(&mut holder, "INSERT INTO uses VALUES (1)");
+    assert_blocked(&mut other, "SELECT FROM coded WHERE id = 20 FOR UPDATE", true);
+    assert_blocked(&mut other, "UPDATE coded SET n = 7 WHERE id = 20", false);
+    run_until_released(server, "DELETE FROM coded WHERE id = 20", waits, || {
+        run(&mut holder, "UPDATE coded SET n = 8 WHERE id = 20; DELETE FROM uses; COMMIT");
+    });
+    assert_eq!(rows(&mut holder, contents), [""; 0]);
+}
+
 fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
     create_tables(server, placement);
     rollback_to_savepoint_releases_locks(server, waits);
@@ -168,7 +204,10 @@ fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {
 
 #[test]
 fn on_postgresql() {
-    run_scenarios(&PostgreSql::start(), "", "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted");
+    let postgres = PostgreSql::start();
+    let waits = "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted";
+    run_scenarios(&postgres, "", waits);
+    lookups_by_value_do_not_deadlock(&postgres, "", waits);
 }
 
 #[test]
@@ -177,6 +216,12 @@ fn on_embedded_sites() {
     run(&mut connect(&atoll), "CREATE SITE s1 ENGINE embedded");
     run_scenarios(&atoll, "WITH (fragments = 4, sites = 'main, s1')", ATOLL_WAITS);
     moving_parent_excludes_child_inserts(&atoll, "s1");
+    lookups_by_value_do_not_deadlock(&atoll, "WITH (fragments = 4, sites = 'main, s1')", ATOLL_WAITS);
+}
+
+#[test]
+fn on_three_nodes_with_a_global_index() {
+    lookups_by_value_do_not_deadlock(Cluster::start(3).node(2), SHARDED, ATOLL_WAITS);
 }
 
 #[test]
@@ -184,6 +229,7 @@ fn on_another_node() {
     let cluster = Cluster::start(2);
     run_scenarios(cluster.node(1), "WITH (sites = 'node2')", ATOLL_WAITS);
     moving_parent_excludes_child_inserts(cluster.node(1), "node2");
+    lookups_by_value_do_not_deadlock(cluster.node(1), "WITH (sites = 'node2')", ATOLL_WAITS);
 }
 
 #[test]
