@@ -64,6 +64,8 @@ pub(super) struct PendingChecks<'t> {
     references: Vec<ForeignKeyReference>,
     unique_values: Vec<Lookup<usize>>,
     parent_keys: Vec<Lookup<usize>>,
+    /// The unchanged references of the rows that have moved. Their parents are only locked.
+    kept_parent_keys: Vec<Lookup<usize>>,
     exclusions: Vec<(Exclusion<'t>, Vec<NewRow>)>,
     /// True if rows enter an index although their visible values stay. The check of such a build is never deferred.
     builds_index: bool,
@@ -83,6 +85,7 @@ impl<'t> PendingChecks<'t> {
             references,
             unique_values,
             parent_keys,
+            kept_parent_keys: vec![],
             exclusions,
             builds_index,
         })
@@ -121,6 +124,25 @@ impl<'t> PendingChecks<'t> {
             }
         }
     }
+
+    /// Adds the locks that an updated row needs if its key or its fragment changes. A transaction that deletes a parent
+    /// could otherwise look for the row in its old place, and miss it.
+    pub(super) fn add_move(&mut self, (old, from): (&Row, usize), (new, to): (&Row, usize)) {
+        if self.references.is_empty() {
+            return;
+        }
+        let mut key = self.table.key.iter().filter_map(|column| self.table.position(*column));
+        if from == to && key.all(|position| old[position].matches(&new[position])) {
+            return;
+        }
+        for (constraint, reference) in self.references.iter().enumerate() {
+            if reference.values_to_check(Some(old), new, to).is_none()
+                && let Some(values) = reference.values_to_check(None, new, to)
+            {
+                self.kept_parent_keys.push(Lookup { constraint, fragment_index: to, values });
+            }
+        }
+    }
 }
 
 /// Runs [`PendingChecks`].
@@ -150,7 +172,42 @@ impl ConstraintChecker<'_> {
             }
             self.check_parents(checks, parent_keys).await?;
         }
+        if checks.kept_parent_keys.is_empty() { Ok(()) } else { Box::pin(self.lock_kept_parents(checks)).await }
+    }
+
+    /// A missing parent is no violation here: the key may not be validated, or a cascade may be about to change it.
+    async fn lock_kept_parents(&self, checks: &PendingChecks<'_>) -> Result<()> {
+        for batch in checks.kept_parent_keys.chunks(self.lookup_concurrency()) {
+            let mut lookups = Vec::with_capacity(batch.len());
+            for lookup in batch {
+                lookups.push(self.lock_kept_parent(checks, lookup));
+            }
+            join_all(lookups).await.into_iter().collect::<Result<()>>()?;
+        }
         Ok(())
+    }
+
+    async fn lock_kept_parent(&self, checks: &PendingChecks<'_>, lookup: &Lookup<usize>) -> Result<()> {
+        let reference = &checks.references[lookup.constraint];
+        let fragments = self.parent_fragments(checks.table, reference, lookup, checks.definitions).await?;
+        let values = reference.parent_key(lookup);
+        let index = reference.parent_index.index;
+        self.placement.locked_parent(&reference.parent, index, &values, fragments.into_iter()).await.map(drop)
+    }
+
+    /// Returns the fragments that can have a row's parent, the most likely first.
+    async fn parent_fragments(
+        &self,
+        table: &Table,
+        reference: &ForeignKeyReference,
+        lookup: &Lookup<usize>,
+        definitions: &IndexedCatalog,
+    ) -> Result<Vec<usize>> {
+        if definitions.is_co_located_key(table, reference.foreign_key_index) {
+            return Ok(vec![lookup.fragment_index]);
+        }
+        let values: Vec<Value> = reference.parent_key(lookup).into_iter().cloned().collect();
+        self.placement.fragments_of_unique(&reference.parent, reference.parent_index.index, &values).await
     }
 
     async fn check_parents(&self, checks: &PendingChecks<'_>, parent_keys: &[Lookup<usize>]) -> Result<()> {
@@ -184,14 +241,9 @@ impl ConstraintChecker<'_> {
                 .detail("MATCH FULL does not allow mixing of null and nonnull key values.")
                 .showing(DetailValues::None));
         }
-        let values: Vec<Value> = parent_index.permutation.iter().map(|i| lookup.values[*i].clone()).collect();
-        let fragments = if definitions.is_co_located_key(table, reference.foreign_key_index) {
-            vec![lookup.fragment_index]
-        } else {
-            self.placement.fragments_of_unique(parent, parent_index.index, &values).await?
-        };
+        let fragments = self.parent_fragments(table, reference, lookup, definitions).await?;
         let key = &table.foreign_keys[reference.foreign_key_index];
-        let values: Vec<&Value> = values.iter().collect();
+        let values = reference.parent_key(lookup);
         if !self.deferred.is_parent_pending(table, key, parent, &lookup.values, &fragments).await?
             && self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some()
         {
@@ -263,6 +315,11 @@ struct ForeignKeyReference {
 }
 
 impl ForeignKeyReference {
+    /// Returns the values of a lookup in the order of the parent's index.
+    fn parent_key<'c>(&self, lookup: &'c Lookup<usize>) -> Vec<&'c Value> {
+        self.parent_index.permutation.iter().map(|at| &lookup.values[*at]).collect()
+    }
+
     /// Returns the values that need a parent row. They include NULL only if they violate MATCH FULL.
     fn values_to_check(&self, old: Option<&Row>, new: &Row, fragment_index: usize) -> Option<Vec<Value>> {
         if self.fragments.as_ref().is_some_and(|only| !only.contains(&fragment_index)) {

@@ -27,13 +27,6 @@ struct ParentSearch<'c> {
     keys: Vec<Vec<&'c Value>>,
 }
 
-impl ForeignKeyReference {
-    /// Returns the values of a lookup in the order of the parent's index.
-    fn parent_key<'c>(&self, lookup: &'c Lookup<usize>) -> Vec<&'c Value> {
-        self.parent_index.permutation.iter().map(|at| &lookup.values[*at]).collect()
-    }
-}
-
 impl ConstraintChecker<'_> {
     /// Adds the lookups that can follow the writes of `checks` in their phase.
     pub(in crate::transaction) fn add_steps<'c>(

@@ -1,8 +1,8 @@
 //! Finds and locks the rows that reference a set of changed parent rows.
 //!
-//! A transaction that writes a child row holds a key share lock on the parent row until it ends. A transaction that
-//! deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
-//! therefore either committed or written by this transaction.
+//! A transaction that adds or moves a child row holds a key share lock on the parent row until it ends. A transaction
+//! that deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
+//! therefore either committed or written by this transaction, and keeps its key and its fragment.
 //!
 //! Child rows are searched for in both the transaction's snapshot and a new one, because the statement's snapshot may
 //! be older than the newest child. The rows found are then locked. Locking returns each row's current version, and

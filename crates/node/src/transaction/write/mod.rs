@@ -281,6 +281,9 @@ impl<'w> Writer<'w> {
             };
             if let (Some(new), Some(fragment_index)) = (new, p.to) {
                 checks.add(old, new, fragment_index);
+                if let Some(old) = old.zip(p.from) {
+                    checks.add_move(old, (new, fragment_index));
+                }
             }
             if let (Some(_), Some(old), Some(from)) = (children, old, p.from) {
                 parent_changes.push(ParentChange { old: old.clone(), new: new.cloned(), from, to: p.to });

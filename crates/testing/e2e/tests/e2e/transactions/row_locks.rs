@@ -171,11 +171,28 @@ fn lookups_by_value_do_not_deadlock(server: &dyn Server, placement: &str, waits:
     assert_eq!(rows(&mut holder, contents), [""; 0]);
 }
 
+/// The deletion of a parent finds a child whose key changes concurrently.
+fn cascade_finds_a_moving_child(server: &dyn Server, placement: &str, waits: &str) {
+    let mut mover = connect(server);
+    let columns = "id int PRIMARY KEY, up int REFERENCES tree ON DELETE CASCADE ON UPDATE CASCADE";
+    run(&mut mover, &format!("CREATE TABLE tree ({columns}) {placement}"));
+    for id in 3..6 {
+        run(&mut mover, "INSERT INTO tree VALUES (1, NULL), (2, 1)");
+        run(&mut mover, &format!("BEGIN; UPDATE tree SET id = {id} WHERE id = 2"));
+        run_until_released(server, "DELETE FROM tree WHERE id = 1", waits, || run(&mut mover, "COMMIT"));
+        assert_eq!(rows(&mut mover, "TABLE tree"), [""; 0]);
+    }
+    run(&mut mover, "INSERT INTO tree VALUES (1, NULL), (2, 1)");
+    run(&mut mover, "UPDATE tree SET id = id + 10");
+    assert_eq!(rows(&mut mover, "SELECT id, up FROM tree WHERE up IS NOT NULL"), ["12,11"]);
+}
+
 fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
     create_tables(server, placement);
     rollback_to_savepoint_releases_locks(server, waits);
     statements_take_their_modes(server);
     lock_timeout_changes_within_a_transaction(server);
+    cascade_finds_a_moving_child(server, placement, waits);
 }
 
 fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {
@@ -220,8 +237,10 @@ fn on_embedded_sites() {
 }
 
 #[test]
-fn on_three_nodes_with_a_global_index() {
-    lookups_by_value_do_not_deadlock(Cluster::start(3).node(2), SHARDED, ATOLL_WAITS);
+fn on_three_nodes_with_sharded_tables() {
+    let cluster = Cluster::start(3);
+    lookups_by_value_do_not_deadlock(cluster.node(2), SHARDED, ATOLL_WAITS);
+    cascade_finds_a_moving_child(cluster.node(2), SHARDED, ATOLL_WAITS);
 }
 
 #[test]
