@@ -157,8 +157,8 @@ impl Placement<'_> {
         Ok(Some(fragments))
     }
 
-    /// Returns true if entries that have just been locked show where their rows are.
-    fn is_still_complete(&self, entries: &EntryTable) -> Result<bool> {
+    /// Returns true if entries that have just been locked or read show where their rows are.
+    pub(super) fn is_still_complete(&self, entries: &EntryTable) -> Result<bool> {
         self.catalog.check_current(&entries.stored)?;
         Ok(self.catalog.latest().global_indexes().has_same_state(entries))
     }

@@ -13,11 +13,13 @@ use crate::sites::route::{self, Route};
 use crate::transaction::foreign_keys::{self, CoveringIndex};
 use crate::transaction::phase::Phase;
 use crate::transaction::row_locks::RowLocker;
-use atoll_model::{ColumnId, Result, Row, SiteId, SqlType, Table, Value, hash_values};
+use atoll_model::{ColumnId, EntryTable, Result, Row, SiteId, SqlType, Table, Value, hash_values};
 use atoll_ports::cluster::{FragmentKeys, TableLock};
 use atoll_ports::counters::{self, Subject};
 use atoll_ports::join::try_join_all;
-use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, LockMode, ParticipantId, Replica, StepAction};
+use atoll_ports::site::{
+    Branch, BranchOptions, Isolation, KeyRange, LockMode, ParticipantId, Replica, StepAction, StepResult,
+};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -100,6 +102,24 @@ impl<'a> ParentSet<'a> {
                 && values.iter().zip(&parent.values).all(|(own, other)| references::are_equal(own, other))
         })
     }
+
+    /// Returns the parents' values in the order of a global index, by the fragment that has their entries.
+    fn entry_prefixes(&self, entries: &EntryTable) -> Option<BTreeMap<usize, Vec<Vec<Value>>>> {
+        let offset = |located: &usize| self.positions.iter().position(|position| position == located);
+        let offsets: Vec<usize> = entries.located_positions().iter().map(offset).collect::<Option<_>>()?;
+        let mut by_fragment: BTreeMap<usize, Vec<Vec<Value>>> = BTreeMap::new();
+        for values in self.stored.iter().flatten() {
+            let prefix: Vec<Value> = offsets.iter().map(|at| values[*at].clone()).collect();
+            by_fragment.entry(entries.fragment_with(&prefix)?).or_default().push(prefix);
+        }
+        Some(by_fragment)
+    }
+}
+
+/// Returns the number of children at which the search of one of several fragments gives up. Most have about their
+/// share of the children.
+fn step_limit(fragments: usize) -> usize {
+    (4 * MAX_SET_ROWS / fragments.max(1)).clamp(MAX_SET_PARENTS, MAX_SET_ROWS)
 }
 
 /// Returns true if all values of type `ty` that equal `value` have one hash, and an index finds them all.
@@ -197,6 +217,11 @@ impl<'a> ChildSearch<'a> {
     async fn keys_in(&self, set: &ParentSet<'_>, snapshot: Snapshot) -> Result<Option<Vec<Vec<Key>>>> {
         let ChildQuery { child, columns, .. } = set.query;
         let is_single = set.parents.len() == 1;
+        if let Some(entries) = self.global_index(set)
+            && let Some(keys) = Box::pin(self.look_up_entries(set, &entries, snapshot)).await?
+        {
+            return Ok(Some(keys));
+        }
         if let Some(covering) = CoveringIndex::for_columns(child, columns).filter(|_| set.is_searchable) {
             let keys = self.look_up(set, &covering, snapshot).await?;
             if keys.is_some() || !is_single {
@@ -239,8 +264,7 @@ impl<'a> ChildSearch<'a> {
         let mut columns = child.key_positions();
         let key_length = columns.len();
         columns.extend(&set.positions);
-        // Most fragments have about their share of the children. One that has far more divides the set.
-        let limit = (4 * MAX_SET_ROWS / set.by_fragment.len().max(1)).clamp(MAX_SET_PARENTS, MAX_SET_ROWS);
+        let limit = step_limit(set.by_fragment.len());
         let mut phase = Phase::new(&self.row_locks.branches);
         for (fragment, parents) in &set.by_fragment {
             let values = parents.iter().filter_map(|number| set.stored[*number].as_deref());
@@ -248,12 +272,7 @@ impl<'a> ChildSearch<'a> {
             let action = StepAction::Scan { index: covering.index, prefixes, columns: columns.clone(), limit };
             phase.add(route::first_replica(child, *fragment)?, action)?;
         }
-        let mut opening = vec![];
-        for site in phase.sites() {
-            opening.push(self.branch(set, site, snapshot));
-        }
-        let opened = try_join_all(opening).await?;
-        let results = phase.run_in(&opened).await?;
+        let results = self.run(&phase, set, snapshot).await?;
         let subject = Subject::of_scan(child.id, covering.index, true);
         let mut keys = Vec::with_capacity(results.len());
         for ((fragment, parents), result) in set.by_fragment.iter().zip(results) {
@@ -267,6 +286,74 @@ impl<'a> ChildSearch<'a> {
             keys.push(found);
         }
         Ok(Some(keys))
+    }
+
+    /// Returns a complete global index on exactly the columns of the search, if it can save requests.
+    fn global_index(&self, set: &ParentSet<'_>) -> Option<EntryTable> {
+        let child = set.query.child;
+        if child.global_indexes.is_empty()
+            || !child.is_placed_by_values()
+            || !set.is_searchable
+            || set.by_fragment.len() < 2
+            || !self.row_locks.branches.has_remote_fragment(child)
+        {
+            return None;
+        }
+        let definitions = self.row_locks.branches.catalog.definitions();
+        let searched: BTreeSet<&usize> = set.positions.iter().collect();
+        child.global_indexes.iter().find_map(|global| {
+            let entries = definitions.global_indexes().complete_entry_table(child, global.index)?;
+            let located: BTreeSet<&usize> = entries.located_positions().iter().collect();
+            let is_exact = located == searched;
+            is_exact.then_some(entries)
+        })
+    }
+
+    /// Takes the keys from the entries of a global index, in one phase. Returns `None` if there are too many for that,
+    /// or if the index has changed.
+    async fn look_up_entries(
+        &self,
+        set: &ParentSet<'_>,
+        entries: &EntryTable,
+        snapshot: Snapshot,
+    ) -> Result<Option<Vec<Vec<Key>>>> {
+        let Some(by_fragment) = set.entry_prefixes(entries) else { return Ok(None) };
+        let limit = step_limit(by_fragment.len());
+        let mut phase = Phase::new(&self.row_locks.branches);
+        for (fragment, prefixes) in by_fragment {
+            let columns = (0..entries.stored.columns.len()).collect();
+            let action = StepAction::Scan { index: None, prefixes, columns, limit };
+            phase.add(route::first_replica(&entries.stored, fragment)?, action)?;
+        }
+        let mut keys: BTreeMap<usize, Vec<Key>> = BTreeMap::new();
+        for result in self.run(&phase, set, snapshot).await? {
+            let found = result.into_scanned()?;
+            if found.len() >= limit {
+                return Ok(None);
+            }
+            for entry in found {
+                let Some((fragment, key)) = entries.locate(entry) else { return Ok(None) };
+                keys.entry(fragment).or_default().push(key);
+            }
+        }
+        // The transaction has no lock on the entry table, whose fragments may have moved.
+        if !self.row_locks.placement.is_still_complete(entries).unwrap_or(false) {
+            return Ok(None);
+        }
+        let child = set.query.child;
+        let count = keys.values().map(Vec::len).sum::<usize>();
+        let subject = Subject::of_scan(child.id, entries.index, true);
+        counters::add_scans(child.name.schema(), subject, set.parents.len() as u64, count as u64);
+        Ok(Some(set.by_fragment.keys().map(|fragment| keys.remove(fragment).unwrap_or_default()).collect()))
+    }
+
+    async fn run(&self, phase: &Phase<'_>, set: &ParentSet<'_>, snapshot: Snapshot) -> Result<Vec<StepResult>> {
+        let mut opening = vec![];
+        for site in phase.sites() {
+            opening.push(self.branch(set, site, snapshot));
+        }
+        let opened = try_join_all(opening).await?;
+        phase.run_in(&opened).await
     }
 
     async fn branch(&self, set: &ParentSet<'_>, site: SiteId, snapshot: Snapshot) -> Result<Arc<dyn Branch>> {

@@ -102,6 +102,29 @@ fn check_equal_values(client: &mut Client) {
     run(client, "DROP TABLE equal");
 }
 
+/// Checks that the actions of foreign keys find all children through a global index, and ask fewer nodes for them.
+fn check_children(client: &mut Client) {
+    run(client, "CREATE TABLE teams (id int PRIMARY KEY); INSERT INTO teams SELECT generate_series(1, 20)");
+    run(
+        client,
+        &format!("CREATE TABLE players (id int PRIMARY KEY, team int REFERENCES teams ON DELETE CASCADE) {SHARDED}"),
+    );
+    run(client, "CREATE INDEX by_team ON players (team)");
+    run(client, "INSERT INTO players SELECT g, 1 + g % 10 FROM generate_series(1, 100) g");
+    let delete_childless = "DELETE FROM teams WHERE id = 20";
+    let with_local_index = requests(client, delete_childless);
+    run(client, "ALTER INDEX by_team SET (global = true)");
+    check(client, "players", &["by_team"]);
+    assert!(requests(client, delete_childless) < with_local_index);
+
+    assert_eq!(expect_sql_error(client, "UPDATE teams SET id = 0 WHERE id = 1").0, "23503");
+    run(client, "BEGIN; INSERT INTO players VALUES (200, 11); UPDATE players SET team = 12 WHERE id = 1");
+    run(client, "DELETE FROM teams WHERE id IN (1, 2, 11); COMMIT");
+    assert_eq!(rows(client, "SELECT count(*), min(team), max(team) FROM players"), ["81,3,12"]);
+    check(client, "players", &["by_team"]);
+    run(client, "DROP TABLE players, teams");
+}
+
 /// Checks that no statement changes an entry table of `users`, and that it shows no values to ordinary roles.
 fn check_access(cluster: &Cluster) -> TestResult {
     let admin = &mut connect(cluster.node(1));
@@ -217,6 +240,7 @@ fn entries_follow_every_kind_of_write() -> TestResult {
     assert_eq!(message, "could not create unique index \"by_v\"");
 
     check_equal_values(client);
+    check_children(client);
     check_access(&cluster)?;
 
     // Only Atoll's own views show the entry tables.
