@@ -22,7 +22,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Creates the default settings, which suit round trips of up to 300 ms.
+    /// Creates the default settings, which suit round trips of up to 200 ms.
     pub fn new(me: NodeId, address: impl Into<String>) -> Options {
         Options {
             me,

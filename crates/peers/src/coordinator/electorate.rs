@@ -34,9 +34,6 @@ const POSITION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum time that one request waits for this node's log.
 const MAX_POSITION_WAIT: Duration = Duration::from_secs(1);
 
-/// The longest round trip that a poll allows for. A longer measurement is more likely a stall.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
-
 /// A request between candidates.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ElectionRequest {
@@ -93,8 +90,7 @@ impl Electorate {
     /// Returns the time within which a live node responds to a poll, given its distance.
     pub(super) fn poll_timeout(&self, node: NodeId) -> Duration {
         let view = self.members.views().into_iter().find(|view| view.node == node);
-        let round_trip = view.and_then(|view| view.round_trip).unwrap_or_default();
-        self.options.poll_timeout + round_trip.min(MAX_ROUND_TRIP)
+        self.options.poll_timeout + view.map_or(Duration::ZERO, |view| view.round_trip_allowance())
     }
 
     /// Makes a nomination. `incumbent` is the current coordinator, if any. `excluded` lists nodes that were already

@@ -34,9 +34,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum wait for a timestamp, including that for earlier sessions. Four round trips are added.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Limits the round trip that the timeouts allow for, because a busy node measures long ones.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
-
 /// Round trips that differ by less than this count as equal.
 const ROUND_TRIP_TOLERANCE: Duration = Duration::from_millis(5);
 
@@ -117,10 +114,11 @@ impl QuorumClient {
     /// Moves servers forward that are alive, or clearly nearer than their predecessors.
     pub(super) fn prefer_nearest(&self) {
         let views = self.router.members.views();
-        let round_trip = |id: ServerId| {
+        let live_view = |id: ServerId| {
             let view = views.iter().find(|view| Some(view.node) == self.router.server_list.node(id));
-            view.filter(|view| view.state == State::Alive).and_then(|view| view.round_trip).unwrap_or(Duration::MAX)
+            view.filter(|view| view.state == State::Alive)
         };
+        let round_trip = |id: ServerId| live_view(id).and_then(|view| view.round_trip).unwrap_or(Duration::MAX);
         let mut remote = self.remote.lock();
         for index in (1..remote.len()).rev() {
             if round_trip(remote[index]).saturating_add(ROUND_TRIP_TOLERANCE) < round_trip(remote[index - 1]) / 2 {
@@ -128,8 +126,8 @@ impl QuorumClient {
             }
         }
         let preferred = remote.iter().take(self.router.servers.quorum() - usize::from(self.own.is_some()));
-        let farthest = preferred.map(|id| round_trip(*id)).filter(|time| *time != Duration::MAX).max();
-        *self.round_trip.lock() = farthest.unwrap_or_default().min(MAX_ROUND_TRIP);
+        let farthest = preferred.filter_map(|id| Some(live_view(*id)?.round_trip_allowance())).max();
+        *self.round_trip.lock() = farthest.unwrap_or_default();
     }
 
     /// Adds a waiter to the open batch, unless that is full.

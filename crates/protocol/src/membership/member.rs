@@ -13,6 +13,9 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The longest round trip that timeouts allow for. A longer measurement is more likely a stall.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
+
 /// The tracked state of one peer.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
@@ -164,6 +167,13 @@ pub struct View {
     pub is_directly_reachable: bool,
     /// The suspicion level φ: −log10 of the probability of the current silence.
     pub phi: f64,
+}
+
+impl View {
+    /// Returns the time that a timeout should allow for one round trip to the node.
+    pub fn round_trip_allowance(&self) -> Duration {
+        self.round_trip.unwrap_or_default().min(MAX_ROUND_TRIP)
+    }
 }
 
 impl Member {

@@ -1,7 +1,7 @@
 //! Runs three nodes that are 150 ms apart, with up to 50 ms of jitter in each round trip.
 //!
-//! Invariants under test: without a fault, no statement fails and no role moves. A node that was cut off deposes nobody
-//! when it returns. The others take over from a node that fails. The groups follow their clients.
+//! Invariants under test: without a fault, no statement fails and no role moves. A node that was cut off causes no
+//! election when it returns. The others take over from a node that fails. The groups follow their clients.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const STEP: Duration = Duration::from_millis(5);
 /// The longest time from the loss of a node until all rows can be written again.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for a node that was cut off to depose the others, if it does.
+/// Time for a node that was cut off to cause an election, if it does.
 const RETURN_TIME: Duration = Duration::from_secs(3);
 
 const ROWS: u16 = 30;
