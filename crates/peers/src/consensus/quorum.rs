@@ -37,6 +37,15 @@ pub(super) struct Standing {
     committed: Option<LogId>,
 }
 
+impl Standing {
+    /// A new leader knows the commit index once it has committed an entry of its own. A leader that has restarted
+    /// continues its term without an election, and must first commit its stored log again.
+    fn knows_commit_index(&self, last_entry_at_start: Option<LogId>) -> bool {
+        let has_own_entry = self.committed.is_some_and(|entry| entry.leader_id == self.vote.leader_id);
+        has_own_entry && self.committed >= last_entry_at_start
+    }
+}
+
 impl Peer {
     /// # Errors
     /// Fails if the replica has stopped.
@@ -90,7 +99,7 @@ impl Peer {
         let no_majority = || unavailable("the leader cannot reach a majority");
         let deadline = Instant::now() + EMPTY_APPEND_TIMEOUT;
         let mut standing = self.standing().await?;
-        while standing.is_leader && !self.knows_commit_index(&standing) {
+        while standing.is_leader && !standing.knows_commit_index(self.last_entry_at_start) {
             if Instant::now() >= deadline {
                 return Err(no_majority());
             }
@@ -109,11 +118,26 @@ impl Peer {
         }
         Ok(LeaderReply::Index(committed.map_or(0, |committed| committed.index)))
     }
+}
 
-    /// A new leader knows the commit index once it has committed an entry of its own. A leader that has restarted
-    /// continues its term without an election, and must first commit its stored log again.
-    fn knows_commit_index(&self, standing: &Standing) -> bool {
-        let has_own_entry = standing.committed.is_some_and(|entry| entry.leader_id == standing.vote.leader_id);
-        has_own_entry && standing.committed >= self.last_entry_at_start
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::CommittedLeaderId;
+
+    #[test]
+    fn restarted_leader_gives_no_read_index_before_it_has_committed_its_stored_log() {
+        let entry = |term, index| Some(LogId::new(CommittedLeaderId::new(term, 1), index));
+        let leader = |committed| Standing {
+            vote: Vote::new_committed(2, 1),
+            silence: Duration::ZERO,
+            is_leader: true,
+            voter_sets: vec![],
+            committed,
+        };
+        assert!(!leader(entry(1, 5)).knows_commit_index(None), "a new leader has committed no entry of its own");
+        assert!(leader(entry(2, 6)).knows_commit_index(entry(1, 5)));
+        assert!(!leader(entry(2, 6)).knows_commit_index(entry(2, 9)), "its stored state is behind its stored log");
+        assert!(leader(entry(2, 9)).knows_commit_index(entry(2, 9)));
     }
 }
