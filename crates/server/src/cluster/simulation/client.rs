@@ -403,6 +403,21 @@ impl Client {
         }
     }
 
+    /// Gives the nodes the settings of a new cluster, and waits until each leads its default group.
+    pub async fn set_up_default_groups(&mut self) -> Result<()> {
+        self.wait_for_sites().await;
+        self.query("ALTER CLUSTER RESET ALL").await?;
+        for (sql, expected) in [
+            ("SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower')", 3 * NODES),
+            ("SELECT count(DISTINCT leader) FROM atoll.groups WHERE seal_quorum = 2 AND problem IS NULL", NODES),
+        ] {
+            while self.number(sql).await.ok() != Some(i64::from(expected)) {
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
+        }
+        Ok(())
+    }
+
     /// Runs statements as one transaction.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
         let mut session = match self.session.take() {

@@ -39,16 +39,7 @@ fn take_counts(recorder: &CounterRecorder) -> BTreeMap<String, u64> {
 }
 
 async fn set_up(mut client: Client, recorder: &CounterRecorder) -> atoll_model::Result<()> {
-    client.wait_for_sites().await;
-    client.query("ALTER CLUSTER RESET ALL").await?;
-    for (sql, expected) in [
-        ("SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower')", 3 * NODES),
-        ("SELECT count(DISTINCT leader) FROM atoll.groups WHERE seal_quorum = 2 AND problem IS NULL", NODES),
-    ] {
-        while client.number(sql).await.ok() != Some(i64::from(expected)) {
-            sleep(Duration::from_millis(250)).await;
-        }
-    }
+    client.set_up_default_groups().await?;
     client.query("ALTER CLUSTER SET default_layout = 'together'").await?;
     sleep(Duration::from_secs(1)).await;
     take_counts(recorder);

@@ -10,6 +10,7 @@ mod costs;
 mod determinism;
 mod disks;
 mod distance;
+mod entries;
 mod idle;
 mod lost_calls;
 mod lost_commits;

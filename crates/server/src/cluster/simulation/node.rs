@@ -13,6 +13,7 @@ use atoll_storage::{Store, StoreOptions};
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::traffic::CountedStream;
+use crate::cluster::process::ThisNode;
 use crate::cluster::{self, AvailabilityWatch, RunningNode};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
@@ -101,11 +102,19 @@ pub async fn run(node: u16, clients: impl AsyncFn(AvailabilityWatch)) -> turmoil
 
 /// Like [`run`], but the clients can also inspect the node's store.
 pub async fn run_with_store(node: u16, clients: impl AsyncFn(AvailabilityWatch, Weak<Store>)) -> turmoil::Result {
+    run_with_parts(node, async move |availability, store, _| clients(availability, store).await).await
+}
+
+/// Like [`run_with_store`], but the clients can also reach the node's replica groups.
+pub async fn run_with_parts(
+    node: u16,
+    clients: impl AsyncFn(AvailabilityWatch, Weak<Store>, Weak<ThisNode>),
+) -> turmoil::Result {
     loop {
         match start(node).await {
             Ok((member, availability, store)) => {
-                let _process = Process(member);
-                clients(availability, store).await;
+                let process = Process(member);
+                clients(availability, store, Arc::downgrade(&process.0.process)).await;
             }
             Err(error) => tracing::info!(node, "could not start node: {error}"),
         }
