@@ -84,6 +84,7 @@ pub struct Workload {
     next_instant: AtomicUsize,
     commits: AtomicUsize,
     is_stopped: AtomicBool,
+    is_paused: AtomicBool,
     /// The only server that the clients use for now, if there is one.
     focus: Mutex<Option<SocketAddr>>,
 }
@@ -109,6 +110,7 @@ impl Workload {
             next_instant: AtomicUsize::new(0),
             commits: AtomicUsize::new(0),
             is_stopped: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
             focus: Mutex::new(None),
         }
     }
@@ -119,6 +121,11 @@ impl Workload {
     /// If a client has panicked.
     pub fn focus_on(&self, address: Option<SocketAddr>) {
         *self.focus.lock().expect("no client should panic") = address;
+    }
+
+    /// Sets whether the clients wait before their next transactions.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Relaxed);
     }
 
     fn focus(&self) -> Option<SocketAddr> {
@@ -211,6 +218,10 @@ impl Workload {
                 continue;
             };
             while !self.is_stopped.load(Relaxed) && self.focus() == focus {
+                if self.is_paused.load(Relaxed) {
+                    thread::sleep(POLL_INTERVAL);
+                    continue;
+                }
                 if rng.chance(TOKEN_SHARE) {
                     match tokens::run_statement(&mut client, &mut rng) {
                         Err(error) if outcome_of(&error, "a statement on the tokens") == Outcome::Unknown => break,

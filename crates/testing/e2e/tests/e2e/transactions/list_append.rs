@@ -93,9 +93,10 @@ fn verify(cluster: &Cluster) {
 fn lease_timestamps_to(cluster: &Cluster, workload: &Workload, id: usize) {
     let node = cluster.node(id);
     workload.focus_on(Some(node.address()));
+    // The leaders of the other groups would request timestamps for the clients' commits, and compete for the lease.
+    workload.set_paused(true);
     let leased = cluster.eventually("the node holds the timestamp lease", |_| {
         let mut client = node.connect()?;
-        // The leaders of the other groups request timestamps for the clients' commits.
         for _ in 0..20 {
             client
                 .query(&"BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT v FROM lists WHERE k = -1; COMMIT;".repeat(5))?;
@@ -106,6 +107,7 @@ fn lease_timestamps_to(cluster: &Cluster, workload: &Workload, id: usize) {
         Ok(false)
     });
     leased.expect("node should get the lease");
+    workload.set_paused(false);
     workload.await_commits(2);
     workload.focus_on(None);
 }
