@@ -133,7 +133,13 @@ impl DeadlockDetector<'_> {
         let mut interval = FIRST_CHECK_DELAY;
         let started_at = Instant::now();
         loop {
-            tokio::time::sleep(interval).await;
+            tokio::time::sleep(interval / 2).await;
+            let blockers = self.count_row_blockers(txn);
+            tokio::time::sleep(interval / 2).await;
+            // A check reads the waits of all transactions. The many waiters for a hot row need none while they advance.
+            if self.count_row_blockers(txn) < blockers {
+                continue;
+            }
             let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
             let check = || Box::pin(self.is_deadlock_victim(txn, query_sites));
             if check().await && check().await {
@@ -143,6 +149,11 @@ impl DeadlockDetector<'_> {
             }
             interval = (2 * interval).min(MAX_CHECK_INTERVAL);
         }
+    }
+
+    fn count_row_blockers(&self, txn: u64) -> usize {
+        let branches = self.active.get(txn).map(|txn| txn.open_branches()).unwrap_or_default();
+        branches.iter().map(|(_, branch)| branch.blocked_by().len()).sum()
     }
 
     async fn is_deadlock_victim(&self, txn: u64, query_sites: bool) -> bool {

@@ -203,8 +203,11 @@ impl LockTable {
         while let Some(owner) = todo.pop() {
             for key in waits.get(&owner).into_iter().flatten() {
                 blockers.clear();
+                // A second request for the same key can have other blockers too.
+                let leads_elsewhere =
+                    |id: u64| id == start || waits.get(&id).is_some_and(|keys| keys != std::slice::from_ref(key));
                 if let Some(queue) = self.shard(key).lock().get(key) {
-                    queue.blockers(owner, &mut blockers);
+                    queue.blockers_to_follow(owner, leads_elsewhere, &mut blockers);
                 }
                 for blocker in &blockers {
                     if *blocker == start {

@@ -113,4 +113,47 @@ impl Queue {
             out.extend(self.blockers_at(position, waiter.owner, waiter.mode, waiter.is_upgrade).map(|o| o.id));
         }
     }
+
+    /// Like [`Queue::blockers`], for the search for a cycle. A waiter ahead with no stronger mode has no other blockers
+    /// here, so it is left out unless it `leads_elsewhere`. The search in a long queue would otherwise be quadratic.
+    pub(super) fn blockers_to_follow(&self, owner: u64, leads_elsewhere: impl Fn(u64) -> bool, out: &mut Vec<u64>) {
+        let mut requests = self.waiters.iter().enumerate().filter(|(_, waiter)| waiter.owner.id == owner);
+        let Some((position, request)) = requests.next() else { return };
+        // The waiters ahead may be blocked by the owner's other locks and requests.
+        if request.is_upgrade || requests.next().is_some() || self.mode(request.owner).is_some() {
+            return self.blockers(owner, out);
+        }
+        out.extend(self.blockers_at(0, request.owner, request.mode, false).map(|holder| holder.id));
+        for ahead in self.waiters.iter().take(position).filter(|ahead| request.mode.conflicts(ahead.mode)) {
+            if ahead.mode > request.mode || leads_elsewhere(ahead.owner.id) {
+                out.push(ahead.owner.id);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_skips_the_waiters_whose_blockers_it_already_has() {
+        let holder = |id: u64| Holder { id, epoch: 0 };
+        let mut queue = Queue::default();
+        queue.hold(holder(1), LockMode::NoKeyExclusive);
+        for id in 2..=500 {
+            let mode = if id == 9 { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
+            let granted = oneshot::channel().0;
+            queue.enqueue(Waiter { ticket: id, owner: holder(id), mode, is_upgrade: false, granted });
+        }
+        let mut followed = Vec::new();
+        queue.blockers_to_follow(500, |id| id == 20, &mut followed);
+        assert_eq!(followed, [1, 9, 20]);
+
+        // The waiters ahead now wait for this owner too.
+        queue.hold(holder(500), LockMode::KeyShared);
+        followed.clear();
+        queue.blockers_to_follow(500, |_| false, &mut followed);
+        assert_eq!(followed.len(), 499);
+    }
 }
