@@ -21,6 +21,7 @@ use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Reach, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
+use atoll_sql::functions::index_terms::Metric;
 use atoll_sql::planner;
 use atoll_sql::syntax::tree;
 use atoll_sql::types::{Datum, Settings, Type};
@@ -394,7 +395,8 @@ impl RowPlan {
                 use Relation::{Filter, Limit, Lock, Map, Project, Scan, Sort};
                 matches!(operator, Scan(_) | Filter(..) | Map(..) | Sort(..) | Lock(..) | Limit(..) | Project(..))
             };
-            operators.iter().all(is_simple)
+            // A scan in the order of a distance consists of several searches.
+            operators.iter().all(is_simple) && !self.any_call(|call| Metric::exists(call.function.implementation))
         }
     }
 

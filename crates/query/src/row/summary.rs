@@ -6,6 +6,7 @@ use super::rules::RuleCache;
 use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
 use atoll_sql::algebra::{Action, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::Volatility;
+use atoll_sql::functions::index_terms::Metric;
 use std::collections::BTreeSet;
 
 /// An operation of a statement on a relation, with the indexes of the columns that it updates.
@@ -101,6 +102,8 @@ impl Summary {
     }
 
     fn add_call(&mut self, call: &FunctionCall) {
+        // A scan in the order of a distance consists of several searches.
+        self.may_scan_again |= Metric::exists(call.function.implementation);
         if let Some(called) = &call.routine {
             self.routines.insert(RelationId(called.routine.oid));
             self.calls_routines = true;

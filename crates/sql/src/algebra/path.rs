@@ -62,6 +62,9 @@ pub struct ScanOrder {
     pub fixed_keys: usize,
     /// True if the ranges of a fragment follow each other in this order. Otherwise they must be merged.
     pub is_sequential: bool,
+    /// True if the first sort key is instead a [distance](super::Nearness) from a key of the path's inverted index. The
+    /// evaluator establishes that order, with several searches.
+    pub is_by_distance: bool,
 }
 
 impl Path {
@@ -147,6 +150,11 @@ impl IndexRead {
 }
 
 impl ScanOrder {
+    /// Returns the number of leading sort keys that it satisfies.
+    pub fn sorted_keys(&self) -> usize {
+        if self.is_by_distance { 1 } else { self.requested.len() }
+    }
+
     /// Returns true if the index is read from its end.
     pub fn is_backward(&self) -> bool {
         self.keys.get(self.fixed_keys).or(self.keys.first()).is_some_and(|(_, order)| order.descending)

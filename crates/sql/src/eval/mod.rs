@@ -31,6 +31,7 @@ mod measure;
 mod memo;
 mod merge_join;
 mod modify;
+mod nearest;
 mod operators;
 mod percentile;
 mod plain_aggregate;

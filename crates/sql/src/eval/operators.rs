@@ -28,6 +28,8 @@ pub(super) struct Hints<'a> {
     pub order: Vec<(ColumnId, Order)>,
     /// The expressions that compute some of those columns, and the columns that these read.
     pub sort_exprs: Vec<(ColumnId, &'a Expr)>,
+    /// The relation whose rows will be sorted.
+    pub sorted_input: Option<&'a Relation>,
     /// The number of rows that will probably be read.
     pub expected_rows: Option<usize>,
     /// True if no more than `expected_rows` will be read.

@@ -8,7 +8,7 @@ use super::cursor::{Cursor, Operator};
 use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::Hints;
-use super::{rescan, scalar, subquery};
+use super::{nearest, rescan, scalar, subquery};
 use crate::algebra::{self, Bound, BoundKind, BoundPath, ColumnId, Expr, Order, Relation, Sample, Scan};
 use crate::functions::{Environment, bound_of_type, index_terms};
 use crate::types::Datum;
@@ -45,13 +45,20 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
         restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
     }
     let has_all_bounds = restrictions.len() == path.bounds.len();
-    let is_repeated = number > 1 && hints.keys.is_empty() && !path.bounds.iter().any(may_wait);
+    let nearness = nearest::requested(scan, &hints, m.parameters);
+    // A rebound scan would not search by distance again after an origin that is NULL.
+    let is_repeated = number > 1 && hints.keys.is_empty() && nearness.is_none() && !path.bounds.iter().any(may_wait);
     let (order, expected_rows) = requested_order(scan, &path.bounds, &hints, m.parameters);
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
     let requests = Requests { key, scan, path, order, expected_rows };
     let request = requests.request(m, restrictions);
+    if let Some(nearness) = nearness
+        && let Some(cursor) = Box::pin(nearest::open(m, scan, nearness, request.clone(), hints.expected_rows)).await?
+    {
+        return Ok(cursor);
+    }
     let cursor = if has_all_bounds && rescan::applies(m, scan, number) {
         rescan::open(m, requests.run(request, number)).await?
     } else {

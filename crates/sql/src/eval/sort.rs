@@ -21,7 +21,8 @@ pub(super) async fn open<'a>(
 ) -> Result<Cursor<'a>> {
     let order: Option<Vec<_>> = keys.iter().map(|key| Some((key.expr.as_column()?, key.order))).collect();
     let expected_rows = hints.expected_rows.filter(|_| order.is_some());
-    let input_hints = Hints { order: order.unwrap_or_default(), expected_rows, ..Hints::default() };
+    let input_hints =
+        Hints { order: order.unwrap_or_default(), sorted_input: Some(input), expected_rows, ..Hints::default() };
     let cursor = operators::open(m, input, input_hints).await?;
     let is_hinted =
         |(key, hinted): &(&SortKey, &(ColumnId, Order))| key.expr.as_column().zip(Some(key.order)) == Some(**hinted);

@@ -124,7 +124,12 @@ impl<'a> Planner<'a> {
         }
         // Rows that are sorted by the first keys are sorted by the others one group at a time.
         let leading: Vec<&Expr> = goal.order[..estimate.sorted_keys].iter().map(|key| &key.expr).collect();
-        let groups = if leading.is_empty() { 1.0 } else { self.estimator.groups(&leading, estimate.rows) };
+        let groups = match leading.first() {
+            None => 1.0,
+            // Most rows can be equally far away, but the first groups are small.
+            Some(key) if self.estimator.is_distance(key) => estimate.rows,
+            Some(_) => self.estimator.groups(&leading, estimate.rows),
+        };
         let penalty = cost::penalty(self.inputs.switches.sort || !leading.is_empty());
         let cost = cost::sort(estimate, groups, goal.rows) + penalty;
         Estimate { cost, sorted_keys: goal.order.len(), ..estimate }

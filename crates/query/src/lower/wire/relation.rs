@@ -186,7 +186,7 @@ structs! {
     IndexKey { column, sort_column, is_computed, is_ordered, is_exact }
     Path { access, order, reads_rows }
     IndexRead { index, equalities, has_range }
-    ScanOrder { requested, constants, keys, fixed_keys, is_sequential }
+    ScanOrder { requested, constants, keys, fixed_keys, is_sequential, is_by_distance }
     Column { ty, not_null; name, default, collation }
     UniqueKey { columns, primary; name }
     CollatedKey { number, column, locale }

@@ -4,7 +4,7 @@
 //!
 //! Invariant: each condition is shown once.
 
-use super::scans::{Narrowing, Reduction, ScanAccess, Statement};
+use super::scans::{Narrowing, Reduction, ScanAccess, Statement, is_by_distance};
 use crate::explain::{
     Actual, Input, Kind, Node, Printer, Property, Role, TableFragments, Tree, VARIABLE_WIDTH, abbreviated, column_name,
     sort_key, without_alias,
@@ -441,8 +441,13 @@ impl<'a> Describer<'a> {
     }
 
     fn sort(&mut self, input: &'a Subplan, keys: &[SortKey]) -> Node {
-        let rows = self.input(input).node;
+        let Described { node: mut rows, alias } = self.input(input);
         let sorted_keys = if is_part(&rows) { 0 } else { input.estimate().sorted_keys };
+        let mut is_nearest = false;
+        input.walk(&mut |operator| is_nearest |= matches!(operator, Relation::Scan(scan) if is_by_distance(scan)));
+        if let Some(key) = keys.first().filter(|_| is_nearest && sorted_keys > 0 && alias.is_some()) {
+            rows.set(Property::OrderBy, self.print(&key.expr, alias.as_deref()));
+        }
         if sorted_keys >= keys.len() {
             return rows;
         }

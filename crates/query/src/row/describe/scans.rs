@@ -67,11 +67,13 @@ impl<'a> ScanAccess<'a> {
             narrowing.conditions.iter().copied().partition(|condition| is_hashed && condition.reads(is_outer));
         hash_conditions.retain(|condition| condition.as_equality().is_some());
         let bound = BoundPath::new(scan, &index_conditions, parameters);
-        index_conditions.retain(|condition| bound.searches_by(condition));
+        let is_by_distance = is_by_distance(scan);
+        let follows_bounds = !is_by_distance || bound.position == Some(0);
+        index_conditions.retain(|condition| follows_bounds && bound.searches_by(condition));
         let key = narrowing.key.filter(|(column, _)| scan.columns.contains(column));
-        let path = if key.is_some() { scan.paths.first() } else { bound.path() };
+        let path = if key.is_some() || is_by_distance { scan.paths.first() } else { bound.path() };
         let path = path.filter(|path| !path.indexes(&scan.table).is_empty());
-        let is_index_only = key.is_none() && bound.is_index_only();
+        let is_index_only = key.is_none() && !is_by_distance && bound.is_index_only();
         ScanAccess { path, is_index_only, index_conditions, hash_conditions, key: key.filter(|_| path.is_some()) }
     }
 
@@ -84,6 +86,11 @@ impl<'a> ScanAccess<'a> {
         let has_values = read.equalities + usize::from(index.member.is_some()) >= entries.located_positions().len();
         (has_values && table.is_placed_by_values()).then(|| entries.name().to_owned())
     }
+}
+
+/// Returns true if a scan is planned to deliver its rows in the order of a distance.
+pub(super) fn is_by_distance(scan: &Scan) -> bool {
+    scan.paths.first().is_some_and(|path| path.order.is_by_distance)
 }
 
 /// The fragments of a stored table that remain after the conditions with constant values.

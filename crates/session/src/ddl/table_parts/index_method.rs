@@ -101,9 +101,11 @@ fn scalar_encoding(definition: &IndexDefinition<String>, values: &KeyValues<'_>)
     let is_scalar = id.is_ordered() && !matches!(id, TypeId::RECORD | TypeId::TSQUERY | TypeId::VECTOR);
     // A B-tree needs no hidden column, but rejects long values and the earlier form of intervals.
     let is_short = (id.info().length > 0 && id != TypeId::INTERVAL) || id == TypeId::NUMERIC;
+    // Only terms serve the distances of GiST.
+    let needs_terms = definition.keys.len() > 1 || definition.method == "gist";
     if !is_scalar || !values.is_deterministic {
         Ok(KeyEncoding::Omitted)
-    } else if is_short && definition.keys.len() == 1 {
+    } else if is_short && !needs_terms {
         ordered_encoding(definition, values)
     } else {
         Ok(KeyEncoding::SortTerm)

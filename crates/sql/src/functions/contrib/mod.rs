@@ -2,6 +2,7 @@
 //!
 //! Invariant: the code does not depend on whether an extension is installed. The binder decides what a name can call.
 
+mod btree_gist;
 mod citext;
 mod crypto;
 mod hstore;
@@ -14,6 +15,7 @@ mod vector;
 use super::registry::Registry;
 
 pub(super) fn register(registry: &mut Registry) {
+    btree_gist::register(registry);
     citext::register(registry);
     crypto::register(registry);
     hstore::register(registry);

@@ -46,6 +46,12 @@ pub(super) fn register(registry: &mut Registry) {
         "mul_d_interval" (factor: f64, span: Interval) => span.multiply(factor)?;
         "interval_div" (span: Interval, divisor: f64) => span.divide(divisor)?;
 
+        "date_dist" (a: Date, b: Date) => days_between(a.max(b), a.min(b))?;
+        "time_dist" (a: Time, b: Time) => Interval::from_micros((a.micros() - b.micros()).abs());
+        "ts_dist" | "tstz_dist" (a: &Datum, b: &Datum) => distance(as_instant(a)?, as_instant(b)?)?;
+        "interval_dist" (a: Interval, b: Interval) =>
+            if a.compare(&b).is_lt() { b.checked_sub(a)? } else { a.checked_sub(b)? };
+
         "timestamp_age" (a: Timestamp, b: Timestamp) => age(a.assume_utc(), b.assume_utc(), &UTC)?;
         "timestamptz_age" (a: TimestampTz, b: TimestampTz) => age(a, b, &call.settings().zone)?;
         "age(timestamp)" (start: Timestamp) => age_today(start.assume_utc(), &UTC, call.settings())?;
@@ -107,6 +113,14 @@ fn difference(end: TimestampTz, start: TimestampTz) -> Result<Interval> {
     }
     let micros = end.micros().checked_sub(start.micros()).ok_or_else(|| out_of_range("interval"))?;
     justify_hours(Interval::from_micros(micros))
+}
+
+/// Implements `<->` of the extension `btree_gist`.
+fn distance(a: TimestampTz, b: TimestampTz) -> Result<Interval> {
+    if a.is_finite() && b.is_finite() {
+        return difference(a.max(b), a.min(b));
+    }
+    Ok(Interval { months: i32::MAX, days: i32::MAX, micros: i64::MAX })
 }
 
 fn at_time(date: Date, time: Time) -> Result<Timestamp> {

@@ -13,12 +13,15 @@ mod grid;
 mod hash;
 mod items;
 mod json_path;
+mod metric;
 mod ranges;
 mod shapes;
 mod sort_keys;
 #[cfg(test)]
 mod tests;
 mod trigrams;
+
+pub use metric::Metric;
 
 use super::Environment;
 use super::terms::{Terms, intersect, thin_out};

@@ -39,6 +39,11 @@ fn bounds(shape: &Datum) -> Option<[[f64; 2]; 2]> {
     is_finite.then(|| [0, 1].map(|axis| [a[axis].min(b[axis]), a[axis].max(b[axis])]))
 }
 
+/// Requires a shape within a distance of `origin`. `is_fuzzy` is false if that distance has no tolerance.
+pub(super) fn near(origin: &Datum, distance: f64, is_fuzzy: bool) -> Terms {
+    Test { axes: [Relation::Overlaps; 2], is_fuzzy }.widened_terms(origin, distance)
+}
+
 /// How the bounding box of the indexed shape must relate to that of the operand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Test {
@@ -95,9 +100,14 @@ impl Test {
     }
 
     pub(super) fn terms(self, operand: &Datum) -> Terms {
+        self.widened_terms(operand, 0.0)
+    }
+
+    /// Like [`Test::terms`], for an operand that extends by `distance` in each direction.
+    fn widened_terms(self, operand: &Datum, distance: f64) -> Terms {
         let Some(bounds) = bounds(operand) else { return Terms::Everything };
         let magnitude = bounds.as_flattened().iter().fold(0.0_f64, |greatest, at| greatest.max(at.abs()));
-        let margin = magnitude * ROUNDING + if self.is_fuzzy { 4.0 * TOLERANCE } else { 0.0 };
+        let margin = distance + magnitude * ROUNDING + if self.is_fuzzy { 4.0 * TOLERANCE } else { 0.0 };
         let limits = [0, 1].map(|axis| self.axes[axis].limits(bounds[axis], margin));
         Terms::any([grid::within(&limits), Terms::one(UNPLACED)])
     }

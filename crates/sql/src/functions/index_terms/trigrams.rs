@@ -110,7 +110,7 @@ fn variants(first: Trigram, second: Trigram) -> Terms {
 }
 
 /// Each measure is at most the share of the search string's trigrams that the text has.
-fn of_similarity(search: &str, threshold: f64) -> Terms {
+pub(super) fn of_similarity(search: &str, threshold: f64) -> Terms {
     /// Allows for the rounding of a score to `real`.
     const SLACK: f64 = 1.0 - 1e-6;
     if threshold.is_nan() || threshold <= 0.0 {

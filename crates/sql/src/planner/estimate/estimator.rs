@@ -7,6 +7,7 @@ use crate::algebra::{
 };
 use crate::catalog::TypeId;
 use crate::functions::Environment;
+use crate::functions::index_terms::Metric;
 use crate::planner::statistics::{Distribution, Matches, Statistics, TableSample};
 use crate::stack;
 use crate::types::{Datum, Type};
@@ -434,6 +435,15 @@ impl<'a> Estimator<'a> {
     /// Returns the number of distinct values that an expression has before any filter.
     pub fn distinct(&self, expr: &Expr) -> f64 {
         self.spread(expr, Scope::All).distinct
+    }
+
+    /// Returns true if an expression, or the column that it names, is a distance that an index could serve.
+    pub fn is_distance(&self, expr: &Expr) -> bool {
+        let definition = match expr.as_column().map(|column| self.origin(column, Scope::All)) {
+            Some(Origin::Computed(definition)) => definition,
+            _ => expr,
+        };
+        matches!(&definition.kind, ExprKind::Call(call) if Metric::exists(call.function.implementation))
     }
 
     /// Returns the size of a row with these columns, in bytes.

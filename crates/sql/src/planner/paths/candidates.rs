@@ -3,8 +3,8 @@
 use super::order::WantedOrder;
 use super::reads::{Reader, Reading};
 use crate::algebra::{
-    Access, BoundKind, Cost, Disjunction, Estimate, Expr, Index, IndexKey, IndexKind, Path, ROW_ADDRESS, ScanOrder,
-    Search,
+    Access, BoundKind, Cost, Disjunction, Estimate, Expr, Index, IndexKey, IndexKind, Nearness, Order, Path,
+    ROW_ADDRESS, ScanOrder, Search,
 };
 use crate::planner::context::{Goal, Location};
 use crate::planner::cost;
@@ -24,6 +24,9 @@ const MAX_SELECTIVE_SHARE: f64 = 0.25;
 const MAX_BATCHED_RUNS: f64 = 64.0;
 /// The assumed share of the rows within a range of `ctid`.
 const ADDRESS_RANGE_SHARE: f64 = 0.1;
+/// The typical number of searches for the nearest rows, and the number of rows that they read for each returned one.
+const NEAREST_SEARCHES: f64 = 3.0;
+const NEAREST_READS_PER_ROW: f64 = 4.0;
 
 /// A path, with its cost for a table of any size.
 #[derive(Clone)]
@@ -47,7 +50,7 @@ impl Candidate {
     pub fn estimate(&self, table_rows: f64) -> Estimate {
         let reading = Cost { startup: self.row_cost.startup * table_rows, total: self.row_cost.total * table_rows };
         let estimate = Estimate::new((self.share * table_rows).max(1.0), self.fixed_cost + reading);
-        Estimate { sorted_keys: self.path.order.requested.len(), ..estimate }
+        Estimate { sorted_keys: self.path.order.sorted_keys(), ..estimate }
     }
 
     /// Returns the greatest number of keys that the path searches in an index.
@@ -110,6 +113,9 @@ impl<'c> Candidates<'c> {
         for reading in readings.iter().filter(|reading| is_enabled(&self.indexes[reading.read.index])) {
             self.add_index(*reading, &mut all);
         }
+        if switches.indexscan && reader.scan.sample.is_none() {
+            all.extend((0..self.indexes.len()).filter_map(|position| self.nearest(position)));
+        }
         all
     }
 
@@ -142,6 +148,26 @@ impl<'c> Candidates<'c> {
             fixed_cost: self.starting(reader.fragments, cost::SEEK, 1.0),
             row_cost: Cost::during_rows(share * reader.row_cost()),
             ..self.whole_table()
+        })
+    }
+
+    /// Returns the path that delivers the rows by their distance, if the index at a position serves the wanted order.
+    fn nearest(&self, position: usize) -> Option<Candidate> {
+        let reader = self.reader;
+        let key = self.goal.order.first().filter(|key| key.order == Order::default())?;
+        let conditions = self.goal.conjuncts();
+        let nearness = Nearness::find(reader.scan, position, &conditions, &key.expr, reader.p.inputs.parameters)?;
+        let reading = reader.nearest(position, nearness.metric);
+        let mut search = self.combine(Access::Index(reading.read), &[reading]);
+        search.path.order.is_by_distance = true;
+        let sorting = search.share * (cost::STORED_ROW + cost::OPERATION);
+        Some(Candidate {
+            is_narrow: false,
+            // The last search needs another path.
+            is_certain: false,
+            fixed_cost: Cost::before_rows(NEAREST_SEARCHES * search.fixed_cost.total),
+            row_cost: Cost::during_rows(NEAREST_READS_PER_ROW * search.row_cost.total + sorting),
+            ..search
         })
     }
 

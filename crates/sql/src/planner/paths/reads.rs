@@ -1,6 +1,7 @@
 //! Finds the keys by which an index can be searched, and estimates what reading it then costs.
 
 use crate::algebra::{Bound, BoundKind, Index, IndexKey, IndexKind, IndexRead, Scan, Search};
+use crate::functions::index_terms::Metric;
 use crate::planner::context::{Placement, Planner};
 use crate::planner::cost;
 
@@ -127,6 +128,14 @@ impl<'r> Reader<'r> {
         })
     }
 
+    /// Returns one search of the inverted index at a position for the rows near a value, as if it found all of them.
+    pub fn nearest(&self, position: usize, metric: Metric) -> Reading {
+        let index = &self.scan.table.indexes[position];
+        let used: Vec<&Bound<'_>> = self.bounds.iter().filter(|bound| index.has_column(bound.column)).collect();
+        let read = IndexRead { index: position, equalities: 1, has_range: false };
+        Reading { range_cost: self.search_cost(metric == Metric::Trigrams), ..self.estimate(index, read, 1.0, &used) }
+    }
+
     /// Estimates a read that has this many ranges in a fragment, and searches by these bounds.
     fn estimate(&self, index: &Index, read: IndexRead, ranges: f64, used: &[&Bound<'_>]) -> Reading {
         let table = &*self.scan.table;
@@ -144,13 +153,17 @@ impl<'r> Reader<'r> {
             _ if used.iter().any(|bound| fragment_key.contains(&bound.column)) => self.share(used),
             _ => self.share(used) * self.fragment_share,
         };
+        let has = |test: fn(&BoundKind<'_>) -> bool| used.iter().any(|bound| test(&bound.kind));
         let (range_cost, row_cost) = match index.kind {
             IndexKind::Rows if finds_one_row => (cost::FETCHED_ROW - cost::SCANNED_ROW, self.row_cost()),
             IndexKind::Rows => (cost::SEEK, self.row_cost()),
             IndexKind::Entries => (cost::SEEK, self.entry_cost(index, read)),
-            IndexKind::Inverted => (self.search_cost(used), TERM_RANGES * cost::INDEX_ENTRY + self.fetch_cost()),
+            IndexKind::Inverted => {
+                let has_trigrams =
+                    has(|kind| matches!(kind, BoundKind::Matches(_, operator, _) if operator.has_trigrams()));
+                (self.search_cost(has_trigrams), TERM_RANGES * cost::INDEX_ENTRY + self.fetch_cost())
+            }
         };
-        let has = |test: fn(&BoundKind<'_>) -> bool| used.iter().any(|bound| test(&bound.kind));
         let is_closed = has(|kind| matches!(kind, BoundKind::Above(..) | BoundKind::Time(_, _, true)))
             && has(|kind| matches!(kind, BoundKind::Below(..) | BoundKind::Time(_, _, false)));
         let is_certain = |bound: &&Bound<'_>| {
@@ -174,10 +187,7 @@ impl<'r> Reader<'r> {
     }
 
     /// Returns the cost of searching an inverted index in one fragment, apart from that of the matches.
-    fn search_cost(&self, used: &[&Bound<'_>]) -> f64 {
-        let has_trigrams = used
-            .iter()
-            .any(|bound| matches!(bound.kind, BoundKind::Matches(_, operator, _) if operator.has_trigrams()));
+    fn search_cost(&self, has_trigrams: bool) -> f64 {
         let entries = TRIGRAM_SHARE * self.table_rows / self.placement.fragments as f64;
         if has_trigrams { TRIGRAM_RANGES * cost::SEEK + entries * cost::INDEX_ENTRY } else { TERM_RANGES * cost::SEEK }
     }
