@@ -11,7 +11,7 @@ use super::value::Value;
 use crate::read::{AtollTable, external, map_error};
 use crate::row_id;
 use crate::schema::Source;
-use atoll_model::{Result, SqlType};
+use atoll_model::{IndexId, Result, SqlType};
 use atoll_sql::algebra::{self, ColumnId, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
@@ -62,7 +62,8 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
         let id = Primitive::RowId(types).call(columns);
         values.push((scan.row_id, Value::new(id, TypeId::BYTEA, Form::Stored(SqlType::Bytea))));
     }
-    let provider = Arc::new(AtollTable::new(table.clone(), fragment));
+    let index = scan.part_index.map(|position| IndexId(scan.table.indexes[position].id));
+    let provider = Arc::new(AtollTable::new(table.clone(), fragment, index));
     let estimate = cx.planner.scan(scan);
     let mut node = leaf(cx, name, provider, Some(read.into_iter().collect()), estimate)?;
     node.define(cx, values).map(|()| node)

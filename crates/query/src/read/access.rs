@@ -1,20 +1,16 @@
-//! Chooses the index (or primary key) and the key ranges of a fragment scan in the batch executor.
+//! The key ranges of a fragment scan in the batch executor, in the index that the planner has chosen.
 //!
 //! Invariant: the ranges cover every row that satisfies the column domains. They are ascending and disjoint, so
 //! scanning them in sequence returns each row once, in index order.
 
-use super::predicate::{self, Domains};
-use atoll_model::{ColumnId, Domain, HiddenValue, IndexId, Table, Value};
+use super::predicate::Domains;
+use atoll_model::{ColumnId, Domain, IndexId, Table, Value};
 use atoll_ports::site::KeyRange;
-use datafusion::logical_expr::TableScan;
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::ops::Bound;
 
 /// Maximum number of key ranges in one scan. Conditions on later columns are not used if they would exceed it.
 const MAX_RANGES: usize = 512;
-/// Minimum row count at which a secondary index is worth the extra row lookups.
-const MIN_ROWS_FOR_INDEX: u64 = 64;
-
 /// Assumed number of distinct values in an indexed column. Indexed columns are usually selective.
 const ASSUMED_DISTINCT_VALUES: u64 = 1000;
 
@@ -33,45 +29,41 @@ pub(crate) struct AccessPath {
 
 impl AccessPath {
     /// Returns a full scan in primary key order.
-    pub(crate) fn full_scan() -> Self {
+    fn full_scan() -> Self {
         AccessPath { index: None, ranges: vec![KeyRange::ALL], equality_columns: 0, unique: false }
     }
 
-    /// Chooses the best access path for the given column domains.
-    ///
-    /// A full match on a unique key wins. Otherwise the path with more leading equalities wins, and ties go to the
-    /// primary key. An index with only a range condition is used only if the range is bounded on both sides, because
-    /// each index entry costs a row lookup.
-    pub(crate) fn choose(table: &Table, domains: &Domains, rows: u64) -> Self {
-        let mut best = Self::for_key(&table.key, None, domains).unwrap_or_else(Self::full_scan);
-        if best.equality_columns == table.key.len() {
-            return AccessPath { unique: true, ..best };
+    /// Returns the ranges of an index. If there is none or the domains do not restrict it, those of the primary key.
+    pub(crate) fn new(table: &Table, index: Option<IndexId>, domains: &Domains) -> Self {
+        let index = table.valid_indexes().find(|own| Some(own.id) == index);
+        let secondary = index.and_then(|index| Self::for_key(&index.columns, Some(index.id), index.unique, domains));
+        secondary.or_else(|| Self::for_key(&table.key, None, true, domains)).unwrap_or_else(Self::full_scan)
+    }
+
+    /// Returns the path with the most equalities among the accepted ones, and prefers a unique key and then the primary
+    /// key. It is for values that the planner has not seen: the keys of a join, and those in another node's query.
+    pub(crate) fn longest_match(table: &Table, domains: &Domains, accepts: impl Fn(&Self) -> bool) -> Option<Self> {
+        let secondary =
+            table.valid_indexes().map(|index| Self::for_key(&index.columns, Some(index.id), index.unique, domains));
+        let paths = std::iter::once(Self::for_key(&table.key, None, true, domains)).chain(secondary).flatten();
+        paths
+            .filter(accepts)
+            .min_by_key(|path| Reverse((path.unique, if path.unique { 0 } else { path.equality_columns })))
+    }
+
+    /// Estimates the rows that the path selects out of `rows`.
+    pub(crate) fn estimate_rows(&self, rows: u64) -> u64 {
+        let ranges = self.ranges.len() as u64;
+        match self.equality_columns {
+            0 => rows,
+            _ if self.unique => ranges,
+            _ => rows.min(ranges * (rows / ASSUMED_DISTINCT_VALUES).max(1)),
         }
-        let mut most_equalities = best.equality_columns;
-        for index in table.valid_indexes() {
-            let Some(access) = Self::for_key(&index.columns, Some(index.id), domains) else {
-                continue;
-            };
-            let is_unique_match = index.unique && access.equality_columns == index.columns.len();
-            // The first column of a partial index says nothing about how many rows it has.
-            let skipped = usize::from(index.hidden_column(HiddenValue::Member).is_some());
-            let equalities = access.equality_columns.saturating_sub(skipped);
-            let is_bound = |bound: &Bound<Vec<Value>>| matches!(bound, Bound::Included(key) | Bound::Excluded(key) if key.len() > skipped);
-            let bounded_both_sides = access.ranges.iter().all(|r| is_bound(&r.lower) && is_bound(&r.upper));
-            let wins_tie = !best.is_bounded() || (skipped > 0 && equalities > 0);
-            let better = is_unique_match
-                || rows >= MIN_ROWS_FOR_INDEX
-                    && (equalities > most_equalities
-                        || (equalities == most_equalities && bounded_both_sides && wins_tie));
-            if better {
-                most_equalities = equalities;
-                best = AccessPath { unique: is_unique_match, ..access };
-            }
-            if is_unique_match {
-                break;
-            }
-        }
-        best
+    }
+
+    /// Returns true if each range has two ends.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.ranges.iter().all(|range| range.lower != Bound::Unbounded && range.upper != Bound::Unbounded)
     }
 
     /// Returns true if this is not a full scan.
@@ -98,7 +90,7 @@ impl AccessPath {
 
     /// Returns the access path over the key `columns` that the domains select, or `None` if they do not restrict that
     /// key.
-    pub(crate) fn for_key(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
+    fn for_key(columns: &[ColumnId], index: Option<IndexId>, is_unique: bool, domains: &Domains) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
         let mut equality_columns = 0;
         let mut trailing_range = None;
@@ -140,20 +132,6 @@ impl AccessPath {
                 prefixes.iter().map(|p| KeyRange { lower: extend(p, lower), upper: extend(p, upper) }).collect()
             }
         };
-        Some(AccessPath { index, ranges, equality_columns, unique: false })
-    }
-}
-
-/// Estimates the rows that a scan reads from a table with `rows` rows.
-pub(super) fn estimate_filtered_rows(table: &Table, scan: &TableScan, rows: u64) -> u64 {
-    estimate_access_rows(&AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
-}
-
-/// Estimates the rows that an access path selects out of `rows`.
-pub(super) fn estimate_access_rows(access: &AccessPath, rows: u64) -> u64 {
-    match access.equality_columns {
-        0 => rows,
-        _ if access.unique => access.ranges.len() as u64,
-        _ => rows.min(access.ranges.len() as u64 * (rows / ASSUMED_DISTINCT_VALUES).max(1)),
+        Some(AccessPath { index, ranges, equality_columns, unique: is_unique && equality_columns == columns.len() })
     }
 }

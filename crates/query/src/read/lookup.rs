@@ -50,17 +50,20 @@ pub(super) fn choose_access_path(
         return None;
     }
     let mut narrowed = domains.clone();
+    let mut keys = Vec::new();
     for filter in filters {
         let current_filter = filter.downcast_ref::<DynamicFilterPhysicalExpr>()?.current().ok()?;
         for part in split_conjunction(&current_filter) {
             if let Some((column, values)) = in_list_domain(table, columns, part, break_even_rows(scan_cost)) {
                 predicate::narrow(&mut narrowed, table.columns[column].id, values);
+                keys.push(table.columns[column].id);
             }
         }
     }
-    let access_path = AccessPath::choose(table, &narrowed, scan_cost);
-    let is_cheaper = access_path.equality_columns > 0 && access_path.ranges.len() <= break_even_rows(scan_cost);
-    is_cheaper.then_some(access_path)
+    AccessPath::longest_match(table, &narrowed, |path| {
+        let searches_key = path.bounded_columns(table).iter().any(|column| keys.contains(column));
+        searches_key && path.equality_columns > 0 && path.ranges.len() <= break_even_rows(scan_cost)
+    })
 }
 
 /// Extracts the column and values from `column IN (…)`, unless it has more than `max_values`.

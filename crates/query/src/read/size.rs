@@ -2,7 +2,6 @@
 //!
 //! Invariant: a wrong estimate affects only performance.
 
-use super::access::estimate_filtered_rows;
 use super::sites::site_query_rows;
 use super::table::table_of;
 use super::transport::input::StageInput;
@@ -43,5 +42,5 @@ fn estimate_scan_rows(scan: &TableScan) -> Option<u64> {
     let fragment_rows = |fragment_index: &usize| {
         bound.cluster.sites().statistics(&table.table, table.table.fragments[*fragment_index].id).rows
     };
-    Some(estimate_filtered_rows(&table.table, scan, bound.fragments.iter().map(fragment_rows).sum()))
+    Some(table.access(&scan.filters).estimate_rows(bound.fragments.iter().map(fragment_rows).sum()))
 }

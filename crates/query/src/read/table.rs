@@ -9,7 +9,7 @@ use super::error::external;
 use super::predicate;
 use super::scan::{FragmentScanExec, ScanPart, ScanReader};
 use async_trait::async_trait;
-use atoll_model::{Error, SiteId, Table};
+use atoll_model::{Error, IndexId, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::Replica;
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
@@ -43,6 +43,8 @@ pub(crate) struct AtollTable {
     /// If the query names a fragment instead of the table, the positions of that fragment and of the salted-key buckets
     /// within its bounds.
     pub(crate) fragments: Option<Vec<usize>>,
+    /// The secondary index that the planner has chosen.
+    pub(crate) index: Option<IndexId>,
     /// The binding set by localization.
     pub(crate) bound: Option<Binding>,
     schema: SchemaRef,
@@ -59,11 +61,11 @@ impl fmt::Debug for AtollTable {
 
 impl AtollTable {
     /// Creates an unbound table.
-    pub(crate) fn new(table: Arc<Table>, fragment: Option<usize>) -> Self {
+    pub(crate) fn new(table: Arc<Table>, fragment: Option<usize>, index: Option<IndexId>) -> Self {
         let fields = table.columns.iter().map(|column| column.ty.field(&column.name, !column.not_null));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let fragments = fragment.map(|index| table.fragments.with_buckets(index));
-        AtollTable { table, fragments, bound: None, schema }
+        let fragments = fragment.map(|position| table.fragments.with_buckets(position));
+        AtollTable { table, fragments, index, bound: None, schema }
     }
 
     /// Returns a bound copy of this table.
@@ -80,6 +82,11 @@ impl AtollTable {
     /// Returns the positions of all fragments that the name refers to.
     pub(crate) fn all_fragments(&self) -> Vec<usize> {
         self.fragments.clone().unwrap_or_else(|| (0..self.table.fragments.len()).collect())
+    }
+
+    /// Returns the key ranges that a scan with these predicates reads.
+    pub(super) fn access(&self, filters: &[Expr]) -> AccessPath {
+        AccessPath::new(&self.table, self.index, &predicate::domains(&self.table, filters))
     }
 
     /// Returns the fragments that can contain rows satisfying the predicates.
@@ -124,9 +131,8 @@ impl TableProvider for AtollTable {
             .iter()
             .map(|index| cluster.sites().statistics(&self.table, self.table.fragments[*index].id))
             .collect();
-        let rows = statistics.iter().map(|s| s.rows).max().unwrap_or(0);
         let domains = predicate::domains(&self.table, filters);
-        let access = AccessPath::choose(&self.table, &domains, rows);
+        let access = AccessPath::new(&self.table, self.index, &domains);
         if fragments.is_empty() || access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }

@@ -89,6 +89,8 @@ pub struct Scan {
     pub identifies_rows: bool,
     /// The access paths, of which a run takes the first that applies. The last resort is the primary key.
     pub paths: Vec<Path>,
+    /// The position in [`Table::indexes`] of the B-tree that the batch executor searches instead of the primary key.
+    pub part_index: Option<usize>,
     /// Those of `read` that only the filters directly above the scan need.
     pub filter_only: Vec<usize>,
     /// If the scan runs so often that it is planned to read a temporary index, the expected number of rows in that.

@@ -71,6 +71,13 @@ pub const DISABLED: f64 = 1e10;
 
 /// The number of rows up to which a table counts as small. Plans are compared as if it had reached this size.
 pub const SMALL_ROWS: f64 = 1000.0;
+/// The size from which a table gets column segments without ANALYZE.
+const MIN_SEGMENT_ROWS: f64 = 20_000.0;
+
+/// Returns the cost of reading some columns of one row into a batch, in a scan of a table with this many rows.
+pub fn batch_row(table_rows: f64, columns: usize) -> f64 {
+    if table_rows >= MIN_SEGMENT_ROWS { COLUMN_VALUE * (1 + columns) as f64 } else { BATCHED_ROW }
+}
 
 /// Returns the extra cost of a path or method that may be switched off.
 pub fn penalty(is_enabled: bool) -> Cost {

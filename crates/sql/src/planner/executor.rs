@@ -17,8 +17,6 @@ use crate::stack;
 use crate::types::Datum;
 use std::collections::HashMap;
 
-/// The size from which a table gets column segments without ANALYZE.
-const MIN_SEGMENT_ROWS: f64 = 20_000.0;
 /// The size of a fragment on another node up to which a part searches its indexes, instead of scanning its segments.
 const MAX_LOOKUP_FRAGMENT_ROWS: f64 = 65_536.0;
 /// The rows that a table on another server may have gained since it last reported its size.
@@ -170,8 +168,7 @@ impl Chooser<'_, '_> {
             }
             _ => cost::ROUND_TRIP + cost::SHARED_REQUEST * placement.fragments as f64,
         };
-        let has_segments = all_rows >= MIN_SEGMENT_ROWS;
-        let row = if has_segments { cost::COLUMN_VALUE * (1 + scan.read.len()) as f64 } else { cost::BATCHED_ROW };
+        let row = cost::batch_row(all_rows, scan.read.len());
         // A sharded table that a part joins with outer rows is sent to the join.
         let is_gathered = demand.is_repeated && placement.location == Location::Remote && placement.fragments > 1;
         let row = if is_gathered { row + cost::BATCH_TRANSFERRED_ROW } else { row };

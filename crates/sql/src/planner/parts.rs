@@ -165,7 +165,10 @@ impl<'a> PartPlanner<'a> {
             return PartEstimate { rows, ..input };
         };
         let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
-        let searches = scan.table.indexes.iter().map(|index| searched_bounds(index, &bounds));
+        let indexes = scan.table.indexes.iter().enumerate();
+        let searched =
+            indexes.filter(|(position, index)| index.kind == IndexKind::Rows || scan.part_index == Some(*position));
+        let searches = searched.map(|(_, index)| searched_bounds(index, &bounds));
         let shares = searches.filter(|own| !own.is_empty()).map(|own| self.estimator.bound_selectivity(scan, &own));
         let read_rows = (self.estimator.table_rows(scan) * shares.fold(1.0, f64::min)).max(rows).min(input.read_rows);
         PartEstimate { rows, read_rows, cost: scan_cost(scan, read_rows, rows), ..input }
@@ -233,7 +236,7 @@ fn scan_cost(scan: &Scan, read_rows: f64, returned_rows: f64) -> f64 {
 /// Returns the bounds by which the batch executor can search an index.
 fn searched_bounds<'b, 'e>(index: &Index, bounds: &'b [Bound<'e>]) -> Vec<&'b Bound<'e>> {
     let mut searched = Vec::new();
-    for key in index.keys.iter().filter(|_| index.member.is_none() && index.kind != IndexKind::Inverted) {
+    for key in &index.keys {
         let own = || bounds.iter().filter(|bound| bound.column == key.column);
         searched.extend(own().filter(|bound| matches!(bound.kind.search(), Search::Points | Search::Range)));
         if !own().any(|bound| bound.kind.search() == Search::Points) {

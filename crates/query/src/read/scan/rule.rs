@@ -80,8 +80,7 @@ fn rewrite(plan: Plan, above: Ancestors, config: &ConfigOptions) -> Result<Plan>
         }
         let mut scan = scan.clone();
         if avoids_index {
-            let by_key = AccessPath::for_key(&scan.table().key, None, &scan.domains);
-            scan.access = by_key.unwrap_or_else(AccessPath::full_scan);
+            scan.access = AccessPath::new(scan.table(), None, &scan.domains);
         }
         if above.compute || filter.is_some() {
             scan.partitions = divide(&scan, config.execution.target_partitions);

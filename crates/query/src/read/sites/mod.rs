@@ -22,8 +22,6 @@ pub(crate) use scan::SiteQueryExec;
 pub(super) use semijoin::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
 pub(super) use union_pushdown::{combine_partials, final_phase, has_volatile_call, limit_row_count, partial_phase};
 
-use super::access::AccessPath;
-use super::predicate;
 use super::rewriting;
 use super::table::{AtollTable, table_of};
 use atoll_model::{Site, SiteEngine, SiteId};
@@ -144,9 +142,9 @@ impl SitePushdown<'_> {
 
     /// Returns true if the scan is a key or index lookup. It reads too few rows to justify planning on another node.
     fn is_key_lookup(&self, scan: &TableScan, table: &AtollTable) -> bool {
+        let access = table.access(&scan.filters);
         let table = &table.table;
         let rows = table.fragments.iter().map(|f| self.cluster.sites().statistics(table, f.id).rows).max().unwrap_or(0);
-        let access = AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows);
         access.unique || (access.equality_columns > 0 && rows <= MAX_LOOKUP_FRAGMENT_ROWS)
     }
 

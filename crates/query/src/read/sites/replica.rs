@@ -1,10 +1,10 @@
 //! The table provider with which a plan from another node scans this node's replicas.
 
-use crate::read::access::{AccessPath, estimate_filtered_rows};
-use crate::read::predicate;
+use crate::read::access::AccessPath;
+use crate::read::predicate::{self, Domains};
 use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
 use async_trait::async_trait;
-use atoll_model::Table;
+use atoll_model::{IndexId, Table};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::exchange::ReplicaView;
 use atoll_ports::query::Source;
@@ -23,6 +23,16 @@ pub(in crate::read) struct ReplicaProvider {
     reader: ScanReader,
     parts: Arc<[ScanPart]>,
     schema: SchemaRef,
+    choice: IndexChoice,
+}
+
+/// The origin of a scan's index.
+#[derive(Clone, Copy)]
+enum IndexChoice {
+    /// The plan of a task names its secondary index, if it has one.
+    Planned(Option<IndexId>),
+    /// A site query leaves that to its site, as SQL does.
+    Open,
 }
 
 impl ReplicaProvider {
@@ -36,24 +46,24 @@ impl ReplicaProvider {
         let replicas: Arc<[Replica]> =
             source.fragments().map(|fragment| Replica { fragment, ..source.replica.clone() }).collect();
         let parts = replicas.iter().map(part).collect();
-        Self::of_parts(ScanReader::Branch(branch.clone(), replicas), parts)
+        Self::of_parts(ScanReader::Branch(branch.clone(), replicas), parts, IndexChoice::Open)
     }
 
     /// Reads views of the fragments of one table. Returns `None` if there are none.
-    pub(in crate::read) fn of_views(views: Vec<Arc<dyn ReplicaView>>) -> Option<Self> {
+    pub(in crate::read) fn of_views(views: Vec<Arc<dyn ReplicaView>>, index: Option<IndexId>) -> Option<Self> {
         let part = |view: &Arc<dyn ReplicaView>| {
             let Replica { site, fragment, table } = view.replica().clone();
             let fragment = FragmentRef { position: table.fragment_position(fragment).unwrap_or(0), table };
             ScanPart { fragment, site, statistics: view.statistics(), advisor: view.scan_advisor() }
         };
         let parts = views.iter().map(part).collect();
-        (!views.is_empty()).then(|| Self::of_parts(ScanReader::Views(views.into()), parts))
+        (!views.is_empty()).then(|| Self::of_parts(ScanReader::Views(views.into()), parts, IndexChoice::Planned(index)))
     }
 
-    fn of_parts(reader: ScanReader, parts: Arc<[ScanPart]>) -> Self {
+    fn of_parts(reader: ScanReader, parts: Arc<[ScanPart]>, choice: IndexChoice) -> Self {
         let fields = parts[0].fragment.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        ReplicaProvider { reader, parts, schema }
+        ReplicaProvider { reader, parts, schema, choice }
     }
 
     pub(super) fn stored_rows(&self) -> u64 {
@@ -66,7 +76,20 @@ impl ReplicaProvider {
 
     /// Returns the estimated number of rows that a scan reads.
     pub(super) fn rows(&self, scan: &TableScan) -> u64 {
-        estimate_filtered_rows(self.table(), scan, self.stored_rows())
+        self.access(&predicate::domains(self.table(), &scan.filters)).estimate_rows(self.stored_rows())
+    }
+
+    fn access(&self, domains: &Domains) -> AccessPath {
+        let table = self.table();
+        match self.choice {
+            IndexChoice::Planned(index) => AccessPath::new(table, index, domains),
+            IndexChoice::Open => {
+                // Each entry of a secondary index costs a lookup of its row.
+                let is_narrow = |path: &AccessPath| path.index.is_none() || path.is_closed();
+                AccessPath::longest_match(table, domains, is_narrow)
+                    .unwrap_or_else(|| AccessPath::new(table, None, domains))
+            }
+        }
     }
 }
 
@@ -100,9 +123,8 @@ impl TableProvider for ReplicaProvider {
         let table = self.table();
         let columns = projection.cloned().unwrap_or_else(|| (0..table.columns.len()).collect());
         let schema = Arc::new(self.schema.project(&columns)?);
-        let rows = self.parts.iter().map(|part| part.statistics.rows).max().unwrap_or(0);
         let domains = predicate::domains(table, filters);
-        let access = AccessPath::choose(table, &domains, rows);
+        let access = self.access(&domains);
         if access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }

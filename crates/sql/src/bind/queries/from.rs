@@ -231,6 +231,7 @@ pub(crate) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Sc
             read,
             identifies_rows: true,
             paths: Vec::new(),
+            part_index: None,
             filter_only: Vec::new(),
             hashed_rows: None,
         },

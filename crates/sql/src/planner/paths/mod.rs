@@ -2,7 +2,7 @@
 //!
 //! `reads` finds what each index can do with the bounds of a scan, and `order` the order that it then delivers.
 //! `candidates` combines these into paths and estimates their costs. `extremes` turns `min` and `max` into ordered
-//! scans. `columns` and `proofs` analyze a whole statement for its scans.
+//! scans. `part` chooses the index for the batch executor. `columns` and `proofs` analyze a whole statement for its scans.
 //!
 //! Invariant: a small table is read through a narrow path if it has one. Its size may be outdated, and a serializable
 //! transaction conflicts with every change to what it has read.
@@ -11,6 +11,7 @@ mod candidates;
 mod columns;
 pub(super) mod extremes;
 mod order;
+mod part;
 mod proofs;
 mod reads;
 
@@ -19,7 +20,7 @@ pub use proofs::{needs_proofs, proofs};
 
 use super::context::{Goal, Planner};
 use super::cost::SMALL_ROWS;
-use crate::algebra::{self, Access, Bound, BoundKind, Estimate, Relation, Scan, Subplan};
+use crate::algebra::{self, Access, Bound, BoundKind, Estimate, Executor, Relation, Scan, Subplan};
 use candidates::{Candidate, Candidates};
 use reads::Reader;
 
@@ -35,7 +36,8 @@ pub(super) fn choose(p: &Planner<'_>, scan: &Scan, goal: &Goal) -> Subplan {
     };
     let estimate = best.estimate(reader.table_rows);
     let paths = std::iter::once(best).chain(fallback).map(|candidate| candidate.path).collect();
-    Subplan::new(Relation::Scan(Box::new(Scan { paths, ..scan.clone() })), estimate)
+    let part_index = if p.executor == Executor::Batch { part::index(p, scan, goal) } else { None };
+    Subplan::new(Relation::Scan(Box::new(Scan { paths, part_index, ..scan.clone() })), estimate)
 }
 
 /// Returns false for a bound that admits every row.

@@ -76,10 +76,10 @@ impl Decoder<'_> {
         views: Vec<Arc<dyn ReplicaView>>,
     ) -> Option<LogicalPlan> {
         Some(match operator {
-            Operator::Scan { name, columns, filters, fetch, .. } => {
+            Operator::Scan { name, index, columns, filters, fetch, .. } => {
                 let scan = TableScan {
                     table_name: table(&name)?,
-                    source: provider_as_source(Arc::new(ReplicaProvider::of_views(views)?)),
+                    source: provider_as_source(Arc::new(ReplicaProvider::of_views(views, index)?)),
                     projection: columns,
                     projected_schema: schema,
                     filters: self.list(filters)?,

@@ -111,6 +111,7 @@ impl<'a> Encoder<'a> {
         Some(Operator::Scan {
             name: scan.table_name.to_vec(),
             views: stored.bound.as_ref()?.fragments.iter().map(token).collect::<Option<_>>()?,
+            index: stored.index,
             columns: scan.projection.clone(),
             filters: scan.filters.len(),
             fetch: scan.fetch,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: no type is recursive, so deserializing uses a bounded stack.
 
+use atoll_model::IndexId;
 use atoll_ports::exchange::ViewToken;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -36,17 +37,50 @@ pub(super) type Directions = Vec<(bool, bool)>;
 /// An operator. A list of expressions is represented by its length, and an optional expression by its presence.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Operator {
-    Scan { name: Qualifier, views: Vec<ViewToken>, columns: Option<Vec<usize>>, filters: usize, fetch: Option<usize> },
-    Stage { stage: usize, rows: u64 },
-    Empty { has_row: bool },
+    Scan {
+        name: Qualifier,
+        views: Vec<ViewToken>,
+        index: Option<IndexId>,
+        columns: Option<Vec<usize>>,
+        filters: usize,
+        fetch: Option<usize>,
+    },
+    Stage {
+        stage: usize,
+        rows: u64,
+    },
+    Empty {
+        has_row: bool,
+    },
     Filter,
-    Projection { exprs: usize },
-    Join { kind: Builtin, keys: usize, filter: bool, nulls_are_equal: bool, null_aware: bool },
-    Aggregate { keys: usize, calls: usize },
-    Window { calls: usize },
-    Sort { order: Directions, fetch: Option<usize> },
-    Limit { skip: bool, fetch: bool },
-    Union { inputs: usize },
+    Projection {
+        exprs: usize,
+    },
+    Join {
+        kind: Builtin,
+        keys: usize,
+        filter: bool,
+        nulls_are_equal: bool,
+        null_aware: bool,
+    },
+    Aggregate {
+        keys: usize,
+        calls: usize,
+    },
+    Window {
+        calls: usize,
+    },
+    Sort {
+        order: Directions,
+        fetch: Option<usize>,
+    },
+    Limit {
+        skip: bool,
+        fetch: bool,
+    },
+    Union {
+        inputs: usize,
+    },
 }
 
 /// A node of an expression. Its operands are represented like the expressions of an [`Operator`].
