@@ -122,8 +122,10 @@ async fn repeat(
                     let program = plan.program(cx, parameters, Target { executors, max_rows });
                     uses_batches = program.uses_batches;
                     backend.watch = Watch::new(plan, &program, parameters, None);
-                    if executors != Executors::Rows {
+                    if uses_batches {
                         backend.set_parts(Box::pin(Parts::prepare(plan, &program, cx, parameters)).await?);
+                    } else if executors != Executors::Rows {
+                        backend.set_parts(Parts::default());
                     }
                     program
                 }

@@ -1,22 +1,19 @@
-//! What the recent runs of a plan suggest for the next one. Runs are judged by their [`effort`], not by a clock, so
-//! the same statements take the same path on a busy machine.
+//! Predicts from the last run of a plan whether the next one is short. Runs are judged by their [`effort`], not by a
+//! clock, so the same statements run on the same threads of a busy machine.
 //!
 //! Invariant: a wrong guess costs only time.
 
 use atoll_model::effort;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A run with fewer steps does not noticeably delay other connections on its thread.
 const SHORT_RUN_STEPS: u64 = effort::MILLISECOND;
-/// The number of runs that go straight to the batch executor after a host has declined a shipped query.
-const LARGE_RUNS: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct History {
     was_short: AtomicBool,
-    remaining_large_runs: AtomicU32,
 }
 
 impl History {
@@ -31,18 +28,6 @@ impl History {
         if is_short != self.is_likely_short() {
             self.was_short.store(is_short, Ordering::Relaxed);
         }
-    }
-
-    pub(super) fn record_large(&self) {
-        self.was_short.store(false, Ordering::Relaxed);
-        self.remaining_large_runs.store(LARGE_RUNS, Ordering::Relaxed);
-    }
-
-    /// Counts a run, and returns false if it is one of those that follow a large one.
-    pub(super) fn begin_run(&self) -> bool {
-        self.remaining_large_runs
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1))
-            .is_err()
     }
 }
 

@@ -5,9 +5,10 @@
 //!
 //! Invariant: the choice changes no result, because both places have the same snapshot.
 
+use super::choices::Choices;
 use super::context::{LocalReads, RunContext};
 use super::environment::StatementEnvironment;
-use super::plan::{Choices, RowPlan};
+use super::plan::RowPlan;
 use super::program::Program;
 use super::scan;
 use crate::schema::Source;

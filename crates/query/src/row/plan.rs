@@ -2,11 +2,11 @@
 //!
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
+use super::choices::{self, Choices};
 use super::history::History;
 use super::literals::LiteralSettings;
 use super::point_plan::{self, GlobalLookup, Point};
 use super::program::Programs;
-use super::reach::{MAX_LOOKUPS, reach, stored_scans};
 use super::rounding;
 use super::rules::RuleCache;
 use super::sources::Sources;
@@ -18,7 +18,7 @@ use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value, effort};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
-use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Reach, Relation, TableAccess};
+use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
 use atoll_sql::functions::index_terms::Metric;
@@ -67,16 +67,6 @@ pub(super) enum WriteTiming {
     AtEnd,
     WhenBufferIsFull,
     AfterEachRow,
-}
-
-/// What the planner has to decide about a statement.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Choices {
-    /// Nothing. The statement reads no table and combines no rows.
-    None,
-    /// The index of one lookup by a unique key, which depends on no estimate.
-    Key,
-    Several,
 }
 
 /// A bound statement, with the physical plans that its runs have needed.
@@ -277,8 +267,10 @@ impl RowPlan {
             _ => call.code.is_none() && call.function.volatility == Volatility::Volatile,
         });
         plan.has_effects |= plan.summary.calls_volatile_routines;
-        plan.may_be_large = plan.point.is_none() && may_be_large(&plan);
-        plan.choices = choices(&plan);
+        let is_bounded = plan.is_point() || choices::is_bounded(&plan.algebra.root, &plan.sources);
+        // The two executors give a row different IDs, so two changes would not recognize it.
+        plan.may_be_large = !is_bounded && !plan.locks_rows && !plan.writes_in_with && plan.allows_batches();
+        plan.choices = Choices::of(&plan.algebra.root, &plan.sources, is_bounded);
         plan.needs_proofs = plan.choices == Choices::Several && planner::needs_proofs(&plan.algebra.root);
         let repeats_upserts = options.allows_repeated_upserts && updates_on_conflict == Some(true);
         if can_write_early(&plan, repeats_upserts) {
@@ -586,35 +578,4 @@ fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
         _ => true,
     };
     !plan.locks_rows && !plan.writes_in_with && plan.algebra.root.operators().into_iter().all(is_independent)
-}
-
-/// Returns true if a statement can read more than a few rows, and may read them in batches.
-fn may_be_large(plan: &RowPlan) -> bool {
-    // Writing the rows that an equality selects costs more than any way of finding them.
-    let is_small = if plan.has_effects || plan.writes() {
-        reach(&plan.algebra.root, &plan.sources, MAX_LOOKUPS) <= Reach::Prefix
-    } else {
-        stored_scans(&plan.algebra.root, &plan.sources).len() <= 1
-            && reach(&plan.algebra.root, &plan.sources, 1) == Reach::Key
-    };
-    // The two executors give a row different IDs, so two changes would not recognize it.
-    !plan.locks_rows && !is_small && !plan.writes_in_with && plan.allows_batches()
-}
-
-fn choices(plan: &RowPlan) -> Choices {
-    let needs_for = |operator: &Relation| match operator {
-        Relation::Unit | Relation::Map(..) | Relation::Project(..) | Relation::Modify(..) => Choices::None,
-        Relation::Values { .. } | Relation::Functions { .. } if plan.sources.scans == 0 => Choices::None,
-        Relation::Scan(_) | Relation::Filter(..) | Relation::Lock(..) => Choices::Key,
-        Relation::Aggregate(..) | Relation::Sort(..) | Relation::Limit(..) => Choices::Key,
-        _ => Choices::Several,
-    };
-    let root = &plan.algebra.root;
-    let is_by_key =
-        || plan.sources.scans <= 1 && plan.sources.are_all_stored() && reach(root, &plan.sources, 1) == Reach::Key;
-    match root.operators().into_iter().map(needs_for).max() {
-        Some(Choices::None) => Choices::None,
-        Some(Choices::Key) if plan.is_point() || is_by_key() => Choices::Key,
-        _ => Choices::Several,
-    }
 }

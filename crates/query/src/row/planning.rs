@@ -2,9 +2,10 @@
 //!
 //! Invariant: planning never waits.
 
+use super::choices::Choices;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
-use super::plan::{Choices, RowPlan};
+use super::plan::RowPlan;
 use super::program::{Generation, Program, Request};
 use super::statistics::PlanStatistics;
 use crate::read::DistributionMode;
@@ -28,12 +29,13 @@ impl RowPlan {
             return Executors::Rows;
         }
         let is_distributed = matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle);
-        // An external database has its own planner and better statistics, and only parts are pushed down to it.
+        // An external database has its own planner and better statistics, and only parts are pushed down to it. It
+        // cannot run a change or a function with effects, so there the rows must come to this node either way.
         let is_external = || self.sources.sites.iter().any(|site| !self.catalog.sites().is_stored_embedded(*site));
+        let is_pushed_down = || !self.writes() && !self.has_effects && is_external();
         let needs_batches = !cx.small_plans
             || cx.partials.is_some()
-            || (self.reads_remote_site(&*cx.cluster) && (is_distributed || is_external()))
-            || !self.history.begin_run();
+            || (self.reads_remote_site(&*cx.cluster) && (is_distributed || is_pushed_down()));
         if needs_batches { Executors::Batches } else { Executors::Cheapest }
     }
 
@@ -56,6 +58,17 @@ impl RowPlan {
     /// Returns the program that replaces one for the row executor whose estimate has proved wrong.
     pub(super) fn substitute(&self, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>) -> Arc<Program> {
         self.find_program(cx, parameters, Target { executors: Executors::Batches, max_rows }, false)
+    }
+
+    /// Records that a run on the row executor of another node has overrun its estimate after this many microseconds.
+    pub(super) fn record_overrun(&self, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>, time: f64) {
+        let target = Target { executors: Executors::Cheapest, max_rows };
+        for is_hosted in [false, true] {
+            let program = self.find_program(cx, parameters, target, is_hosted);
+            if !program.uses_batches {
+                program.suspend(time);
+            }
+        }
     }
 
     /// Returns the program for the node that has all tables of the statement.

@@ -8,11 +8,12 @@ mod operators;
 mod scans;
 
 use super::batch::{self, Parts};
+use super::choices::Choices;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::location::{self, LocalProgram};
 use super::observer::{Observer, Record};
-use super::plan::{Choices, RowPlan};
+use super::plan::RowPlan;
 use super::program::Program;
 use super::recursions;
 use super::shipping::Shipper;

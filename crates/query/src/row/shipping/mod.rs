@@ -17,6 +17,7 @@ use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::location;
 use super::output;
+use super::overrun::TIME_PER_CHECK;
 use super::plan::RowPlan;
 use super::program::Program;
 use super::shipment::Shipment;
@@ -105,7 +106,7 @@ impl<'a> Shipper<'a> {
             Some(((cost / COST_PER_CHECK) as u32).clamp(MIN_CHECKS, MAX_CHECKS))
         };
         let sees_all_writes = |own: &ShippedTable| matches!(cx.nesting.hidden_writes(None, &own.table), Ok(None));
-        let is_ready = shipment.tables.iter().all(sees_all_writes) && shipment.history.begin_run();
+        let is_ready = shipment.tables.iter().all(sees_all_writes) && !shipment.pause.skips_run();
         is_ready.then_some(Shipper { plan, cx, parameters, max_rows, program, shipment, group, max_checks })
     }
 
@@ -134,11 +135,12 @@ impl<'a> Shipper<'a> {
             }
             ShippedOutcome::StaleSnapshot => Shipped::StaleSnapshot,
             ShippedOutcome::Declined | ShippedOutcome::UnknownPlan => {
-                self.shipment.history.record_large();
+                self.shipment.pause.start();
                 // The shipped runs say nothing about the work that now happens on this node.
                 self.plan.history.record_steps(u64::MAX);
-                if matches!(outcome, ShippedOutcome::Declined) {
-                    self.plan.history.record_large();
+                if let Some(checks) = self.max_checks.filter(|_| matches!(outcome, ShippedOutcome::Declined)) {
+                    let time = f64::from(checks) * TIME_PER_CHECK;
+                    self.plan.record_overrun(self.cx, self.parameters, self.max_rows, time);
                 }
                 Shipped::Declined
             }

@@ -12,7 +12,7 @@ use crate::row::environment::StatementEnvironment;
 use crate::row::history::History;
 use crate::row::plan::RowPlan;
 use crate::row::program::Program;
-use crate::row::shipment::Shipment;
+use crate::row::shipment::{Pause, Shipment};
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
 use atoll_ports::group::Blob;
@@ -115,7 +115,7 @@ impl Shipment {
             session_calls,
             repeats_lookups: operators.into_iter().any(repeats_lookups),
             is_sent: AtomicBool::new(false),
-            history: History::default(),
+            pause: Pause::default(),
         })
     }
 }

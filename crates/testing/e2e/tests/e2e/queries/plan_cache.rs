@@ -124,6 +124,26 @@ fn check_switches(client: &mut Client) {
     run(client, "RESET atoll.executor");
 }
 
+#[test]
+fn costs_choose_the_index_of_a_part_and_the_executor_of_a_change() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, EVENTS);
+    run(client, "ANALYZE events");
+    for (status, uses_batches) in [("stuck", false), ("done", true)] {
+        let plan =
+            rows(client, &format!("EXPLAIN DELETE FROM events WHERE status = '{status}' AND size + at < 9")).concat();
+        assert_eq!(plan.contains("Executor: batches"), uses_batches, "{plan}");
+    }
+    run(client, "SET atoll.small_plans = off");
+    for condition in ["at BETWEEN 11 AND 20", "at > 29990"] {
+        let sql = format!("SELECT sum(size) FROM events WHERE status = 'done' AND {condition}");
+        let plan = rows(client, &format!("EXPLAIN {sql}")).concat();
+        assert!(plan.contains("Executor: batches") && plan.contains("using by_time"), "{plan}");
+        assert_eq!(rows_read(client, &sql), 10, "{sql}");
+    }
+}
+
 /// Half of the rows match, so the planner expects an early stop. But they are all at the far end of the index.
 fn check_wrong_estimate(server: &Atoll, client: &mut Client) {
     run(client, "PREPARE oldest AS SELECT id FROM events WHERE size = 0 ORDER BY at DESC LIMIT 1");
