@@ -10,9 +10,9 @@ use super::program::{Generation, Program, Request};
 use super::statistics::PlanStatistics;
 use crate::read::DistributionMode;
 use crate::schema::{Source, is_embedded};
-use atoll_model::effort;
+use atoll_model::{EntryTable, IndexId, Table, effort};
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{self, Estimate};
+use atoll_sql::algebra::{self, Estimate, IndexKind};
 use atoll_sql::planner::{self, Executors, Inputs, Location, Placement, Placements, Switches, Target};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -37,6 +37,14 @@ impl RowPlan {
             || cx.partials.is_some()
             || (self.reads_remote_site(&*cx.cluster) && (is_distributed || is_pushed_down()));
         if needs_batches { Executors::Batches } else { Executors::Cheapest }
+    }
+
+    /// Returns the complete entry table of an index, and the number of the index's keys that a scan needs to use it.
+    pub(super) fn global_keys(&self, table: &Arc<Table>, index: &algebra::Index) -> Option<(EntryTable, usize)> {
+        let id = (index.kind != IndexKind::Rows).then_some(IndexId(index.id));
+        let entries = self.catalog.global_indexes().complete_entry_table(table, id)?;
+        let keys = entries.located_positions().len().saturating_sub(usize::from(index.member.is_some()));
+        table.is_placed_by_values().then_some((entries, keys))
     }
 
     /// Returns the program for an attempt to run the statement on this node.
@@ -175,5 +183,10 @@ impl Placements for Sites<'_> {
             (true, false) => Location::Local,
         };
         Placement { location, fragments: fragments.max(1) }
+    }
+
+    fn global_keys(&self, table: &algebra::Table, index: &algebra::Index) -> Option<usize> {
+        let (Source::Table(table) | Source::Fragment(table, _)) = self.plan.source(table).ok()? else { return None };
+        self.plan.global_keys(table, index).map(|(_, keys)| keys)
     }
 }

@@ -74,6 +74,10 @@ impl Path {
     pub const MAX_MERGED_REQUESTS: usize = 64;
     /// Maximum number of requests that share a round trip.
     pub const MAX_CONCURRENT_REQUESTS: usize = 24;
+    /// Maximum number of values that a scan locates with a global index. More are likely to be on all nodes.
+    pub const MAX_LOCATED_VALUES: usize = 16;
+    /// Maximum number of entries that are read for one of those values.
+    pub const MAX_LOCATED_ROWS: usize = 64;
 
     /// Returns the part of each index that the path reads.
     pub fn reads(&self) -> &[IndexRead] {

@@ -4,7 +4,7 @@ use super::cost;
 use super::estimate::Estimator;
 use super::statistics::Statistics;
 use super::switches::Switches;
-use crate::algebra::{ColumnId, Estimate, Executor, Expr, Plan, SortKey, Table};
+use crate::algebra::{ColumnId, Estimate, Executor, Expr, Index, Plan, SortKey, Table};
 use crate::functions::Environment;
 use crate::types::{Datum, Type};
 
@@ -30,6 +30,9 @@ pub struct Inputs<'a> {
 pub trait Placements {
     /// Returns the placement of a table that the statement scans.
     fn placement(&self, table: &Table) -> Placement;
+
+    /// Returns the number of leading keys of an index whose values a global index can locate, if it has one.
+    fn global_keys(&self, table: &Table, index: &Index) -> Option<usize>;
 }
 
 /// Where the rows of a table are, as seen from the node that runs the plan.
@@ -58,6 +61,10 @@ pub enum Location {
 impl Placements for Placement {
     fn placement(&self, _table: &Table) -> Placement {
         *self
+    }
+
+    fn global_keys(&self, _table: &Table, _index: &Index) -> Option<usize> {
+        None
     }
 }
 

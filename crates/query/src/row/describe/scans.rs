@@ -7,8 +7,8 @@ use crate::row::plan::RowPlan;
 use crate::row::scan;
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
-use atoll_model::{IndexId, Table};
-use atoll_sql::algebra::{self, Access, BoundPath, ColumnId, Expr, IndexKind, Path, Scan};
+use atoll_model::Table;
+use atoll_sql::algebra::{self, Access, BoundPath, ColumnId, Expr, Path, Scan};
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -80,11 +80,8 @@ impl<'a> ScanAccess<'a> {
     /// Returns the name of the complete global index whose values the scan searches for.
     pub fn global_index(&self, plan: &RowPlan, scan: &Scan, table: &Arc<Table>) -> Option<String> {
         let Access::Index(read) = self.path?.access else { return None };
-        let index = &scan.table.indexes[read.index];
-        let id = (index.kind != IndexKind::Rows).then_some(IndexId(index.id));
-        let entries = plan.catalog.global_indexes().complete_entry_table(table, id)?;
-        let has_values = read.equalities + usize::from(index.member.is_some()) >= entries.located_positions().len();
-        (has_values && table.is_placed_by_values()).then(|| entries.name().to_owned())
+        let (entries, keys) = plan.global_keys(table, &scan.table.indexes[read.index])?;
+        (read.equalities >= keys).then(|| entries.name().to_owned())
     }
 }
 

@@ -10,16 +10,11 @@ use atoll_model::{EntryTable, IndexId, Result, Row, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::site::{KeyRange, ScanRequest};
 use atoll_ports::work::try_join_all;
+use atoll_sql::algebra::Path;
 use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
-
-/// Maximum number of values that one scan locates. More are likely to be on all nodes.
-const MAX_VALUES: usize = 16;
-
-/// Maximum number of entries that are read for one value of an index that is not unique.
-const MAX_ENTRIES: usize = 64;
 
 /// The values that a scan searches in global indexes.
 pub(super) struct Locator {
@@ -55,7 +50,7 @@ impl Locator {
             if searches.iter().any(is_known) {
                 continue;
             }
-            if searches.len() >= MAX_VALUES.min(fragments.len() / 2) {
+            if searches.len() >= Path::MAX_LOCATED_VALUES.min(fragments.len() / 2) {
                 return None;
             }
             let entries = txn.global_index(table, *index)?;
@@ -83,13 +78,13 @@ impl Locator {
         } else {
             self.scan(&fragment, values).await?
         };
-        if found.len() > MAX_ENTRIES || self.txn.global_index(&entries.indexed, entries.index).is_none() {
+        if found.len() > Path::MAX_LOCATED_ROWS || self.txn.global_index(&entries.indexed, entries.index).is_none() {
             return Ok(None);
         }
         Ok(found.into_iter().map(|entry| entries.locate(entry).map(|(position, _)| position)).collect())
     }
 
-    /// Reads the entries with some values, up to one more than [`MAX_ENTRIES`].
+    /// Reads the entries with some values, up to one more than [`Path::MAX_LOCATED_ROWS`].
     async fn scan(&self, fragment: &FragmentRef, values: &[Value]) -> Result<Vec<Row>> {
         let columns = &fragment.table.columns;
         let request = ScanRequest {
@@ -97,8 +92,8 @@ impl Locator {
             index: None,
             range: KeyRange::prefix(values.to_vec()),
             reverse: false,
-            limit: Some(MAX_ENTRIES + 1),
-            batch_size: MAX_ENTRIES + 1,
+            limit: Some(Path::MAX_LOCATED_ROWS + 1),
+            batch_size: Path::MAX_LOCATED_ROWS + 1,
         };
         let (_, mut batches) = self.txn.scan(fragment, request)?;
         let mut entries = Vec::new();

@@ -1,8 +1,8 @@
 //! Finds the keys by which an index can be searched, and estimates what reading it then costs.
 
-use crate::algebra::{Bound, BoundKind, Index, IndexKey, IndexKind, IndexRead, Scan, Search};
+use crate::algebra::{Bound, BoundKind, Index, IndexKey, IndexKind, IndexRead, Path, Scan, Search};
 use crate::functions::index_terms::Metric;
-use crate::planner::context::{Placement, Planner};
+use crate::planner::context::{Location, Placement, Planner};
 use crate::planner::cost;
 
 /// The number of ranges up to which a further list is always searched.
@@ -171,11 +171,15 @@ impl<'r> Reader<'r> {
                 && !matches!(bound.kind, BoundKind::StartsWith(_))
                 && !bound.kind.values().iter().any(|value| value.reads(|_| true))
         };
+        let located = if is_placed { None } else { self.located_fragments(index, read, ranges, share) };
+        let ranges = if is_placed { ranges } else { ranges * located.unwrap_or(self.fragments) };
+        // The entries of a global index take a round trip of their own.
+        let locating = located.map_or(0.0, |_| cost::ROUND_TRIP + cost::SHARED_REQUEST);
         Reading {
             read,
             share: share.min(1.0),
-            ranges: if is_placed { ranges } else { ranges * self.fragments },
-            range_cost,
+            ranges,
+            range_cost: range_cost + locating / ranges.max(1.0),
             row_cost,
             is_narrow: read.equalities > 0
                 || is_closed
@@ -184,6 +188,16 @@ impl<'r> Reader<'r> {
             is_certain: used.iter().all(is_certain),
             uses_alternative: false,
         }
+    }
+
+    /// Returns the number of fragments to which a global index narrows a read of this many values, if a run asks one.
+    fn located_fragments(&self, index: &Index, read: IndexRead, values: f64, share: f64) -> Option<f64> {
+        let rows = (share * self.table_rows).max(1.0);
+        let is_short = self.placement.location == Location::Remote
+            && values <= (self.fragments / 2.0).min(Path::MAX_LOCATED_VALUES as f64)
+            && rows <= values * Path::MAX_LOCATED_ROWS as f64;
+        let keys = is_short.then(|| self.p.inputs.placements.global_keys(&self.scan.table, index))??;
+        (read.equalities >= keys).then_some(rows.min(self.fragments))
     }
 
     /// Returns the cost of searching an inverted index in one fragment, apart from that of the matches.
