@@ -11,14 +11,28 @@ use atoll_ports::session::{Notice, Parsed};
 use atoll_sql::syntax::{self, tree::Statement};
 use std::sync::Arc;
 
+/// The length up to which a text is likely to recur as it is, like `BEGIN` or `SELECT 1`.
+const SHORT_TEXT_BYTES: usize = 16;
+/// The length above which a statement without parameters is more likely to carry data than to recur.
+const LONG_TEXT_BYTES: usize = 2 << 10;
+
 /// Parses a query string. Each tree is a [`Syntax`] or a [`Templated`].
 pub(super) fn parse(sql: &str, session: &SessionState, settings: &Settings) -> Result<Vec<Parsed>> {
     let cache = &session.shared.plans;
-    if let Some(statement) = cache.parsed(sql).or_else(|| Templated::parse(sql, cache)) {
+    let is_likely_to_recur = sql.len() <= SHORT_TEXT_BYTES || sql.contains("$1");
+    let known = if is_likely_to_recur {
+        cache.parsed(sql).or_else(|| Templated::parse(sql, cache))
+    } else {
+        Templated::parse(sql, cache).or_else(|| cache.parsed(sql))
+    };
+    if let Some(statement) = known {
         return Ok(vec![statement]);
     }
     let parsed = syntax::parse(sql)?;
-    let is_cacheable = matches!(&parsed[..], [only] if only.notices.is_empty());
+    let may_recur = |statement: &Statement| {
+        is_likely_to_recur || (sql.len() <= LONG_TEXT_BYTES && matches!(statement, Statement::Dml(_)))
+    };
+    let is_cacheable = matches!(&parsed[..], [only] if only.notices.is_empty() && may_recur(&only.statement));
     let text = Arc::<str>::from(sql);
     let mut statements = Vec::with_capacity(parsed.len());
     for syntax::Parsed { statement, span, notices } in parsed {

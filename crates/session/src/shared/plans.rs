@@ -49,16 +49,12 @@ impl PlanKey {
 pub(crate) struct PlanCache {
     /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
     entries: Cache<PlanKey, (Arc<Catalog>, Arc<Prepared>)>,
-    /// Syntax trees of single parameterized statements, which are likely to recur.
+    /// Syntax trees of single statements and templates.
     syntax_trees: Cache<String, Parsed>,
     /// The syntax trees of templates, with the patterns of their statements, by fingerprint.
     patterns: Cache<u64, (Pattern, Parsed)>,
     /// The address of the catalog that the entries belong to.
     catalog: AtomicUsize,
-}
-
-fn is_likely_to_recur(sql: &str) -> bool {
-    sql.len() <= MAX_STATEMENT_BYTES && sql.contains("$1")
 }
 
 impl PlanCache {
@@ -74,12 +70,12 @@ impl PlanCache {
 
     /// Returns the cached syntax tree for a statement text.
     pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
-        is_likely_to_recur(sql).then(|| self.syntax_trees.get(sql))?.as_deref().cloned()
+        (sql.len() <= MAX_STATEMENT_BYTES).then(|| self.syntax_trees.get(sql))?.as_deref().cloned()
     }
 
-    /// Caches the syntax tree of a single statement if it is likely to recur.
+    /// Caches the syntax tree of a single statement, unless it is too long.
     pub(crate) fn insert_parsed(&self, sql: &str, statement: &Parsed) {
-        if is_likely_to_recur(sql) {
+        if sql.len() <= MAX_STATEMENT_BYTES {
             self.syntax_trees.insert(sql.to_owned(), Arc::new(statement.clone()));
         }
     }
