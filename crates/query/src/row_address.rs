@@ -110,7 +110,11 @@ pub(crate) fn key_domains(table: &Table, restrictions: &[(usize, Restriction)]) 
             Restriction::OneOf(addresses) => return listed_keys(table, addresses),
             Restriction::Above(address, _) => first = slot_at(address).unwrap_or(first),
             Restriction::Below(address, _) => last = slot_at(address).unwrap_or(last),
-            Restriction::IsNull | Restriction::IsNotNull | Restriction::StartsWith(_) | Restriction::Terms(..) => {}
+            Restriction::IsNull
+            | Restriction::IsNotNull
+            | Restriction::StartsWith(_)
+            | Restriction::Terms(..)
+            | Restriction::Passes(_) => {}
         }
     }
     key_range(table, first, last).into_iter().collect()

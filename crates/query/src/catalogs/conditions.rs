@@ -3,7 +3,7 @@
 //!
 //! Invariant: every expression keeps its value.
 
-use atoll_sql::algebra::{Conversion, Expr, ExprKind, FunctionCall, Relation};
+use atoll_sql::algebra::{ColumnId, Conversion, Expr, ExprKind, FunctionCall, Relation};
 use atoll_sql::catalog::{TypeId, functions_named};
 use atoll_sql::stack;
 
@@ -20,11 +20,36 @@ pub(crate) fn expose_keys(relation: &mut Relation) {
             _ => {}
         });
         let mut conditions: Vec<Expr> = root.conjuncts().into_iter().filter_map(implied_prefix).collect();
+        conditions.extend(root.conjuncts().into_iter().flat_map(implied_lists));
         if !conditions.is_empty() {
             conditions.push(std::mem::take(root));
             *root = Expr::conjunction(conditions);
         }
     });
+}
+
+/// Returns a list of values for each name or OID that all alternatives of an OR compare with a value. A condition such
+/// as `(nspname, relname) IN (…)` reads several tables, but each list can be tested in the scan of one.
+fn implied_lists(condition: &Expr) -> Vec<Expr> {
+    let ExprKind::Or(alternatives) = &condition.kind else { return Vec::new() };
+    let alternatives: Vec<Vec<&Expr>> = alternatives.iter().map(Expr::conjuncts).collect();
+    let list = |column: ColumnId| {
+        let equality =
+            |conjuncts: &Vec<&Expr>| conjuncts.iter().copied().find(|own| fixed_key(own) == Some(column)).cloned();
+        let equalities = alternatives.iter().map(equality).collect::<Option<_>>()?;
+        Some(Expr::new(ExprKind::Or(equalities), TypeId::BOOL, condition.position))
+    };
+    let first = alternatives.first().filter(|_| alternatives.iter().any(|conjuncts| conjuncts.len() > 1));
+    first.into_iter().flatten().filter_map(|conjunct| list(fixed_key(conjunct)?)).collect()
+}
+
+/// Returns the column of the type `name` or `oid` that a condition equates with a constant or a parameter.
+fn fixed_key(condition: &Expr) -> Option<ColumnId> {
+    let (column, value) = condition.as_equality()?;
+    let is_plain = !value.any(&mut |part| {
+        !matches!(part.kind, ExprKind::Constant(_) | ExprKind::Parameter(_) | ExprKind::Convert(Conversion::Relabel, _))
+    });
+    column.as_column().filter(|_| is_plain && matches!(column.ty.id, TypeId::NAME | TypeId::OID))
 }
 
 /// Returns the LIKE condition that follows from a pattern such as the `^(t.*)$` that psql sends for `\d t*`.

@@ -3,30 +3,38 @@
 //! Invariant: the rows that are generated for the [`Scope`] of a value include all that have this value in the key
 //! column. The scope can have further objects, so the caller still tests its conditions.
 
-use super::scope::{Objects, Scope};
+use super::scope::{NameFilter, Objects, Scope};
 use crate::system::addresses::Address;
 use crate::system::definitions::SCHEMAS;
 use crate::system::members::{self, TableEntry};
-use Key::{Dependency, Object, OptionalObject, Parent, Referenced, Relation, Schema, SpecificName, Type};
+use Key::{Dependency, Object, OptionalObject, Parent, Referenced, Relation, Routine, Schema, SpecificName, Type};
 use atoll_model::{Catalog, DatabaseId, RelationId, Securable, Table, Tag, TypeRef};
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::eval::Restriction;
+use atoll_sql::functions::Environment;
 use atoll_sql::types::Datum;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The length from which a name that is derived from another one may have been truncated.
 const MIN_TRUNCATED_BYTES: usize = 57;
 
 /// The number of names that can be compared with a prefix in the time that one object is visited.
 const NAMES_PER_VISIT: usize = 64;
+/// The same for any other test.
+const TESTS_PER_VISIT: usize = 8;
+/// The number of objects from which a filter that admits most of them is not used.
+const MIN_UNFILTERED_OBJECTS: usize = 256;
 
 /// How the OID or the name in a column relates to the object that has the row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Key {
     /// It belongs to the object or to one of its parts.
     Object,
-    /// Like [`Key::Object`], for the name of a relation. It is also found by a prefix.
+    /// Like [`Key::Object`], for the name of a relation. It is also found by a [`NameFilter`].
     Relation,
+    /// Like [`Key::Relation`], for the name of a routine.
+    Routine,
     /// Like [`Key::Object`], but any row can have the OID 0.
     OptionalObject,
     /// Like [`Key::Object`], but the name can also be a routine's `specific_name`.
@@ -49,7 +57,7 @@ const OF_TABLE: Keys = &[("table_name", Relation), ("table_schema", Schema)];
 const OF_OWN_CONSTRAINT: Keys =
     &[("table_name", Relation), ("constraint_name", Object), ("table_schema", Schema), ("constraint_schema", Schema)];
 const OF_USED_TABLE: Keys = &[("constraint_name", Object), ("table_name", Referenced), ("constraint_schema", Schema)];
-const OF_ROUTINE: Keys = &[("specific_name", SpecificName), ("routine_name", Object), ("routine_schema", Schema)];
+const OF_ROUTINE: Keys = &[("specific_name", SpecificName), ("routine_name", Routine), ("routine_schema", Schema)];
 const OF_VIEW: Keys = &[("view_name", Object)];
 
 /// The keys of the tables in `pg_catalog` and `information_schema`. Each table lists the most selective one first.
@@ -66,24 +74,24 @@ pub(super) const KEYS: &[(&str, Keys)] = &[
     ("pg_description", &[("objoid", Object)]),
     ("pg_enum", &[("enumtypid", Object)]),
     ("pg_index", &[("indexrelid", Object), ("indrelid", Object)]),
-    ("pg_indexes", &[("indexname", Object), ("tablename", Relation), ("schemaname", Schema)]),
+    ("pg_indexes", &[("indexname", Relation), ("tablename", Relation), ("schemaname", Schema)]),
     ("pg_inherits", &[("inhrelid", Object), ("inhparent", Parent)]),
-    ("pg_matviews", &[("matviewname", Object), ("schemaname", Schema)]),
+    ("pg_matviews", &[("matviewname", Relation), ("schemaname", Schema)]),
     ("pg_namespace", &[("oid", Schema), ("nspname", Schema)]),
     ("pg_partitioned_table", &[("partrelid", Object)]),
     ("pg_policies", &[("tablename", Relation), ("schemaname", Schema)]),
     ("pg_policy", &[("oid", Object), ("polrelid", Object)]),
-    ("pg_proc", &[("oid", Object), ("proname", Object), ("pronamespace", Schema)]),
+    ("pg_proc", &[("oid", Object), ("proname", Routine), ("pronamespace", Schema)]),
     ("pg_range", &[("rngtypid", Object)]),
     ("pg_rewrite", &[("oid", Object), ("ev_class", Object)]),
     ("pg_sequence", &[("seqrelid", Object)]),
-    ("pg_sequences", &[("sequencename", Object), ("schemaname", Schema)]),
+    ("pg_sequences", &[("sequencename", Relation), ("schemaname", Schema)]),
     ("pg_statistic", &[("starelid", Object)]),
     ("pg_stats", &[("tablename", Relation), ("schemaname", Schema)]),
     ("pg_tables", &[("tablename", Relation), ("schemaname", Schema)]),
     ("pg_trigger", &[("oid", Object), ("tgrelid", Object), ("tgname", Object)]),
     ("pg_type", &[("oid", Type), ("typrelid", OptionalObject), ("typname", Object), ("typnamespace", Schema)]),
-    ("pg_views", &[("viewname", Object), ("schemaname", Schema)]),
+    ("pg_views", &[("viewname", Relation), ("schemaname", Schema)]),
     ("attributes", &[("udt_name", Object), ("udt_schema", Schema)]),
     ("check_constraints", &[("constraint_name", Object), ("constraint_schema", Schema)]),
     ("column_domain_usage", OF_TABLE),
@@ -104,7 +112,7 @@ pub(super) const KEYS: &[(&str, Keys)] = &[
     ("role_table_grants", OF_TABLE),
     ("routine_privileges", OF_ROUTINE),
     ("routines", OF_ROUTINE),
-    ("sequences", &[("sequence_name", Object), ("sequence_schema", Schema)]),
+    ("sequences", &[("sequence_name", Relation), ("sequence_schema", Schema)]),
     ("table_constraints", OF_OWN_CONSTRAINT),
     ("table_privileges", OF_TABLE),
     ("tables", OF_TABLE),
@@ -120,6 +128,9 @@ pub(super) const KEYS: &[(&str, Keys)] = &[
 /// Restrictions by column, all of which a row must satisfy.
 pub(super) type Restrictions = [(usize, Restriction)];
 
+/// Returns the environment in which names are tested.
+pub(super) type EnvironmentSource<'a> = &'a dyn Fn() -> Arc<dyn Environment + Send>;
+
 /// Returns a scope with all rows that satisfy the restrictions and, if there are any, one of the alternatives.
 pub(super) fn scope(
     catalog: &Catalog,
@@ -127,10 +138,11 @@ pub(super) fn scope(
     keys: &[(usize, Key)],
     restrictions: &Restrictions,
     alternatives: &[Vec<(usize, Restriction)>],
+    environment: EnvironmentSource<'_>,
 ) -> Scope {
     let find = |branches: &[&Restrictions]| {
         let mut finder = Finder { catalog, objects: Objects::default(), visited: 0 };
-        branches.iter().try_for_each(|branch| finder.add_best_key(keys, branch)).map(|()| finder)
+        branches.iter().try_for_each(|branch| finder.add_best_key(keys, branch, environment)).map(|()| finder)
     };
     let alternatives: Vec<&Restrictions> = alternatives.iter().map(Vec::as_slice).collect();
     let found = find(&[restrictions]).or_else(|| if alternatives.is_empty() { None } else { find(&alternatives) });
@@ -156,14 +168,18 @@ fn restricted_keys<'r>(keys: &[(usize, Key)], restrictions: &'r Restrictions) ->
     found
 }
 
-/// Returns a text with which the name of each row's relation must start.
-fn restricted_prefix<'r>(keys: &[(usize, Key)], restrictions: &'r Restrictions) -> Option<&'r str> {
-    restrictions.iter().find_map(|(column, restriction)| match restriction {
-        Restriction::StartsWith(prefix) if !prefix.is_empty() && keys.contains(&(*column, Relation)) => {
-            Some(prefix.as_str())
+/// Returns the filter that the restrictions put on a column, if they have one.
+fn name_filter(column: usize, restrictions: &Restrictions, environment: EnvironmentSource<'_>) -> Option<NameFilter> {
+    let mut prefix = String::new();
+    let mut tests = Vec::new();
+    for (_, restriction) in restrictions.iter().filter(|(own, _)| *own == column) {
+        match restriction {
+            Restriction::StartsWith(own) if own.len() > prefix.len() => prefix.clone_from(own),
+            Restriction::Passes(test) => tests.push(test.clone()),
+            _ => {}
         }
-        _ => None,
-    })
+    }
+    (!prefix.is_empty() || !tests.is_empty()).then(|| NameFilter { prefix, tests, environment: environment() })
 }
 
 fn schema_oids(catalog: &Catalog, database: DatabaseId, values: &[Datum]) -> Option<BTreeSet<u32>> {
@@ -194,30 +210,36 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    fn add_best_key(&mut self, keys: &[(usize, Key)], restrictions: &Restrictions) -> Option<()> {
+    fn add_best_key(
+        &mut self,
+        keys: &[(usize, Key)],
+        restrictions: &Restrictions,
+        environment: EnvironmentSource<'_>,
+    ) -> Option<()> {
         let mut usable = restricted_keys(keys, restrictions).into_iter().filter(|(key, _)| *key != Schema);
         let found = usable.find_map(|(key, values)| values.iter().try_for_each(|value| self.add_value(key, value)));
-        found.or_else(|| restricted_prefix(keys, restrictions).map(|prefix| self.add_prefix(prefix)))
+        let mut names = keys.iter().filter(|(_, key)| matches!(key, Relation | Routine));
+        found.or_else(|| {
+            names.find_map(|(column, key)| self.add_filtered(*key, name_filter(*column, restrictions, environment)?))
+        })
     }
 
-    /// Adds the objects that may have a relation whose name starts with a prefix.
-    fn add_prefix(&mut self, prefix: &str) {
+    /// Adds the objects that may have a relation or a routine whose name passes a filter.
+    fn add_filtered(&mut self, key: Key, filter: NameFilter) -> Option<()> {
         let catalog = self.catalog;
-        let mut oids = Vec::new();
-        for table in catalog.tables().values() {
-            // The names of a partition's indexes are derived when they are listed.
-            let is_partitioned = TableEntry::of(catalog, table).is_partitioned();
-            let has_index = table.index_names().any(|name| name.starts_with(prefix));
-            if is_partitioned || has_index || table.name.starts_with(prefix) {
-                oids.extend(with_partitions(catalog, table.id));
-            }
+        let (oids, names) = if key == Routine {
+            let routines = catalog.routines().values().filter(|own| filter.admits(&own.name));
+            (routines.map(|own| own.id.0).collect(), catalog.routines().len())
+        } else {
+            (relations_passing(catalog, &filter), catalog.names().len())
+        };
+        if key == Relation && oids.len() > MIN_UNFILTERED_OBJECTS.max(catalog.tables().len() / 2) {
+            return None;
         }
-        oids.extend(catalog.views().values().filter(|own| own.name.starts_with(prefix)).map(|own| own.id.0));
-        oids.extend(catalog.sequences().values().filter(|own| own.name.starts_with(prefix)).map(|own| own.id.0));
-        oids.extend(catalog.types().values().filter(|own| own.name.starts_with(prefix)).map(|own| own.id.0));
-        self.visited += oids.len() + catalog.names().len() / NAMES_PER_VISIT;
+        self.visited += oids.len() + names / if filter.prefix.is_empty() { TESTS_PER_VISIT } else { NAMES_PER_VISIT };
         self.objects.oids.extend(oids);
-        self.objects.prefixes.push(prefix.to_owned());
+        self.objects.filters.push(filter);
+        Some(())
     }
 
     fn add_value(&mut self, key: Key, value: &Datum) -> Option<()> {
@@ -234,7 +256,7 @@ impl Finder<'_> {
             roots.insert(root);
         }
         match key {
-            Object | Relation | OptionalObject | Schema => {}
+            Object | Relation | Routine | OptionalObject | Schema => {}
             SpecificName => {
                 let (_, suffix) = value.get::<&str>().ok()?.rsplit_once('_').unwrap_or_default();
                 self.objects.oids.extend(suffix.parse::<u32>().ok());
@@ -354,6 +376,22 @@ impl Finder<'_> {
         }
         Some(())
     }
+}
+
+/// Returns the OIDs of the objects that may have a relation whose name passes a filter.
+fn relations_passing(catalog: &Catalog, filter: &NameFilter) -> Vec<u32> {
+    let mut oids = Vec::new();
+    for table in catalog.tables().values() {
+        // The names of a partition's indexes are derived when they are listed.
+        let is_partitioned = TableEntry::of(catalog, table).is_partitioned();
+        if is_partitioned || filter.admits(&table.name) || table.index_names().any(|name| filter.admits(name)) {
+            oids.extend(with_partitions(catalog, table.id));
+        }
+    }
+    oids.extend(catalog.views().values().filter(|own| filter.admits(&own.name)).map(|own| own.id.0));
+    oids.extend(catalog.sequences().values().filter(|own| filter.admits(&own.name)).map(|own| own.id.0));
+    oids.extend(catalog.types().values().filter(|own| filter.admits(&own.name)).map(|own| own.id.0));
+    oids
 }
 
 /// Returns the OID of an object, and those of its partitions.

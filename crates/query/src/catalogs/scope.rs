@@ -3,7 +3,12 @@
 //! Invariant: a scope that has a partition also has its table. Objects are listed in the same order in every scope.
 
 use atoll_model::{PersistentMap, RelationId};
+use atoll_sql::algebra::Expr;
+use atoll_sql::eval;
+use atoll_sql::functions::Environment;
+use atoll_sql::types::Datum;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A set of objects. The default has all of them.
 #[derive(Default)]
@@ -22,8 +27,28 @@ pub(super) struct Objects {
     pub oids: BTreeSet<u32>,
     /// The names that were looked up. They select built-in objects and indexes.
     pub names: BTreeSet<String>,
-    /// The same for the starts of names.
-    pub prefixes: Vec<String>,
+    /// The same for the names that pass a filter.
+    pub filters: Vec<NameFilter>,
+}
+
+/// The conditions on a name other than equalities.
+pub(super) struct NameFilter {
+    /// The text with which the name starts. It is far quicker to check than a test.
+    pub prefix: String,
+    /// See [`Restriction::Passes`](eval::Restriction::Passes).
+    pub tests: Vec<Arc<Expr>>,
+    pub environment: Arc<dyn Environment + Send>,
+}
+
+impl NameFilter {
+    /// Returns false if no row with this name satisfies the conditions. An error is left to the conditions.
+    pub fn admits(&self, name: &str) -> bool {
+        let passes = |test: &Arc<Expr>| {
+            let result = eval::evaluate_constant(test, &[Datum::from(name)], &*self.environment);
+            !matches!(result, Ok(Datum::Bool(false) | Datum::Null))
+        };
+        name.starts_with(&self.prefix) && self.tests.iter().all(passes)
+    }
 }
 
 impl Scope {
@@ -40,7 +65,7 @@ impl Scope {
         self.objects.as_ref().is_none_or(|objects| {
             objects.oids.contains(&oid)
                 || objects.names.contains(name)
-                || objects.prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()))
+                || objects.filters.iter().any(|filter| filter.admits(name))
         })
     }
 

@@ -21,6 +21,7 @@ use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, functions, type_named};
 use atoll_sql::eval::ScanRequest;
+use atoll_sql::functions::Environment;
 use atoll_sql::types::{Array, Datum, Settings, Type};
 use futures::future::BoxFuture;
 use std::borrow::Cow;
@@ -270,8 +271,15 @@ impl SystemTable {
 
     /// Returns the objects that can have the rows of a request, and the cost of generating their rows in the unit of
     /// [`SystemTable::estimated_rows`]. Returns `None` if the request restricts no key.
-    pub fn scope(&self, catalog: &Catalog, database: DatabaseId, request: &ScanRequest<'_>) -> Option<(Scope, usize)> {
-        let scope = keys::scope(catalog, database, &self.keys, &request.restrictions, &request.alternatives);
+    pub fn scope(
+        &self,
+        catalog: &Catalog,
+        database: DatabaseId,
+        request: &ScanRequest<'_>,
+        environment: &dyn Fn() -> Arc<dyn Environment + Send>,
+    ) -> Option<(Scope, usize)> {
+        let scope =
+            keys::scope(catalog, database, &self.keys, &request.restrictions, &request.alternatives, environment);
         let start = if matches!(self.rows, RowGenerator::Columns(_)) { LOOKUP_ROWS } else { WAITING_LOOKUP_ROWS };
         let cost = match (&scope.objects, &scope.schemas) {
             (Some(_), _) => start + scope.visited,

@@ -4,12 +4,14 @@
 //! lookups by key before that cost about as much at most.
 
 use super::context::RunContext;
+use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use crate::catalogs::{self, Scope, SystemRows, SystemTable};
 use crate::{broker, datums};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, effort};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
+use atoll_sql::functions::Environment;
 use atoll_sql::types::Datum;
 use futures::future::{BoxFuture, Shared};
 use futures::stream::{self, BoxStream};
@@ -49,7 +51,9 @@ impl SystemTables {
         let may_look_up = scans.all_rows.is_none()
             && !request.identifies_rows
             && scans.lookup_cost < table.estimated_rows(&plan.catalog);
-        let rows = match may_look_up.then(|| table.scope(&plan.catalog, plan.identity.database, &request)).flatten() {
+        let environment = || -> Arc<dyn Environment + Send> { Arc::new(StatementEnvironment::new(plan, cx)) };
+        let scope = || table.scope(&plan.catalog, plan.identity.database, &request, &environment);
+        let rows = match may_look_up.then(scope).flatten() {
             Some((scope, cost)) => {
                 scans.lookup_cost += cost;
                 effort::add_steps(if table.is_local() { cost as u64 * STEPS_PER_ROW } else { effort::MILLISECOND });

@@ -1,7 +1,7 @@
 //! The evaluator's access to stored rows, sequences and the session. These are the calls that may have to wait.
 
 use crate::algebra::{
-    ColumnId, LockStrength, LockWait, Modify, Order, Path, Relation, Search, Searching, Table, UniqueKey,
+    ColumnId, Expr, LockStrength, LockWait, Modify, Order, Path, Relation, Search, Searching, Table, UniqueKey,
 };
 use crate::catalog::Function;
 use crate::types::Datum;
@@ -39,12 +39,15 @@ pub enum Restriction {
     StartsWith(String),
     /// The key at this position of an inverted index has the terms.
     Terms(usize, crate::functions::terms::Terms),
+    /// The condition holds or fails with an error, if its only parameter is the value of the column. It does not wait.
+    Passes(Arc<Expr>),
 }
 
 impl Searching for (usize, Restriction) {
     fn search(&self) -> Option<(usize, Search)> {
         let search = match &self.1 {
             Restriction::StartsWith(prefix) if prefix.is_empty() => return None,
+            Restriction::Passes(_) => return None,
             Restriction::OneOf(_) | Restriction::IsNull => Search::Points,
             Restriction::Above(..) | Restriction::Below(..) | Restriction::StartsWith(_) => Search::Range,
             Restriction::IsNotNull => Search::NotNull,

@@ -17,6 +17,7 @@ mod expression;
 mod fold;
 mod frame;
 mod frame_aggregate;
+mod generated;
 mod identities;
 mod join;
 mod jsonb_kernel;

@@ -8,7 +8,7 @@ use super::cursor::{Cursor, Operator};
 use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::Hints;
-use super::{nearest, rescan, scalar, subquery};
+use super::{generated, nearest, rescan, scalar, subquery};
 use crate::algebra::{self, Bound, BoundKind, BoundPath, ColumnId, Expr, Order, Relation, Sample, Scan};
 use crate::functions::{Environment, bound_of_type, index_terms};
 use crate::types::Datum;
@@ -53,7 +53,10 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
     let requests = Requests { key, scan, path, order, expected_rows };
-    let request = requests.request(m, restrictions);
+    let mut request = requests.request(m, restrictions);
+    if number == 1 && generated::applies(scan, &request) {
+        Box::pin(generated::narrow(m, scan, &hints.conditions, &mut request)).await?;
+    }
     if let Some(nearness) = nearness
         && let Some(cursor) = Box::pin(nearest::open(m, scan, nearness, request.clone(), hints.expected_rows)).await?
     {

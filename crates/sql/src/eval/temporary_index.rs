@@ -130,7 +130,11 @@ impl Check {
             Restriction::Above(value, false) => Check::Compared(value.clone(), Ordering::is_gt),
             Restriction::Below(value, true) => Check::Compared(value.clone(), Ordering::is_le),
             Restriction::Below(value, false) => Check::Compared(value.clone(), Ordering::is_lt),
-            Restriction::IsNull | Restriction::IsNotNull | Restriction::StartsWith(_) | Restriction::Terms(..) => {
+            Restriction::IsNull
+            | Restriction::IsNotNull
+            | Restriction::StartsWith(_)
+            | Restriction::Terms(..)
+            | Restriction::Passes(_) => {
                 return None;
             }
         })

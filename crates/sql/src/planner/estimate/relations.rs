@@ -91,6 +91,7 @@ impl Estimator<'_> {
         match (call.function.implementation, arguments.first()) {
             _ if !call.function.returns_set => 1.0,
             ("array_unnest", Some(array)) => self.array_length(array),
+            (name, Some(array)) if name.starts_with("generate_subscripts") => self.array_length(array),
             (name, _) if name.starts_with("generate_series") => {
                 self.apply(Formula::Series, &arguments, 1.0).unwrap_or(ASSUMED_FUNCTION_ROWS)
             }

@@ -37,13 +37,21 @@ pub(super) fn column_of(operand: &Expr) -> Option<ColumnId> {
 }
 
 /// Returns true if a relation has only tables, and operators through which a condition can reach them.
+///
+/// It may expand the values of their rows with built-in functions. Any other function could cost as much in each
+/// lookup as it does for the whole relation.
 pub(super) fn passes_conditions(relation: &Relation) -> bool {
-    use Relation::{Aggregate, Filter, Map, Project, Scan};
+    use Relation::{Aggregate, Filter, Functions, Join, Map, Project, Scan};
     let mut passes = true;
+    let mut has_table = false;
     relation.walk(&mut |own| {
-        passes &= matches!(own, Scan(_) | Filter(..) | Map(..) | Project(..) | Relation::Join(_) | Aggregate(..))
+        passes &= match own {
+            Functions { calls, .. } => calls.iter().all(|call| !call.expr.may_wait() && call.expr.reads(|_| true)),
+            _ => matches!(own, Scan(_) | Filter(..) | Map(..) | Project(..) | Join(_) | Aggregate(..)),
+        };
+        has_table |= matches!(own, Scan(_));
     });
-    passes
+    passes && has_table
 }
 
 /// What a graph is built for, which decides what it merges.

@@ -65,7 +65,8 @@ fn check_key(client: &mut Client, relation: &str, key: &str) {
     let query = format!("SELECT {key}, {} FROM {relation}", rows(client, &columns).join(", "));
     let mut values = Vec::new();
     let mut expected: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for row in rows(client, &format!("{query} WHERE {key} IS NOT NULL")) {
+    // OFFSET keeps the condition away from the scan, which would test the names with it.
+    for row in rows(client, &format!("SELECT * FROM ({query} OFFSET 0) t (first) WHERE first IS NOT NULL")) {
         let value = row.split(',').next().unwrap_or_default().to_owned();
         if !expected.contains_key(&value) {
             values.push(value.clone());
@@ -81,7 +82,8 @@ fn check_key(client: &mut Client, relation: &str, key: &str) {
         assert_eq!(sorted(found), sorted(expected[value].clone()), "{relation}.{key} = {value}");
     }
     run(client, "DEALLOCATE lookup");
-    if matches!(key, "relname" | "table_name" | "tablename") {
+    let relations = ["relname", "table_name", "tablename", "indexname", "viewname", "matviewname", "sequencename"];
+    if relations.contains(&key) || matches!(key, "sequence_name" | "proname" | "routine_name") {
         check_prefixes(client, &query, key, &expected);
     }
     if let [first, .., last] = values.as_slice() {
@@ -94,13 +96,19 @@ fn check_key(client: &mut Client, relation: &str, key: &str) {
 /// Searches for the first letters of each name, given the rows of each.
 fn check_prefixes(client: &mut Client, query: &str, key: &str, by_name: &BTreeMap<String, Vec<String>>) {
     let prefixes: BTreeSet<String> = by_name.keys().map(|name| name.chars().take(3).collect()).collect();
+    let step = prefixes.len().div_ceil(VALUES_PER_END).max(1);
     run(client, &format!("PREPARE search AS {query} WHERE {key} LIKE $1"));
-    for prefix in prefixes {
+    for prefix in prefixes.into_iter().step_by(step) {
         let found = rows(client, &format!("EXECUTE search('{}%')", prefix.replace('_', "\\_")));
         let expected = by_name.iter().filter(|(name, _)| name.starts_with(&prefix)).flat_map(|(_, rows)| rows.clone());
         assert_eq!(sorted(found), sorted(expected.collect()), "{query}: {prefix}");
     }
     run(client, "DEALLOCATE search");
+    for suffix in ["e", "key"] {
+        let found = rows(client, &format!("{query} WHERE upper({key}) LIKE upper('%{suffix}')"));
+        let matching = by_name.iter().filter(|(name, _)| name.to_lowercase().ends_with(suffix));
+        assert_eq!(sorted(found), sorted(matching.flat_map(|(_, rows)| rows.clone()).collect()), "{query}: {suffix}");
+    }
 }
 
 fn sorted(mut rows: Vec<String>) -> Vec<String> {
@@ -133,7 +141,7 @@ fn every_key_finds_the_rows_that_a_full_scan_finds() {
 }
 
 /// What psql, drivers and ORMs ask about the table `t7`, each with the number of rows that it returns.
-const INTROSPECTION: [(&str, usize); 20] = [
+const INTROSPECTION: [(&str, usize); 28] = [
     ("SELECT attname FROM pg_attribute WHERE attrelid = 't7'::regclass AND attnum > 0", 3),
     ("SELECT attname FROM pg_attribute WHERE attrelid::regclass = 't7'::regclass", 3),
     ("SELECT attname FROM pg_attribute a JOIN pg_class c ON c.oid = attrelid WHERE relname::text = 't7'", 3),
@@ -196,6 +204,25 @@ const INTROSPECTION: [(&str, usize); 20] = [
         1,
     ),
     ("SELECT indexdef FROM pg_indexes WHERE tablename = 't7'", 2),
+    ("SELECT indexdef FROM pg_indexes WHERE indexname LIKE '%t7\\_pkey'", 1),
+    ("SELECT column_name FROM information_schema.columns WHERE lower(table_name) = 't7'", 3),
+    ("SELECT oid FROM pg_class WHERE relname ILIKE 'T7' OR relname ~ '^t8_pkey$'", 2),
+    ("SELECT oid FROM pg_class WHERE relname >= 't7_' AND relname < 't7z'", 3),
+    (
+        "SELECT oid FROM pg_class WHERE relname ~ '^t7$' AND CASE WHEN relname ~ '^t' THEN true ELSE relname::text::int > 0 END",
+        1,
+    ),
+    ("SELECT conname FROM pg_constraint WHERE conrelid = 't7'::regclass OR confrelid = 't7'::regclass", 4),
+    (
+        "SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+         WHERE (nspname, relname) IN (('public', 't7'), ('app', 't8'))",
+        1,
+    ),
+    (
+        "SELECT i.key FROM (SELECT * FROM pg_index, unnest(indkey) key) i LEFT JOIN pg_class c ON c.oid = i.indrelid
+         WHERE c.relname = 't7'",
+        2,
+    ),
 ];
 
 fn create_tables(client: &mut Client, numbers: std::ops::Range<usize>) {
