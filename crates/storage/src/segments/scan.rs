@@ -20,6 +20,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// The number of rows of a plain scan that cost as much as a row that is found through an index.
+const ROWS_PER_INDEX_ENTRY: u64 = 8;
+
 enum Step {
     /// A span that is read from rows, and whether a build would avoid that.
     Rows {
@@ -57,6 +60,8 @@ pub struct MergedScan {
     view: View,
     columns: Vec<usize>,
     batch_size: usize,
+    /// True if the scan reads a whole range of a secondary index.
+    reads_index_range: bool,
     /// Absent if the scan has neither filters nor blocks.
     reader: Option<BlockReader>,
     steps: VecDeque<Step>,
@@ -86,6 +91,7 @@ impl MergedScan {
             },
             columns: plan.columns.clone(),
             batch_size: plan.batch_size.clamp(1, 1 << 20),
+            reads_index_range: plan.index != 0 && plan.limit.is_none(),
             reader: reader.transpose()?,
             steps: VecDeque::new(),
             rows: None,
@@ -226,8 +232,16 @@ impl Drop for MergedScan {
         let Directory { counters, scheduler, options, .. } = &*self.directory;
         counters.rows_from_segments.fetch_add(self.counts.from_segments, Ordering::Relaxed);
         counters.rows_from_store.fetch_add(self.counts.from_store, Ordering::Relaxed);
-        if self.counts.needing_build >= options.min_rows as u64 {
+        let min_rows = options.min_rows as u64;
+        if self.counts.needing_build >= min_rows {
             scheduler.add(&self.replica, self.counts.needing_build, 0);
+        }
+        // A query keeps using an unselective index until there are segments, as on a group's new leader.
+        if self.reads_index_range
+            && self.counts.from_store >= min_rows
+            && self.directory.covered_rows(self.replica.key()) == 0
+        {
+            scheduler.add(&self.replica, self.counts.from_store * ROWS_PER_INDEX_ENTRY, 0);
         }
     }
 }

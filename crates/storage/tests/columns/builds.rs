@@ -1,8 +1,9 @@
 //! Tests when segments are built and dropped, and scans that run concurrently with commits.
 
 use crate::{Fixture, TestResult, automatic, file_count, full_scan, manual, rows_of, wait_until};
-use atoll_model::{ColumnId, Domain, ErrorKind, SqlType, Value};
+use atoll_model::{ColumnId, Domain, ErrorKind, Index, IndexId, SqlType, Table, Value};
 use atoll_storage::columns::Filter;
+use atoll_storage::rows::ScanPlan;
 use atoll_storage::{Isolation, StoreOptions};
 use std::sync::Arc;
 
@@ -15,6 +16,19 @@ async fn loads_and_scans_cause_builds() -> TestResult {
     wait_until(|| Ok(fixture.segments.covered_rows(&fixture.space, 1) == 130))?;
     fixture.commit(130..200, Some(2)).await?;
     wait_until(|| Ok(fixture.check()? == 0))
+}
+
+#[tokio::test]
+async fn long_scan_of_an_index_causes_a_build() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let mut fixture = Fixture::open(dir.path(), automatic())?;
+    let indexes = vec![Index::new(IndexId(1), "t_n_idx", vec![ColumnId(2)])];
+    fixture.define(Table { indexes, next_index: 2, ..crate::table() })?;
+    fixture.commit(0..130, Some(1)).await?;
+    let txn = fixture.begin(Isolation::ReadCommitted);
+    let plan = ScanPlan { index: 1, ..full_scan(&[0, 1, 2]) };
+    assert_eq!(rows_of(fixture.scan(&txn, &plan, vec![])?)?.len(), 130);
+    wait_until(|| Ok(fixture.segments.covered_rows(&fixture.space, 1) == 130))
 }
 
 #[tokio::test]
