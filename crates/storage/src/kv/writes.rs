@@ -96,6 +96,8 @@ pub(crate) struct WriteSet {
     /// See [`Txn::mark_periodic`](super::Txn::mark_periodic).
     pub(crate) is_periodic: bool,
     pub(crate) load_priority: Priority,
+    /// Replaces `bulk_keys` if it is higher. See [`Txn::begin_index_build`](super::Txn::begin_index_build).
+    pub(crate) min_bulk_keys: usize,
     /// The thread that is spilling the bulk-load buffers. Its result may be discarded at any time.
     spilling: Option<JoinHandle<io::Result<Vec<BulkLoadBuffer>>>>,
     /// The SSTables of a load that has asked to commit. Declared last, so that it is the last owner of the buffers.
@@ -223,7 +225,7 @@ impl WriteSet {
         };
         // Count only what was written since the last savepoint. Otherwise each savepoint would start another small
         // layer in the bulk-load buffer.
-        let is_large = self.parts[part_index].new_keys >= limits.bulk_keys
+        let is_large = self.parts[part_index].new_keys >= limits.bulk_keys.max(self.min_bulk_keys)
             || self.bytes_without_bulk_loads()
                 > self.savepoints.last().map_or(0, |savepoint| savepoint.bytes) + memory / 8;
         let part = &mut self.parts[part_index];

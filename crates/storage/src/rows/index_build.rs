@@ -38,7 +38,8 @@ pub(super) struct IndexBuild<'a> {
 
 impl IndexBuild<'_> {
     pub(super) async fn run(&self) -> Result<()> {
-        let WriteContext { txn, space, .. } = self.context;
+        let WriteContext { txn, space, fragment, .. } = self.context;
+        txn.begin_index_build(space, fragment);
         let mut counts = self.index.unique.then(|| vec![0i32; BUCKETS]);
         self.for_each_entry(|entry, _| {
             if let Some(counts) = &mut counts {

@@ -1,11 +1,31 @@
-//! Marks the transactions of background work.
+//! Marks the transactions of background work and of index builds.
 //!
 //! Invariant: these marks do not change what a commit stores. Test: `periodic_writes_are_stored_but_not_counted`.
 
 use super::Txn;
 use crate::kv::Priority;
+use crate::kv::space::Space;
+
+/// The number of a tree's entries that take as long to compact as one new key takes to pass through the memtable.
+/// An ingestion causes only a part of a compaction, which this includes.
+const TREE_ENTRIES_PER_KEY: usize = 32;
+
+/// The greatest factor by which an index build raises `bulk_keys`.
+const MAX_BULK_KEYS_FACTOR: usize = 8;
 
 impl Txn {
+    /// Keeps the entries of a fragment's new index out of the bulk-load buffer if they are few for the tree's size.
+    ///
+    /// An ingestion adds files to level 0, and a few of those make the engine rewrite level 1. The groups of a sharded
+    /// table would each add their own, and soon wait for that compaction. Index entries need no undo records, so the
+    /// memtable is cheaper for them than for rows.
+    pub fn begin_index_build(&self, space: &Space, fragment: u32) {
+        let limit = MAX_BULK_KEYS_FACTOR.saturating_mul(self.shared.options.bulk_keys);
+        let keys = (space.keyspace.approximate_len() / TREE_ENTRIES_PER_KEY).min(limit);
+        let is_small = self.shared.sizes.get(space.index, fragment).rows < keys as u64;
+        self.state.lock().writes.min_bulk_keys = if is_small { keys } else { 0 };
+    }
+
     /// Sets the priority with which the commit of a bulk load writes its files.
     pub fn set_load_priority(&self, priority: Priority) {
         self.state.lock().writes.load_priority = priority;
@@ -36,6 +56,30 @@ mod tests {
             txn.commit().await?;
             assert_eq!(store.write_count() == before, is_periodic);
             assert!(store.begin(TxnOptions::default()).get(&space, b"key")?.is_some());
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn index_of_a_small_fragment_in_a_large_tree_is_not_bulk_loaded() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store =
+            Store::open(dir.path(), StoreOptions { disk_reserve: 0, bulk_keys: 10, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        let key = |fragment: u32, number: u32| [fragment.to_be_bytes(), number.to_be_bytes()].concat();
+        let load = store.begin(TxnOptions::default());
+        for (fragment, rows) in [(1, 50), (2, 5000)] {
+            (0..rows).try_for_each(|row| load.put(&space, &key(fragment, row), b"row"))?;
+            load.record_size_change(&space, fragment, rows.into(), 0);
+        }
+        load.commit().await?;
+        for (fragment, entries, is_loaded) in [(1, 50, false), (1, 100, true), (2, 50, true)] {
+            let txn = store.begin(TxnOptions::default());
+            txn.begin_index_build(&space, fragment);
+            for entry in 0..entries {
+                txn.writer(&space)?.append(&key(fragment, (1 << 16) + entry), b"")?;
+            }
+            assert_eq!(txn.state.lock().writes.has_bulk_load(), is_loaded, "{entries} in fragment {fragment}");
         }
         Ok(())
     }
