@@ -90,6 +90,7 @@ pub(crate) use external::store::log_fragment;
 pub(crate) use follower::LocalMember;
 pub(crate) use host::election::cannot_lead;
 pub(crate) use host::handover::{Handover, Leadership, Postponed, Urgency};
+pub(crate) use log::columns_version::ColumnsVersion;
 pub(crate) use maintenance::digests::member_digests;
 pub(crate) use maintenance::reopen::reopen;
 pub(crate) use maintenance::repair::{accept_loss, commit_without, rebuild_member};

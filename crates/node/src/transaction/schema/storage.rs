@@ -8,7 +8,7 @@ use super::visibility::check_sees_all_rows;
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::rows::{Chunks, Describe, scan_columns};
 use crate::shared::context::NodeContext;
-use crate::sites::groups::Roster;
+use crate::sites::groups::{ColumnsVersion, Roster};
 use crate::sites::route;
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
@@ -16,6 +16,7 @@ use atoll_model::{
     Catalog, CatalogCommand, EntryTable, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, RowPlacement,
     SiteEngine, SiteId, Table, Value,
 };
+use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
 use atoll_ports::site::{Branch, BranchOptions, LockMode, ParticipantId, Replica, RowChange};
 use futures::TryStreamExt as _;
@@ -42,6 +43,7 @@ impl StorageChange<'_> {
     }
 
     async fn define_table(&self, next: &Catalog, old: Option<&Arc<Table>>, table: &Arc<Table>) -> Result<()> {
+        let mut postponed: BTreeMap<SiteId, Vec<Replica>> = BTreeMap::new();
         for (fragment_index, fragment) in table.fragments.iter().enumerate() {
             for site in fragment.written_replicas() {
                 let has_replica = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
@@ -66,15 +68,46 @@ impl StorageChange<'_> {
                     continue;
                 }
                 let replica = route::replica(table, fragment_index, site)?;
+                if existing.is_some_and(|old| self.may_postpone(old, table))
+                    && self.defines_on_first_write(next, site).await?
+                {
+                    postponed.entry(site).or_default().push(replica);
+                    continue;
+                }
                 let define =
                     async { self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await };
                 define.await.map_err(|error| hint_at_other_sites(next, site, error))?;
             }
         }
+        let mut waits = Vec::with_capacity(postponed.len());
+        for (site, replicas) in postponed {
+            waits.push(self.wait_for_commits(site, replicas, old));
+        }
+        join_all(waits).await.into_iter().collect()
+    }
+
+    /// Returns true if a cluster's groups would log a changed definition with the next write. See [`ColumnsVersion`].
+    fn may_postpone(&self, old: &Table, new: &Table) -> bool {
+        old.id == new.id
+            && ColumnsVersion::of(old) < ColumnsVersion::of(new)
+            && self.node.role.term.is_some()
+            && self.node.role.all_nodes_run(Release::V0_5)
+    }
+
+    /// Waits for the commits in progress at a group that have lost their table locks. A definition does that, and
+    /// discarding it keeps the group out of the commit.
+    async fn wait_for_commits(&self, group: SiteId, replicas: Vec<Replica>, old: Option<&Arc<Table>>) -> Result<()> {
+        let options = BranchOptions { lock_timeout: self.branches.lock_set.timeout.get(), ..BranchOptions::default() };
+        let site = self.node.sites.get(group)?.site;
+        let branch = site.begin(options).await?;
+        for replica in &replicas {
+            branch.define(replica, old.map(|old| &**old)).await?;
+        }
+        branch.rollback();
         Ok(())
     }
 
-    /// Returns true if the site is a replica group that needs no definition of an empty fragment.
+    /// Returns true if the site is a replica group that logs a missing or outdated definition with a write.
     async fn defines_on_first_write(&self, catalog: &Catalog, site: SiteId) -> Result<bool> {
         if !catalog.sites().is_group(site) {
             return Ok(false);

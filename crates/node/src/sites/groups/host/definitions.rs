@@ -1,8 +1,9 @@
 //! Compares the table definitions in a replica group's log with the catalog. This runs whenever the group's driver (the
 //! task that orders its log) starts, before the first leader serves.
 //!
-//! The two disagree only if the members or the catalog were restored from a backup. If the catalog is older, it would
-//! reuse the IDs of the members' newer fragments and write rows with the wrong columns, so the group stays unavailable.
+//! Apart from a [postponed change of columns](ColumnsVersion), the two disagree only if the members or the catalog were
+//! restored from a backup. If the catalog is older, it would reuse the IDs of the members' newer fragments and write
+//! rows with the wrong columns, so the group stays unavailable.
 //! After an operator accepts data loss, the members' tables are changed to match the catalog, whichever side is older.
 //!
 //! Invariant: a definition is committed in the log only after it is committed in the catalog.
@@ -13,6 +14,7 @@ use super::supervised::SupervisedGroup;
 use crate::metadata::outbox::Outbox;
 use crate::metadata::persist;
 use crate::sites::groups::errors::unavailable;
+use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::entry::corruption_error;
 use crate::sites::groups::replication::member::encode_table;
 use crate::sites::groups::replication::member_handle::MemberHandle;
@@ -99,6 +101,13 @@ fn is_newer(stored: &Table, in_catalog: &Table) -> bool {
         || in_catalog.indexes.iter().any(|index| index.id.0 < stored.next_index && stored.index(index.id).is_none())
 }
 
+/// Returns true if `stored` lacks only a change of columns, which the node log gets with the fragment's next write.
+fn awaits_write(stored: &Table, in_catalog: &Table) -> bool {
+    ColumnsVersion::of(stored) < ColumnsVersion::of(in_catalog) 
+        && stored.next_index == in_catalog.next_index
+        && !is_newer(stored, in_catalog)
+}
+
 /// Creates, alters and drops the members' tables until they match the catalog.
 async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Result<()> {
     let handle = &leader.handle;
@@ -111,8 +120,12 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
     for (fragment, replica) in allocated {
         let before = stored.get(&fragment).map(String::as_str);
         let is_unwritten = before.is_none() && handle.driver.uses_node_log;
-        if !is_unwritten && before != Some(encode_table(&replica.table)?.as_str()) {
-            changed.push((replica, before.map(parse_table).transpose()?));
+        if is_unwritten || before == Some(encode_table(&replica.table)?.as_str()) {
+            continue;
+        }
+        let before = before.map(parse_table).transpose()?;
+        if !(handle.driver.uses_node_log && before.as_ref().is_some_and(|before| awaits_write(before, &replica.table))) {
+            changed.push((replica, before));
         }
     }
     if !unallocated.is_empty() || !changed.is_empty() {

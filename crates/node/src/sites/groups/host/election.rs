@@ -14,18 +14,19 @@
 use super::supervised::SupervisedGroup;
 use super::{definitions, resolver};
 use crate::metadata::prepared_registry;
+use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::replication::driver::{Driver, DriverState, LeaderState, MemberState};
 use crate::sites::groups::replication::log_reader::read_adopted;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use crate::sites::groups::replication::tasks::apply::abort_leftover_prepared;
 use crate::sites::groups::transactions::leader::{Leader, LeaderSlot};
 use crate::sites::groups::transactions::status::describe_missing_quorum;
-use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, clock, invariant};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, Table, clock, invariant};
 use atoll_ports::group::{GroupElection, LogCommand};
 use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
 use atoll_protocol::membership::State as Liveness;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -264,14 +265,17 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     });
     handle.call(abort_leftover_prepared(driver, member)).await?;
     handle.call(driver.wait_for_apply(member.id(), barrier_index)).await?;
-    let mut defined = HashSet::new();
+    let mut defined = HashMap::new();
     if let Some(log) = &member.node_log {
         if !driver.latest_setup().is_local(member.id()) {
             // Another node could restart and lose applied entries before the driver notices.
             handle.call(log.execute(driver.epoch, LogCommand::Apply { committed: barrier_index, sync: true })).await?;
         }
-        let definitions = handle.call(member.log().definitions()).await?;
-        defined.extend(definitions.into_iter().map(|(fragment, _)| fragment));
+        for (fragment, table) in handle.call(member.log().definitions()).await? {
+            // The comparison with the catalog reports a damaged definition.
+            let version = Table::from_json(&table).map(|table| ColumnsVersion::of(&table));
+            defined.insert(fragment, version.unwrap_or_default());
+        }
     }
     let in_doubt = driver.with_state(|state| state.in_doubt.clone());
     // A held branch has no read set, and only its client resolves it.

@@ -2,6 +2,7 @@
 //! members share these.
 
 pub(super) mod clock;
+pub(super) mod columns_version;
 pub(super) mod entry;
 pub(super) mod footprint;
 pub(super) mod log_store;

@@ -193,7 +193,7 @@ impl Leader {
         if let Some(ballot) = &work.ballot {
             return self.clock.inherit(ballot.vote.proposal, work.writes.clone());
         }
-        let fragments = self.defined.lock().iter().chain(&work.defines).copied().collect();
+        let fragments = self.defined.lock().keys().chain(&work.defines).copied().collect();
         self.clock.inherit(CommitTime::default(), Writes { fragments, ..Writes::default() })
     }
 
@@ -425,7 +425,7 @@ impl StagedCommit {
         };
         match handle.ended.run_until_cancelled(local_commit).await {
             Some(Ok(timestamp)) => {
-                leader.defined.lock().extend(&work.defines);
+                leader.record_definitions(work);
                 prepared_name.take().inspect(|prepared_name| handle.set_prepared_name_in_use(prepared_name, false));
                 return timestamp;
             }

@@ -6,6 +6,7 @@
 use super::staged::StagedCommit;
 use crate::sites::groups::embedded::serializable::StagedSerializable;
 use crate::sites::groups::log::clock::LeaderClock;
+use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::footprint::InFlightCommits;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use crate::sites::groups::replication::setup::LeaderActivity;
@@ -13,7 +14,7 @@ use atoll_model::{FragmentId, SiteId};
 use atoll_ports::site::PreparedName;
 use atoll_protocol::parallel::VoteGate;
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,8 +41,8 @@ pub(crate) struct Leader {
     pub(crate) inherited: Vec<PreparedName>,
     pub(crate) clock: Arc<LeaderClock>,
     pub(crate) gate: Mutex<VoteGate>,
-    /// For the node log, the fragments that have a definition.
-    pub(crate) defined: Mutex<HashSet<FragmentId>>,
+    /// For the node log, the fragments that have a definition, with a lower bound on its version.
+    pub(crate) defined: Mutex<HashMap<FragmentId, ColumnsVersion>>,
     pub(crate) serializable: StagedSerializable,
 }
 

@@ -1,7 +1,8 @@
 //! Moves a transaction's encoded keys and values between the leader's branch and the node log.
 //!
-//! A fragment's definition is logged with its first write and with each change of its table. Members do not need it to
-//! apply entries. It shows which fragments belong to the group, and whether the catalog matches them.
+//! A fragment's definition is logged with its first write and with each change of its table, or with the first write
+//! after a [change of its columns](ColumnsVersion). Members do not need it to apply entries. It shows which fragments
+//! belong to the group, and whether the catalog matches them.
 //!
 //! Invariants:
 //! - Every fragment that has rows has a definition.
@@ -13,6 +14,7 @@ use super::branch::GROUPS_PER_NODE;
 use super::leader::Leader;
 use crate::sites::groups::embedded::decisions;
 use crate::sites::groups::embedded::node_log::NodeLog;
+use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::entry::{CommitMarker, Entry, Extent, Op, TransactionWork, pieces};
 use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::log_reader;
@@ -64,12 +66,22 @@ impl Leader {
         let defined = self.defined.lock();
         let mut tables = BTreeMap::new();
         for written in work.written.iter().filter(|written| written.fragment != implicit) {
-            if written.is_redefined || !defined.contains(&written.fragment) {
+            let is_newer = |logged: &ColumnsVersion| *logged < ColumnsVersion::of(&written.table);
+            if written.is_redefined || defined.get(&written.fragment).is_none_or(is_newer) {
                 tables.insert(written.fragment, &written.table);
             }
         }
         drop(defined);
         tables.into_iter().map(|(fragment, table)| Ok((fragment, encode_table(table)?))).collect()
+    }
+
+    /// Records the definitions of a commit. An inherited one lacks its tables, so the next write logs them again.
+    pub(crate) fn record_definitions(&self, work: &TransactionWork) {
+        for fragment in &work.defines {
+            let written = work.written.iter().rfind(|written| written.fragment == *fragment);
+            let version = written.map(|written| ColumnsVersion::of(&written.table));
+            self.defined.lock().insert(*fragment, version.unwrap_or_default());
+        }
     }
 
     /// Repeats the writes and locks of a prepared transaction in a new branch, and writes its marker.
@@ -96,7 +108,7 @@ impl Leader {
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
         let in_flight = self.wait_for_conflicts(footprint, BranchOptions::default()).await?;
-        if !self.defined.lock().contains(&fragment) {
+        if !self.defined.lock().contains_key(&fragment) {
             return Ok(());
         }
         run_to_completion(async move {

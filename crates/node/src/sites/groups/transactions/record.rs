@@ -9,6 +9,7 @@
 //!   entry still has the parts. Checked in `finish`.
 
 use crate::sites::groups::log::clock::{Writes, row_hash};
+use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::entry::{self, Extent, Image, Lock, LogPin, Op, Part, TransactionWork, WrittenFragment};
 use crate::sites::groups::log::footprint::Footprint;
 use crate::sites::groups::replication::driver::off_runtime;
@@ -77,7 +78,9 @@ impl Record {
     /// Records a change of about `bytes` for the node log.
     pub(crate) fn add_written(&mut self, replica: &Replica, bytes: usize, is_redefined: bool) {
         self.op_bytes += bytes;
-        if is_redefined || !self.written.iter().rev().any(|written| written.fragment == replica.fragment) {
+        let last = self.written.iter().rfind(|written| written.fragment == replica.fragment);
+        if is_redefined || last.is_none_or(|last| ColumnsVersion::of(&last.table) < ColumnsVersion::of(&replica.table))
+        {
             let fragment = replica.fragment;
             let table = replica.table.clone();
             self.written.push(WrittenFragment { fragment, table, is_redefined });

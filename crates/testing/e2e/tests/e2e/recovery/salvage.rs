@@ -102,6 +102,31 @@ fn one_of_three_nodes_has_the_last_commit_over_all_groups() -> std::io::Result<(
     Ok(())
 }
 
+/// Salvage reads a group's rows with the definitions in its log, to which adding a column writes nothing.
+#[test]
+fn columns_are_defined_with_the_next_write() -> std::io::Result<()> {
+    let mut cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(1));
+    run(client, &format!("CREATE TABLE t (id int PRIMARY KEY, dropped int) {SHARDED}"));
+    run(client, "INSERT INTO t SELECT generate_series(1, 30), 0");
+    cluster.stop(2)?;
+    run(client, "UPDATE t SET dropped = 1");
+    run(client, "ALTER TABLE t ADD a int, DROP dropped");
+    run(client, "UPDATE t SET a = 2");
+    run(client, "BEGIN; UPDATE t SET a = a + 1; ALTER TABLE t ADD b int; UPDATE t SET b = 4; COMMIT");
+    run(client, "UPDATE t SET a = a + 1");
+    run(client, "ALTER TABLE t ADD never_written int DEFAULT 5");
+    // Node 3 has applied the last catalog once it has committed a later change.
+    run(&mut connect(cluster.node(3)), "CREATE SCHEMA later");
+    run(&mut connect(cluster.node(3)), "DROP SCHEMA later");
+    [3, 1].into_iter().for_each(|id| cluster.kill(id));
+
+    let (repository, _, output) = salvage(&cluster.node(3).data());
+    let query = "SELECT a, b, never_written, count(*) FROM t GROUP BY 1, 2, 3";
+    assert_eq!(query_restored(&repository, query), ["4,4,5,30"], "{output}");
+    Ok(())
+}
+
 /// Restores a salvaged backup into a new server, and runs a query there.
 pub(crate) fn query_restored(repository: &TempDir, query: &str) -> Vec<String> {
     let target = Atoll::start();
