@@ -3,6 +3,7 @@
 //! Invariant: every savepoint covers every open branch, and no branch is opened after the transaction has ended.
 
 use super::catalog::CatalogView;
+use super::early_floor::EarlyFloor;
 use super::guest::Guest;
 use super::lock_set::LockSet;
 use super::snapshot_state::SnapshotState;
@@ -11,7 +12,7 @@ use crate::concurrency::snapshot_registry::Origin;
 use crate::shared::context::NodeContext;
 use crate::shared::damaged_sites;
 use crate::sites::damage;
-use atoll_model::{Catalog, Cause, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
+use atoll_model::{Catalog, Cause, CommitTime, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
 use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use futures::FutureExt as _;
@@ -33,6 +34,8 @@ pub(super) struct BranchSet {
     permit: tokio::sync::Mutex<Option<AdmissionPermit>>,
     /// True if the transaction consists of one read-only statement.
     is_single_read: AtomicBool,
+    /// True if the transaction consists of one change, and its commit follows at once.
+    is_single_write: AtomicBool,
     /// True if the transaction reads from group leaders even though its options request follower reads.
     requires_leader_reads: AtomicBool,
     /// The rows in the transaction's [phases](super::phase).
@@ -50,6 +53,8 @@ struct BranchSetState {
     failed_site: Option<SiteId>,
     /// The participants of each [`CommitWait`].
     commit_waits: Vec<ParticipantId>,
+    /// Present until a branch is used again.
+    early_floor: Option<EarlyFloor>,
     finished: bool,
 }
 
@@ -137,6 +142,22 @@ impl BranchSet {
 
     pub(super) fn set_single_read(&self) {
         self.is_single_read.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_single_write(&self) {
+        self.is_single_write.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_single_write(&self) -> bool {
+        self.is_single_write.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_early_floor(&self, floor: EarlyFloor) {
+        self.state.lock().early_floor = Some(floor);
+    }
+
+    pub(super) fn early_floor(&self) -> Option<CommitTime> {
+        self.state.lock().early_floor.and_then(EarlyFloor::get)
     }
 
     /// Makes every branch take a new snapshot.
@@ -312,10 +333,12 @@ impl Branches<'_> {
     }
 
     pub(super) fn existing_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
-        let state = self.branch_set.state.lock();
+        let mut state = self.branch_set.state.lock();
         if state.finished {
             return Err(transaction_ended_error());
         }
+        // Every read, lock and write passes here.
+        state.early_floor = None;
         match (state.branches.iter().find(|(p, _)| *p == participant), self.branch_set.guest()) {
             (None, Some(guest)) => Err(guest.decline()),
             (found, _) => Ok(found.map(|(_, branch)| branch.clone())),

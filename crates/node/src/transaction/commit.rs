@@ -73,7 +73,8 @@ impl Committer<'_> {
         let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
         if is_in_groups || (is_one_phase && !changes_catalog) {
             let outcome = if is_in_groups {
-                match self.commit_in_groups(branches, ticket.as_ref().and_then(|ticket| ticket.floor)).await {
+                let floor = ticket.as_ref().map_or_else(|| self.owner.branch_set.early_floor(), |ticket| ticket.floor);
+                match self.commit_in_groups(branches, floor).await {
                     Ok(Committed { timestamp, verdicts: Some(verdicts) }) => {
                         self.release_after(verdicts, ticket).await;
                         return Ok(timestamp);

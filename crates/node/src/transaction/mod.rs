@@ -9,7 +9,8 @@
 //! | reads | `timestamp`, `snapshots`, `reader`, `local_replicas`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `entry_lookups`, `phase`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `snapshot_catalog`, `private` |
-//! | commit and change log | `commit`, `call_commit`, `commit_metrics`, `outcomes`, `prepared`, `capture` |
+//! | commit | `commit`, `call_commit`, `early_floor`, `commit_metrics`, `outcomes`, `prepared` |
+//! | change log | `capture` |
 //!
 //! Invariants:
 //!
@@ -28,6 +29,7 @@ mod commit_metrics;
 mod conflicts;
 mod constraints;
 mod ddl_locks;
+mod early_floor;
 mod entry_lookups;
 mod foreign_keys;
 mod formats;

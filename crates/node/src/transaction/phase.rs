@@ -8,12 +8,14 @@
 //! locks anything else while it tries a phase, because that would be undone with it.
 
 use super::branches::Branches;
+use super::early_floor::EarlyFloor;
 use super::savepoints::Savepoints;
 use crate::sites::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
 use atoll_ports::cluster::Release;
 use atoll_ports::join::join_all;
-use atoll_ports::site::{Branch, NO_LOCK_WAIT, ParticipantId, Replica, Step, StepAction, StepResult};
+use atoll_ports::site::{Branch, Isolation, NO_LOCK_WAIT, ParticipantId, Replica, Step, StepAction, StepResult};
+use futures::future::join;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,6 +132,24 @@ impl<'a> Phase<'a> {
             let Some(delay) = delays.next().filter(|_| !has_duplicate) else { return Ok(None) };
             tokio::time::sleep(delay).await;
         }
+    }
+
+    /// Returns true if the phase may take an [`EarlyFloor`]. It must then not wait for a lock.
+    pub(super) fn may_take_floor(&self) -> bool {
+        self.branches.branch_set.is_single_write()
+            && self.branches.options.isolation == Isolation::ReadCommitted
+            && self.can_be_tried()
+    }
+
+    /// Like [`Phase::try_run`], and keeps a floor for the commit if that succeeds.
+    pub(super) async fn try_run_with_floor(&self) -> Result<Option<Vec<StepResult>>> {
+        let Some(term) = self.branches.node.coordinator.timestamp_source() else { return self.try_run().await };
+        let (results, floor) = join(self.try_run(), term.now()).await;
+        // The commit asks again after an error.
+        if let (Ok(Some(_)), Ok(floor)) = (&results, floor) {
+            self.branches.branch_set.set_early_floor(EarlyFloor::new(floor));
+        }
+        results
     }
 
     /// Lets `held` release the locks of the phase after it has succeeded.

@@ -88,6 +88,10 @@ impl Transaction for Txn {
         self.branch_set.set_single_read();
     }
 
+    fn set_single_write(&self) {
+        self.branch_set.set_single_write();
+    }
+
     fn attach_session(&self, session: &Arc<SessionClock>, request_id: Option<&str>) {
         self.leaderless_state.lock().attach_session(session, request_id);
     }

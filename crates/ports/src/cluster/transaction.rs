@@ -165,6 +165,10 @@ pub trait Transaction: Send + Sync {
     /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
     fn set_single_read(&self);
 
+    /// Declares that the next statement is the transaction's only one, and that the client has already asked for the
+    /// commit. Its timestamp may then precede the end of the statement.
+    fn set_single_write(&self);
+
     /// Attaches the transaction to a session's clock, which tracks the leaderless writes that the session has observed.
     /// Also sets the request ID for subsequent writes to leaderless tables.
     fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);

@@ -2,7 +2,8 @@
 //! *CockroachDB: The Resilient Geo-Distributed SQL Database*, SIGMOD 2020).
 //!
 //! 1. After its last read and lock, the coordinator takes a value of the timestamp service, the *floor*. It may
-//!    leave that to the leader of a sole participant, which tends to hold the [lease](crate::timestamp::lease).
+//!    leave that to the leader of a sole participant, which tends to hold the [lease](crate::timestamp::lease). An
+//!    autocommit statement may take an *early floor* instead, if it afterwards reads only the rows that it has locked.
 //! 2. It asks each participant to vote. The leader passes the request through its [`VoteGate`], validates the branch,
 //!    takes a proposal from its [`GroupClock`], and logs a prepare. A sole participant logs a commit instead.
 //! 3. The transaction has committed once all prepares are replicated, at the highest proposal ([`Tally`]).
@@ -14,8 +15,8 @@
 //! participants and tally the responses. A leader that is asked closes its gate to the transaction and commits a
 //! barrier. It then reports its outcome, or else its prepare, or else an abort.
 //!
-//! A new leader needs no clock from its predecessor. A branch ends with its leader, so the floor of every vote was
-//! taken after that leader began to serve, and exceeds every timestamp at which an earlier one has served a read.
+//! A new leader needs no clock from its predecessor. It takes a value of the timestamp service before its first vote,
+//! and raises all floors to it. They thus exceed every timestamp at which an earlier leader has served a read.
 
 mod clock;
 mod gate;

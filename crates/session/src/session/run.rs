@@ -101,6 +101,11 @@ impl Runner<'_> {
     async fn run_with_retries(&mut self, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
         let plan = portal.bound.dml_plan();
         let is_single_read = is_first && plan.is_some_and(|plan| !plan.writes_or_locks() && !plan.is_point());
+        let is_single_write = self.block.is_clustered
+            && is_first
+            && self.block.expects_sync
+            && !self.block.is_open()
+            && plan.is_some_and(|plan| plan.writes() && !plan.may_call_routines());
         let can_restart = is_single_read
             || plan.is_some_and(|plan| plan.writes() || plan.is_point())
             || matches!(portal.bound.syntax.statement, Statement::Copy(_));
@@ -118,6 +123,9 @@ impl Runner<'_> {
             let txn = self.block.transaction()?;
             if is_single_read {
                 txn.set_single_read();
+            }
+            if is_single_write {
+                txn.set_single_write();
             }
             let streamed_plan = plan.filter(|_| is_single_read && self.block.is_clustered);
             let was_short = streamed_plan.is_some_and(|plan| plan.is_likely_short());

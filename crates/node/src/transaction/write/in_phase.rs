@@ -49,7 +49,13 @@ impl Writer<'_> {
         }
         // One participant runs the steps in their usual order. Only the usual path reports a duplicate entry properly.
         let is_ordered = phase.sites().len() == 1 && !has_entries;
-        let results = if is_ordered { Some(phase.run().await?) } else { phase.try_run().await? };
+        let results = if table.fragments.len() > 1 && phase.may_take_floor() {
+            phase.try_run_with_floor().await?
+        } else if is_ordered {
+            Some(phase.run().await?)
+        } else {
+            phase.try_run().await?
+        };
         let Some(results) = results else { return Ok(false) };
         if has_entries {
             entries.drain(..).try_for_each(|changes| self.check_entries_valid(&changes.entries))?;

@@ -22,8 +22,8 @@ const OPERATIONS: [(&[&str], [u32; 3]); 13] = [
     (&["SELECT * FROM a WHERE email = ':old'"], [0, 1, 2]),
     (&["SELECT count(*) FROM a JOIN b ON b.a = a.id WHERE a.org = :old % 50"], [0, 1, 3]),
     (&[UPDATE], [1, 2, 3]),
-    // The sequence's value decides the fragment, so it has its own round trip unless the sequence has a CACHE.
-    (&["INSERT INTO b (a) VALUES (:old) RETURNING id"], [1, 2, 5]),
+    // The sequence's value decides the fragment, so it has its own round trip. The floor has none.
+    (&["INSERT INTO b (a) VALUES (:old) RETURNING id"], [1, 2, 4]),
     (&["INSERT INTO a VALUES (:new, ':new', 99, 0)"], [1, 2, 4]),
     (&[UPSERT], [1, 2, 5]),
     (&["BEGIN", UPDATE, UPDATE, "INSERT INTO b (a) VALUES (:old)", "COMMIT"], [1, 5, 7]),

@@ -287,6 +287,7 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         prepared: Default::default(),
         inherited,
         clock: Arc::default(),
+        first_timestamp: Default::default(),
         gate: Default::default(),
         defined: defined.into(),
         serializable: Default::default(),

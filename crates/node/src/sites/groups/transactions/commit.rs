@@ -215,8 +215,8 @@ impl Leader {
         if let Some(held) = prepared_as.and_then(held_branch_of) {
             self.add_held_writes(&held, &mut work)?;
         }
-        if let Some(vote) = vote.as_mut().filter(|vote| !is_prepare && vote.floor == CommitTime::default()) {
-            vote.floor = self.now().await?;
+        if let Some(vote) = &mut vote {
+            vote.floor = self.floor(vote.floor, is_prepare).await?;
         }
         let Some(log) = &self.handle.member.node_log else {
             return Box::pin(self.stage_in_table(branch, Arc::new(work), options, in_flight)).await;

@@ -10,14 +10,14 @@ use crate::sites::groups::log::columns_version::ColumnsVersion;
 use crate::sites::groups::log::footprint::InFlightCommits;
 use crate::sites::groups::replication::member_handle::MemberHandle;
 use crate::sites::groups::replication::setup::LeaderActivity;
-use atoll_model::{FragmentId, SiteId};
+use atoll_model::{CommitTime, FragmentId, SiteId};
 use atoll_ports::site::PreparedName;
 use atoll_protocol::parallel::VoteGate;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Maximum time that callers wait while a group has no leader. Once the group has been without a leader for longer,
@@ -40,6 +40,8 @@ pub(crate) struct Leader {
     /// The prepared transactions that were inherited from an earlier leader.
     pub(crate) inherited: Vec<PreparedName>,
     pub(crate) clock: Arc<LeaderClock>,
+    /// A value of the timestamp service that exceeds all reads and commits at earlier leaders.
+    pub(crate) first_timestamp: OnceCell<CommitTime>,
     pub(crate) gate: Mutex<VoteGate>,
     /// For the node log, the fragments that have a definition, with a lower bound on its version.
     pub(crate) defined: Mutex<HashMap<FragmentId, ColumnsVersion>>,

@@ -53,6 +53,16 @@ impl Leader {
         Box::pin(self.term()?.now()).await
     }
 
+    /// Returns the floor of a vote, given that of its coordinator. A two-phase commit needs none.
+    pub(crate) async fn floor(&self, requested: CommitTime, is_prepare: bool) -> Result<CommitTime> {
+        if requested == CommitTime::default() {
+            return if is_prepare { Ok(requested) } else { self.now().await };
+        }
+        // An early floor can be older than this leadership.
+        let first = self.first_timestamp.get_or_try_init(|| self.now()).await?;
+        Ok(requested.max(*first))
+    }
+
     pub(crate) fn participant(&self) -> ParticipantId {
         ParticipantId(self.handle.member.group().0)
     }

@@ -33,6 +33,8 @@ enum Step {
     Update(usize),
     Insert(usize),
     Delete(usize),
+    /// Takes an early floor. The later steps read only locked rows.
+    TakeFloor,
     RequestVotes,
     AwaitVotes,
     Decide,
@@ -59,6 +61,7 @@ pub struct Client {
     locks: Vec<usize>,
     /// The timestamp at the start, or else at the end of the votes. Only mutations use it.
     early_timestamp: CommitTime,
+    early_floor: Option<CommitTime>,
     pub tally: Tally,
 }
 
@@ -75,9 +78,11 @@ fn random_steps(kind: usize, rng: &mut Rng) -> Vec<Step> {
         (SERIALIZABLE, 1) => vec![Snapshot, Update(0)],
         (SERIALIZABLE, _) => vec![Snapshot, Get(a), Get(b), Update(c)],
         (1, 0 | 1) => vec![Snapshot, Get(a), Update(b), Update(c)],
-        (1, _) => vec![Get(a), Update(b), Update(c)],
+        (1, 2) => vec![Get(a), Update(b), Update(c)],
+        (1, _) => vec![Get(a), TakeFloor, Update(b), Update(c)],
         (2, 0) => vec![Insert(PARENT)],
         (2, 1) => vec![Delete(CHILD)],
+        (2, 2) if a % 2 == 0 => vec![TakeFloor, Lock(PARENT), Require(PARENT, true), Insert(CHILD)],
         (2, 2) => vec![Lock(PARENT), Require(PARENT, true), Insert(CHILD)],
         (2, _) => vec![Delete(PARENT), Require(CHILD, false)],
         (3, 0 | 1) => vec![Delete(own)],
@@ -107,7 +112,8 @@ impl Client {
         });
         let participants = BTreeSet::new();
         let early_timestamp = cx.timestamp();
-        Client { id, txn, steps, position: 0, participants, locks: vec![], early_timestamp, tally: Tally::new([]) }
+        let tally = Tally::new([]);
+        Client { id, txn, steps, position: 0, participants, locks: vec![], early_timestamp, early_floor: None, tally }
     }
 
     /// Returns false once the transaction has ended, or its coordinator has crashed.
@@ -138,6 +144,10 @@ impl Client {
             }
             Lock(key) | Update(key) | Insert(key) | Delete(key) => {
                 return self.write(step, key, &mut groups[key % GROUPS], cx);
+            }
+            TakeFloor => {
+                cx.history.records[self.txn].commit_began = cx.history.instant;
+                self.early_floor = Some(cx.timestamp());
             }
             RequestVotes => self.request_votes(cx),
             AwaitVotes => return self.await_votes(cx),
@@ -207,14 +217,16 @@ impl Client {
     }
 
     fn request_votes(&mut self, cx: &mut Context) {
-        cx.history.records[self.txn].commit_began = cx.history.instant;
+        if self.early_floor.is_none() {
+            cx.history.records[self.txn].commit_began = cx.history.instant;
+        }
         let is_sole = self.participants.len() == 1 && !cx.history.records[self.txn].writes_externally;
         let floor = if cx.has(Mutation::FloorBeforeReads) {
             self.early_timestamp
         } else if cx.has(Mutation::NoFloor) || (is_sole && cx.rng.chance(500)) {
             CommitTime::default()
         } else {
-            cx.timestamp()
+            self.early_floor.unwrap_or_else(|| cx.timestamp())
         };
         self.tally = Tally::new(self.participants.iter().copied().map(participant));
         for &group in &self.participants {

@@ -88,6 +88,7 @@ struct Pending {
 pub struct Leader {
     member: usize,
     clock: GroupClock<Rc<Vote>>,
+    first_timestamp: Option<CommitTime>,
     gate: VoteGate,
     pub outcomes: Outcomes,
     /// The transactions that have begun here and not yet voted.
@@ -179,7 +180,10 @@ impl Group {
         }
         let is_prepare = !vote.peers.is_empty() || !vote.is_parallel;
         let takes_floor = !is_prepare && vote.floor == CommitTime::default() && !cx.has(Mutation::NoFloor);
-        let floor = if takes_floor { cx.timestamp() } else { vote.floor };
+        let mut floor = if takes_floor { cx.timestamp() } else { vote.floor };
+        if vote.floor != CommitTime::default() && !cx.has(Mutation::VoteAtLaterLeader) {
+            floor = floor.max(*self.leader.first_timestamp.get_or_insert_with(|| cx.timestamp()));
+        }
         let (ticket, proposal) = self.leader.clock.propose(floor, vote.clone(), is_prepare);
         cx.history.records[vote.txn()].proposed[self.number] = cx.history.instant;
         self.leader.pending.insert(id, Pending { vote: vote.clone(), ticket, recovery: None });
