@@ -292,6 +292,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn require_own_node(&self) -> Result<()>;
     /// Records a value that a sequence has generated, for `currval` and `lastval`.
     fn record_sequence_value(&self, sequence: RelationId, value: i64);
+    /// Records a value only for `currval`, because the session has used another sequence since.
+    fn record_earlier_sequence_value(&self, sequence: RelationId, value: i64);
     /// Implements `currval(…)`.
     ///
     /// # Errors

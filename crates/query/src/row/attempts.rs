@@ -75,7 +75,12 @@ async fn run_with_triggers(
         cx.txn.release(savepoint);
     }
     if let Some(frame) = frame {
-        frame.events.fire(cx).await.map_err(Error::after_effects)?;
+        let scope = plan.may_call_routines().then(|| cx.nesting.statement_scope(true));
+        let mut fired = frame.events.fire(cx).await;
+        if let Some(scope) = scope {
+            fired = scope.finish(fired).await;
+        }
+        fired.map_err(Error::after_effects)?;
     }
     Ok(outcome)
 }
@@ -86,6 +91,11 @@ fn may_write_before_locking(plan: &RowPlan) -> bool {
     let locks_late = plan.locks_rows || plan.writes_in_with;
     (summary.calls_volatile_routines && summary.changes_scanned_rows)
         || (locks_late && (summary.calls_volatile_routines || summary.has_early_triggers))
+}
+
+/// Returns true if the statement does nothing between its rows that postponed inserts would have to precede.
+fn collects_inserts(plan: &RowPlan) -> bool {
+    plan.updates_on_conflict.is_none() && !plan.locks_rows && !plan.reads_system_view()
 }
 
 /// Makes attempts until one finds its rows unchanged. Also returns the frame of that attempt.
@@ -133,7 +143,11 @@ async fn repeat(
             may_have_had_effects = plan.has_effects;
             evaluate(&program, parameters, &mut backend, &environment, max_rows).await
         };
-        let attempt = attempt.await;
+        let scope = plan.runs_routines().then(|| cx.nesting.statement_scope(collects_inserts(plan)));
+        let mut attempt = attempt.await;
+        if let Some(scope) = scope {
+            attempt = scope.finish(attempt).await;
+        }
         let result = match attempt {
             Ok(outcome) => backend.finish().await.map(|frame| (outcome, frame)),
             Err(error) if overrun::is_overrun(&error) => {

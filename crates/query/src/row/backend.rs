@@ -28,10 +28,10 @@ use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
-use atoll_model::{Error, RelationId, Result, Value, effort};
+use atoll_model::{Error, RelationId, Result, Row, Value, effort};
 use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
-use atoll_sql::catalog::Function;
+use atoll_sql::catalog::{Function, Volatility};
 use atoll_sql::eval::{
     Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
     StoredRow, TableRows, TableSize,
@@ -42,6 +42,9 @@ use std::sync::atomic::Ordering;
 
 /// The cost of a round trip to another server, in rows that are read sequentially.
 const ROWS_PER_ROUND_TRIP: u64 = 256;
+
+/// What an identity column holds until its postponed row is written.
+const PLACEHOLDER_IDENTITY: i64 = 1;
 
 /// The state of one attempt to run a statement.
 pub(super) struct TransactionBackend<'a> {
@@ -55,7 +58,8 @@ pub(super) struct TransactionBackend<'a> {
     locked_rows: LockedRows,
     /// Present if the statement has ON CONFLICT.
     conflicts: Option<Conflicts>,
-    identities: Identities,
+    /// `None` if identity columns get placeholders.
+    identities: Option<Identities>,
     /// Present unless functions or settings can change between calls, or the calls are not those of the plan.
     inlined: Option<InlinedCalls>,
     system_tables: SystemTables,
@@ -91,7 +95,7 @@ impl<'a> TransactionBackend<'a> {
                 .then(|| Frame::new(plan, cx)),
             locked_rows: LockedRows::default(),
             conflicts: plan.updates_on_conflict.map(Conflicts::new),
-            identities: Identities::default(),
+            identities: Some(Identities::default()),
             inlined: (!is_cursor && !plan.has_effects && plan.summary.triggered.is_empty()).then(InlinedCalls::default),
             system_tables: SystemTables::default(),
             fragments_read: 0,
@@ -114,6 +118,17 @@ impl<'a> TransactionBackend<'a> {
         backend.is_abandoned = true;
         backend.inlined = None;
         backend
+    }
+
+    /// Creates a backend that only computes the row of an INSERT, without its identity values.
+    pub(super) fn for_postponed_row(plan: &'a RowPlan, cx: &'a RunContext) -> Self {
+        let mut backend = TransactionBackend::for_expressions(plan, cx);
+        backend.identities = None;
+        backend
+    }
+
+    pub(super) fn take_inserted_row(&mut self) -> Option<Row> {
+        self.changes.first_mut()?.inserted.pop()
     }
 
     pub(super) fn set_parts(&mut self, parts: Parts) {
@@ -169,6 +184,15 @@ impl<'a> TransactionBackend<'a> {
             Some(frame) => Box::pin(frame.write(self.plan, pending, false)).await,
             None => flush::write(pending, self.plan, self.cx, None).await,
         }
+    }
+
+    /// Writes the rows that the statement's routines have left to it.
+    async fn write_postponed(&mut self) -> Result<()> {
+        let has_rows = self.cx.nesting.postponed.lock().has_rows();
+        let frame = has_rows.then(|| self.frame());
+        let changes = &mut self.changes;
+        let _suspension = frame.as_ref().map(|frame| frame.suspend(changes));
+        self.cx.nesting.write_postponed().await
     }
 
     /// Returns the frame if nested statements can run while scans are open.
@@ -497,6 +521,7 @@ impl Backend for TransactionBackend<'_> {
 
     fn needs_flush(&self) -> bool {
         match self.plan.write_timing {
+            _ if self.identities.is_none() => false,
             WriteTiming::AtEnd => false,
             // A query on another server can occupy the connection that the write needs.
             WriteTiming::WhenBufferIsFull => {
@@ -508,6 +533,7 @@ impl Backend for TransactionBackend<'_> {
 
     async fn flush(&mut self) -> Result<()> {
         self.has_flushed = true;
+        self.write_postponed().await?;
         self.write().await?;
         self.changes = self.plan.targets.iter().map(TableChanges::new).collect();
         self.conflicts = self.plan.updates_on_conflict.map(Conflicts::new);
@@ -540,11 +566,17 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn reserve_identities(&mut self, sequence: u32, count: u32) {
-        self.identities.reserve(sequence, count);
+        if let Some(identities) = &mut self.identities {
+            identities.reserve(sequence, count);
+        }
     }
 
     async fn next_identity(&mut self, sequence: u32) -> Result<i64> {
-        self.identities.next(sequence, &self.plan.catalog, &*self.cx.session).await
+        let Some(identities) = &mut self.identities else { return Ok(PLACEHOLDER_IDENTITY) };
+        if self.frame.is_some() {
+            self.cx.nesting.postponed.lock().last_sequence = None;
+        }
+        identities.next(sequence, &self.plan.catalog, &*self.cx.session).await
     }
 
     async fn call_session_function(
@@ -553,6 +585,9 @@ impl Backend for TransactionBackend<'_> {
         arguments: &[Datum],
         is_implicit: bool,
     ) -> Result<Datum> {
+        if self.plan.has_effects && function.volatility == Volatility::Volatile {
+            self.write_postponed().await?;
+        }
         let settings = self.plan.settings_at(self.cx.session.transaction_start());
         let session = self.cx.session_for(is_implicit);
         functions::call(&CallContext { session, ..self.cx.call_context(self.plan, &settings) }, function, arguments)

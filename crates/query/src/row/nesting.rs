@@ -2,6 +2,7 @@
 
 use super::RowTrackers;
 use super::open_scans::{OpenScans, OriginalRows};
+use super::postponed::Postponed;
 use super::summary::Summary;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Table};
@@ -49,6 +50,7 @@ pub struct Nesting {
     /// Increases whenever a nested statement may have written or had another effect.
     writes: AtomicU64,
     pub(super) trigger_depth: AtomicUsize,
+    pub(super) postponed: Mutex<Postponed>,
     /// Follows the rows of the session's cursors.
     pub trackers: RowTrackers,
 }

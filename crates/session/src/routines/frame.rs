@@ -32,6 +32,8 @@ pub(super) struct Frame<'a> {
     pub run: RunContext,
     /// True if the routine may write, and each of its statements takes a snapshot.
     pub is_volatile: bool,
+    /// False while an INSERT must write its row at once, for an exception handler or for a timeout of the routine.
+    pub may_postpone_inserts: bool,
     /// Present if the routine may end the transaction.
     pub control: Option<&'a dyn TransactionControl>,
     /// Call [`Frame::revalidate`] before each use.
@@ -48,6 +50,7 @@ pub(super) struct Subtransaction {
     view: Arc<SessionView>,
     pending_settings: PendingSettings,
     lock_timeout: Duration,
+    may_postpone_inserts: bool,
 }
 
 impl<'a> Frame<'a> {
@@ -62,6 +65,7 @@ impl<'a> Frame<'a> {
             run: cx.run_context(),
             cx,
             is_volatile: true,
+            may_postpone_inserts: true,
             control,
             valid_plans: ValidPlans::default(),
             may_be_stale: true,
@@ -128,6 +132,7 @@ impl<'a> Frame<'a> {
         routine.settings.iter().try_for_each(|(name, value)| settings.set(name, Some(value)))?;
         if settings.lock_timeout() != self.cx.settings().lock_timeout() {
             self.cx.txn.require_own_node()?;
+            self.may_postpone_inserts = false;
         }
         self.set_view(SessionView { settings: Arc::new(settings), ..self.view() });
         Ok(())
@@ -173,11 +178,14 @@ impl<'a> Frame<'a> {
         let pending_settings = view.session.pending_settings.lock().clone();
         self.set_view(SessionView { savepoints: view.savepoints + 1, ..self.view() });
         let savepoint = self.run.nesting.trackers.savepoint(&*self.cx.txn);
-        Ok(Subtransaction { savepoint, view, pending_settings, lock_timeout: self.cx.txn.options().lock_timeout })
+        let lock_timeout = self.cx.txn.options().lock_timeout;
+        let may_postpone_inserts = std::mem::take(&mut self.may_postpone_inserts);
+        Ok(Subtransaction { savepoint, view, pending_settings, lock_timeout, may_postpone_inserts })
     }
 
     pub async fn end_subtransaction(&mut self, subtransaction: Subtransaction, commit: bool) {
-        let Subtransaction { savepoint, view, pending_settings, lock_timeout } = subtransaction;
+        let Subtransaction { savepoint, view, pending_settings, lock_timeout, may_postpone_inserts } = subtransaction;
+        self.may_postpone_inserts = may_postpone_inserts;
         let session = &view.session;
         let index = view.savepoints;
         if !commit {
@@ -195,6 +203,7 @@ impl<'a> Frame<'a> {
 
     /// Runs COMMIT or ROLLBACK.
     pub async fn end_transaction(&mut self, commit: bool, chain: bool) -> Result<()> {
+        self.run.nesting.write_postponed().await?;
         self.cx.txn.require_own_node()?;
         let message = match self.control {
             None => "invalid transaction termination",

@@ -242,16 +242,21 @@ async fn run<'a>(
 ) -> Result<Vec<Datum>> {
     let is_volatile = frame.is_volatile;
     let plans = compiled.plans.as_slice();
-    let result = match &compiled.code {
+    let event = trigger.map(trigger::variables).transpose()?.unwrap_or_default();
+    let nesting = frame.run.nesting.clone();
+    let scope = is_volatile.then(|| nesting.routine_scope());
+    let mut result = match &compiled.code {
         Code::Sql { statements, text, is_stored } => {
             let body = sql_function::Body { statements, text, is_stored: *is_stored, plans };
             sql_function::run(frame, routine, body, arguments).await
         }
         Code::PlPgSql(program, types, collations) => {
-            let event = trigger.map(trigger::variables).transpose()?.unwrap_or_default();
             plpgsql::run(frame, routine, plpgsql::Body { program, types, collations, plans }, arguments, event).await
         }
     };
+    if let Some(scope) = scope {
+        result = scope.finish(result).await;
+    }
     // A position would refer to the body, and not to the client's statement.
     result.map_err(|error| if is_volatile { error.after_effects() } else { error }.without_position())
 }

@@ -79,6 +79,12 @@ pub(super) async fn run(
         };
         let max_rows = (index + 1 == body.statements.len() && !routine.returns_set && !is_void).then_some(1);
         let place = || format!("SQL function \"{}\" statement {}", routine.name, index + 1);
+        frame.apply_pending_settings();
+        let is_postponed = statements::try_postpone(&frame, &source, &|| vec![place()]).await;
+        if is_postponed.map_err(|error| error.within(place()))? {
+            last = Output::default();
+            continue;
+        }
         last = statements::run(&mut frame, &source, max_rows).await.map_err(|error| error.within(place()))?;
     }
     if is_void {

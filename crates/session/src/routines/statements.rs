@@ -13,7 +13,7 @@ use atoll_model::{Error, ErrorKind, Result, Value, effort};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_query::access::SessionAccess;
-use atoll_query::row::{BindOptions, NestedResult, RowPlan, RowTracker};
+use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
@@ -125,6 +125,21 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Runs an INSERT of one row if [its write can wait](row::postpone_insert). Returns false if [`run`] must run it.
+/// `context` returns the lines for an error's CONTEXT. The frame must have applied its pending settings.
+pub(super) async fn try_postpone(
+    frame: &Frame<'_>,
+    source: &Source<'_>,
+    context: &(dyn Fn() -> Vec<String> + Sync),
+) -> Result<bool> {
+    let is_insert = matches!(source.statement, Statement::Dml(Dml::Insert(insert)) if insert.returning.is_empty());
+    if !is_insert || !frame.is_volatile || !frame.may_postpone_inserts {
+        return Ok(false);
+    }
+    let (cached, parameters) = prepare(frame, source)?;
+    row::postpone_insert(&cached.plan, &frame.run, &parameters, context).await
 }
 
 /// Like [`run`] for a query of one expression that does not wait, which reads the variables in place. Returns `None`
@@ -247,6 +262,7 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
     use Statement as S;
     let statement = source.statement;
     let cx = frame.cx.clone();
+    frame.run.nesting.write_postponed().await?;
     if !matches!(statement, S::Call(_) | S::Do { .. }) {
         cx.txn.require_own_node()?;
     }

@@ -363,6 +363,10 @@ impl SessionAccess for SessionView {
         values.last = Some(sequence);
     }
 
+    fn record_earlier_sequence_value(&self, sequence: RelationId, value: i64) {
+        self.session.sequences.lock().by_sequence.insert(sequence, value);
+    }
+
     fn current_value(&self, sequence: &Sequence) -> Result<i64> {
         self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::SELECT))?;
         self.session.sequences.lock().by_sequence.get(&sequence.id).copied().ok_or_else(|| {

@@ -48,6 +48,14 @@ impl<'a> Evaluator<'a> {
         modify::complete(&mut self.0, change, row, Some((old, &[]))).await
     }
 
+    /// Applies a change that reads no input column. Returns true if it has passed a row to the backend.
+    ///
+    /// # Errors
+    /// Those of the expressions, the constraints and the backend.
+    pub async fn apply(&mut self, change: &'a Modify) -> Result<bool> {
+        modify::apply(&mut self.0, change).await
+    }
+
     /// Evaluates an expression.
     ///
     /// # Errors

@@ -6,9 +6,11 @@
 //! - The scans of an enclosing statement see no write that happens while it waits. Nor do its STABLE functions.
 
 mod frame;
+mod inserts;
 mod locks;
 
 pub(super) use frame::{Frame, is_same_row, modified_by_trigger};
+pub use inserts::{InsertScope, postpone_insert};
 pub(super) use locks::LockedRows;
 
 use super::attempts::{self, Outcome};
@@ -46,6 +48,7 @@ impl Nesting {
     /// Those of the writes, which belong to the waiting statements.
     pub async fn settle(&self, cx: &RunContext) -> Result<()> {
         cx.interrupt.check()?;
+        self.write_postponed().await?;
         self.prepare(false, &|_| true).await
     }
 
@@ -56,12 +59,18 @@ impl Nesting {
     pub async fn begin_utility(&self, cx: &RunContext) -> Result<()> {
         // A series of DDL statements may never wait, and must not delay the tasks that renew the node's lease.
         tokio::task::yield_now().await;
+        self.write_postponed().await?;
         self.prepare(true, &|_| true).await?;
         self.count_write();
         cx.txn.begin_statement().await
     }
 
     async fn begin(&self, plan: &RowPlan, cx: &RunContext, is_volatile: bool) -> Result<()> {
+        if plan.only_inserts() {
+            self.write_batches().await?;
+        } else if plan.sources.scans > 0 || plan.writes() || plan.has_effects || plan.may_call_routines() {
+            self.write_postponed().await?;
+        }
         if plan.has_effects || plan.writes_or_locks() {
             self.frames.lock().iter().for_each(|frame| frame.release_snapshot());
         }
@@ -69,7 +78,7 @@ impl Nesting {
             return Ok(());
         }
         let renews = is_volatile && !self.frames.lock().iter().any(|frame| frame.holds_snapshot());
-        self.prepare(renews || plan.writes(), &|table| is_volatile && observes(plan, table)).await?;
+        self.prepare(renews || plan.writes(), &|table| is_volatile && plan.observes(table)).await?;
         if renews {
             cx.txn.begin_statement().await?;
         }
@@ -81,12 +90,14 @@ impl Nesting {
     }
 }
 
-/// Returns true if the outcome of a statement can depend on the rows of a table.
-fn observes(plan: &RowPlan, table: &Table) -> bool {
-    let refers = |from: &Table, to: &Table| from.foreign_keys.iter().any(|key| key.parent == to.id);
-    plan.summary.scanned.contains(&table.id)
-        || plan.summary.referencing.contains(&table.id)
-        || plan.targets.iter().any(|target| target.id == table.id || refers(target, table))
+impl RowPlan {
+    /// Returns true if the outcome of the statement can depend on the rows of a table.
+    fn observes(&self, table: &Table) -> bool {
+        let refers = |from: &Table, to: &Table| from.foreign_keys.iter().any(|key| key.parent == to.id);
+        self.summary.scanned.contains(&table.id)
+            || self.summary.referencing.contains(&table.id)
+            || self.targets.iter().any(|target| target.id == table.id || refers(target, table))
+    }
 }
 
 /// Runs a query or a change within a routine. In READ COMMITTED, that of a volatile routine gets a new snapshot.

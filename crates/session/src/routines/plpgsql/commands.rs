@@ -63,6 +63,13 @@ fn require_rows(output: Output) -> Result<Rows> {
 }
 
 pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: Option<&IntoClause>) -> Result<()> {
+    if let (Command::Static(sql), None) = (command, into)
+        && i.try_postpone(sql).await?
+    {
+        i.row_count = 1;
+        i.set_found(true);
+        return Ok(());
+    }
     let Output { columns, rows, count, procedure, .. } = run(i, command, RowIds::None).await?;
     let has_several = rows.len() > 1;
     let first = rows.into_iter().next();

@@ -130,6 +130,17 @@ impl<'a> Interpreter<'a> {
         result.map_err(|error| if sql.is_expression { error } else { within_statement(error, &sql.text) })
     }
 
+    /// Runs a statement if it inserts one row whose write can wait. Returns true if it has run.
+    pub async fn try_postpone(&mut self, sql: &Sql) -> Result<bool> {
+        self.frame.apply_pending_settings();
+        self.frame.note_wait();
+        let this = &*self;
+        let source = source_of(&this.body, sql, &this.variables, RowIds::None);
+        let context = || statement_context(&sql.text).into_iter().chain([this.context()]).collect::<Vec<String>>();
+        let result = statements::try_postpone(&this.frame, &source, &context).await;
+        result.map_err(|error| within_statement(error, &sql.text))
+    }
+
     pub async fn evaluate(&mut self, sql: &Sql) -> Result<Typed> {
         if sql.is_expression {
             let source = source_of(&self.body, sql, &self.variables, RowIds::None);
@@ -233,10 +244,13 @@ impl<'a> Interpreter<'a> {
     }
 }
 
-/// Adds a statement to the context of an error, unless it may contain a password.
+/// Describes a statement as a line of CONTEXT, unless it may contain a password.
+fn statement_context(text: &str) -> Option<String> {
+    (!atoll_sql::syntax::may_contain_password(text)).then(|| format!("SQL statement \"{text}\""))
+}
+
 pub(super) fn within_statement(error: Error, text: &str) -> Error {
-    let may_be_secret = atoll_sql::syntax::may_contain_password(text);
-    if may_be_secret { error } else { error.within(format!("SQL statement \"{text}\"")) }
+    statement_context(text).into_iter().fold(error, Error::within)
 }
 
 fn source_of<'s>(body: &'s Body<'_>, sql: &'s Sql, values: &'s [Typed], row_ids: RowIds) -> Source<'s> {

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 const MAX_NOTICE_BYTES: usize = 64 << 20;
 
 pub(super) async fn raise(i: &mut Interpreter<'_>, raise: &Raise) -> Result<()> {
+    i.frame.run.nesting.write_postponed().await?;
     let mut fields: Vec<_> = raise.condition.iter().map(|name| (ErrorField::Errcode, name.to_string())).collect();
     if let Some((first, rest)) = raise.format.split_first() {
         let mut message = first.clone();

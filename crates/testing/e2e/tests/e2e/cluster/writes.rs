@@ -241,12 +241,14 @@ fn check_concurrent_upserts(cluster: &Cluster, schema: &str) {
 /// The round trips of a write to sharded tables do not grow with its rows.
 fn check_round_trips(client: &mut Client) {
     let keys = "generate_series(1001, 1200) g";
+    run(client, "CREATE FUNCTION add_item(int) RETURNS void LANGUAGE sql AS 'INSERT INTO items (seller) VALUES ($1)'");
     for (sql, budget) in [
         (format!("INSERT INTO users SELECT g, 'r' || g FROM {keys}"), 3),
         (format!("INSERT INTO orders SELECT g + 1000, g FROM {keys}"), 3),
         (format!("INSERT INTO users SELECT g + 100 FROM {keys} ON CONFLICT (id) DO UPDATE SET visits = 1"), 5),
         (format!("UPDATE users SET visits = g % 10 FROM {keys} WHERE id = g"), 6),
         ("DELETE FROM users WHERE id > 1000".to_owned(), 25),
+        (format!("SELECT add_item(30) FROM {keys}"), 25),
     ] {
         let plan = rows(client, &format!("EXPLAIN ANALYZE {sql}"));
         let count = plan.iter().find_map(|line| line.strip_prefix("Round Trips: ")?.parse::<u64>().ok());
