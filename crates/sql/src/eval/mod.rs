@@ -19,6 +19,7 @@ mod frame;
 mod frame_aggregate;
 mod generated;
 mod identities;
+mod integers;
 mod join;
 mod jsonb_kernel;
 mod key_order;

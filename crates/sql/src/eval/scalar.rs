@@ -5,7 +5,7 @@
 
 use super::buffer::ValueSet;
 use super::values::Values;
-use super::{source, subscript};
+use super::{integers, source, subscript};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Test};
 use crate::catalog::TypeId;
 use crate::functions::{Call, Implementation};
@@ -26,9 +26,9 @@ pub(super) fn evaluate(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
 
 fn operation(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
     if let ExprKind::Call(call) = &expr.kind
-        && let Some(result) = compare_integers(m, call)
+        && let Some(result) = integers::evaluate(m, call, expr.ty.id)
     {
-        return Ok(Datum::Bool(result));
+        return Ok(result);
     }
     let value = stack::grow(|| compound(m, expr))?;
     m.count_value(&value)?;
@@ -54,36 +54,6 @@ fn cached(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
         cache.offer(expr, &value);
     }
     Ok(value)
-}
-
-/// Evaluates the most common condition without copying its operands. Returns `None` for any other call, and for NULL.
-fn compare_integers(m: &impl Values, call: &FunctionCall) -> Option<bool> {
-    let integer = |operand: &Expr| {
-        let value = match &operand.kind {
-            ExprKind::Constant(value) => value,
-            ExprKind::Column(column) => m.column(*column),
-            ExprKind::Parameter(index) => m.parameter(*index),
-            _ => return None,
-        };
-        match value {
-            Datum::Int2(value) => Some(i64::from(*value)),
-            Datum::Int4(value) => Some(i64::from(*value)),
-            Datum::Int8(value) => Some(*value),
-            _ => None,
-        }
-    };
-    let [left, right] = call.arguments.as_slice() else { return None };
-    let left = integer(left)?;
-    let right = integer(right)?;
-    match call.function.implementation {
-        "=" => Some(left == right),
-        "<>" => Some(left != right),
-        "<" => Some(left < right),
-        "<=" => Some(left <= right),
-        ">" => Some(left > right),
-        ">=" => Some(left >= right),
-        _ => None,
-    }
 }
 
 fn compound(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
