@@ -195,9 +195,8 @@ impl<'a> Cursor<'a> {
             && let skipped @ 1.. = operator.skip(remaining).await?
         {
             remaining -= skipped;
-            for _ in 0..skipped {
-                m.step().await?;
-            }
+            m.count_steps(skipped - 1);
+            m.step().await?;
         }
         Ok(count - remaining)
     }

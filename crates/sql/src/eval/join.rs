@@ -7,12 +7,13 @@
 
 use super::buffer::Usage;
 use super::cursor::{Cursor, Operator};
-use super::expression::{evaluate, is_true};
+use super::expression::{evaluate, is_true, is_true_now};
 use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
 use super::read_ahead::{self, BatchSize, MAX_BATCH_BYTES};
+use super::scalar;
 use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -43,6 +44,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         candidates: Candidates::None,
         pads: false,
         spilled: None,
+        error: None,
     };
     Ok(Cursor::new(joined).sorted_by(sorted_keys))
 }
@@ -67,6 +69,8 @@ struct Joined<'a> {
     pads: bool,
     /// Present if the right rows do not fit in memory. It takes the left rows, and `table` is empty.
     spilled: Option<Box<MergeJoin<'a>>>,
+    /// The error that [`Operator::try_next`] has left for [`Operator::next`].
+    error: Option<Box<Error>>,
 }
 
 /// The left rows that a join has read ahead.
@@ -146,6 +150,9 @@ enum Candidates<'a> {
 #[dyn_async]
 impl<'a> Operator<'a> for Joined<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if let Some(error) = self.error.take() {
+            return Err(*error);
+        }
         loop {
             let found = match (&mut self.candidates, &self.table) {
                 (Candidates::Unmatched(rows), _) => return rows.advance(m).await,
@@ -170,9 +177,13 @@ impl<'a> Operator<'a> for Joined<'a> {
     }
 
     fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
-        let Candidates::LookedUp = self.candidates else { return None };
-        let found = self.right.try_advance(m)?;
-        self.has_row(m, found).then_some(true)
+        if self.error.is_some() {
+            return None;
+        }
+        self.next_now(m).unwrap_or_else(|error| {
+            self.error = Some(Box::new(error));
+            None
+        })
     }
 
     fn end_run(&mut self) -> bool {
@@ -181,6 +192,7 @@ impl<'a> Operator<'a> for Joined<'a> {
         self.candidates = Candidates::None;
         self.pads = false;
         self.spilled = None;
+        self.error = None;
         self.right.end_run();
         self.left.end_run()
     }
@@ -200,6 +212,40 @@ impl<'a> Joined<'a> {
             m.set_row(&self.columns, &[]);
         }
         found || is_padded
+    }
+
+    /// Like [`Operator::next`], as long as the rows are at hand. Returns `None` if that function must continue.
+    fn next_now(&mut self, m: &mut Machine<'a>) -> Result<Option<bool>> {
+        loop {
+            let found = match (&mut self.candidates, &self.table) {
+                (Candidates::Unmatched(rows), _) => return Ok(rows.try_advance(m)),
+                (Candidates::LookedUp, _) => self.right.try_advance(m),
+                (Candidates::Hashed(next), Some(table)) => table.find_now(m, next, self.join, &self.columns)?,
+                _ => None,
+            };
+            let Some(found) = found else { return Ok(None) };
+            if self.has_row(m, found) {
+                return Ok(Some(true));
+            }
+            if !self.probe_now(m)? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Moves to the next left row and finds its chain in the hash table. Returns false if no such row is at hand.
+    fn probe_now(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let (Candidates::Hashed(next), Some(table)) = (&mut self.candidates, &self.table) else { return Ok(false) };
+        let has_left_row = match &mut self.batch {
+            Some(batch) => batch.rows.pop_front().map(|row| m.set_row(&batch.columns, &row)).is_some(),
+            None => self.left.try_advance(m) == Some(true),
+        };
+        if has_left_row {
+            self.pads = matches!(self.join.kind, JoinKind::Left | JoinKind::Full);
+            let has_key = read_key_now(m, &table.left_keys, &mut self.left_key)?;
+            *next = if has_key { table.first_row(&self.left_key) } else { None };
+        }
+        Ok(has_left_row)
     }
 
     /// Moves to the next left row. At the start of a batch, replaces the hash table with the matches of its rows.
@@ -250,8 +296,7 @@ impl<'a> Joined<'a> {
         }
         let table = self.table.as_deref().expect("the table has been built");
         let has_key = read_key(m, &table.left_keys, &mut self.left_key).await?;
-        let chain = if has_key { table.keys.find(&self.left_key) } else { None };
-        Ok(Candidates::Hashed(chain.map(|chain| table.chains[chain].0)))
+        Ok(Candidates::Hashed(if has_key { table.first_row(&self.left_key) } else { None }))
     }
 
     async fn open_right(&mut self, m: &mut Machine<'a>) -> Result<()> {
@@ -400,6 +445,33 @@ impl<'a> HashTable<'a> {
         &self.values[index * self.width..][..self.width]
     }
 
+    /// Returns the index of the first row with a key.
+    fn first_row(&self, key: &[u8]) -> Option<usize> {
+        self.keys.find(key).map(|chain| self.chains[chain].0)
+    }
+
+    /// Like [`HashTable::find`], but returns `None` if that function must continue.
+    fn find_now(
+        &self,
+        m: &mut Machine<'a>,
+        next: &mut Option<usize>,
+        join: &'a Join,
+        columns: &[ColumnId],
+    ) -> Result<Option<bool>> {
+        while !join.condition.may_wait() && !m.must_yield() {
+            let Some(index) = *next else { return Ok(Some(false)) };
+            let row = &self.rows[index];
+            *next = row.next;
+            m.count_step();
+            m.set_row(columns, self.row(index));
+            if is_true_now(m, &join.condition)? {
+                row.matched.store(true, Ordering::Relaxed);
+                return Ok(Some(true));
+            }
+        }
+        Ok(None)
+    }
+
     /// Writes the next row of a chain that satisfies the join's condition. Returns false if there is none.
     async fn find(
         &self,
@@ -427,6 +499,18 @@ pub(super) async fn read_key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr], key: &
     key.clear();
     for part in parts {
         match evaluate(m, part).await? {
+            Datum::Null => return Ok(false),
+            value => value.append_key(key)?,
+        }
+    }
+    Ok(true)
+}
+
+/// Like [`read_key`], for parts that do not wait.
+fn read_key_now(m: &mut Machine<'_>, parts: &[&Expr], key: &mut Vec<u8>) -> Result<bool> {
+    key.clear();
+    for part in parts {
+        match scalar::evaluate(m, part)? {
             Datum::Null => return Ok(false),
             value => value.append_key(key)?,
         }

@@ -150,7 +150,11 @@ impl<'a> Machine<'a> {
 
     /// Counts the work for a long condition, so that the next check for an interrupt comes sooner.
     pub fn count_operands(&mut self, operands: usize) {
-        let steps = operands / OPERANDS_PER_STEP;
+        self.count_steps(operands / OPERANDS_PER_STEP);
+    }
+
+    /// Counts several units of work, which the next [`Machine::step`] takes into account.
+    pub fn count_steps(&mut self, steps: usize) {
         effort::add_steps(steps as u64);
         self.steps += steps;
     }

@@ -77,4 +77,12 @@ impl<'a> Operator<'a> for Iterations<'a> {
             }
         }
     }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        if self.recursion.distinct || !self.produced.has_room() || !self.iteration.try_advance(m)? {
+            return None;
+        }
+        self.produced.push_now(m, m.row(&self.recursion.columns));
+        Some(true)
+    }
 }

@@ -27,6 +27,8 @@ pub(super) struct RowBuffer {
     /// The pages that were read last, with their indexes.
     loaded: VecDeque<(usize, Vec<KeyedRow>)>,
     max_loaded_bytes: usize,
+    /// True if the next row must be added by [`RowBuffer::push`], because it may have to spill.
+    is_full: bool,
 }
 
 impl RowBuffer {
@@ -37,7 +39,7 @@ impl RowBuffer {
     /// Creates a list that keeps a page in memory for this many readers.
     pub fn with_readers(usage: Usage, readers: usize) -> Self {
         let max_loaded_bytes = readers * PAGE_BYTES;
-        RowBuffer { rows: Vec::new(), usage, overflow: None, loaded: VecDeque::new(), max_loaded_bytes }
+        RowBuffer { rows: Vec::new(), usage, overflow: None, loaded: VecDeque::new(), max_loaded_bytes, is_full: false }
     }
 
     pub fn clear(&mut self) {
@@ -45,6 +47,7 @@ impl RowBuffer {
         self.usage.clear();
         self.loaded.clear();
         self.overflow = None;
+        self.is_full = false;
     }
 
     #[inline]
@@ -66,6 +69,18 @@ impl RowBuffer {
             self.overflow = Some(Box::new(PageWriter::new(m.backend.create_spill_file().await?)));
         }
         Ok(())
+    }
+
+    /// Returns true if [`RowBuffer::push_now`] may add the next row.
+    pub fn has_room(&self) -> bool {
+        !self.is_full && self.overflow.is_none()
+    }
+
+    /// Like [`RowBuffer::push`], without a future. A lack of memory is left to the next row.
+    pub fn push_now(&mut self, m: &Machine<'_>, row: Vec<Datum>) {
+        let counted = self.usage.add_row(&[], &row);
+        self.rows.push(row);
+        self.is_full = m.must_spill(&self.usage, counted).unwrap_or(true);
     }
 
     /// Returns a row, which must exist.
@@ -202,7 +217,10 @@ struct Reader<'a> {
 #[dyn_async]
 impl<'a> Operator<'a> for Reader<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        while self.try_next(m).is_none() {
+        loop {
+            if let Some(found) = self.try_next(m) {
+                return Ok(found);
+            }
             let mut state = self.spool.0.lock().take().ok_or_else(|| Error::internal("a common table reads itself"))?;
             let found = state.fetch(m, self.next).await;
             *self.spool.0.lock() = Some(state);
@@ -210,13 +228,25 @@ impl<'a> Operator<'a> for Reader<'a> {
                 return Ok(false);
             }
         }
-        Ok(true)
     }
 
     fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
-        let state = self.spool.0.lock();
-        m.set_row(&self.columns, state.as_ref()?.rows.get(self.next)?);
-        self.next += 1;
-        Some(true)
+        let mut slot = self.spool.0.lock();
+        if let Some(row) = slot.as_ref()?.rows.get(self.next) {
+            m.set_row(&self.columns, row);
+            self.next += 1;
+            return Some(true);
+        }
+        let mut state = slot.take_if(|state| state.rows.has_room())?;
+        drop(slot);
+        let found = state.source.try_advance(m);
+        if found == Some(true) {
+            let row = m.row(&state.columns);
+            m.set_row(&self.columns, &row);
+            state.rows.push_now(m, row);
+            self.next += 1;
+        }
+        *self.spool.0.lock() = Some(state);
+        found
     }
 }
