@@ -16,8 +16,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SHARDS: usize = 64;
-/// The largest capacity, which limits the time that the committer needs to clear the cache.
-const MAX_CAPACITY: u64 = 64 << 20;
 const MAX_ENTRY_BYTES: usize = 4096;
 /// The approximate size of an entry without its key and value, including unused slots.
 const ENTRY_OVERHEAD: usize = 160;
@@ -27,7 +25,7 @@ const REFUSALS_PER_ENTRY: usize = 8;
 
 /// Returns the row cache's share of a store's `cache_bytes`.
 pub(super) fn capacity(cache_bytes: u64) -> u64 {
-    (cache_bytes / 8).min(MAX_CAPACITY)
+    cache_bytes / 4
 }
 
 pub(super) struct RowCache {
@@ -61,6 +59,8 @@ struct Shard {
     changed_at: u64,
     bytes: usize,
     refusals: usize,
+    /// True if no entry may be used. The next read frees them, so that the committer need not.
+    is_stale: bool,
 }
 
 struct Entry {
@@ -81,6 +81,13 @@ impl Shard {
 
     fn clear(&mut self) {
         *self = Shard { changed_at: self.changed_at, ..Shard::default() };
+    }
+
+    fn get(&mut self, hash: u64) -> Option<&Entry> {
+        if self.is_stale {
+            self.clear();
+        }
+        self.entries.get(&hash)
     }
 }
 
@@ -109,7 +116,7 @@ impl RowCache {
     ) -> Result<Option<Slice>> {
         let (hash, shard) = self.locate(space, key);
         let is_hit = |entry: &&Entry| entry.valid_from <= snapshot && entry.space == space && entry.key[..] == *key;
-        let cached = shard.lock().entries.get(&hash).filter(is_hit).map(|entry| entry.value.clone());
+        let cached = shard.lock().get(hash).filter(is_hit).map(|entry| entry.value.clone());
         if cached.is_some() {
             return Ok(cached);
         }
@@ -133,12 +140,12 @@ impl RowCache {
         Ok(Some(value))
     }
 
-    /// Removes all entries, because any key may have changed at `timestamp`.
+    /// Invalidates all entries, because any key may have changed at `timestamp`.
     pub(super) fn clear(&self, timestamp: u64) {
         for shard in &self.shards {
             let mut shard = shard.lock();
             shard.changed_at = shard.changed_at.max(timestamp);
-            shard.clear();
+            shard.is_stale = true;
         }
     }
 
@@ -210,6 +217,7 @@ mod tests {
         }
         assert!(cached(9999)?.is_some());
         cache.clear(2);
+        assert!(cached(9999)?.is_none());
         assert!(read(9999)?.is_some() && cached(9999)?.is_none());
         Ok(())
     }
