@@ -37,6 +37,16 @@ impl Lookups {
         Lookups { view, prefix_len, previous: Vec::new(), is_descending: false, streak: 0, min_streak, scan: None }
     }
 
+    /// Returns true if the next key is probably found by a step of a scan.
+    pub(crate) fn is_scanning(&self) -> bool {
+        self.scan.is_some()
+    }
+
+    /// Makes the lookups of up to [`PREFETCH_KEYS`](super::PREFETCH_KEYS) next keys faster, if their rows are cached.
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.view.snapshot.row_cache.prefetch(self.view.space.index, keys);
+    }
+
     /// Returns the value of a key.
     ///
     /// # Errors

@@ -71,6 +71,7 @@ pub(crate) use lookups::Lookups;
 pub use options::{SegmentOptions, StoreOptions};
 pub use past_view::PastView;
 pub use priority::Priority;
+pub(crate) use row_cache::PREFETCH_KEYS;
 pub(crate) use salvage::copy_readable;
 pub use scan::Scan;
 pub use space::Space;

@@ -13,6 +13,7 @@ use fjall::Slice;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
+use std::hint::black_box;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SHARDS: usize = 64;
@@ -22,6 +23,10 @@ const ENTRY_OVERHEAD: usize = 160;
 /// A full shard is emptied when it has refused this many values for each of its entries. Frequent keys then return
 /// first, and reads without locality rarely pay for an insertion.
 const REFUSALS_PER_ENTRY: usize = 8;
+
+/// The number of keys that [`RowCache::prefetch`] loads together. With more, they often share a shard.
+pub(crate) const PREFETCH_KEYS: usize = 8;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// Returns the row cache's share of a store's `cache_bytes`.
 pub(super) fn capacity(cache_bytes: u64) -> u64 {
@@ -138,6 +143,21 @@ impl RowCache {
             shard.clear();
         }
         Ok(Some(value))
+    }
+
+    /// Loads the entries of the first [`PREFETCH_KEYS`] keys into the processor's caches.
+    ///
+    /// A lookup waits for main memory three times, and its lock keeps the processor from starting the next one
+    /// meanwhile. Here all locks come first, so the waits of all keys overlap.
+    pub(super) fn prefetch<'k>(&self, space: u32, mut keys: impl Iterator<Item = &'k [u8]>) {
+        let locked: [_; PREFETCH_KEYS] = std::array::from_fn(|_| {
+            let (hash, shard) = self.locate(space, keys.next()?);
+            Some((hash, shard.try_lock()?))
+        });
+        let entries = locked.each_ref().map(|own| own.as_ref().and_then(|(hash, shard)| shard.entries.get(hash)));
+        for entry in entries.into_iter().flatten() {
+            black_box((entry.value.first().copied(), entry.value.get(CACHE_LINE_BYTES).copied()));
+        }
     }
 
     /// Invalidates all entries, because any key may have changed at `timestamp`.

@@ -10,10 +10,11 @@ use super::entry::EntryDecoder;
 use super::row::{RowReader, corrupt, encode_row};
 use super::terms::TermScan;
 use super::write::KEY_PREFIX_LEN;
-use crate::kv::{KeySpan, Lookups, Scan, Space, StoredValue, Txn, View};
+use crate::kv::{KeySpan, Lookups, PREFETCH_KEYS, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
 use atoll_model::term_search::TermSearch;
 use atoll_model::{Column, Error, Result, Row, Value, effort};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -87,6 +88,9 @@ struct StoredRows {
     scan: Option<Entries>,
     /// The row with that key, until it is returned.
     only_row: Option<Result<StoredValue>>,
+    /// The keys of the next rows, whose index entries have been read ahead.
+    ahead: VecDeque<Vec<u8>>,
+    /// The number of entries that may still be read.
     remaining: usize,
 }
 
@@ -176,8 +180,7 @@ impl TableCodec {
     ) -> Result<StoredRows> {
         let remaining = plan.limit.unwrap_or(usize::MAX);
         if let Some(scan) = self.search_terms(view, fragment, plan)? {
-            let scan = Some(Entries::Terms(Box::new(scan)));
-            return Ok(StoredRows { codec: self.clone(), fragment, rows: None, scan, only_row: None, remaining });
+            return Ok(StoredRows::new(self, fragment, Some(Entries::Terms(Box::new(scan))), remaining));
         }
         let (scan, only_row) = match plan.fixed_values() {
             Some(key) if plan.index == 0 && key.len() == self.key.len() => {
@@ -188,7 +191,7 @@ impl TableCodec {
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (Lookups::new(view.clone(), KEY_PREFIX_LEN), index));
-        Ok(StoredRows { codec: self.clone(), fragment, rows, scan, only_row, remaining })
+        Ok(StoredRows { rows, only_row, ..StoredRows::new(self, fragment, scan, remaining) })
     }
 
     /// Starts the search that a plan has in place of a range.
@@ -232,9 +235,7 @@ impl TableCodec {
     ) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, columns, batch_size)?;
         let scan = Some(Entries::Bytewise(view.scan_span(span)));
-        let source =
-            StoredRows { codec: self.clone(), fragment, rows: None, scan, only_row: None, remaining: usize::MAX };
-        Ok(RowBatches { source, builder })
+        Ok(RowBatches { source: StoredRows::new(self, fragment, scan, usize::MAX), builder })
     }
 }
 
@@ -271,6 +272,11 @@ fn missing_value(column: &Column) -> Result<Value> {
 }
 
 impl StoredRows {
+    fn new(codec: &Arc<TableCodec>, fragment: u32, scan: Option<Entries>, remaining: usize) -> StoredRows {
+        let ahead = VecDeque::new();
+        StoredRows { codec: codec.clone(), fragment, rows: None, scan, only_row: None, ahead, remaining }
+    }
+
     /// Returns the next row. If the scan has no columns, the result may be an index entry, which must not be decoded.
     #[inline]
     fn next_row(&mut self) -> Result<Option<StoredValue>> {
@@ -278,11 +284,36 @@ impl StoredRows {
             self.remaining = 0;
             return self.only_row.take().transpose();
         }
-        let Some((key, stored)) = self.next_entry()? else { return Ok(None) };
-        let Some((rows, index)) = &mut self.rows else { return Ok(Some(stored)) };
-        let index = &self.codec.indexes[*index];
-        let row_key = self.codec.row_key_of_entry(index, self.fragment, &key, stored.payload())?;
+        if self.rows.is_none() {
+            return Ok(self.next_entry()?.map(|(_, stored)| stored));
+        }
+        let row_key = if self.ahead.is_empty() { self.next_row_key()? } else { self.ahead.pop_front() };
+        let (Some(row_key), Some((rows, _))) = (row_key, &mut self.rows) else { return Ok(None) };
         rows.get(row_key)?.ok_or_else(|| corrupt("index entry without row")).map(Some)
+    }
+
+    /// Reads the next entry of an index whose rows are looked up, and returns the key of its row.
+    #[inline]
+    fn next_row_key(&mut self) -> Result<Option<Vec<u8>>> {
+        let (Some((key, stored)), Some((_, index))) = (self.next_entry()?, &self.rows) else { return Ok(None) };
+        self.codec.row_key_of_entry(&self.codec.indexes[*index], self.fragment, &key, stored.payload()).map(Some)
+    }
+
+    /// Prepares the lookups of some of the next `wanted` rows together.
+    #[inline]
+    fn read_ahead(&mut self, wanted: usize) -> Result<()> {
+        if !self.ahead.is_empty() || self.rows.as_ref().is_none_or(|(rows, _)| rows.is_scanning()) {
+            return Ok(());
+        }
+        while self.ahead.len() < wanted.min(PREFETCH_KEYS)
+            && let Some(row_key) = self.next_row_key()?
+        {
+            self.ahead.push_back(row_key);
+        }
+        if let Some((rows, _)) = self.rows.as_ref().filter(|_| self.ahead.len() > 1) {
+            rows.prefetch(self.ahead.iter().map(Vec::as_slice));
+        }
+        Ok(())
     }
 
     /// Returns the next key of the range, with its value.
@@ -297,6 +328,7 @@ impl StoredRows {
     /// Ends the scan, and adds the table's name to its error.
     fn fail(&mut self, error: Error) -> Error {
         self.remaining = 0;
+        self.ahead.clear();
         self.codec.with_table_name(error)
     }
 }
@@ -333,7 +365,7 @@ impl Iterator for RowBatches {
 impl DecodedRows {
     /// Returns true if the scan is known to have no further rows.
     pub fn is_finished(&self) -> bool {
-        self.source.remaining == 0
+        self.source.remaining == 0 && self.source.ahead.is_empty()
     }
 
     /// Passes up to `count` rows without decoding them or looking them up. Returns fewer only at the end.
@@ -342,7 +374,8 @@ impl DecodedRows {
     /// Returns `DataCorrupted` or `Io` if the read fails.
     pub fn skip_rows(&mut self, count: usize) -> Result<usize> {
         let source = &mut self.source;
-        let mut skipped = 0;
+        let mut skipped = count.min(source.ahead.len());
+        source.ahead.drain(..skipped);
         while skipped < count {
             let found = match source.scan {
                 Some(_) => source.next_entry().map(|entry| entry.is_some()),
@@ -363,7 +396,7 @@ impl DecodedRows {
         let byte_limit = max_bytes();
         while rows.len() < self.row_limit
             && bytes < byte_limit
-            && let Some((row, size)) = self.next_row()?
+            && let Some((row, size)) = self.next_row(self.row_limit - rows.len())?
         {
             bytes += size;
             rows.push(row);
@@ -372,15 +405,16 @@ impl DecodedRows {
         Ok(rows)
     }
 
-    /// Returns the next row, with the number of bytes that it was decoded from.
+    /// Returns the next row, with the number of bytes that it was decoded from. The list has room for `wanted` rows.
     #[inline]
-    fn next_row(&mut self) -> Result<Option<(Row, usize)>> {
+    fn next_row(&mut self, wanted: usize) -> Result<Option<(Row, usize)>> {
         if let Some(decoder) = &self.entries {
             let Some((key, stored)) = self.source.next_entry()? else { return Ok(None) };
             count_row(&stored);
             let row = decoder.decode(&self.source.codec, &key, stored.payload())?;
             return Ok(Some((row, key.len() + stored.payload().len())));
         }
+        self.source.read_ahead(wanted)?;
         let Some(stored) = self.source.next_row()? else { return Ok(None) };
         let row = if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? };
         count_projection(&stored, &row);
