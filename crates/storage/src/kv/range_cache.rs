@@ -30,6 +30,8 @@ const MAX_CAPACITY: u64 = 64 << 20;
 const RANGE_BYTES: usize = 8 << 10;
 /// The size of the longest scan that is cached.
 const MAX_SCAN_BYTES: usize = 128 << 10;
+/// A scan that skips its entries may take this part of the cache. The pages of an OFFSET pass the same ones each time.
+const SKIP_SHARE: usize = 16;
 /// The approximate size of a range without its bounds and entries.
 const RANGE_OVERHEAD: usize = 160;
 /// The approximate size of an entry without its key and value.
@@ -52,8 +54,12 @@ fn entry_bytes((key, value): &Entry) -> usize {
 
 /// Returns the positions of the ascending entries that have these keys.
 fn positions(entries: &[Entry], keys: &Range<Slice>) -> Range<usize> {
-    let count_below = |bound: &[u8]| entries.partition_point(|(key, _)| key[..] < *bound);
-    count_below(&keys.start)..count_below(&keys.end)
+    let start = count_below(entries, &keys.start);
+    start..start + count_below(&entries[start..], &keys.end)
+}
+
+fn count_below(entries: &[Entry], bound: &[u8]) -> usize {
+    entries.partition_point(|(key, _)| key[..] < *bound)
 }
 
 /// Returns true if all keys from `start` to just before `end` belong to one shard.
@@ -110,10 +116,21 @@ impl CachedEntries {
         self.entries.as_ref()?.get(position?).cloned()
     }
 
+    /// Discards up to `count` next entries, and returns their number.
+    pub(super) fn skip(&mut self, count: usize, reverse: bool) -> usize {
+        let count = count.min(self.positions.len());
+        if reverse {
+            self.positions.end -= count;
+        } else {
+            self.positions.start += count;
+        }
+        count
+    }
+
     /// Discards the entries whose keys precede `key`.
     pub(super) fn skip_below(&mut self, key: &[u8]) {
         let remaining = self.entries.as_ref().and_then(|entries| entries.get(self.positions.clone()));
-        self.positions.start += remaining.map_or(0, |entries| entries.partition_point(|(own, _)| own[..] < *key));
+        self.positions.start += remaining.map_or(0, |entries| count_below(entries, key));
     }
 }
 
@@ -149,7 +166,9 @@ impl RangeCache {
         if !has_next_key || snapshot < range.valid_from {
             return None;
         }
-        let found = CachedEntries { positions: positions(&range.entries, keys), entries: Some(range.entries.clone()) };
+        let is_whole = keys.start <= *start && range.end <= keys.end;
+        let positions = if is_whole { 0..range.entries.len() } else { positions(&range.entries, keys) };
+        let found = CachedEntries { positions, entries: Some(range.entries.clone()) };
         if reverse {
             keys.end = start.clone();
         } else {
@@ -238,7 +257,7 @@ impl RangeCache {
     fn update(&self, ranges: &mut Ranges, key: &[u8], payload: Option<&[u8]>, timestamp: u64) {
         let Some((start, range)) = last_up_to(ranges, key).filter(|(_, range)| *key < range.end[..]) else { return };
         let entry = payload.map(|payload| (Slice::new(key), stamped(timestamp, payload, &mut Vec::new())));
-        let position = range.entries.partition_point(|(own, _)| own[..] < *key);
+        let position = count_below(&range.entries, key);
         let removed = range.entries.get(position).filter(|(own, _)| own[..] == *key).map_or(0, entry_bytes);
         let added = entry.as_ref().map_or(0, entry_bytes);
         let bytes = range.bytes + added - removed;
@@ -301,6 +320,7 @@ pub(super) struct Recording {
     snapshot: u64,
     entries: Vec<Entry>,
     bytes: usize,
+    max_bytes: usize,
 }
 
 impl Recording {
@@ -309,8 +329,23 @@ impl Recording {
         if snapshot < cache.shard(space, &keys.start)?.read().changed_at {
             return None;
         }
-        let new = || Box::new(Recording { cache: cache.clone(), space, keys, snapshot, entries: Vec::new(), bytes: 0 });
+        let new = || {
+            Box::new(Recording {
+                cache: cache.clone(),
+                space,
+                keys,
+                snapshot,
+                entries: Vec::new(),
+                bytes: 0,
+                max_bytes: MAX_SCAN_BYTES,
+            })
+        };
         cache.admit_scan().then(new)
+    }
+
+    /// Raises the limit of the scan's size, because it skips entries.
+    pub(super) fn allow_skips(&mut self) {
+        self.max_bytes = MAX_SCAN_BYTES.max(self.cache.capacity / SKIP_SHARE);
     }
 
     /// Adds the next entry. Returns false if the scan is too large for the cache.
@@ -318,7 +353,7 @@ impl Recording {
         let bytes = entry_bytes(entry);
         self.bytes += bytes;
         self.entries.push(entry.clone());
-        bytes <= RANGE_BYTES / 2 && self.bytes <= MAX_SCAN_BYTES
+        bytes <= RANGE_BYTES / 2 && self.bytes <= self.max_bytes
     }
 
     /// Offers the entries to the cache. Unless the scan `has_ended`, they cover only the keys up to the last one.
@@ -352,7 +387,7 @@ mod tests {
         [0, 0, 0, 1, 0, random.random_range(0..2), random.random_range(0..2), random.random_range(0..12)]
     }
 
-    /// Scans nested prefixes and overlapping ranges in both directions, and abandons some scans.
+    /// Scans nested prefixes and overlapping ranges in both directions, skips the start of some, and abandons some.
     fn check(view: &View, model: &Model, random: &mut SmallRng) -> Result<()> {
         for _ in 0..8 {
             let key = random_key(random);
@@ -360,7 +395,7 @@ mod tests {
             let prefix = &key[..length];
             let reverse = random.random_bool(0.5);
             let mut expected: Vec<(Vec<u8>, u8)> = model.clone().into_iter().collect();
-            let scan = if random.random_bool(0.3) {
+            let mut scan = if random.random_bool(0.3) {
                 expected.retain(|(key, _)| key.starts_with(prefix));
                 view.scan_prefix(prefix, reverse)
             } else {
@@ -371,6 +406,8 @@ mod tests {
             if reverse {
                 expected.reverse();
             }
+            let offset = random.random_range(0..3_usize) * random.random_range(0..6_usize);
+            assert_eq!(scan.skip_entries(offset)?, expected.drain(..offset.min(expected.len())).len());
             let limit = if random.random_bool(0.5) { random.random_range(0..4) } else { usize::MAX };
             expected.truncate(limit);
             let mut actual = Vec::new();

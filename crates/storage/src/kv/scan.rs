@@ -93,6 +93,27 @@ impl Scan {
         }
     }
 
+    /// Passes up to `count` entries, and returns their number. Cached ones are only counted.
+    ///
+    /// # Errors
+    /// `DataCorrupted`, `Io`.
+    pub(crate) fn skip_entries(&mut self, count: usize) -> Result<usize> {
+        let has_only_base = self.overlay.is_none() && self.own_writes.is_none();
+        let mut skipped = 0;
+        while skipped < count {
+            match &mut self.base {
+                Base::Cached(entries, ..) if has_only_base => skipped += entries.skip(count - skipped, self.reverse),
+                Base::Tree(_, Some(recording)) => recording.allow_skips(),
+                _ => {}
+            }
+            if skipped == count || self.next().transpose()?.is_none() {
+                break;
+            }
+            skipped += 1;
+        }
+        Ok(skipped)
+    }
+
     fn committed(&mut self) -> Option<Result<(Slice, Slice)>> {
         if let Some(entry) = self.lookahead.take() {
             return Some(Ok(entry));

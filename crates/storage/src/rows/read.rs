@@ -325,6 +325,25 @@ impl StoredRows {
         Ok(entry)
     }
 
+    /// See [`DecodedRows::skip_rows`].
+    fn skip_rows(&mut self, count: usize) -> Result<usize> {
+        let mut skipped = self.ahead.drain(..count.min(self.ahead.len())).len();
+        if let Some(Entries::Bytewise(scan)) = &mut self.scan {
+            let wanted = self.remaining.min(count - skipped);
+            let passed = scan.skip_entries(wanted)?;
+            self.remaining = if passed == wanted { self.remaining - passed } else { 0 };
+            return Ok(skipped + passed);
+        }
+        while skipped < count {
+            let found = if self.scan.is_some() { self.next_entry()?.is_some() } else { self.next_row()?.is_some() };
+            if !found {
+                break;
+            }
+            skipped += 1;
+        }
+        Ok(skipped)
+    }
+
     /// Ends the scan, and adds the table's name to its error.
     fn fail(&mut self, error: Error) -> Error {
         self.remaining = 0;
@@ -373,19 +392,7 @@ impl DecodedRows {
     /// # Errors
     /// Returns `DataCorrupted` or `Io` if the read fails.
     pub fn skip_rows(&mut self, count: usize) -> Result<usize> {
-        let source = &mut self.source;
-        let mut skipped = count.min(source.ahead.len());
-        source.ahead.drain(..skipped);
-        while skipped < count {
-            let found = match source.scan {
-                Some(_) => source.next_entry().map(|entry| entry.is_some()),
-                None => source.next_row().map(|row| row.is_some()),
-            };
-            if !found.map_err(|error| source.fail(error))? {
-                break;
-            }
-            skipped += 1;
-        }
+        let skipped = self.source.skip_rows(count).map_err(|error| self.source.fail(error))?;
         effort::add_rows_read(skipped as u64);
         Ok(skipped)
     }
