@@ -8,7 +8,7 @@
 //! writes, and a buffered write to any other table carries its definition.
 
 use super::wire::{ReplicaRef, Request};
-use atoll_model::{Cause, Error, Result, Table};
+use atoll_model::{Cause, Error, RelationId, Result, Table};
 use atoll_ports::site::Replica;
 use parking_lot::RwLock;
 use std::collections::hash_map::Entry;
@@ -126,6 +126,9 @@ struct CacheEntries {
     tables: HashMap<u64, Arc<Table>>,
     /// The numbers, oldest first.
     insertion_order: VecDeque<u64>,
+    /// The number of the last definition of each table. Every other node sends an equal one under its own number, and
+    /// it lists fragments on all nodes, so separate copies would grow with the square of the nodes.
+    newest: HashMap<RelationId, u64>,
 }
 
 impl DefinitionCache {
@@ -149,14 +152,32 @@ impl DefinitionCache {
         if let Some(entry) = entries.tables.get(&number) {
             return entry.clone();
         }
-        let table = Arc::new(table);
+        let previous = entries.newest.insert(table.id, number).and_then(|previous| entries.tables.get(&previous));
+        let table = previous.filter(|previous| ***previous == table).cloned().unwrap_or_else(|| Arc::new(table));
         entries.tables.insert(number, table.clone());
         entries.insertion_order.push_back(number);
         if entries.insertion_order.len() > 2 * MAX_DEFINITIONS
             && let Some(oldest) = entries.insertion_order.pop_front()
+            && let Some(evicted) = entries.tables.remove(&oldest)
+            && entries.newest.get(&evicted.id) == Some(&oldest)
         {
-            entries.tables.remove(&oldest);
+            entries.newest.remove(&evicted.id);
         }
         table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::RelationName;
+
+    #[test]
+    fn equal_definitions_of_several_clients_share_one_copy() {
+        let cache = DefinitionCache::default();
+        let named = |name: &str| Table::new(RelationId(7), RelationName::public(name), vec![]);
+        let first = cache.insert(1, named("a"));
+        assert!(Arc::ptr_eq(&cache.insert(2, named("a")), &first));
+        assert_eq!(*cache.insert(3, named("b")), named("b"));
     }
 }
