@@ -1,8 +1,9 @@
 //! Measures clusters of different sizes, in which every node runs single-row statements on one sharded table.
 //! `ATOLL_SCALE_NODES` replaces the sizes of the long tier with one size.
 //!
-//! Invariants under test: the requests of a statement have a bound that is the same for all sizes. So has the traffic
-//! of an idle node that is not a voter. No such node receives more than three times the mean of the messages.
+//! Invariants under test: the requests of a statement have a bound that follows from the protocols, and is the same for
+//! all sizes. The traffic of an idle node that is not a voter has one too. No such node receives more than three times
+//! the mean of the messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,14 +16,48 @@ use super::console::Console;
 use super::recorder::{CounterRecorder, REQUESTS};
 use super::{child, traffic};
 
-/// Each statement, and its highest number of requests. `:old` is an existing key, and `:new` an unused one.
-/// Small clusters need fewer, because more rows are local and more commits share a batch.
-const OPERATIONS: [(&str, f64); 4] = [
-    ("SELECT v FROM a WHERE id = :old", 1.5),
-    ("SELECT v FROM a WHERE code = :old", 3.0),
-    ("UPDATE a SET v = v + 1 WHERE id = :old", 10.0),
-    ("INSERT INTO a VALUES (:new, :new + 1, 0)", 26.0),
+/// The requests of a statement whose participants are all on different nodes, and whose commit shares no batch. A small
+/// cluster needs fewer, because a node leads some of the rows itself, and because it has fewer timestamp servers.
+struct Operation {
+    /// `:old` is an existing key, and `:new` an unused one.
+    sql: &'static str,
+    to_leaders: f64,
+    /// The groups in which it commits, and the entries that each of them logs.
+    groups: f64,
+    entries: f64,
+}
+
+const OPERATIONS: [Operation; 4] = [
+    Operation { sql: "SELECT v FROM a WHERE id = :old", to_leaders: 1.0, groups: 0.0, entries: 0.0 },
+    Operation { sql: "SELECT v FROM a WHERE code = :old", to_leaders: 2.0, groups: 0.0, entries: 0.0 },
+    Operation { sql: "UPDATE a SET v = v + 1 WHERE id = :old", to_leaders: 1.0, groups: 1.0, entries: 1.0 },
+    // The groups of the row and of its index entry each get the write, the request for a vote, and the verdict.
+    Operation { sql: "INSERT INTO a VALUES (:new, :new + 1, 0)", to_leaders: 6.0, groups: 2.0, entries: 2.0 },
 ];
+
+const FOLLOWERS: f64 = 2.0;
+
+/// A timestamp asks three of five servers, and then raises those that are behind.
+const TIMESTAMP_REQUESTS: f64 = 5.0;
+
+/// The requests to each service that background work may add to a statement.
+const NOISE: f64 = 0.5;
+
+/// The factor by which the requests of a statement may differ between two large clusters.
+const MAX_GROWTH: f64 = 1.15;
+
+impl Operation {
+    /// Returns the highest number of requests to a service.
+    fn bound(&self, service: &str) -> f64 {
+        match service {
+            "groups" => self.to_leaders,
+            // A follower also learns that the last entry is committed.
+            "sites" => self.groups * FOLLOWERS * (self.entries + 1.0),
+            "timestamps" if self.groups > 0.0 => TIMESTAMP_REQUESTS,
+            _ => 0.0,
+        }
+    }
+}
 
 /// The most that an idle node which is not a voter may receive in a second.
 const MAX_IDLE_MESSAGES: f64 = 150.0;
@@ -30,9 +65,12 @@ const MAX_IDLE_BYTES: f64 = 30_000.0;
 
 const ROWS: u64 = 1000;
 
-/// The least number of times that an operation runs in the cluster, and on each node.
-const MIN_RUNS: u16 = 90;
-const MIN_RUNS_PER_NODE: u16 = 10;
+/// The rounds of each operation. The median counts, because periodic jobs send many requests at once.
+const ROUNDS: usize = 3;
+
+/// The least number of times that an operation runs in a round: in the cluster, and on each node.
+const MIN_RUNS: u16 = 30;
+const MIN_RUNS_PER_NODE: u16 = 4;
 
 /// The latency of the network, and the step of virtual time.
 const STEP: Duration = Duration::from_millis(5);
@@ -80,11 +118,25 @@ impl Load {
 /// Numbers of requests by service.
 type Requests = BTreeMap<String, f64>;
 
+/// One round of an operation.
+#[derive(Debug, Serialize, Deserialize)]
+struct Round {
+    /// The requests of one statement, beyond those of an idle cluster.
+    requests: Requests,
+    load: Load,
+}
+
+impl Round {
+    fn total(&self) -> f64 {
+        self.requests.values().sum()
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 struct Measurement {
     idle: Load,
-    /// For each operation, its requests beyond those of an idle cluster, and the load while it runs.
-    operations: Vec<(Requests, Load)>,
+    /// The rounds of each operation, in the order of their requests.
+    operations: Vec<Vec<Round>>,
 }
 
 /// Returns the requests since the previous call, without those of Raft, the failure detector and the high-water marks.
@@ -137,8 +189,8 @@ fn simulate(size: u64) -> Result<Measurement, String> {
     let voters: BTreeSet<i64> = voters.iter().filter_map(number).collect();
     let rng = &mut Rng::new(1);
     // The first statements of a node collect statistics.
-    for (sql, _) in OPERATIONS {
-        run_everywhere(console, size, sql, 2, rng)?;
+    for operation in &OPERATIONS {
+        run_everywhere(console, size, operation.sql, 2, rng)?;
     }
     console.wait(SETTLE_TIME)?;
 
@@ -150,44 +202,72 @@ fn simulate(size: u64) -> Result<Measurement, String> {
 
     let runs = (MIN_RUNS / size).max(MIN_RUNS_PER_NODE);
     let mut operations = vec![];
-    for (sql, _) in OPERATIONS {
-        let period = run_everywhere(console, size, sql, runs, rng)?;
-        let mut requests = take_requests(&recorder);
-        for (service, count) in &mut requests {
-            let background = idle_requests.get(service).copied().unwrap_or(0.0) * period.div_duration_f64(IDLE_PERIOD);
-            *count = (*count - background) / f64::from(runs * size);
+    for operation in &OPERATIONS {
+        let mut rounds = vec![];
+        for _ in 0..ROUNDS {
+            let period = run_everywhere(console, size, operation.sql, runs, rng)?;
+            let mut requests = take_requests(&recorder);
+            for (service, count) in &mut requests {
+                let idle_count = idle_requests.get(service).copied().unwrap_or(0.0);
+                *count = (*count - idle_count * period.div_duration_f64(IDLE_PERIOD)) / f64::from(runs * size);
+            }
+            rounds.push(Round { requests, load: Load::take(&voters, period) });
         }
-        operations.push((requests, Load::take(&voters, period)));
+        rounds.sort_by(|a, b| a.total().total_cmp(&b.total()));
+        operations.push(rounds);
     }
     Ok(Measurement { idle, operations })
 }
 
-fn check_size(size: u64) -> Result<(), String> {
+/// Returns the median of the requests to a service. Its periodic jobs can run in the round that has the median total.
+fn median_requests(rounds: &[Round], service: &str) -> f64 {
+    let mut counts: Vec<f64> = rounds.iter().map(|round| round.requests.get(service).copied().unwrap_or(0.0)).collect();
+    counts.sort_by(f64::total_cmp);
+    counts[ROUNDS / 2]
+}
+
+/// Checks the bounds, and returns the requests of each operation.
+fn check_size(size: u64) -> Result<Vec<f64>, String> {
     let Measurement { idle, operations } = child::run(Run { seed: size, trace: Trace::Off }, simulate)?;
     println!("{size} nodes, idle: {idle:.0?}");
-    for ((sql, _), (requests, load)) in OPERATIONS.iter().zip(&operations) {
-        let total: f64 = requests.values().sum();
-        println!("{size} nodes, {sql}: {total:.1} requests {requests:.1?}, {load:.0?}");
+    for (operation, rounds) in OPERATIONS.iter().zip(&operations) {
+        for round in rounds {
+            let Round { requests, load } = round;
+            println!("{size} nodes, {}: {:.1} requests {requests:.1?}, {load:.0?}", operation.sql, round.total());
+        }
     }
     assert!(idle.busiest_other <= MAX_IDLE_MESSAGES && idle.other_bytes <= MAX_IDLE_BYTES, "{size} nodes: {idle:?}");
     assert!(idle.busiest_other <= 3.0 * idle.mean, "{size} nodes: {idle:?}");
-    for ((sql, budget), (requests, load)) in OPERATIONS.into_iter().zip(operations) {
-        let total: f64 = requests.values().sum();
+    let mut totals = vec![];
+    for (operation, rounds) in OPERATIONS.iter().zip(&operations) {
+        let median = &rounds[ROUNDS / 2];
+        let context = format!("{size} nodes, {}: {median:?}", operation.sql);
+        for service in rounds.iter().flat_map(|round| round.requests.keys()) {
+            let count = median_requests(rounds, service);
+            assert!(count <= operation.bound(service) + NOISE, "{count} requests to {service}; {context}");
+        }
         // Most rows are on other nodes. This also shows that the counters work.
-        assert!((0.3..=budget).contains(&total), "{size} nodes, {sql}: {requests:?}");
-        assert!(load.busiest_other <= 3.0 * load.mean, "{size} nodes, {sql}: {load:?}");
+        assert!(median.total() >= 0.3, "{context}");
+        assert!(median.load.busiest_other <= 3.0 * median.load.mean, "{context}");
+        totals.push(median.total());
     }
-    Ok(())
+    Ok(totals)
 }
 
 #[test]
 fn requests_do_not_grow_in_small_clusters() -> Result<(), String> {
-    [3, 9].into_iter().try_for_each(check_size)
+    [3, 9].into_iter().try_for_each(|size| check_size(size).map(drop))
 }
 
 #[test]
 #[ignore = "long tier: simulating this many nodes is slow"]
 fn requests_do_not_grow_in_large_clusters() -> Result<(), String> {
-    let size = std::env::var("ATOLL_SCALE_NODES").ok().and_then(|size| size.parse().ok());
-    size.map_or(vec![27, 81], |size| vec![size]).into_iter().try_for_each(check_size)
+    if let Some(size) = std::env::var("ATOLL_SCALE_NODES").ok().and_then(|size| size.parse().ok()) {
+        return check_size(size).map(drop);
+    }
+    let smaller = check_size(27)?;
+    let larger = check_size(81)?;
+    let is_level = smaller.iter().zip(&larger).all(|(smaller, larger)| *larger <= MAX_GROWTH * smaller);
+    assert!(is_level, "{smaller:?} on 27 nodes, {larger:?} on 81");
+    Ok(())
 }
