@@ -26,10 +26,12 @@ pub fn run(client: &mut Client, sql: &str) {
 /// If it fails.
 pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
     let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
-    let format_row = |row: &Vec<Option<String>>| {
-        row.iter().map(|value| value.as_deref().unwrap_or("-").to_owned()).collect::<Vec<_>>().join(",")
-    };
-    reply.rows.iter().map(format_row).collect()
+    reply.rows.iter().map(|row| format_row(row)).collect()
+}
+
+/// Returns a row in the form of [`rows`].
+pub fn format_row(row: &[Option<String>]) -> String {
+    row.iter().map(|value| value.as_deref().unwrap_or("-")).collect::<Vec<_>>().join(",")
 }
 
 /// Runs a statement under EXPLAIN ANALYZE, and returns the number of rows that it has read.

@@ -364,6 +364,9 @@ fn check_rolling_restart(mut cluster: Cluster, rounds: usize) -> TestResult {
     cluster.connect()?.query(&format!("CREATE TABLE probe (id int PRIMARY KEY, n bigint) WITH ({options})"))?;
     cluster.connect()?.query("INSERT INTO probe VALUES (1, 0)")?;
     for id in 1..=cluster.size() {
+        // The next node could otherwise have the only replica that is not stale.
+        let serving = "SELECT count(*) FROM atoll.replicas WHERE table_name = 'probe' AND state = 'serving'";
+        cluster.eventually("all replicas serve", |client| Ok(client.query(serving)?.scalar() == Some("3")))?;
         let others: Vec<usize> = (1..=cluster.size()).filter(|other| *other != id).collect();
         let clients: Result<Vec<_>, _> = others.iter().map(|other| cluster.node(*other).connect()).collect();
         let stop = AtomicBool::new(false);

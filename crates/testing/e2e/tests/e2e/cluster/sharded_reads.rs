@@ -1,10 +1,11 @@
 //! A query on sharded tables sends each node one request for each step of its plan, or reads its own node's replicas.
 
 use super::TestResult;
-use atoll_e2e::cluster::Cluster;
-use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, format_row, rows, run};
 use atoll_e2e::wire::Client;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 /// Every twentieth user has no organization, and every fifth has no orders.
 const TABLES: &str = r#"
@@ -64,8 +65,23 @@ struct Work {
     plan: Vec<String>,
 }
 
+/// Returns the rows of a transaction, which runs again if a loaded machine has caused a failover.
+fn settled(client: &mut Client, sql: &str) -> Vec<String> {
+    let started_at = Instant::now();
+    loop {
+        match client.query(sql) {
+            Ok(reply) => return reply.rows.iter().map(|row| format_row(row)).collect(),
+            Err(error) => {
+                let is_transient = matches!(error.sqlstate(), Some("40001" | "08006" | "57R01" | "57P03"));
+                assert!(is_transient && started_at.elapsed() < CLUSTER_TIMEOUT, "{sql}: {error}");
+            }
+        }
+        atoll_e2e::pause_polling(started_at);
+    }
+}
+
 fn work(client: &mut Client, sql: &str) -> Work {
-    let plan = rows(client, &format!("EXPLAIN ANALYZE {sql}"));
+    let plan = settled(client, &format!("EXPLAIN ANALYZE {sql}"));
     let count = |field: &str| {
         let count = plan.iter().find_map(|line| line.strip_prefix(field)?.parse::<u64>().ok());
         count.unwrap_or_else(|| panic!("{field} is missing: {plan:#?}"))
@@ -89,10 +105,10 @@ fn await_work(cluster: &Cluster, client: &mut Client, sql: &str, is_expected: im
 
 /// Creates the tables in one piece, and then sharded. Returns the results of all queries on the former.
 fn create_tables(client: &mut Client, fragments: u64) -> Vec<Vec<String>> {
-    run(client, &TABLES.replace("$layout", "WITH (fragments = 1)"));
-    let results = all_queries().map(|sql| rows(client, sql)).collect();
-    run(client, "CREATE SCHEMA sharded; SET search_path = sharded");
-    run(client, &TABLES.replace("$layout", &format!("WITH (fragments = {fragments})")));
+    settled(client, &TABLES.replace("$layout", "WITH (fragments = 1)"));
+    let results = all_queries().map(|sql| settled(client, sql)).collect();
+    settled(client, "CREATE SCHEMA sharded; SET search_path = sharded");
+    settled(client, &TABLES.replace("$layout", &format!("WITH (fragments = {fragments})")));
     results
 }
 
@@ -103,7 +119,7 @@ fn all_queries() -> impl Iterator<Item = &'static str> {
 fn check_results(client: &mut Client, expected: &[Vec<String>]) {
     for (sql, expected) in all_queries().zip(expected) {
         assert!(!expected.is_empty(), "{sql}");
-        assert_eq!(rows(client, sql), *expected, "{sql}");
+        assert_eq!(settled(client, sql), *expected, "{sql}");
     }
 }
 
@@ -147,18 +163,18 @@ fn queries_take_one_request_for_each_node_and_step() -> TestResult {
         "DELETE FROM orders WHERE id IN (SELECT id FROM orders ORDER BY at LIMIT 30 FOR UPDATE)",
         "UPDATE users u SET boss = (SELECT min(at) FROM orders WHERE owner = u.id) WHERE org = 7",
     ] {
-        run(client, &format!("{change}; SET search_path = public; {change}; SET search_path = sharded"));
+        settled(client, &format!("{change}; SET search_path = public; {change}; SET search_path = sharded"));
     }
     for table in ["users", "orders"] {
         let digest = |schema: &str| format!("SELECT md5(string_agg(t::text, '' ORDER BY id)) FROM {schema}.{table} t");
-        assert_eq!(rows(client, &digest("sharded")), rows(client, &digest("public")), "{table}");
+        assert_eq!(settled(client, &digest("sharded")), settled(client, &digest("public")), "{table}");
     }
 
     // Rows that are read ahead raise their errors only if the statement needs them.
     let guarded = "SELECT (SELECT max(at) FROM orders WHERE owner = n)
                    FROM (SELECT 9 / (5 - id) n FROM users WHERE id < 9 ORDER BY id OFFSET 0) t";
     run(client, "SET atoll.local_reads = off");
-    assert_eq!(rows(client, &format!("SELECT * FROM ({guarded} OFFSET 0) t (at) WHERE at > 0 LIMIT 4")).len(), 4);
+    assert_eq!(settled(client, &format!("SELECT * FROM ({guarded} OFFSET 0) t (at) WHERE at > 0 LIMIT 4")).len(), 4);
     assert_eq!(expect_sql_error(client, guarded).0, "22012");
     Ok(())
 }
