@@ -2,17 +2,15 @@
 //!
 //! Invariant: a statement that succeeds uses every value that it has reserved, so it leaves no gaps.
 
-use super::cursor::{Cursor, Operator};
+use super::cursor::Cursor;
 use super::machine::Machine;
-use crate::algebra::{Action, ColumnId, Expr, ExprKind, Modify, Relation};
-use crate::types::Datum;
+use super::row_batch::{self, Preparation, RowBatch};
+use crate::algebra::{Action, Expr, ExprKind, Modify, Relation};
 use atoll_macros::dyn_async;
 use atoll_model::Result;
-use std::collections::VecDeque;
 
-/// The limits on the rows that are read ahead.
-const MAX_BLOCK_ROWS: usize = 8192;
-const MAX_BLOCK_BYTES: usize = 4 << 20;
+/// The number of rows that are read ahead.
+const BATCH_ROWS: usize = 8192;
 
 /// Returns the rows of the input of a change, after reserving the identity values for them.
 pub(super) fn reserving<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, input: &Relation, modify: &Modify) -> Cursor<'a> {
@@ -24,9 +22,7 @@ pub(super) fn reserving<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, input: &Relat
         }
         (_, [(None, Action::Insert(values, _))]) => match sequences(values.iter()) {
             sequences if sequences.is_empty() => rows,
-            sequences => {
-                Cursor::new(ReadAhead { input: rows, columns: input.columns(), sequences, block: VecDeque::new() })
-            }
+            sequences => row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), Reserve(sequences)),
         },
         _ => rows,
     }
@@ -46,30 +42,17 @@ fn sequences<'e>(values: impl Iterator<Item = &'e Expr>) -> Vec<u32> {
     sequences
 }
 
-struct ReadAhead<'a> {
-    input: Cursor<'a>,
-    columns: Vec<ColumnId>,
-    sequences: Vec<u32>,
-    block: VecDeque<Vec<Datum>>,
-}
+/// Reserves one value of each sequence for each row.
+struct Reserve(Vec<u32>);
 
 #[dyn_async]
-impl<'a> Operator<'a> for ReadAhead<'a> {
-    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        if self.block.is_empty() {
-            let mut bytes = 0;
-            while self.block.len() < MAX_BLOCK_ROWS && bytes < MAX_BLOCK_BYTES && self.input.advance(m).await? {
-                let row = m.row(&self.columns);
-                bytes += row.iter().map(Datum::memory_size).sum::<usize>();
-                self.block.push_back(row);
-            }
-            self.sequences.iter().for_each(|id| m.backend.reserve_identities(*id, self.block.len() as u32));
+impl<'a> Preparation<'a> for Reserve {
+    async fn prepare(&mut self, m: &mut Machine<'a>, batch: &RowBatch) -> Result<()> {
+        // The statement may start again on the other executor, and should then leave no gap.
+        if let Some(error) = batch.error() {
+            return Err(error.clone());
         }
-        Ok(self.try_next(m).unwrap_or(false))
-    }
-
-    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
-        m.set_row(&self.columns, &self.block.pop_front()?);
-        Some(true)
+        self.0.iter().for_each(|id| m.backend.reserve_identities(*id, batch.row_count() as u32));
+        Ok(())
     }
 }

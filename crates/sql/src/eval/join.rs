@@ -12,13 +12,12 @@ use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
-use super::read_ahead::{self, BatchSize, MAX_BATCH_BYTES};
-use super::scalar;
+use super::row_batch::{MAX_BATCH_BYTES, RowBatch};
+use super::{read_ahead, scalar};
 use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -77,11 +76,7 @@ struct Joined<'a> {
 struct Batch<'a> {
     /// The right column and the value to look up. `None` once the join starts no further batches.
     key: Option<(ColumnId, &'a Expr)>,
-    columns: Vec<ColumnId>,
-    size: BatchSize,
-    rows: VecDeque<Vec<Datum>>,
-    /// The error of the left input after these rows. The statement may end before it gets that far.
-    error: Option<Error>,
+    rows: RowBatch,
 }
 
 impl<'a> Batch<'a> {
@@ -101,23 +96,20 @@ impl<'a> Batch<'a> {
         }
         Some(Batch {
             key: Some((column, *values.first()?)),
-            columns: join.left.written_columns(),
-            size: BatchSize::new(expected_rows),
-            rows: VecDeque::new(),
-            error: None,
+            rows: RowBatch::for_lookups(join.left.written_columns(), expected_rows),
         })
     }
 
-    /// Reads the next left rows, and returns the values to look up.
+    /// Reads the next left rows, and returns the values to look up. A data error is left to the row that raises it.
     async fn fill(&mut self, m: &mut Machine<'a>, left: &mut Cursor<'a>, value: &'a Expr) -> Result<Vec<Datum>> {
-        let mut values = Vec::new();
-        let size = self.size.take();
-        let mut bytes = 0;
-        while values.len() < size && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
-            let row = m.row(&self.columns);
-            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
-            values.push(evaluate(m, value).await?);
-            self.rows.push_back(row);
+        self.rows.fill(m, left).await?;
+        let mut values = Vec::with_capacity(self.rows.row_count());
+        for index in 0..self.rows.row_count() {
+            self.rows.peek(m, index);
+            match evaluate(m, value).await {
+                Err(error) if is_data_error(&error) => {}
+                result => values.push(result?),
+            }
         }
         Ok(values)
     }
@@ -237,7 +229,7 @@ impl<'a> Joined<'a> {
     fn probe_now(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         let (Candidates::Hashed(next), Some(table)) = (&mut self.candidates, &self.table) else { return Ok(false) };
         let has_left_row = match &mut self.batch {
-            Some(batch) => batch.rows.pop_front().map(|row| m.set_row(&batch.columns, &row)).is_some(),
+            Some(batch) => batch.rows.pop(m),
             None => self.left.try_advance(m) == Some(true),
         };
         if has_left_row {
@@ -250,33 +242,27 @@ impl<'a> Joined<'a> {
 
     /// Moves to the next left row. At the start of a batch, replaces the hash table with the matches of its rows.
     async fn advance_in_batch(&mut self, m: &mut Machine<'a>, mut batch: Batch<'a>) -> Result<bool> {
-        if batch.rows.is_empty() && batch.error.is_none() {
+        if batch.rows.is_consumed() {
             self.table = None;
             let Some((column, value)) = batch.key else {
                 return self.left.advance(m).await;
             };
-            match batch.fill(m, &mut self.left, value).await {
-                Ok(values) if values.len() > 1 => {
-                    let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
-                    match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES), &mut None).await {
-                        Ok(table) if table.is_complete => self.table = Some(Arc::new(table)),
-                        // With so many matches, the round trips do not matter.
-                        Ok(_) => batch.key = None,
-                        // Single lookups raise the error again if the statement needs its row.
-                        Err(error) if is_data_error(&error) => batch.key = None,
-                        Err(error) => return Err(error),
-                    }
+            let values = batch.fill(m, &mut self.left, value).await?;
+            if values.len() > 1 {
+                let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
+                match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES), &mut None).await {
+                    Ok(table) if table.is_complete => self.table = Some(Arc::new(table)),
+                    // With so many matches, the round trips do not matter.
+                    Ok(_) => batch.key = None,
+                    // Single lookups raise the error again if the statement needs its row.
+                    Err(error) if is_data_error(&error) => batch.key = None,
+                    Err(error) => return Err(error),
                 }
-                Ok(_) => {}
-                Err(error) if is_data_error(&error) => batch.error = Some(error),
-                Err(error) => return Err(error),
             }
         }
-        // The last row leaves the registers as the left input expects them.
-        let Some(row) = batch.rows.pop_front() else { return batch.error.map_or(Ok(false), Err) };
-        m.set_row(&batch.columns, &row);
-        self.batch = (!batch.rows.is_empty() || batch.key.is_some()).then_some(batch);
-        Ok(true)
+        let has_row = batch.rows.advance(m)?;
+        self.batch = (has_row && (batch.key.is_some() || !batch.rows.is_consumed())).then_some(batch);
+        Ok(has_row)
     }
 
     async fn candidates(&mut self, m: &mut Machine<'a>) -> Result<Candidates<'a>> {

@@ -41,6 +41,7 @@ mod program;
 mod read_ahead;
 mod rescan;
 mod routine;
+mod row_batch;
 mod scalar;
 mod scan;
 mod sets;

@@ -6,47 +6,26 @@
 //! Invariant: a wrong list costs only time. The index serves a run only if the lists have all the values of that run.
 
 use super::backend::Restriction;
-use super::cursor::{Cursor, Operator};
+use super::cursor::Cursor;
 use super::join::is_data_error;
 use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::rescan::Run;
+use super::row_batch::{self, MAX_BATCH_BYTES, Preparation, RowBatch};
 use super::scan::ScanKey;
 use super::temporary_index::{self, TemporaryIndex};
 use super::{buffer, scalar};
 use crate::algebra::{self, BoundKind, ColumnId, Expr, ExprKind, Join, Relation, Scan};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result};
-use std::collections::VecDeque;
+use atoll_model::{ErrorKind, Result};
 use std::sync::Arc;
 
-/// The number of rows in the first batch, unless fewer are expected to be needed. Each further batch is twice as large.
-const FIRST_BATCH_ROWS: usize = 256;
-const MAX_BATCH_ROWS: usize = 1024;
-/// The maximum size of the rows of a batch, and that of their matches.
-pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The number of combinations of listed values that a scan may search for each row of the batch.
 const MAX_COMBINATIONS_PER_ROW: usize = 8;
 /// The average number of matches from which single lookups are better. It is lower if a run needs only its first rows.
 const MAX_MATCHES: u64 = 1024;
 const MAX_MATCHES_BELOW_LIMIT: u64 = 32;
-
-/// The number of rows in each of a series of batches.
-pub(super) struct BatchSize(usize);
-
-impl BatchSize {
-    pub fn new(expected_rows: Option<usize>) -> BatchSize {
-        BatchSize(expected_rows.map_or(FIRST_BATCH_ROWS, |rows| rows.clamp(1, FIRST_BATCH_ROWS)))
-    }
-
-    /// Returns the size of the next batch.
-    pub fn take(&mut self) -> usize {
-        let size = self.0;
-        self.0 = MAX_BATCH_ROWS.min(2 * size);
-        size
-    }
-}
 
 /// Returns true if lookups by these columns take round trips, or each has to search several fragments.
 pub(super) fn pays_off(m: &Machine<'_>, scan: &Scan, is_searched: impl Fn(usize) -> bool) -> bool {
@@ -70,7 +49,7 @@ pub(super) fn filter<'a>(
     let mut conjuncts = condition.conjuncts();
     let rest = conjuncts.split_off(conjuncts.iter().take_while(|own| !own.may_wait()).count());
     let rows = conjuncts.into_iter().fold(rows, Cursor::keep_if);
-    rest.into_iter().fold(ReadAhead::cursor(rows, input, lookups, expected_rows), Cursor::keep_if)
+    rest.into_iter().fold(listing(rows, input, lookups, expected_rows), Cursor::keep_if)
 }
 
 /// Returns the rows of `input`, for an operator that computes these columns for each.
@@ -82,7 +61,7 @@ pub(super) fn for_columns<'a>(
     expected_rows: Option<usize>,
 ) -> Cursor<'a> {
     let lookups = in_subqueries(m, input, columns.iter().map(|(_, expr)| expr));
-    ReadAhead::cursor(rows, input, lookups, expected_rows)
+    listing(rows, input, lookups, expected_rows)
 }
 
 /// Returns the left rows of a join.
@@ -105,7 +84,7 @@ pub(super) fn for_join<'a>(
         None => return rows,
     };
     let lookups = scans.iter().filter_map(|(scan, conditions)| Lookup::new(m, &join.left, scan, conditions)).collect();
-    ReadAhead::cursor(rows, &join.left, lookups, expected_rows)
+    listing(rows, &join.left, lookups, expected_rows)
 }
 
 fn in_subqueries<'a>(m: &Machine<'a>, input: &Relation, exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<Lookup<'a>> {
@@ -236,102 +215,42 @@ pub(super) fn read<'a>(m: &Machine<'a>, run: &Run<'_, 'a>) -> Option<Cursor<'a>>
     if *key == run.key && lists.iter().all(is_covered) { index.read(run.scan, &run.request) } else { None }
 }
 
-/// Returns the rows of its input, after it has listed the values of a batch of them.
-struct ReadAhead<'a> {
-    input: Cursor<'a>,
-    columns: Vec<ColumnId>,
-    lookups: Vec<Lookup<'a>>,
-    expected_rows: Option<usize>,
-    size: BatchSize,
-    /// The last row leaves the registers as the input expects them.
-    rows: VecDeque<Vec<Datum>>,
-    /// The error of the input after these rows. The statement may end before it gets that far.
-    error: Option<Error>,
+/// Returns the rows of `input`, after it has listed the values of each batch of them.
+fn listing<'a>(input: Cursor<'a>, of: &Relation, lookups: Vec<Lookup<'a>>, expected_rows: Option<usize>) -> Cursor<'a> {
+    if lookups.is_empty() {
+        return input;
+    }
+    row_batch::prepared(input, RowBatch::for_lookups(of.written_columns(), expected_rows), ListValues(lookups))
 }
 
-impl<'a> ReadAhead<'a> {
-    fn cursor(input: Cursor<'a>, of: &Relation, lookups: Vec<Lookup<'a>>, expected_rows: Option<usize>) -> Cursor<'a> {
-        if lookups.is_empty() {
-            return input;
-        }
-        let sorted_keys = input.sorted_keys;
-        let exact_path = input.exact_path.clone();
-        let operator = ReadAhead {
-            input,
-            columns: of.written_columns(),
-            lookups,
-            expected_rows,
-            size: BatchSize::new(expected_rows),
-            rows: VecDeque::new(),
-            error: None,
-        };
-        Cursor::new(operator).sorted_by(sorted_keys).following(exact_path)
-    }
-
-    async fn fill(&mut self, m: &mut Machine<'a>) -> Result<()> {
-        let size = self.size.take();
-        let mut bytes = 0;
-        while self.rows.len() < size && bytes < MAX_BATCH_BYTES && self.input.advance(m).await? {
-            let row = m.row(&self.columns);
-            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
-            self.rows.push_back(row);
-        }
-        Ok(())
-    }
-
-    /// Lists the values that the rows will make a scan search for. An error is left to the run that meets it.
-    fn list_values(&self, m: &mut Machine<'a>, lookup: &Lookup<'a>) {
-        let scan = address(lookup.scan);
-        if self.rows.len() < 2 || matches!(m.prefetches.get(&scan), Some(Prefetch::Abandoned)) {
-            return;
-        }
-        let new_list =
-            |(column, _): &(usize, &Expr)| KeyList { column: *column, values: Vec::new(), keys: KeyTable::default() };
-        let mut lists: Vec<KeyList> = lookup.equalities.iter().map(new_list).collect();
-        for row in &self.rows {
-            m.set_row(&self.columns, row);
-            for (list, (_, value)) in lists.iter_mut().zip(&lookup.equalities) {
-                list.add(scalar::evaluate(m, value).unwrap_or_default());
-            }
-        }
-        let combinations = lists.iter().map(|list| list.values.len()).fold(1, usize::saturating_mul);
-        if combinations <= MAX_COMBINATIONS_PER_ROW * self.rows.len() {
-            m.prefetches.insert(scan, Prefetch::Listed(lists, self.rows.len()));
-        }
-    }
-}
+struct ListValues<'a>(Vec<Lookup<'a>>);
 
 #[dyn_async]
-impl<'a> Operator<'a> for ReadAhead<'a> {
-    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        if self.rows.is_empty() && self.error.is_none() {
-            match self.fill(m).await {
-                Err(error) if is_data_error(&error) => self.error = Some(error),
-                result => result?,
-            }
-            for lookup in &self.lookups {
-                self.list_values(m, lookup);
-            }
+impl<'a> Preparation<'a> for ListValues<'a> {
+    async fn prepare(&mut self, m: &mut Machine<'a>, batch: &RowBatch) -> Result<()> {
+        self.0.iter().for_each(|lookup| list_values(m, batch, lookup));
+        Ok(())
+    }
+}
+
+/// Lists the values that the rows will make a scan search for. An error is left to the run that meets it.
+fn list_values<'a>(m: &mut Machine<'a>, batch: &RowBatch, lookup: &Lookup<'a>) {
+    let scan = address(lookup.scan);
+    let rows = batch.row_count();
+    if rows < 2 || matches!(m.prefetches.get(&scan), Some(Prefetch::Abandoned)) {
+        return;
+    }
+    let new_list =
+        |(column, _): &(usize, &Expr)| KeyList { column: *column, values: Vec::new(), keys: KeyTable::default() };
+    let mut lists: Vec<KeyList> = lookup.equalities.iter().map(new_list).collect();
+    for index in 0..rows {
+        batch.peek(m, index);
+        for (list, (_, value)) in lists.iter_mut().zip(&lookup.equalities) {
+            list.add(scalar::evaluate(m, value).unwrap_or_default());
         }
-        match self.try_next(m) {
-            Some(found) => Ok(found),
-            None => self.error.take().map_or(Ok(false), Err),
-        }
     }
-
-    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
-        m.set_row(&self.columns, &self.rows.pop_front()?);
-        Some(true)
-    }
-
-    fn end_run(&mut self) -> bool {
-        self.rows.clear();
-        self.error = None;
-        self.input.end_run()
-    }
-
-    fn rebind(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        self.size = BatchSize::new(self.expected_rows);
-        self.input.rebind(m)
+    let combinations = lists.iter().map(|list| list.values.len()).fold(1, usize::saturating_mul);
+    if combinations <= MAX_COMBINATIONS_PER_ROW * rows {
+        m.prefetches.insert(scan, Prefetch::Listed(lists, rows));
     }
 }

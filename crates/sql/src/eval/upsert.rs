@@ -1,20 +1,18 @@
 //! Reads the input of INSERT … ON CONFLICT ahead, so that the backend can look up the conflicts of many rows at once.
 //!
-//! Invariant: the rows that are announced are only guesses. Each is still computed and checked in its turn, and an
-//! error of the input follows the rows before it.
+//! Invariant: the rows that are announced are only guesses. Each is still computed and checked in its turn.
 
-use super::cursor::{Cursor, Operator};
+use super::cursor::Cursor;
 use super::expression::evaluate;
 use super::machine::Machine;
-use crate::algebra::{Action, ColumnId, Expr, Modify, OnConflict, Relation};
+use super::row_batch::{self, Preparation, RowBatch};
+use crate::algebra::{Action, Expr, Modify, OnConflict, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result};
-use std::collections::VecDeque;
+use atoll_model::Result;
 
-/// The limits on the rows that are read ahead.
-const MAX_BLOCK_ROWS: usize = 512;
-const MAX_BLOCK_BYTES: usize = 1 << 20;
+/// The number of rows that are read ahead.
+const BATCH_ROWS: usize = 512;
 
 /// Returns the rows of the input of a change, after announcing those that may conflict.
 pub(super) fn announcing<'a>(
@@ -33,36 +31,21 @@ pub(super) fn announcing<'a>(
     if has_effects {
         return rows;
     }
-    let columns = input.columns();
-    Cursor::new(ReadAhead { input: rows, columns, modify, values, on_conflict, block: VecDeque::new(), error: None })
+    row_batch::prepared(rows, RowBatch::of_size(input.columns(), BATCH_ROWS), Announce { modify, values, on_conflict })
 }
 
-struct ReadAhead<'a> {
-    input: Cursor<'a>,
-    columns: Vec<ColumnId>,
+struct Announce<'a> {
     modify: &'a Modify,
     values: &'a [Expr],
     on_conflict: &'a OnConflict,
-    block: VecDeque<Vec<Datum>>,
-    /// The error that follows the rows of `block`.
-    error: Option<Error>,
 }
 
-impl<'a> ReadAhead<'a> {
-    async fn read_block(&mut self, m: &mut Machine<'a>) -> Result<()> {
+#[dyn_async]
+impl<'a> Preparation<'a> for Announce<'a> {
+    async fn prepare(&mut self, m: &mut Machine<'a>, batch: &RowBatch) -> Result<()> {
         let mut guesses = Vec::new();
-        let mut bytes = 0;
-        while self.block.len() < MAX_BLOCK_ROWS && bytes < MAX_BLOCK_BYTES {
-            match self.input.advance(m).await {
-                Ok(true) => {}
-                ended => {
-                    self.error = ended.err();
-                    break;
-                }
-            }
-            let row = m.row(&self.columns);
-            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
-            self.block.push_back(row);
+        for index in 0..batch.row_count() {
+            batch.peek(m, index);
             guesses.extend(guess_row(m, self.values).await);
         }
         m.backend.announce_conflicts(&self.modify.table, &self.on_conflict.keys, &guesses).await
@@ -77,22 +60,4 @@ async fn guess_row<'a>(m: &mut Machine<'a>, values: &'a [Expr]) -> Option<Vec<Da
         row.push(if is_repeatable { evaluate(m, value).await.ok()? } else { Datum::Null });
     }
     Some(row)
-}
-
-#[dyn_async]
-impl<'a> Operator<'a> for ReadAhead<'a> {
-    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        if self.block.is_empty() && self.error.is_none() {
-            self.read_block(m).await?;
-        }
-        match self.try_next(m) {
-            Some(found) => Ok(found),
-            None => self.error.take().map_or(Ok(false), Err),
-        }
-    }
-
-    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
-        m.set_row(&self.columns, &self.block.pop_front()?);
-        Some(true)
-    }
 }
