@@ -282,7 +282,8 @@ impl<'a> Cursor<'a> {
                 continue;
             }
             for step in &mut self.steps {
-                if !step.apply(m).await? {
+                let is_kept = if self.may_wait { step.apply(m).await? } else { step.apply_now(m)? };
+                if !is_kept {
                     continue 'rows;
                 }
             }
