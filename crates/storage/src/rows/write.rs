@@ -22,6 +22,9 @@ pub(super) const KEY_PREFIX_LEN: usize = 6;
 /// Minimum number of new keys in one call that triggers bulk locking and a uniqueness check with a single scan.
 const BULK_KEY_THRESHOLD: usize = 32;
 
+/// The number of removed index entries that are deleted together.
+const MAX_REMOVED_ENTRIES: usize = 8192;
+
 /// A change to one row.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
@@ -156,6 +159,7 @@ impl TableCodec {
         let mut encoder = RowEncoder::default();
         let mut payload = Vec::with_capacity(128);
         let mut pending_rows = Vec::with_capacity(changes.len());
+        let mut removed = Vec::new();
         let mut rows = 0;
         let mut bytes = 0;
         for change in changes {
@@ -176,7 +180,7 @@ impl TableCodec {
                     }
                     for index in self.indexes.iter().filter(|index| new_key || self.entry_keys_differ(index, old, new))
                     {
-                        self.remove_entries(context, index, old, &from).await?;
+                        self.remove_entries(context, index, old, &from, &mut removed).await?;
                     }
                     if new_key {
                         txn.delete(space, &from)?;
@@ -187,7 +191,7 @@ impl TableCodec {
                     let key = self.key_of(fragment, row)?;
                     self.lock_key(context, 0, &key, LockMode::Exclusive).await?;
                     for index in &self.indexes {
-                        self.remove_entries(context, index, row, &key).await?;
+                        self.remove_entries(context, index, row, &key, &mut removed).await?;
                     }
                     txn.delete(space, &key)?;
                     payload.clear();
@@ -197,6 +201,7 @@ impl TableCodec {
                 }
             }
         }
+        delete_in_order(context, &mut removed)?;
         // Hidden row IDs are never reused, so they need no uniqueness check.
         if !self.table.has_hidden_key() {
             let new_keys: Vec<_> =
@@ -236,20 +241,22 @@ impl TableCodec {
         Ok(())
     }
 
+    /// Adds the keys of a row's entries to those that will be [deleted](delete_in_order).
     async fn remove_entries(
         &self,
         context: WriteContext<'_>,
         index: &IndexCodec,
         row: &[Value],
         row_key: &[u8],
+        removed: &mut Vec<Vec<u8>>,
     ) -> Result<()> {
         for entry in self.index_entries(index, context.fragment, row, row_key)? {
             if entry.exclusive {
                 self.lock_key(context, index.id, &entry.key, LockMode::Exclusive).await?;
             }
-            context.txn.delete(context.space, &entry.key)?;
+            removed.push(entry.key);
         }
-        Ok(())
+        if removed.len() < MAX_REMOVED_ENTRIES { Ok(()) } else { delete_in_order(context, removed) }
     }
 
     async fn add_entries(
@@ -313,6 +320,16 @@ impl TableCodec {
         }
         IndexBuild { codec: self, index: self.index(index)?, context }.run().await
     }
+}
+
+/// Takes keys and deletes them. The write set appends ascending keys, and must search and move entries for others.
+fn delete_in_order(context: WriteContext<'_>, keys: &mut Vec<Vec<u8>>) -> Result<()> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    keys.sort_unstable();
+    let mut writer = context.txn.writer(context.space)?;
+    keys.drain(..).try_for_each(|key| writer.delete(&key))
 }
 
 /// Returns the position in `new_keys` of a key that already exists, if any. `sorted` lists the positions in ascending
