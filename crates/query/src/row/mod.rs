@@ -142,6 +142,13 @@ async fn dispatch(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -
             return Ok(execution);
         }
     }
+    if let Some(lookup) = plan.local_lookup.as_deref().filter(|_| !cx.nesting.records_writes()) {
+        let (result, steps) = history::measure(pin!(point::run_local_lookup(plan, lookup, &cx, &parameters))).await;
+        if let Some(execution) = result? {
+            plan.history.record_steps(steps);
+            return Ok(execution);
+        }
+    }
     let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if !plan.writes_or_locks() {
         return run_query(plan, cx, parameters).await;

@@ -5,7 +5,7 @@
 use super::choices::{self, Choices};
 use super::history::History;
 use super::literals::LiteralSettings;
-use super::point_plan::{self, GlobalLookup, Point};
+use super::point_plan::{self, IndexLookup, Point};
 use super::program::Programs;
 use super::rounding;
 use super::rules::RuleCache;
@@ -106,7 +106,8 @@ pub struct RowPlan {
     pub(super) writes_in_with: bool,
     pub(super) write_timing: WriteTiming,
     pub(super) point: Option<Point>,
-    pub(super) global_lookup: Option<Box<GlobalLookup>>,
+    pub(super) global_lookup: Option<Box<IndexLookup>>,
+    pub(super) local_lookup: Option<Box<IndexLookup>>,
     pub(super) history: History,
     /// See [`RowPlan::take_hash_switches`].
     pub(super) hash_switches: AtomicU64,
@@ -228,7 +229,8 @@ impl RowPlan {
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
         let point = Point::of(&algebra.root, &sources).filter(|_| is_plain && algebra.system_times.is_empty());
         let may_look_up = point.is_none() && is_plain && algebra.system_times.is_empty();
-        let global_lookup = may_look_up.then(|| GlobalLookup::of(&algebra.root, &sources)).flatten().map(Box::new);
+        let global_lookup = may_look_up.then(|| IndexLookup::global(&algebra.root, &sources)).flatten().map(Box::new);
+        let local_lookup = may_look_up.then(|| IndexLookup::local(&algebra.root, &sources)).flatten().map(Box::new);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
@@ -253,6 +255,7 @@ impl RowPlan {
             literals,
             point,
             global_lookup,
+            local_lookup,
             algebra: Arc::new(algebra),
             settings,
             sources,

@@ -1,5 +1,5 @@
 //! Point plans: statements that read, update or delete one row by its primary key, or insert a few plain rows. They
-//! call the transaction directly, without operators or a session.
+//! call the transaction directly, without operators or a session. So do queries for one row by a unique index.
 //!
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
@@ -9,18 +9,20 @@ use super::constraints::Constraints;
 use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::point_plan::{GlobalLookup, Operation, Point, Update};
+use super::point_plan::{IndexLookup, Operation, Point, Update};
 use super::restarts::Restarts;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Cause, Error, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_model::{Cause, ColumnId, Error, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::counters::Subject;
 use atoll_ports::session::Execution;
-use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, RowChunk, ScanRequest};
 use atoll_sql::algebra::{Expr, ExprKind};
 use atoll_sql::eval::{self, Detached, Evaluator};
-use atoll_sql::types::Datum;
+use atoll_sql::planner::Switches;
+use atoll_sql::types::{Datum, Settings};
+use futures::TryStreamExt;
 use std::ops::Range;
 
 /// What a point plan runs in.
@@ -76,11 +78,11 @@ pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum
 /// Runs a query for one row by a global index, without a timestamp. Returns `None` if the evaluator must run it.
 pub(super) async fn run_global_lookup(
     plan: &RowPlan,
-    lookup: &GlobalLookup,
+    lookup: &IndexLookup,
     cx: PointContext<'_>,
     parameters: &[Datum],
 ) -> Result<Option<Execution>> {
-    let GlobalLookup { index, point } = lookup;
+    let IndexLookup { index, point } = lookup;
     let Operation::Select(positions) = &point.operation else { return Ok(None) };
     if parameters.len() != plan.algebra.parameters.len() {
         return Ok(None);
@@ -91,6 +93,82 @@ pub(super) async fn run_global_lookup(
     metrics::record_statement(rows.len());
     let tag = super::output::tag(plan.algebra.command);
     Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
+}
+
+/// Runs a query for one row by a unique index on this node. Returns `None` if the evaluator must run it.
+pub(super) async fn run_local_lookup(
+    plan: &RowPlan,
+    IndexLookup { index, point }: &IndexLookup,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Result<Option<Execution>> {
+    let Operation::Select(positions) = &point.operation else { return Ok(None) };
+    let txn = &*cx.txn;
+    let table = &point.table.table;
+    let is_possible = parameters.len() == plan.algebra.parameters.len()
+        && cx.switches == Switches::default()
+        && !plan.reads_remote_site(&*cx.cluster)
+        && plan.can_use_all_indexes(txn);
+    let Some(key) = is_possible.then(|| index_key(plan, point, *index, cx, parameters)).flatten() else {
+        return Ok(None);
+    };
+    let fragment = point.table.fragment(0);
+    plan.declare_reads(txn, false);
+    txn.site_for_read(&fragment);
+    let columns = positions.clone();
+    let range = KeyRange::prefix(key);
+    // With room for a second row, the first batch also finds the end of the range.
+    let request = ScanRequest { columns, index: *index, range, reverse: false, limit: None, batch_size: 2 };
+    let mut chunks = txn.scan_rows(&fragment, request)?;
+    let mut rows = Vec::new();
+    while let Some(chunk) = chunks.try_next().await? {
+        let RowChunk::Decoded { rows: found, .. } = chunk else { return Ok(None) };
+        for values in found {
+            rows.push(result_row(plan, table, positions, values.into_iter(), cx.result_settings(&plan.settings))?);
+        }
+    }
+    txn.counters().add_scans(Subject::Index(table.id, *index), 1, rows.len() as u64);
+    metrics::record_statement(1);
+    let tag = super::output::tag(plan.algebra.command);
+    Ok(Some(Execution::Rows { columns: plan.columns.clone(), rows, tag }))
+}
+
+/// Returns the stored values that a query searches in an index. Errors and values that no row can have are left to the
+/// evaluator.
+fn index_key(
+    plan: &RowPlan,
+    point: &Point,
+    index: Option<IndexId>,
+    cx: &RunContext,
+    parameters: &[Datum],
+) -> Option<Vec<Value>> {
+    let table = &point.table.table;
+    let environment = StatementEnvironment::new(plan, cx);
+    let stored = |(expr, column): (&Expr, &ColumnId)| {
+        let value = eval::evaluate_constant(expr, parameters, &environment).ok()?;
+        datums::equal_stored(&value, &table.columns[table.position(*column)?].ty)
+    };
+    point.key.iter().zip(&table.index(index?)?.columns).map(stored).collect()
+}
+
+/// Converts the stored values of the columns at `positions` to the statement's result.
+fn result_row(
+    plan: &RowPlan,
+    table: &Table,
+    positions: &[usize],
+    values: impl Iterator<Item = Value>,
+    settings: &Settings,
+) -> Result<Row> {
+    let mut result = Vec::with_capacity(positions.len());
+    let outputs = plan.algebra.output.iter().flatten();
+    for (((at, value), column), output) in positions.iter().zip(values).zip(plan.columns.iter()).zip(outputs) {
+        let own = &table.columns[*at];
+        result.push(match own.declared {
+            None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
+            Some(_) => datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?,
+        });
+    }
+    Ok(result)
 }
 
 /// One execution of a point plan.
@@ -163,18 +241,8 @@ impl Run<'_> {
 
     /// Converts the columns at `positions` of a stored row to the statement's result.
     fn result_row(&self, table: &Table, mut row: Row, positions: &[usize]) -> Result<Row> {
-        let mut result = Vec::with_capacity(positions.len());
-        let outputs = self.plan.algebra.output.iter().flatten();
-        let settings = &self.plan.settings;
-        for ((at, column), output) in positions.iter().zip(self.plan.columns.iter()).zip(outputs) {
-            let value = std::mem::replace(&mut row[*at], Value::Null);
-            let own = &table.columns[*at];
-            result.push(match own.declared {
-                None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
-                Some(_) => datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?,
-            });
-        }
-        Ok(result)
+        let values = positions.iter().map(|at| std::mem::replace(&mut row[*at], Value::Null));
+        result_row(self.plan, table, positions, values, &self.plan.settings)
     }
 
     async fn insert(&self, values: &[Vec<Expr>], constraints: &Constraints) -> Result<u64> {

@@ -12,9 +12,10 @@ use crate::datums;
 use crate::schema::Source;
 use atoll_model::{IndexId, SqlType};
 use atoll_sql::algebra::{
-    self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, Modify, Relation, Scan,
+    self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, IndexKind, Modify, Relation, Scan,
 };
 use atoll_sql::catalog::{self, CastMethod, Volatility};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum number of rows in an INSERT.
@@ -66,22 +67,39 @@ impl Point {
     }
 }
 
-/// A query for one row by the values of a unique global index.
-pub(super) struct GlobalLookup {
+/// A query for one row by the values of a unique index.
+pub(super) struct IndexLookup {
     /// The index, or `None` for the primary key.
     pub(super) index: Option<IndexId>,
     /// An [`Operation::Select`] whose key has the value of each column of that index.
     pub(super) point: Point,
 }
 
-impl GlobalLookup {
-    pub(super) fn of(root: &Relation, sources: &Sources) -> Option<GlobalLookup> {
+impl IndexLookup {
+    /// Returns the lookup of a query in a global index.
+    pub(super) fn global(root: &Relation, sources: &Sources) -> Option<IndexLookup> {
         let Relation::Project(input, output) = root else { return None };
         let (scan, _) = algebra::scans(root).into_iter().next()?;
         let table = &sources.stored(&scan.table).ok()?.table;
-        let lookup = |index| Some(GlobalLookup { index, point: select(input, output, sources, index)? });
+        let lookup = |index| Some(IndexLookup { index, point: select(input, output, sources, index)? });
         let found = table.global_indexes.iter().find_map(|global| lookup(global.index));
         found.filter(|_| table.is_placed_by_values() && has_cheap_exprs(root))
+    }
+
+    /// Returns the lookup of a query in a secondary index of a table with one fragment. Its key may take long to compute.
+    pub(super) fn local(root: &Relation, sources: &Sources) -> Option<IndexLookup> {
+        let Relation::Project(input, output) = root else { return None };
+        let (scan, _) = algebra::scans(root).into_iter().next()?;
+        if sources.stored(&scan.table).ok()?.table.fragments.len() != 1 || !all_exprs(root, |expr| !expr.may_wait()) {
+            return None;
+        }
+        let is_suitable = |index: &&algebra::Index| {
+            index.kind == IndexKind::Entries && index.is_unique && index.keys.iter().all(|key| key.is_exact)
+        };
+        scan.table.indexes.iter().filter(is_suitable).find_map(|own| {
+            let index = Some(IndexId(own.id));
+            Some(IndexLookup { index, point: select(input, output, sources, index)? })
+        })
     }
 }
 
@@ -191,7 +209,9 @@ fn keyed_scan<'a>(
         }
         None => table.key.clone(),
     };
-    if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != positions.len() {
+    // An index can have a column twice.
+    let distinct: BTreeSet<&usize> = positions.iter().collect();
+    if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != distinct.len() {
         return None;
     }
     // Equal `jsonb` values, such as 1 and 1.0, have different keys on some sites.
