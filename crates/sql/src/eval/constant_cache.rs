@@ -6,7 +6,7 @@ use crate::algebra::Expr;
 use crate::types::Datum;
 
 /// The number of evaluations before values are kept. A statement on a single row thus allocates nothing.
-const MIN_EVALUATIONS: usize = 4;
+const MIN_EVALUATIONS: usize = 2;
 const MAX_ENTRIES: usize = 32;
 const MAX_BYTES: usize = 4 << 20;
 

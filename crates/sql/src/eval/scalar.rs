@@ -1,7 +1,7 @@
 //! Evaluates expressions that do not wait.
 //!
-//! Invariant: operands are evaluated from left to right. AND, OR, CASE and COALESCE evaluate only those that their
-//! result requires.
+//! Invariant: operands are evaluated from left to right. AND, OR, CASE, COALESCE and comparisons of rows evaluate only
+//! those that their result requires.
 
 use super::buffer::ValueSet;
 use super::values::Values;
@@ -38,11 +38,14 @@ fn operation(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
 /// Like [`evaluate`], but does not compute a constant operand again for each row.
 #[inline]
 fn operand_of(m: &mut impl Values, parent: &Expr, operand: &Expr) -> Result<Datum> {
-    let is_leaf = matches!(operand.kind, ExprKind::Constant(_) | ExprKind::Parameter(_));
-    if operand.seems_constant() && !is_leaf && !parent.seems_constant() {
-        return cached(m, operand);
-    }
-    evaluate(m, operand)
+    if parent.seems_constant() { evaluate(m, operand) } else { evaluate_cached(m, operand) }
+}
+
+/// Like [`evaluate`], for an expression that the statement may evaluate again.
+#[inline]
+pub(super) fn evaluate_cached(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
+    let is_leaf = matches!(expr.kind, ExprKind::Constant(_) | ExprKind::Parameter(_));
+    if expr.seems_constant() && !is_leaf { cached(m, expr) } else { evaluate(m, expr) }
 }
 
 fn cached(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
@@ -90,6 +93,7 @@ fn compound(m: &mut impl Values, expr: &Expr) -> Result<Datum> {
             Err(error) if error.sqlstate().starts_with("22") => Ok(Datum::Null),
             result => result,
         },
+        ExprKind::CompareRows(calls) => compare_fields(m, expr, calls),
         // The most common operations need no allocation for their operands.
         ExprKind::Convert(_, only) | ExprKind::Not(only) | ExprKind::Test(_, only) => {
             evaluate(m, only).and_then(|only| combine(m, expr, &[only]))
@@ -276,11 +280,29 @@ fn compare_rows(m: &impl Values, calls: &[FunctionCall], values: &[Datum]) -> Re
     let mut result = Datum::Null;
     for (call, operands) in calls.iter().zip(values.chunks_exact(2)) {
         result = predicate(m, call, operands)?;
-        if result.is_null() || operands[0].compare(&operands[1])?.is_ne() {
+        if decides(&result, operands)? {
             break;
         }
     }
     Ok(result)
+}
+
+/// Like [`compare_rows`], but evaluates only the fields up to the pair that decides.
+fn compare_fields(m: &mut impl Values, expr: &Expr, calls: &[FunctionCall]) -> Result<Datum> {
+    let mut result = Datum::Null;
+    for call in calls {
+        let operands = [operand_of(m, expr, &call.arguments[0])?, operand_of(m, expr, &call.arguments[1])?];
+        result = predicate(m, call, &operands)?;
+        if decides(&result, &operands)? {
+            break;
+        }
+    }
+    Ok(result)
+}
+
+/// Returns true if the comparison of two rows has the result of this pair of fields.
+fn decides(result: &Datum, operands: &[Datum]) -> Result<bool> {
+    Ok(result.is_null() || operands[0].compare(&operands[1])?.is_ne())
 }
 
 /// Returns the first value that no other exceeds in `direction`. NULLs are ignored.

@@ -242,7 +242,7 @@ fn try_restrictions<'a>(m: &mut Machine<'a>, bounds: &[Bound<'a>]) -> Vec<(usize
 
 /// Evaluates a bound that does not wait. An error is left to the condition, because another one may guard against it.
 fn try_restriction<'a>(m: &mut Machine<'a>, kind: &BoundKind<'a>) -> Option<Restriction> {
-    let values = kind.values().iter().map(|value| scalar::evaluate(m, value).ok()).collect::<Option<_>>()?;
+    let values = kind.values().iter().map(|value| scalar::evaluate_cached(m, value).ok()).collect::<Option<_>>()?;
     Some(restriction(kind, values, m.environment))
 }
 
