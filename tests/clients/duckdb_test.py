@@ -51,13 +51,9 @@ duck.execute(f"SET pg_use_ctid_scan = true; SET threads = 4; SET pg_pages_per_ta
 assert rows("SELECT count(*), count(DISTINCT id) FROM db.named") == [(2000, 2000)]
 duck.execute("SET pg_use_ctid_scan = false")
 
-# Atoll cannot fit a uuid into a ctid.
-try:
-    duck.execute("DELETE FROM db.named WHERE v = 1")
-    expected = (1999, 2)
-except duckdb.Error as error:
-    assert "cannot send the ctid" in str(error), error
-    expected = (2000, 1)
-assert server.execute("SELECT count(*), min(v) FROM named").fetchone() == expected
+# These keys do not fit into a ctid.
+duck.execute("DELETE FROM db.named WHERE v <= 300")
+duck.execute("UPDATE db.named SET v = -v WHERE v > 1900")
+assert server.execute("SELECT count(*), min(v), max(v) FROM named").fetchone() == (1700, -2000, 1900)
 
 print("ok")

@@ -1,7 +1,7 @@
 //! The `ctid` of a row, which encodes its key.
 //!
 //! Each key has a *slot*, which determines the block and the offset. Keys that share a slot differ in the offset's
-//! fraction.
+//! fraction. PostgreSQL's formats have none, so a client receives a [short address](crate::access::ShortAddresses).
 //!
 //! Invariants:
 //! - An address changes only with the key. Addresses of positive integer keys have the order of the keys, so those of a
@@ -50,6 +50,11 @@ pub(crate) fn of_key(key: &[u8]) -> Tid {
             (0, digits.map(|digit| char::from(b'0' + digit)).collect())
         }
     };
+    at_slot(slot, fraction)
+}
+
+/// Returns the address of a slot.
+pub(crate) fn at_slot(slot: u64, fraction: String) -> Tid {
     Tid::new((slot / SLOTS_PER_BLOCK) as u32, (slot % SLOTS_PER_BLOCK) as u16 + 1, fraction)
 }
 

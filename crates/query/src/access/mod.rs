@@ -5,6 +5,7 @@
 mod advice;
 mod advisory;
 mod random;
+mod short_addresses;
 mod signals;
 mod totals;
 mod triggers;
@@ -13,6 +14,7 @@ pub use advice::FilterColumns;
 pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
+pub use short_addresses::ShortAddresses;
 pub use signals::send_signal;
 pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
@@ -266,6 +268,11 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// Those of the tables' sites.
     fn query_large_objects(&self, sql: &'static str, parameter: i64) -> BoxFuture<'_, Result<Vec<Vec<Datum>>>>;
+    /// Returns the values of `ctid` that stand for longer ones.
+    ///
+    /// # Errors
+    /// As [`SessionAccess::require_own_node`].
+    fn short_addresses(&self) -> Result<&ShortAddresses>;
     /// Returns the generator of `random()`.
     fn random(&self) -> &Arc<RandomGenerator>;
     /// Implements `nextval(…)`.

@@ -63,11 +63,11 @@ fn check_binary_format(value: &Datum) -> Result<()> {
     match value {
         Datum::Array(array) => array.elements().iter().try_for_each(check_binary_format),
         Datum::Record(record) => record.values().iter().try_for_each(check_binary_format),
-        Datum::Extended(Extended::Tid(address)) if !address.is_standard() => {
-            Err(Error::unsupported("cannot send the ctid of this row in binary format")
-                .detail("A ctid encodes the key of its row, and this key does not fit into six bytes.")
-                .hint("Identify the row by its primary key, or cast ctid to text."))
-        }
+        Datum::Extended(Extended::Tid(address)) if !address.is_standard() => Err(Error::unsupported(
+            "cannot send the ctid of this row in binary format",
+        )
+        .detail("The key of the row does not fit into six bytes, and the transaction has read too many such values.")
+        .hint("Identify the row by its primary key, or read fewer rows in each transaction.")),
         _ => Ok(()),
     }
 }

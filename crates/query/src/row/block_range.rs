@@ -8,6 +8,8 @@
 //! The exceptions are the statements of DuckDB and Airbyte, which always leave their last range open.
 
 use super::RowPlan;
+use super::address_columns::{AddressColumns, Content, has_address_type};
+use super::address_inputs;
 use super::context::RunContext;
 use super::stored_table::StoredTable;
 use crate::row_address::{self, PAGE_BYTES, SLOTS_PER_BLOCK, ZERO_SLOT};
@@ -16,20 +18,16 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{KeyRange, ScanRequest};
-use atoll_sql::algebra::{self, ColumnId, Expr, ExprKind, FunctionCall, ROW_ADDRESS, Relation};
+use atoll_sql::algebra::{self, Expr, ExprKind, ROW_ADDRESS, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Restriction, StoredRow, TableRows};
 use atoll_sql::types::{Datum, Tid};
 use futures::TryStreamExt;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The greatest offset of a row in a page of PostgreSQL.
 const MAX_HEAP_OFFSET: u64 = 291;
-/// The starts of the names of the functions that use the text of an address only to identify or hash its row.
-const IDENTITY_FUNCTIONS: [&str; 6] = ["texteq", "textne", "record_eq", "record_ne", "md5", "hashtext"];
-/// The same for the functions whose result contains that text.
-const CONCATENATIONS: [&str; 4] = ["textcat", "textanycat", "anytextcat", "concat"];
 
 /// Makes a scan run an [`EndCheck`] before it returns a row, if its restrictions call for one.
 pub(super) fn checked(
@@ -107,119 +105,6 @@ fn has_hidden_range(plan: &RowPlan) -> bool {
     plan.algebra.root.operators().into_iter().any(hides_range)
 }
 
-/// What a value contains of the address of a row.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Content {
-    #[default]
-    Nothing,
-    /// The address, or its text.
-    Whole,
-    /// Something that may depend on the block number alone, as in `(ctid::text::point)[0]`.
-    Part,
-}
-
-/// The columns that a plan computes from the addresses of rows.
-#[derive(Default)]
-struct AddressColumns(BTreeMap<ColumnId, Content>);
-
-impl AddressColumns {
-    fn of(root: &Relation) -> Self {
-        let mut found = AddressColumns::default();
-        let operators = root.operators();
-        loop {
-            let mut has_grown = false;
-            for operator in operators.iter().rev() {
-                for (column, content) in found.outputs(operator, &operators) {
-                    if content > found.column(column) {
-                        found.0.insert(column, content);
-                        has_grown = true;
-                    }
-                }
-            }
-            if !has_grown {
-                return found;
-            }
-        }
-    }
-
-    fn column(&self, id: ColumnId) -> Content {
-        self.0.get(&id).copied().unwrap_or_default()
-    }
-
-    /// Returns the columns that one of the plan's `operators` defines.
-    fn outputs(&self, operator: &Relation, operators: &[&Relation]) -> Vec<(ColumnId, Content)> {
-        let computed = |(column, expr): &(ColumnId, Expr)| (*column, self.content(expr));
-        let copied = |input: &Relation| {
-            operator
-                .columns()
-                .into_iter()
-                .zip(input.columns().into_iter().map(|id| self.column(id)))
-                .collect::<Vec<_>>()
-        };
-        let aggregated = |call: &FunctionCall| match call.arguments.first() {
-            Some(argument) if call.function.name != "count" => self.content(argument),
-            _ => Content::Nothing,
-        };
-        let mut outputs = Vec::new();
-        match operator {
-            Relation::Map(_, columns) => outputs.extend(columns.iter().map(computed)),
-            Relation::Aggregate(_, aggregate) => {
-                outputs.extend(aggregate.keys.iter().map(computed));
-                outputs.extend(aggregate.calls.iter().map(|(column, call)| (*column, aggregated(&call.call))));
-            }
-            Relation::Window(_, window) => {
-                outputs.extend(window.calls.iter().map(|(column, call)| (*column, aggregated(&call.call))));
-            }
-            Relation::SetOperation(_) | Relation::Recursion(_) => {
-                operator.for_each_input(&mut |input| outputs.extend(copied(input)));
-            }
-            Relation::CommonTableScan { id, .. } => {
-                for other in operators {
-                    let Relation::With(_, tables) = other else { continue };
-                    outputs.extend(
-                        tables.iter().filter(|table| table.id == *id).flat_map(|table| copied(&table.relation)),
-                    );
-                }
-            }
-            Relation::Values { columns, rows } => {
-                for row in rows {
-                    outputs.extend(columns.iter().zip(row).map(|(column, expr)| (*column, self.content(expr))));
-                }
-            }
-            Relation::Functions { calls, ordinality } => {
-                let content = calls.iter().map(|call| self.content(&call.expr)).max().unwrap_or_default();
-                let columns = operator.columns().into_iter().filter(|column| Some(*column) != *ordinality);
-                outputs.extend(columns.map(|column| (column, content)));
-            }
-            _ => {}
-        }
-        outputs
-    }
-
-    fn content(&self, expr: &Expr) -> Content {
-        let name = match &expr.kind {
-            ExprKind::Column(id) => return self.column(*id),
-            _ if algebra::addressed_row(expr).is_some() => return Content::Whole,
-            ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => Some(call.function.name),
-            _ => None,
-        };
-        // The remainders of a division cover all rows, whatever the size of the table.
-        if name.is_some_and(|name| name.ends_with("mod")) {
-            return Content::Nothing;
-        }
-        let is_in = |starts: &[&str]| name.is_some_and(|name| starts.iter().any(|start| name.starts_with(start)));
-        let through = |operand: &Expr| match self.content(operand) {
-            Content::Whole if is_in(&IDENTITY_FUNCTIONS) => Content::Nothing,
-            Content::Whole if expr.ty.id == TypeId::POINT => Content::Part,
-            Content::Whole if name.is_some() && !has_address_type(operand) && !is_in(&CONCATENATIONS) => Content::Part,
-            // A comparison of addresses, or the length of an array of them.
-            Content::Whole if matches!(expr.ty.id, TypeId::BOOL | TypeId::INT4) => Content::Nothing,
-            content => content,
-        };
-        expr.operands().into_iter().map(through).max().unwrap_or_default()
-    }
-}
-
 /// Returns true if a condition of a filter restricts the addresses of the scan below it.
 fn restricts_scan(filter: &Relation, condition: &Expr) -> bool {
     let Some((scan, _)) = algebra::filtered_scan(filter) else { return false };
@@ -246,13 +131,10 @@ fn has_upper_bound(condition: &Expr, is_negated: bool, may_be_row: &dyn Fn(&Expr
     }
 }
 
-fn has_address_type(expr: &Expr) -> bool {
-    expr.ty.id.element().unwrap_or(expr.ty.id) == TypeId::TID
-}
-
 fn is_supplied_address(expr: &Expr) -> bool {
     has_address_type(expr)
         && algebra::addressed_row(expr).is_none()
+        && !address_inputs::is_expansion(expr)
         && matches!(
             expr.kind,
             ExprKind::Constant(_) | ExprKind::Parameter(_) | ExprKind::Convert(..) | ExprKind::Call(_)

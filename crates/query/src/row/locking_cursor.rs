@@ -128,7 +128,7 @@ async fn produce(
     backend.lock_filter = Some(LockFilter { tracker, sink: Some(sink.clone()) });
     let mut execution = eval::Execution::new(&program.algebra, &parameters, &mut backend, &environment)?;
     while let Some(values) = execution.next_row().await? {
-        let mut row = output::row(&plan, &values, &environment.settings)?;
+        let mut row = output::row(&plan, &*cx.session, &values, &environment.settings)?;
         for id in &values[plan.columns.len()..] {
             row.push(if id.is_null() { Value::Null } else { Value::Bytea(id.get::<&[u8]>()?.to_vec()) });
         }

@@ -10,6 +10,8 @@
 //! - In READ COMMITTED, a statement whose target row has changed since its snapshot runs again on a newer one. It keeps
 //!   its locks, unless the writes of its routines must be undone.
 
+mod address_columns;
+mod address_inputs;
 mod admission;
 mod attempts;
 mod backend;
@@ -276,6 +278,7 @@ pub fn run_to_batches(
 /// Runs a statement that writes or locks. Returns the number of affected rows, and the rows for the client.
 async fn run_to_completion(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<(u64, Vec<Row>)> {
     let outcome = attempts::run(plan, cx, parameters, None).await?;
-    let rows = outcome.rows.into_iter().map(|row| output::row(plan, &row, cx.result_settings(&plan.settings)));
+    let rows =
+        outcome.rows.into_iter().map(|row| output::row(plan, &*cx.session, &row, cx.result_settings(&plan.settings)));
     Ok((outcome.count, rows.collect::<Result<_>>()?))
 }

@@ -4,6 +4,7 @@
 //! their schemas.
 
 use super::plan::RowPlan;
+use crate::access::SessionAccess;
 use crate::datums;
 use crate::rows;
 use atoll_model::{Result, Row, SqlType, Value};
@@ -35,10 +36,20 @@ pub(super) fn is_full(rows: usize, bytes: usize) -> bool {
     rows >= MAX_CHUNK_ROWS || bytes >= MAX_CHUNK_BYTES
 }
 
-pub(super) fn row<'v>(plan: &RowPlan, values: impl IntoIterator<Item = &'v Datum>, settings: &Settings) -> Result<Row> {
+pub(super) fn row<'v>(
+    plan: &RowPlan,
+    session: &dyn SessionAccess,
+    values: impl IntoIterator<Item = &'v Datum>,
+    settings: &Settings,
+) -> Result<Row> {
     let mut row = Vec::with_capacity(plan.columns.len());
     for (value, column) in values.into_iter().zip(plan.columns.iter()) {
-        row.push(datums::to_result(value, &column.ty, settings)?);
+        let converted = if plan.address_outputs.contains(&row.len()) {
+            datums::to_result(&session.short_addresses()?.shorten(value)?, &column.ty, settings)
+        } else {
+            datums::to_result(value, &column.ty, settings)
+        };
+        row.push(converted?);
     }
     Ok(row)
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
+use super::address_inputs;
 use super::choices::{self, Choices};
 use super::history::History;
 use super::literals::LiteralSettings;
@@ -113,6 +114,8 @@ pub struct RowPlan {
     pub(super) hash_switches: AtomicU64,
     /// True if a condition has a range of `ctid` that no scan checks.
     pub(super) has_hidden_range: OnceLock<bool>,
+    /// The result columns that can have a `ctid` which is too long for a client.
+    pub(super) address_outputs: Vec<usize>,
     pub(super) choices: Choices,
     /// True if the values of the parameters can decide whether a partial index applies.
     pub(super) needs_proofs: bool,
@@ -182,6 +185,7 @@ impl RowPlan {
         let mut algebra = bind(context, &declared)?;
         let literals = options.literals.and_then(|literals| literals.needed_for(schema.literal_dependency()));
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
+        let address_outputs = address_inputs::expand_inputs(&mut algebra, definitions.catalog())?;
         let row_ids = algebra.return_row_ids(options.row_ids);
         if algebra.accesses.iter().any(|access| catalogs::has_keys(&access.table)) {
             catalogs::expose_keys(&mut algebra.root);
@@ -247,6 +251,7 @@ impl RowPlan {
             history: History::default(),
             hash_switches: AtomicU64::new(0),
             has_hidden_range: OnceLock::new(),
+            address_outputs,
             choices: Choices::Several,
             needs_proofs: false,
             programs: Programs::default(),

@@ -191,7 +191,8 @@ pub(super) fn chunks(
             let mut rows = Vec::new();
             let mut bytes = 0;
             while execution.advance().await? {
-                let row = output::row(&plan, execution.values(), cx.result_settings(&environment.settings))?;
+                let row =
+                    output::row(&plan, &*cx.session, execution.values(), cx.result_settings(&environment.settings))?;
                 bytes += row.iter().map(Value::size).sum::<usize>();
                 rows.push(row);
                 if output::is_full(rows.len(), bytes) {

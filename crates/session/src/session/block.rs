@@ -348,6 +348,9 @@ impl TransactionBlock {
         };
         self.options = None;
         *self.shipped_inserts.get_mut() = 0;
+        if let Some(addresses) = self.state.short_addresses.get() {
+            addresses.end_transaction();
+        }
         // The next transaction starts after this one, even in the same query string or procedure.
         self.received_at = None;
         if let Some(before) = self.settings_at_begin.take()

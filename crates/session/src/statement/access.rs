@@ -21,7 +21,7 @@ use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
     AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
-    StatementTotals, Totals, TriggerCall,
+    ShortAddresses, StatementTotals, Totals, TriggerCall,
 };
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -324,6 +324,11 @@ impl SessionAccess for SessionView {
     fn query_large_objects(&self, sql: &'static str, parameter: i64) -> BoxFuture<'_, Result<Vec<Vec<Datum>>>> {
         let cx = StatementContext::new(self.clone());
         Box::pin(async move { LargeObjectStore::new(&cx).query(sql, &[Datum::Int8(parameter)]).await })
+    }
+
+    fn short_addresses(&self) -> Result<&ShortAddresses> {
+        self.require_own_node()?;
+        Ok(self.session.short_addresses.get_or_init(Box::default).as_ref())
     }
 
     fn random(&self) -> &Arc<RandomGenerator> {

@@ -22,7 +22,7 @@ use atoll_ports::mailbox::Mailbox;
 use atoll_ports::progress::RunningCommands;
 use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
-use atoll_query::access::RandomGenerator;
+use atoll_query::access::{RandomGenerator, ShortAddresses};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -63,6 +63,7 @@ pub(crate) struct SessionState {
     /// Present in a shipped call: the time by which it must yield.
     pub(crate) poll_deadline: Option<Arc<Mutex<Option<Instant>>>>,
     pub(crate) random: Arc<RandomGenerator>,
+    pub(crate) short_addresses: std::sync::OnceLock<Box<ShortAddresses>>,
 }
 
 impl SessionState {
@@ -91,6 +92,7 @@ impl SessionState {
             draws: Mutex::default(),
             poll_deadline: None,
             random: Arc::default(),
+            short_addresses: std::sync::OnceLock::new(),
         }
     }
 

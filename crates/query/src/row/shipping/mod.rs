@@ -113,10 +113,11 @@ impl<'a> Shipper<'a> {
     /// Runs a client's query that does not lock. Returns `None` if the host declines it.
     pub(super) async fn query(self) -> Result<Option<Vec<Row>>> {
         let plan = self.plan;
+        let session = &*self.cx.session;
         plan.declare_reads(&*self.cx.txn, true);
         let Shipped::Rows(ShippedRows { rows, fragments, .. }) = self.run().await? else { return Ok(None) };
         metrics::record_statement(fragments);
-        rows.iter().map(|row| output::row(plan, row, &plan.settings)).collect::<Result<_>>().map(Some)
+        rows.iter().map(|row| output::row(plan, session, row, &plan.settings)).collect::<Result<_>>().map(Some)
     }
 
     /// Runs the shipped part.

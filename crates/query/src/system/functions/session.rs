@@ -25,6 +25,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
             Ok(Datum::Bool(cx.catalog.schemas().is_temporary(schema) && temporary_schema(cx) != Some(schema)))
         },
         "row_address" => |_, call| crate::row_address::of(call.argument(0)?).map(Datum::from),
+        "full_address" => |cx, call| cx.session.short_addresses()?.expand(call.argument(0)?),
         "cursor_address" => {
             |cx, call| cx.session.cursor_address(call.argument(0)?, atoll_model::RelationId(call.argument(1)?))
         }

@@ -5,7 +5,7 @@
 
 use atoll_model::Result;
 use num_bigint::BigUint;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
 use super::input::{invalid_binary, invalid_text};
 
@@ -14,7 +14,7 @@ const STANDARD_BYTES: usize = 6;
 const MAX_BYTES: usize = 1 << 14;
 
 /// The address of a row.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Tid {
     /// Big-endian, with leading zeros only to fill six bytes.
     number: Vec<u8>,
@@ -58,7 +58,11 @@ impl Tid {
         self.number.len() + self.fraction.len()
     }
 
-    pub(super) fn parse(text: &str) -> Result<Tid> {
+    /// Reads the text format.
+    ///
+    /// # Errors
+    /// 22P02 if the text is invalid.
+    pub fn parse(text: &str) -> Result<Tid> {
         let parse = || {
             // PostgreSQL ignores the text around the parentheses, and DuckDB puts quotes there.
             let (block, offset) = text.split_once('(')?.1.split_once(')')?.0.split_once(',')?;
@@ -90,11 +94,7 @@ impl Tid {
     }
 
     pub(super) fn write(&self, out: &mut String) {
-        let (block, offset) = self.number.split_at(self.number.len() - 2);
-        let block = BigUint::from_bytes_be(block);
-        let offset = BigUint::from_bytes_be(offset);
-        let point = if self.fraction.is_empty() { "" } else { "." };
-        let _ = write!(out, "({block},{offset}{point}{})", self.fraction);
+        let _ = write!(out, "{self}");
     }
 
     pub(super) fn append_key(&self, out: &mut Vec<u8>) {
@@ -106,5 +106,15 @@ impl Tid {
             out.extend(self.fraction.as_bytes());
             out.push(0);
         }
+    }
+}
+
+impl fmt::Display for Tid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (block, offset) = self.number.split_at(self.number.len() - 2);
+        let block = BigUint::from_bytes_be(block);
+        let offset = BigUint::from_bytes_be(offset);
+        let point = if self.fraction.is_empty() { "" } else { "." };
+        write!(f, "({block},{offset}{point}{})", self.fraction)
     }
 }

@@ -103,7 +103,7 @@ fn is_newer(stored: &Table, in_catalog: &Table) -> bool {
 
 /// Returns true if `stored` lacks only a change of columns, which the node log gets with the fragment's next write.
 fn awaits_write(stored: &Table, in_catalog: &Table) -> bool {
-    ColumnsVersion::of(stored) < ColumnsVersion::of(in_catalog) 
+    ColumnsVersion::of(stored) < ColumnsVersion::of(in_catalog)
         && stored.next_index == in_catalog.next_index
         && !is_newer(stored, in_catalog)
 }
@@ -124,7 +124,8 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
             continue;
         }
         let before = before.map(parse_table).transpose()?;
-        if !(handle.driver.uses_node_log && before.as_ref().is_some_and(|before| awaits_write(before, &replica.table))) {
+        if !(handle.driver.uses_node_log && before.as_ref().is_some_and(|before| awaits_write(before, &replica.table)))
+        {
             changed.push((replica, before));
         }
     }

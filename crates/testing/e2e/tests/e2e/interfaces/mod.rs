@@ -14,3 +14,4 @@ mod notifications;
 mod parameters;
 mod parquet_limits;
 mod rest;
+mod row_addresses;
