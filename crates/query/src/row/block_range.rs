@@ -174,6 +174,8 @@ struct RangeEnd {
     slot: u64,
     /// The slot of the upper bound, unless the bound has a form that clients compute.
     bound_row: Option<u64>,
+    /// True if the client lists each address, and thus omits all that have a fraction.
+    is_listed: bool,
 }
 
 impl RangeEnd {
@@ -185,7 +187,9 @@ impl RangeEnd {
         });
         let ends = on_address().filter_map(|restriction| match restriction {
             Restriction::Below(address, is_inclusive) => RangeEnd::below(address, *is_inclusive, first_block),
-            Restriction::OneOf(addresses) => lists_pages(addresses).then(|| RangeEnd::after(0, MAX_HEAP_OFFSET)),
+            Restriction::OneOf(addresses) => {
+                lists_pages(addresses).then(|| RangeEnd { is_listed: true, ..RangeEnd::after(0, MAX_HEAP_OFFSET) })
+            }
             _ => None,
         });
         ends.min_by_key(|end| end.slot)
@@ -208,7 +212,14 @@ impl RangeEnd {
     }
 
     fn after(block: u64, offset: u64) -> RangeEnd {
-        RangeEnd { slot: block * SLOTS_PER_BLOCK + offset, bound_row: None }
+        RangeEnd { slot: block * SLOTS_PER_BLOCK + offset, bound_row: None, is_listed: false }
+    }
+
+    /// Returns true if the client may never read a row. A fraction puts its address after that of its slot.
+    fn misses(self, address: &Tid) -> bool {
+        let has_fraction = !address.fraction().is_empty();
+        let slot = row_address::slot_at(&Datum::from(address.clone()));
+        (has_fraction && self.is_listed) || slot.is_some_and(|slot| slot + u64::from(has_fraction) >= self.slot)
     }
 }
 
@@ -249,7 +260,7 @@ impl EndCheck {
     async fn ends_at_row(&self) -> Result<bool> {
         let Some(key) = self.bound_key() else { return Ok(false) };
         for position in self.stored.reduce(&[]) {
-            if self.first_slot(position, KeyRange::prefix(vec![key.clone()]), false).await?.is_some() {
+            if self.first_address(position, KeyRange::prefix(vec![key.clone()]), false).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -268,7 +279,8 @@ impl EndCheck {
         // Negative keys have the last blocks, so both ends of each fragment count.
         for position in self.stored.reduce(&[]) {
             for reverse in [false, true] {
-                if self.first_slot(position, KeyRange::ALL, reverse).await?.is_some_and(|slot| slot >= self.end.slot) {
+                let address = self.first_address(position, KeyRange::ALL, reverse).await?;
+                if address.is_some_and(|address| self.end.misses(&address)) {
                     return Ok(true);
                 }
             }
@@ -276,17 +288,19 @@ impl EndCheck {
         Ok(false)
     }
 
-    /// Returns the slot of a fragment's first row in a range of keys. Keys of several columns share slot 0.
-    async fn first_slot(&self, position: usize, range: KeyRange, reverse: bool) -> Result<Option<u64>> {
+    /// Returns the address of a fragment's first row in a range of keys.
+    async fn first_address(&self, position: usize, range: KeyRange, reverse: bool) -> Result<Option<Tid>> {
         let columns = self.stored.key.clone();
         let request = ScanRequest { columns, index: None, range, reverse, limit: Some(1), batch_size: 1 };
         let (_, batches) = self.txn.scan(&self.stored.fragment(position), request)?;
         let batches: Vec<_> = batches.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
-        let [column] = *self.stored.key.as_slice() else { return Ok(Some(0)) };
-        let ty = &self.stored.table.columns[column].ty;
-        let key = rows::read(&rows::cast_to_sql_type(batch.column(0), ty)?, 0, ty)?;
-        Ok(row_address::slot_at(&Datum::from(row_address::of(&row_id::encode(position, &[key])?)?)))
+        let mut key = Vec::with_capacity(self.stored.key.len());
+        for (array, column) in batch.columns().iter().zip(&self.stored.key) {
+            let ty = &self.stored.table.columns[*column].ty;
+            key.push(rows::read(&rows::cast_to_sql_type(array, ty)?, 0, ty)?);
+        }
+        row_address::of(&row_id::encode(position, &key)?).map(Some)
     }
 }
 
