@@ -13,23 +13,10 @@ pub fn oid(collation: &CollationRef) -> u32 {
     }
 }
 
-/// Returns the rules of a user-defined collation.
-pub(crate) fn defined(collation: &atoll_model::Collation) -> Collation {
-    let locale = collation.icu.then(|| collation.locale.as_str().into());
-    let reference = CollationRef::Defined(collation.id);
-    Collation {
-        reference,
-        name: collation.name.as_str().into(),
-        locale,
-        deterministic: collation.deterministic,
-        maps_case: true,
-    }
-}
-
 /// Returns the declared collation of a column.
 pub fn of_column(catalog: &Catalog, column: &Column) -> Option<Collation> {
     match column.collation.as_ref()? {
         CollationRef::BuiltIn(name) => Collation::named(name),
-        CollationRef::Defined(id) => Some(defined(catalog.collations().get(id)?)),
+        CollationRef::Defined(id) => Some(Collation::defined(catalog.collations().get(id)?)),
     }
 }

@@ -438,11 +438,7 @@ impl Schema for CatalogSchema<'_> {
 
     fn collation(&self, schema: &str, name: &str) -> Result<Option<Collation>> {
         let Some(schema) = self.path().schema(self.catalog(), schema)? else { return Ok(None) };
-        Ok(self
-            .catalog()
-            .collations()
-            .named(&RelationName::new(schema, name))
-            .map(|found| crate::collations::defined(found)))
+        Ok(self.catalog().collations().named(&RelationName::new(schema, name)).map(|found| Collation::defined(found)))
     }
 
     fn extensions(&self) -> Option<&dyn Extensions> {

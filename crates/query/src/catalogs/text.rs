@@ -5,11 +5,14 @@
 use super::declare::declare;
 use super::table::{Context, Declaration, b, o, optional_text, t, table};
 use crate::system::definitions::{self as def, DEFAULT_PARSER, SIMPLE_TEMPLATE, SNOWBALL_TEMPLATE};
-use atoll_model::{RelationId, RelationName, Row, Value};
+use atoll_model::{CollationProvider, RelationId, RelationName, Row, Value};
 use atoll_sql::catalog;
 use atoll_sql::functions::token_dictionaries;
 use atoll_sql::types::{Collation, Language};
 use std::iter::once;
+
+/// The number of the encoding.
+const UTF8: i32 = 6;
 
 pub(super) fn tables() -> Vec<Declaration> {
     vec![
@@ -106,22 +109,24 @@ fn extensions(cx: &Context<'_>) -> Vec<Row> {
 
 fn collations(cx: &Context<'_>) -> Vec<Row> {
     let row = |mut row: Row, provider: &str, locale: &str, deterministic: bool| {
-        row.extend([t(provider), b(deterministic), Value::Int4(-1)]);
-        row.extend(["c", "c", "i"].map(|reader| if reader == provider { t(locale) } else { Value::Null }));
+        let encoding = if provider == "b" { UTF8 } else { -1 };
+        row.extend([t(provider), b(deterministic), Value::Int4(encoding)]);
+        row.extend(["c", "c", "bi"].map(|readers| if readers.contains(provider) { t(locale) } else { Value::Null }));
         row.push(Value::Null);
         row
     };
+    let letter = |provider: CollationProvider| match provider {
+        CollationProvider::Builtin => "b",
+        CollationProvider::Icu => "i",
+        CollationProvider::Libc => "c",
+    };
     let standard = Collation::built_in().map(|(oid, name)| {
-        let (provider, locale) = match name {
-            "default" => ("d", ""),
-            "ucs_basic" => ("c", "C"),
-            _ => name.strip_suffix("-x-icu").map_or(("c", name), |locale| ("i", locale)),
-        };
-        row(built_in(oid, name), provider, locale, true)
+        let (provider, locale) = Collation::origin(name);
+        row(built_in(oid, name), if name == "default" { "d" } else { letter(provider) }, locale, true)
     });
     let defined = cx.catalog.collations().values().filter(|it| is_in_database(cx, &it.name)).map(|it| {
         let identity = vec![o(it.id.0), t(it.name.as_str()), o(it.name.schema().0), o(owner(cx, it.id))];
-        row(identity, if it.icu { "i" } else { "c" }, &it.locale, it.deterministic)
+        row(identity, letter(it.provider()), &it.locale, it.deterministic)
     });
     standard.chain(defined).collect()
 }

@@ -1,7 +1,9 @@
-//! `upper`, `lower` and `initcap` under an ICU collation.
+//! `upper`, `lower` and `initcap` under an ICU collation or `pg_unicode_fast`.
 //!
 //! Invariant: they use Unicode's full case mapping, which can change the number of characters.
 
+use super::string::ctype::{Class, Locale};
+use crate::types::Collation;
 use atoll_model::{Result, check_value_size};
 use unicode_normalization::char::is_combining_mark;
 
@@ -11,6 +13,7 @@ pub(super) fn change_case(text: &str, locale: &str, function: &str) -> Result<St
     let mapped = match function {
         "upper" => upper(text, language),
         "lower" => lower(text, language),
+        _ if locale == Collation::UNICODE_FAST => runs(text).map(|run| title(run, language)).collect(),
         _ => words(text).map(|word| title(word, language)).collect(),
     };
     check_value_size(mapped.len()).map(|()| mapped)
@@ -51,6 +54,17 @@ fn title(word: &str, language: &str) -> String {
     };
     let (head, tail) = capital.split_at(capital.chars().next().map_or(0, char::len_utf8));
     [prefix, head, &tail.to_lowercase(), rest].concat()
+}
+
+/// Splits a text into runs of letters and digits, and runs of other characters.
+fn runs(mut text: &str) -> impl Iterator<Item = &str> {
+    let is_part = |c: char| Locale::Unicode.is(Class::Alnum, c);
+    std::iter::from_fn(move || {
+        let is_word = is_part(text.chars().next()?);
+        let (run, rest) = text.split_at(text.find(|c: char| is_part(c) != is_word).unwrap_or(text.len()));
+        text = rest;
+        Some(run)
+    })
 }
 
 /// Splits a text at Unicode's word boundaries, as far as they concern scripts with case.

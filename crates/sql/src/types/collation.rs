@@ -2,7 +2,7 @@
 //!
 //! Invariant: values carry no collation. The binder makes a plan compare the collation keys of strings instead.
 
-use atoll_model::{CollationRef, DatabaseLocale, Error, ErrorKind, Result};
+use atoll_model::{CollationProvider, CollationRef, DatabaseLocale, Error, ErrorKind, Result};
 use smol_str::SmolStr;
 
 const DEFAULT: &str = "default";
@@ -18,39 +18,73 @@ pub struct Collation {
     pub locale: Option<SmolStr>,
     /// True if only identical strings are equal.
     pub deterministic: bool,
-    /// True if `upper`, `lower`, `initcap` and ILIKE follow the locale, if there is one.
-    pub maps_case: bool,
+    /// The locale that `upper`, `lower`, `initcap` and ILIKE follow, or `None` if they map case like `C.UTF-8`.
+    pub case_locale: Option<SmolStr>,
 }
 
 impl Collation {
+    /// The locale of the provider `builtin` that compares bytewise, but has Unicode's full case mapping.
+    pub const UNICODE_FAST: &str = "PG_UNICODE_FAST";
+
     /// Returns the object ID and the name of each collation in `pg_catalog`.
     pub fn built_in() -> impl Iterator<Item = (u32, &'static str)> {
         let rows = include_str!("../../data/collations.tsv").lines().skip(1).filter_map(|line| line.split_once('\t'));
-        rows.filter_map(|(oid, name)| Some((oid.parse().ok()?, name)))
+        let newer = CollationRef::NEWER.into_iter().map(|(oid, name, _)| (oid, name));
+        rows.filter_map(|(oid, name)| Some((oid.parse().ok()?, name))).chain(newer)
+    }
+
+    /// Returns the provider and the locale of a collation in `pg_catalog`.
+    pub fn origin(name: &str) -> (CollationProvider, &str) {
+        let newer = CollationRef::NEWER.into_iter().find(|newer| newer.1 == name);
+        match (name.strip_suffix("-x-icu"), newer) {
+            (Some(locale), _) | (_, Some((_, "unicode", locale))) => (CollationProvider::Icu, locale),
+            (_, Some((_, _, locale))) => (CollationProvider::Builtin, locale),
+            _ if name == "ucs_basic" => (CollationProvider::Libc, "C"),
+            _ => (CollationProvider::Libc, name),
+        }
     }
 
     /// Returns a collation in `pg_catalog`.
     pub fn named(name: &str) -> Option<Collation> {
-        let (_, name) = Collation::built_in().find(|(_, other)| *other == name)?;
-        Some(Collation::standard(name, name.strip_suffix("-x-icu").map(SmolStr::new_static)))
+        Collation::built_in().find(|(_, other)| *other == name).map(|(_, name)| Collation::standard(name))
+    }
+
+    /// Returns the rules of a user-defined collation.
+    pub fn defined(collation: &atoll_model::Collation) -> Collation {
+        let reference = CollationRef::Defined(collation.id);
+        let rules = Collation::new(reference, collation.name.as_str(), collation.provider(), &collation.locale);
+        Collation { deterministic: collation.deterministic, ..rules }
     }
 
     /// Returns the collation `C`.
     pub(crate) fn bytewise() -> Collation {
-        Collation::standard("C", None)
+        Collation::standard("C")
     }
 
-    fn standard(name: &'static str, locale: Option<SmolStr>) -> Collation {
-        let reference = CollationRef::BuiltIn(name.to_owned());
-        Collation { reference, name: SmolStr::new_static(name), locale, deterministic: true, maps_case: true }
+    fn standard(name: &str) -> Collation {
+        let (provider, locale) = Collation::origin(name);
+        Collation::new(CollationRef::BuiltIn(name.to_owned()), name, provider, locale)
+    }
+
+    fn new(reference: CollationRef, name: &str, provider: CollationProvider, locale: &str) -> Collation {
+        let is_icu = provider == CollationProvider::Icu;
+        let case_locale = (is_icu || locale == Collation::UNICODE_FAST).then(|| locale.into());
+        let locale = is_icu.then(|| locale.into());
+        Collation { reference, name: name.into(), locale, deterministic: true, case_locale }
     }
 
     /// Returns the default collation of a database, unless it compares bytewise.
     pub fn of_database(locale: &DatabaseLocale) -> Option<Collation> {
-        let order = locale.order.as_deref()?;
+        let order = SmolStr::from(locale.order.as_deref()?);
         // The C library's locales map case like `C.UTF-8`, apart from those with a dotless i.
         let maps_case = locale.icu || ["tr_", "az_"].into_iter().any(|language| locale.ctype.starts_with(language));
-        Some(Collation { maps_case, ..Collation::standard(DEFAULT, Some(order.into())) })
+        let case_locale = maps_case.then(|| order.clone());
+        Some(Collation { locale: Some(order), case_locale, ..Collation::standard(DEFAULT) })
+    }
+
+    /// Returns true if the collation compares and maps case like `C`.
+    pub fn is_plain(&self) -> bool {
+        self.locale.is_none() && self.case_locale.is_none()
     }
 
     /// Returns true for the collation `default`.
@@ -69,10 +103,6 @@ impl Collation {
             [b'a'..=b'z', b'a'..=b'z', b'_', b'A'..=b'Z', b'A'..=b'Z', ..] => {
                 Error::unsupported(format!("collation \"{name}\" is not supported"))
                     .hint(format!("Use an ICU collation, such as \"{}-x-icu\".", &name[..2]))
-            }
-            b"unicode" | b"pg_c_utf8" | b"pg_unicode_fast" => {
-                Error::unsupported(format!("collation \"{name}\" is not supported"))
-                    .hint("Use \"und-x-icu\" for the Unicode order, or \"C\" for the order of code points.")
             }
             _ => {
                 let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");

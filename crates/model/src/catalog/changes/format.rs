@@ -18,6 +18,7 @@ impl Catalog {
         let minimum = newest(&[
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
+            (12, self.collations.values().any(|collation| collation.builtin)),
             (11, self.cluster_settings.need_format_11()),
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.roles.values().any(|role| role.connection_limit.is_some())),

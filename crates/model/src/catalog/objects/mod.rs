@@ -55,7 +55,7 @@ mod user_type;
 
 pub use access::*;
 pub use cluster::*;
-pub use extension::{Collation, CollationRef, Collations, Extension, PRELOADED_EXTENSIONS};
+pub use extension::{Collation, CollationProvider, CollationRef, Collations, Extension, PRELOADED_EXTENSIONS};
 pub use large_objects::{large_object_table, large_object_tables};
 pub use materialized::{MaterializedView, RefreshSettings};
 pub use names::choose_name;

@@ -75,8 +75,10 @@ fn add_column(collations: &Collations, column: &Column, tags: &mut BTreeSet<Tag>
         tags.extend(declared.ty.object().map(Tag::UsesType));
         tags.extend(declared.is_required().then_some(Tag::DeclaredType));
     }
-    if matches!(column.collation, Some(CollationRef::Defined(_))) || !collations.is_bytewise(column.collation.as_ref())
-    {
+    let collation = column.collation.as_ref();
+    if collation.is_some_and(CollationRef::needs_format_12) {
+        tags.extend([Tag::Collated, Tag::Format(12)]);
+    } else if matches!(collation, Some(CollationRef::Defined(_))) || !collations.is_bytewise(collation) {
         tags.insert(Tag::Collated);
     }
 }

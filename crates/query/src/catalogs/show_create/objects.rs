@@ -45,7 +45,7 @@ pub(super) fn collation(cx: &Context<'_>, collation: &Collation) -> String {
     format!(
         "CREATE COLLATION {} (provider = {}, locale = {}, deterministic = {})",
         cx.reader.qualified(&collation.name),
-        if collation.icu { "icu" } else { "libc" },
+        collation.provider().name(),
         build::string(&collation.locale),
         collation.deterministic,
     )

@@ -3,7 +3,7 @@
 //! Invariant: all nodes of a cluster report the same system identifier, also after a restart.
 
 use super::context::{Call, CallContext, Code};
-use atoll_model::{DatabaseId, Error, ErrorKind, RelationId, Result};
+use atoll_model::{CollationProvider, DatabaseId, Error, ErrorKind, RelationId, Result};
 use atoll_sql::types::{Array, Collation, Datum, TimestampTz};
 
 /// The values of PostgreSQL 15, whose catalogs Atoll presents.
@@ -40,12 +40,17 @@ fn reload(cx: &CallContext<'_>, _: &Call<'_>) -> Result<Datum> {
 
 fn collation_version(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let oid: u32 = call.argument(0)?;
-    let uses_icu = match cx.catalog.collations().get(&RelationId(oid)) {
-        Some(own) => Some(own.icu || !Collation::is_bytewise_locale(&own.locale)),
-        None => Collation::built_in().find(|own| own.0 == oid).map(|own| own.1.ends_with("-x-icu")),
+    let origin = match cx.catalog.collations().get(&RelationId(oid)) {
+        Some(own) => Some((own.provider(), own.locale.as_str())),
+        None => Collation::built_in().find(|own| own.0 == oid).map(|own| Collation::origin(own.1)),
     };
     let undefined = || Error::new(ErrorKind::UndefinedObject, format!("collation with OID {oid} does not exist"));
-    Ok(uses_icu.ok_or_else(undefined)?.then_some(COLLATION_VERSION).into())
+    let version = match origin.ok_or_else(undefined)? {
+        (CollationProvider::Builtin, _) => Some("1"),
+        (CollationProvider::Libc, locale) if locale == "default" || Collation::is_bytewise_locale(locale) => None,
+        _ => Some(COLLATION_VERSION),
+    };
+    Ok(version.into())
 }
 
 fn database_collation_version(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

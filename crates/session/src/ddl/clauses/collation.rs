@@ -5,7 +5,8 @@
 use super::options;
 use crate::ddl::{Binder, BoundDdl};
 use atoll_model::{
-    CatalogCommand, Collation, CollationRef, DatabaseLocale, Error, ErrorKind, RelationId, RelationName, Result,
+    CatalogCommand, Collation, CollationProvider, CollationRef, DatabaseLocale, Error, ErrorKind, RelationId,
+    RelationName, Result,
 };
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::build;
@@ -98,7 +99,8 @@ pub(crate) fn create(
     if if_not_exists && binder.catalog.collations().named(&name).is_some() {
         return Ok(BoundDdl::skipped(TAG, "42710", format!("collation \"{name}\" already exists, skipping")));
     }
-    let bytewise = Collation { id: RelationId(0), name, icu: false, locale: "C".into(), deterministic: true };
+    let bytewise =
+        Collation { id: RelationId(0), name, icu: false, builtin: false, locale: "C".into(), deterministic: true };
     let collation = match options {
         [StorageOption { name, value: Some(source), .. }] if name == "from" => copy(binder, source, bytewise)?,
         _ => define(options, bytewise)?,
@@ -121,9 +123,10 @@ fn copy(binder: &Binder<'_>, source: &OptionValue, bytewise: Collation) -> Resul
         Some(CollationRef::Defined(id)) => {
             Collation { name: bytewise.name, ..(*binder.catalog.collations()[&id]).clone() }
         }
-        Some(CollationRef::BuiltIn(name)) => match Rules::named(&name).and_then(|rules| rules.locale) {
-            Some(locale) => Collation { icu: true, locale: locale.to_string(), ..bytewise },
-            None => bytewise,
+        Some(CollationRef::BuiltIn(name)) => match Rules::origin(&name) {
+            (CollationProvider::Builtin, locale) => Collation { builtin: true, locale: locale.to_owned(), ..bytewise },
+            (CollationProvider::Icu, locale) => Collation { icu: true, locale: locale.to_owned(), ..bytewise },
+            (CollationProvider::Libc, _) => bytewise,
         },
     })
 }
@@ -151,7 +154,7 @@ fn define(written: &[StorageOption], bytewise: Collation) -> Result<Collation> {
             let locale = locale("locale")?.to_owned();
             Rules::check_locale(&locale).map(|()| Collation { icu: true, locale, deterministic, ..bytewise })
         }
-        "libc" if !deterministic => {
+        "libc" | "builtin" if !deterministic => {
             Err(Error::unsupported("nondeterministic collations not supported with this provider"))
         }
         "libc" => {
@@ -164,7 +167,16 @@ fn define(written: &[StorageOption], bytewise: Collation) -> Result<Collation> {
                 None => Ok(Collation { locale: locales[0].to_owned(), ..bytewise }),
             }
         }
-        "builtin" => Err(Error::unsupported("collation provider builtin is not supported")),
+        "builtin" => match locale("locale")? {
+            "C.UTF8" => Ok(Collation { builtin: true, locale: "C.UTF-8".to_owned(), ..bytewise }),
+            locale @ ("C" | "C.UTF-8" | Rules::UNICODE_FAST) => {
+                Ok(Collation { builtin: true, locale: locale.to_owned(), ..bytewise })
+            }
+            other => {
+                let message = format!("invalid locale name \"{other}\" for builtin provider");
+                Err(Error::new(ErrorKind::WrongObjectType, message))
+            }
+        },
         other => Err(invalid(format!("unrecognized collation provider: {other}"))),
     }
 }

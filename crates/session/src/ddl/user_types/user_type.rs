@@ -124,7 +124,8 @@ fn range(binder: &Binder<'_>, name: &str, options: &[StorageOption]) -> Result<T
     }
     let subtype = subtype.ok_or_else(|| syntax("type attribute \"subtype\" is required".into()))?;
     // Bounds are compared bytewise.
-    let is_bytewise = collate.take_if(|name| matches!(name.name.as_str(), "C" | "POSIX" | "ucs_basic")).is_some();
+    let is_bytewise =
+        collate.take_if(|name| matches!(name.name.as_str(), "C" | "POSIX" | "ucs_basic" | "pg_c_utf8")).is_some();
     let subtype = component(binder, &subtype, collate.as_ref())?.without_modifier();
     if !is_bytewise && collation::has_icu_default(binder) && subtype.any(&|part| part.id.info().collatable) {
         return Err(Error::unsupported("the default collation of this database is not supported for a range type")

@@ -118,9 +118,9 @@ impl<'b, 'a> Deriver<'b, 'a> {
             ExprKind::Call(call) if matches!(call.function.implementation, "upper" | "lower" | "initcap") => {
                 let derived = self.call(call)?;
                 let case = call.function.implementation;
-                if let Some(collation) = derived.case_mapping()? {
+                if let Some(locale) = derived.case_mapping()? {
                     *expr = call.arguments.swap_remove(0);
-                    change_case(expr, collation, case)?;
+                    change_case(expr, locale, case)?;
                     expr.ty = TypeId::TEXT.into();
                 }
                 Ok(derived)
@@ -221,7 +221,7 @@ impl<'b, 'a> Deriver<'b, 'a> {
             "textlike" | "textnlike" | "namelike" | "namenlike" => derived.require_deterministic("LIKE"),
             "texticlike" | "texticnlike" | "nameiclike" | "nameicnlike" => {
                 derived.require_deterministic("ILIKE")?;
-                let fold = |collation| arguments.try_for_each(|argument| change_case(argument, collation, "lower"));
+                let fold = |locale| arguments.try_for_each(|argument| change_case(argument, locale, "lower"));
                 derived.case_mapping()?.map_or(Ok(()), fold)
             }
             "textpos" | "replace_text" | "split_part" | "text_to_array" | "text_to_table" | "text_starts_with" => {
@@ -253,9 +253,9 @@ impl<'b, 'a> Deriver<'b, 'a> {
     }
 }
 
-/// Applies `upper`, `lower` or `initcap` with the rules of a collation.
-fn change_case(expr: &mut Expr, collation: &Collation, function: &str) -> Result<()> {
-    let locale = Expr::constant(collation.locale.clone(), TypeId::TEXT);
+/// Applies `upper`, `lower` or `initcap` with the rules of a locale.
+fn change_case(expr: &mut Expr, locale: &str, function: &str) -> Result<()> {
+    let locale = Expr::constant(locale, TypeId::TEXT);
     wrap(expr, "change_case", vec![locale, Expr::constant(function, TypeId::TEXT)])?;
     expr.ty = expr.ty.id.into();
     Ok(())

@@ -114,7 +114,7 @@ impl Derived {
     /// Gives the database's collation to the strings in a value of type `ty` that have no other.
     pub(super) fn or_default(mut self, ty: &Type, default: Option<&Collation>) -> Result<Derived> {
         let Some(default) = default else {
-            self.0.retain(|_, own| !matches!(own, Derivation::Implicit(collation) if collation.locale.is_none()));
+            self.0.retain(|_, own| !matches!(own, Derivation::Implicit(collation) if collation.is_plain()));
             return Ok(self);
         };
         if let Some(row) = &ty.row {
@@ -141,9 +141,9 @@ impl Derived {
         self.0.get(&FieldPath::new()).map_or(Ok(None), |own| own.needed_for(Purpose::Order))
     }
 
-    /// Returns the collation whose locale maps the case of a string.
-    pub(super) fn case_mapping(&self) -> Result<Option<&Collation>> {
-        Ok(self.collation()?.filter(|collation| collation.maps_case))
+    /// Returns the locale that maps the case of a string. Like a comparison, it needs a determinate collation.
+    pub(super) fn case_mapping(&self) -> Result<Option<&str>> {
+        self.collation().map(|_| self.determined()?.case_locale.as_deref())
     }
 
     /// Returns the collation of a string or an array of strings, unless it is the default or indeterminate.

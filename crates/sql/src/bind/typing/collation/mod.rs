@@ -38,7 +38,8 @@ pub(crate) fn resolve(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> 
 
 /// Checks the COLLATE clause in the column definition list of a function.
 pub(crate) fn check_default(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> Result<()> {
-    if resolve(schema, name, ty)?.locale == schema.default_collation().and_then(|default| default.locale) {
+    let own = resolve(schema, name, ty)?;
+    if schema.default_collation().map_or(own.is_plain(), |default| default.locale == own.locale) {
         return Ok(());
     }
     Err(error_at(
@@ -55,7 +56,7 @@ pub(crate) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) 
         // `resolve` can replace `POSIX` with `C`.
         collation = Collation::named(&name.name).unwrap_or(collation);
     }
-    if collation.locale.is_none() && !is_used(b) {
+    if collation.is_plain() && !is_used(b) {
         return Ok(operand);
     }
     coerce::resolve_unknown(b, &mut operand)?;
@@ -76,18 +77,18 @@ pub(crate) fn assign(b: &mut Binder<'_>, mut operand: Expr, collation: Collation
     wrap(&mut operand, MARKER, vec![Expr::constant(index as i32, TypeId::INT4)]).map(|()| operand)
 }
 
-/// Returns true if the statement so far reports collations or names an ICU collation, or if the database, a column or a
-/// variable has one.
+/// Returns true if the statement so far reports collations or names one that is not plain, or if the database, a
+/// column or a variable has one.
 fn is_used(b: &Binder<'_>) -> bool {
     let mut columns = b.accesses.iter().flat_map(|access| &access.table.columns);
-    let is_icu = |collation: &Option<Collation>| collation.as_ref().is_some_and(|own| own.locale.is_some());
+    let matters = |collation: &Option<Collation>| collation.as_ref().is_some_and(|own| !own.is_plain());
     !b.collations.is_empty()
         || b.reports_collations
         || b.schema.default_collation().is_some()
-        || b.schema.variables().is_some_and(|variables| variables.collations().iter().any(is_icu))
+        || b.schema.variables().is_some_and(|variables| variables.collations().iter().any(matters))
         || b.variables.iter().flat_map(|variable| &variable.ty.row).any(|row| !row.collations.is_empty())
         || b.schema.has_collated_columns()
-        || columns.any(|column| is_icu(&column.collation))
+        || columns.any(|column| matters(&column.collation))
 }
 
 /// Derives the collation of each operation of a plan, and makes the operation follow it. Returns the collations of the
