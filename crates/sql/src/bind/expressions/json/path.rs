@@ -9,6 +9,7 @@ use crate::bind::expressions::expr;
 use crate::bind::typing::{coerce, domain};
 use crate::catalog::{CastContext, TypeId};
 use crate::syntax::tree::{JsonBehavior as B, JsonFunction as F, JsonHandling, JsonVariable, JsonWrapper, Position};
+use crate::types::json::path::tree::DatetimeType;
 use crate::types::{Datum, Jsonb, Type};
 use atoll_model::{Error, ErrorKind, Result};
 
@@ -59,7 +60,7 @@ impl Search {
             ));
         }
         let is_immutable = !ty.any(&is_datetime)
-            && self.path.as_constant().is_some_and(|path| !path.to_text(b.settings).contains(".datetime("));
+            && self.path.as_constant().is_some_and(|path| !has_datetime_method(&path.to_text(b.settings)));
         let mut arguments = vec![self.document, self.path, self.variables, Expr::constant(mode, TypeId::TEXT)];
         for (behavior, clause) in [(&handling.on_empty, "EMPTY"), (&handling.on_error, "ERROR")] {
             arguments.push(flag(*behavior == Some(B::Error)));
@@ -68,6 +69,11 @@ impl Search {
         let value = invoke(if is_immutable { "sql_json_find" } else { "sql_json_find_tz" }, arguments, ty)?;
         domain::validate(b, value)
     }
+}
+
+fn has_datetime_method(path: &str) -> bool {
+    let mut methods = DatetimeType::ALL.into_iter().map(DatetimeType::name).chain(["datetime"]);
+    methods.any(|method| path.contains(&format!(".{method}(")))
 }
 
 fn is_datetime(ty: &Type) -> bool {

@@ -128,7 +128,8 @@ fn follow_each<'a>(
 /// Returns true if lax mode applies `step` to the elements of an array instead of the array.
 fn unwraps_arrays(step: &Step) -> bool {
     match step {
-        Step::Member(_) | Step::AllMembers | Step::Filter(_) | Step::Datetime(_) => true,
+        Step::Member(_) | Step::AllMembers | Step::Filter(_) => true,
+        Step::Datetime(_) | Step::Decimal(_) | Step::Conversion(..) => true,
         Step::Method(method) => !matches!(method, Method::Type | Method::Size),
         Step::Elements(_) | Step::AllElements | Step::Descendants { .. } => false,
     }
@@ -163,6 +164,11 @@ fn apply(scope: Scope<'_>, item: &Item, step: &Step, rest: &[Step], sink: &mut S
         Step::Method(method) => method::call(scope, *method, item, &mut |result| follow(scope, result, rest, sink)),
         Step::Datetime(template) => {
             let value = datetime::parse(item, template.as_deref())?;
+            follow(scope, Item::Datetime(value), rest, sink)
+        }
+        Step::Decimal(arguments) => follow(scope, Item::number(method::decimal(item, arguments)?), rest, sink),
+        Step::Conversion(target, precision) => {
+            let value = datetime::convert(scope.context, item, *target, *precision)?;
             follow(scope, Item::Datetime(value), rest, sink)
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct Datetime {
 #[derive(Clone)]
 pub(super) enum Item {
     Json(Jsonb),
-    /// A result of `.datetime()`.
+    /// A result of `.datetime()` or a related method.
     Datetime(Datetime),
 }
 
@@ -118,7 +118,7 @@ pub(super) struct Context<'a> {
     variables: Option<Jsonb>,
     /// The compiled [`Tree::patterns`].
     pub(super) regexes: Vec<Arc<Regex>>,
-    /// True if comparisons may depend on the session's time zone.
+    /// True if comparisons and conversions may depend on the session's time zone.
     pub(super) use_zone: bool,
     pub(super) environment: &'a dyn Environment,
     pub(super) object_ids: RefCell<ObjectIds>,

@@ -4,7 +4,9 @@
 //! link, because evaluation recurses for each.
 
 use super::lexer::{Lexer, Token};
-use super::tree::{Comparison, Expr, LAST_LEVEL, Method, Operator, Pattern, Precedence, Predicate, Step, Tree};
+use super::tree::{
+    Comparison, DatetimeType, Expr, LAST_LEVEL, Method, Operator, Pattern, Precedence, Predicate, Step, Tree,
+};
 use crate::stack::grow;
 use crate::types::json::too_deep;
 use crate::types::{Jsonb, Numeric};
@@ -396,26 +398,50 @@ impl<'a> Parser<'a> {
         let Token::Word(word) = &self.token else { return self.string().map(Step::Member) };
         let word = word.clone();
         self.advance()?;
-        if self.at("(") && NEWER_METHODS.split(' ').any(|name| word.eq_ignore_ascii_case(name)) {
-            return Err(Error::unsupported(format!("jsonpath item method .{word}() is not supported")));
-        }
-        let method = Method::ALL.into_iter().find(|method| word.eq_ignore_ascii_case(method.name()));
-        if (method.is_none() && !word.eq_ignore_ascii_case("datetime")) || !self.accept("(")? {
+        let is_named = |name: &str| word.eq_ignore_ascii_case(name);
+        let method = Method::ALL.into_iter().find(|method| is_named(method.name()));
+        let target = DatetimeType::ALL.into_iter().find(|target| is_named(target.name()));
+        let is_method = method.is_some() || target.is_some() || is_named("decimal") || is_named("datetime");
+        if !is_method || !self.accept("(")? {
             return Ok(Step::Member(word));
         }
         self.uses_keyvalue |= method == Some(Method::KeyValue);
-        let step = match method {
-            Some(method) => Step::Method(method),
-            None if self.at(")") => Step::Datetime(None),
-            None => Step::Datetime(Some(self.string()?)),
+        let step = match (method, target) {
+            (Some(method), _) => Step::Method(method),
+            (_, Some(target)) if target == DatetimeType::Date || self.at(")") => Step::Conversion(target, None),
+            (_, Some(target)) => Step::Conversion(target, Some(self.integer()?)),
+            _ if is_named("decimal") => Step::Decimal(self.precision_and_scale()?),
+            _ if self.at(")") => Step::Datetime(None),
+            _ => Step::Datetime(Some(self.string()?)),
         };
         self.require(")")?;
         Ok(step)
     }
-}
 
-/// The item methods that PostgreSQL 17 added.
-const NEWER_METHODS: &str = "bigint boolean date decimal integer number string time time_tz timestamp timestamp_tz";
+    fn precision_and_scale(&mut self) -> Result<Vec<i64>> {
+        let mut arguments = Vec::new();
+        while !self.at(")") {
+            if !arguments.is_empty() {
+                self.require(",")?;
+            }
+            let is_negative = !self.accept("+")? && self.accept("-")?;
+            let magnitude = self.integer()?;
+            arguments.push(if is_negative { -magnitude } else { magnitude });
+        }
+        if arguments.len() > 2 {
+            return Err(Error::new(ErrorKind::Syntax, "invalid input syntax for type jsonpath")
+                .detail(".decimal() can only have an optional precision[,scale]."));
+        }
+        Ok(arguments)
+    }
+
+    fn integer(&mut self) -> Result<i64> {
+        let Token::Number(text) = self.token else { return Err(self.lexer.syntax_error()) };
+        let value = text.parse().map_err(|_| self.lexer.syntax_error())?;
+        self.advance()?;
+        Ok(value)
+    }
+}
 
 /// Checks the flags of `like_regex`, and returns them in the order in which they are printed.
 fn canonical_flags(flags: &str) -> Result<String> {

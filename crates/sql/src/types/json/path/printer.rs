@@ -149,6 +149,12 @@ impl Printer<'_> {
             Step::Descendants { first, last } => self.text(&format!(".**{{{} to {}}}", level(*first), level(*last))),
             Step::Filter(predicate) => self.delimited("?", predicate, ""),
             Step::Method(method) => self.out.extend([".", method.name(), "()"]),
+            Step::Decimal(arguments) => {
+                let arguments: Vec<String> = arguments.iter().map(i64::to_string).collect();
+                self.text(&format!(".decimal({})", arguments.join(",")));
+            }
+            Step::Conversion(target, None) => self.out.extend([".", target.name(), "()"]),
+            Step::Conversion(target, Some(precision)) => self.text(&format!(".{}({precision})", target.name())),
             Step::Datetime(template) => {
                 self.text(".datetime(");
                 if let Some(template) = template {

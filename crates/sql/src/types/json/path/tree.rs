@@ -146,6 +146,10 @@ pub(crate) enum Step {
     Method(Method),
     /// `.datetime()`, with an optional template.
     Datetime(Option<String>),
+    /// `.decimal()`, with an optional precision and scale.
+    Decimal(Vec<i64>),
+    /// A method such as `.time()`, with an optional precision.
+    Conversion(DatetimeType, Option<i64>),
 }
 
 /// The level `last` in [`Step::Descendants`].
@@ -161,11 +165,28 @@ pub(crate) enum Method {
     Ceiling,
     Double,
     KeyValue,
+    BigInt,
+    Integer,
+    Number,
+    Boolean,
+    String,
 }
 
 impl Method {
-    pub(super) const ALL: [Method; 7] =
-        [Self::Type, Self::Size, Self::Abs, Self::Floor, Self::Ceiling, Self::Double, Self::KeyValue];
+    pub(super) const ALL: [Method; 12] = [
+        Self::Type,
+        Self::Size,
+        Self::Abs,
+        Self::Floor,
+        Self::Ceiling,
+        Self::Double,
+        Self::KeyValue,
+        Self::BigInt,
+        Self::Integer,
+        Self::Number,
+        Self::Boolean,
+        Self::String,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -176,6 +197,37 @@ impl Method {
             Method::Ceiling => "ceiling",
             Method::Double => "double",
             Method::KeyValue => "keyvalue",
+            Method::BigInt => "bigint",
+            Method::Integer => "integer",
+            Method::Number => "number",
+            Method::Boolean => "boolean",
+            Method::String => "string",
+        }
+    }
+}
+
+/// The result of an item method that converts a string to a date or a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DatetimeType {
+    Date,
+    Time,
+    TimeTz,
+    Timestamp,
+    TimestampTz,
+}
+
+impl DatetimeType {
+    pub(crate) const ALL: [DatetimeType; 5] =
+        [Self::Date, Self::Time, Self::TimeTz, Self::Timestamp, Self::TimestampTz];
+
+    /// Returns the name of the method.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            DatetimeType::Date => "date",
+            DatetimeType::Time => "time",
+            DatetimeType::TimeTz => "time_tz",
+            DatetimeType::Timestamp => "timestamp",
+            DatetimeType::TimestampTz => "timestamp_tz",
         }
     }
 }
