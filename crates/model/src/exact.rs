@@ -13,7 +13,7 @@ mod tests;
 use crate::text::{self, Json, decimal, read_array};
 use crate::types::ExactType;
 use crate::value::ExactValue;
-use crate::{Result, Value};
+use crate::{Result, SqlType, Value};
 use std::cmp::Ordering;
 
 impl ExactType {
@@ -24,6 +24,18 @@ impl ExactType {
     /// Those of [`text::parse`] if the text is not canonical.
     pub fn append_key(&self, text: &str, out: &mut Vec<u8>) -> Result<()> {
         key::append(self, text, out)
+    }
+}
+
+impl Value {
+    /// Returns true for an infinite interval, and for an array with one. Release 0.4.0 cannot compare them.
+    pub fn has_infinite_interval(&self) -> bool {
+        let Value::Exact(value) = self else { return false };
+        let has_intervals = match &value.ty {
+            ExactType::Array(item) => item.base() == SqlType::Interval,
+            other => *other == ExactType::Interval,
+        };
+        has_intervals && value.text.contains("infinity")
     }
 }
 

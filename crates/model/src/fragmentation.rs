@@ -115,6 +115,17 @@ impl FragmentBounds {
         self.nested().map_or(0, |nested| nested.depth)
     }
 
+    /// Returns true if one of the values in the bounds passes a test.
+    pub(crate) fn any_value(&self, test: fn(&Value) -> bool) -> bool {
+        match self.own() {
+            FragmentBounds::List(values) | FragmentBounds::Bucket { key: values, .. } => values.iter().any(test),
+            FragmentBounds::Range { from, to } => {
+                from.iter().chain(to).any(|bound| matches!(bound, RangeBound::Value(value) if test(value)))
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn nested(&self) -> Option<&NestedBounds> {
         if let FragmentBounds::Nested(nested) = self { Some(nested) } else { None }
     }

@@ -1,7 +1,8 @@
 //! The type `interval`.
 //!
 //! Invariant: months, days and microseconds are independent and can have any sign. Comparisons treat a month as 30 days
-//! and a day as 24 hours, so intervals with different fields can be equal.
+//! and a day as 24 hours, so intervals with different fields can be equal. As in PostgreSQL, the greatest and the least
+//! interval stand for the infinities, so their order and their keys need no special case.
 
 use super::calendar::{DAY, DAYS_PER_MONTH, HOUR, MINUTE, SECOND, SECONDS_PER_DAY};
 use super::unit::Unit;
@@ -50,6 +51,35 @@ pub struct Interval {
 }
 
 impl Interval {
+    /// `infinity`
+    pub const INFINITY: Interval = Interval { months: i32::MAX, days: i32::MAX, micros: i64::MAX };
+    /// `-infinity`
+    pub const NEG_INFINITY: Interval = Interval { months: i32::MIN, days: i32::MIN, micros: i64::MIN };
+
+    /// Returns the infinity with the sign of a number.
+    ///
+    /// # Errors
+    /// 22008 for zero, which is what opposite infinities add up to.
+    pub fn infinity(sign: i64) -> Result<Interval> {
+        match sign.cmp(&0) {
+            Ordering::Greater => Ok(Interval::INFINITY),
+            Ordering::Less => Ok(Interval::NEG_INFINITY),
+            Ordering::Equal => Err(out_of_range("interval")),
+        }
+    }
+
+    /// Returns 1 for `infinity`, -1 for `-infinity`, and otherwise 0.
+    #[inline]
+    pub fn infinite_sign(self) -> i64 {
+        i64::from(self == Interval::INFINITY) - i64::from(self == Interval::NEG_INFINITY)
+    }
+
+    /// Returns false for `infinity` and `-infinity`.
+    #[inline]
+    pub fn is_finite(self) -> bool {
+        self.infinite_sign() == 0
+    }
+
     /// Returns an interval without months and days.
     pub fn from_micros(micros: i64) -> Interval {
         Interval { months: 0, days: 0, micros }
@@ -137,7 +167,7 @@ impl Interval {
     /// # Errors
     /// 22023 for an invalid modifier, 22008 if rounding overflows.
     pub fn with_modifier(&self, modifier: i32) -> Result<Interval> {
-        if modifier < 0 {
+        if modifier < 0 || !self.is_finite() {
             return Ok(*self);
         }
         let mut result = match qualifier(field_mask(modifier)).ok_or_else(invalid_modifier)?.1 {
@@ -154,7 +184,7 @@ impl Interval {
     pub fn truncate(self, unit: Unit) -> Option<Interval> {
         let to_months = |step: i32| Interval { months: self.months / step * step, days: 0, micros: 0 };
         let to_micros = |step: i64| Interval { micros: self.micros / step * step, ..self };
-        Some(match unit {
+        let truncated = match unit {
             Unit::Millennium => to_months(12_000),
             Unit::Century => to_months(1200),
             Unit::Decade => to_months(120),
@@ -168,7 +198,8 @@ impl Interval {
             Unit::Millisecond => to_micros(1000),
             Unit::Microsecond => self,
             _ => return None,
-        })
+        };
+        Some(if self.is_finite() { truncated } else { self })
     }
 
     /// Adds field by field.
@@ -196,11 +227,20 @@ impl Interval {
     }
 
     fn add_multiple(self, other: Interval, factor: i64) -> Result<Interval> {
-        Interval::from_fields(
+        if !self.is_finite() || !other.is_finite() {
+            return Interval::infinity(self.infinite_sign() + other.infinite_sign() * factor);
+        }
+        Interval::finite(
             i64::from(self.months) + i64::from(other.months) * factor,
             i64::from(self.days) + i64::from(other.days) * factor,
             i128::from(self.micros) + i128::from(other.micros) * i128::from(factor),
         )
+    }
+
+    /// Like [`Interval::from_fields`], for a result that must not become infinite by growing.
+    fn finite(months: i64, days: i64, micros: i128) -> Result<Interval> {
+        let result = Interval::from_fields(months, days, micros)?;
+        if result.is_finite() { Ok(result) } else { Err(out_of_range("interval")) }
     }
 
     /// Multiplies each field. Fractions of months become days, and fractions of days become time.
@@ -208,6 +248,9 @@ impl Interval {
     /// # Errors
     /// 22008 on overflow or NaN.
     pub fn multiply(self, factor: f64) -> Result<Interval> {
+        if !self.is_finite() || factor.is_infinite() {
+            return Interval::infinity(self.length().signum() as i64 * sign(factor));
+        }
         self.scale(|field| field * factor)
     }
 
@@ -218,6 +261,9 @@ impl Interval {
     pub fn divide(self, divisor: f64) -> Result<Interval> {
         if divisor == 0.0 {
             return Err(Error::new(ErrorKind::DivisionByZero, "division by zero"));
+        }
+        if !self.is_finite() {
+            return Interval::infinity(if divisor.is_finite() { self.infinite_sign() * sign(divisor) } else { 0 });
         }
         self.scale(|field| field / divisor)
     }
@@ -237,8 +283,13 @@ impl Interval {
         if !int4.contains(&months.trunc()) || !int4.contains(&days.trunc()) || micros.is_nan() {
             return Err(out_of_range("interval"));
         }
-        Interval::from_fields(months as i64, days as i64 + carried_days as i64 + extra_days as i64, micros as i128)
+        Interval::finite(months as i64, days as i64 + carried_days as i64 + extra_days as i64, micros as i128)
     }
+}
+
+/// Returns 0 for NaN.
+fn sign(number: f64) -> i64 {
+    i64::from(number > 0.0) - i64::from(number < 0.0)
 }
 
 pub(super) fn field_mask(modifier: i32) -> i32 {

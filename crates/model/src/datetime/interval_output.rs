@@ -11,6 +11,8 @@ pub(super) fn write(interval: Interval, style: IntervalStyle, out: &mut impl Sin
     let months = i64::from(interval.months);
     let date = [months / 12, months % 12, i64::from(interval.days)];
     match style {
+        _ if interval == Interval::INFINITY => out.push_str("infinity"),
+        _ if interval == Interval::NEG_INFINITY => out.push_str("-infinity"),
         IntervalStyle::Postgres => write_postgres(date, interval.micros, out),
         IntervalStyle::PostgresVerbose => write_verbose(date, interval.micros, out),
         IntervalStyle::SqlStandard => write_sql_standard(date, interval.micros, out),

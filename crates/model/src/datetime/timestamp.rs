@@ -158,6 +158,11 @@ impl TimestampTz {
         TimestampTz::from_micros(instant.ok_or_else(|| out_of_range("timestamp"))?)
     }
 
+    /// Returns 1 for `infinity`, -1 for `-infinity`, and otherwise 0.
+    pub fn infinite_sign(self) -> i64 {
+        if self.is_finite() { 0 } else { self.0.signum() }
+    }
+
     /// Returns the timestamp that clocks in UTC show at this instant.
     #[inline]
     pub fn without_zone(self) -> Timestamp {
@@ -206,6 +211,13 @@ impl TimestampTz {
     /// # Errors
     /// 22008 if a step is out of range.
     pub fn checked_add(self, interval: Interval, zone: &TimeZone) -> Result<TimestampTz> {
+        if !interval.is_finite() {
+            return match (self.infinite_sign() + interval.infinite_sign()).cmp(&0) {
+                Ordering::Greater => Ok(TimestampTz::INFINITY),
+                Ordering::Less => Ok(TimestampTz::NEG_INFINITY),
+                Ordering::Equal => Err(out_of_range("timestamp")),
+            };
+        }
         let mut result = self;
         if self.is_finite() && interval.months != 0 {
             let (days, time) = result.local_days_and_time(zone);

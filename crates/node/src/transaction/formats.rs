@@ -1,11 +1,12 @@
-//! Keeps new formats out of the catalog during a rolling upgrade.
+//! Keeps new formats out of the catalog and the rows during a rolling upgrade.
 //!
 //! Invariant: until all nodes run a release, a transaction stores nothing that the previous one would misread or
 //! discard.
 
 use crate::cluster::role::ClusterRole;
-use atoll_model::{Catalog, Error, Result};
+use atoll_model::{Catalog, Error, Result, Value};
 use atoll_ports::cluster::Release;
+use atoll_ports::site::RowChange;
 
 /// The newest catalog format that release 0.4.0 reads.
 const CATALOG_FORMAT_OF_0_4: u32 = 11;
@@ -21,9 +22,24 @@ pub(super) fn restrict_catalog(role: &ClusterRole, base: &Catalog, next: Catalog
     }
     if next.format() > base.format().max(CATALOG_FORMAT_OF_0_4) {
         let detail = format!("The statement needs catalog format {}, which release 0.4.0 cannot read.", next.format());
-        return Err(Error::unsupported("this statement is not supported until the upgrade of the cluster is complete")
-            .detail(detail)
-            .hint("Upgrade and start all nodes first."));
+        return Err(awaits_upgrade().detail(detail));
     }
     Ok(if base.roles().have_keys() { next } else { next.without_role_keys() })
+}
+
+/// Rejects new rows with values that some nodes cannot read.
+pub(super) fn check_rows(role: &ClusterRole, changes: &[RowChange]) -> Result<()> {
+    let is_new = |change: &RowChange| match change {
+        RowChange::Insert(new) | RowChange::Update { new, .. } => new.iter().any(Value::has_infinite_interval),
+        RowChange::Delete(_) => false,
+    };
+    if changes.iter().any(is_new) && !role.all_nodes_run(Release::V0_5) {
+        return Err(awaits_upgrade().detail("Release 0.4.0 cannot read infinite intervals."));
+    }
+    Ok(())
+}
+
+fn awaits_upgrade() -> Error {
+    Error::unsupported("this statement is not supported until the upgrade of the cluster is complete")
+        .hint("Upgrade and start all nodes first.")
 }

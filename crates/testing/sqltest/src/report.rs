@@ -20,9 +20,34 @@ pub struct KnownDifference {
 /// The differences that do not count as failures.
 pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
     KnownDifference {
-        subjects: &["input of ", "cast ", "date_in", "interval_in", "timestamp"],
-        contains: "0A000 this infinite value",
-        reason: "Later versions of PostgreSQL accept these values.",
+        subjects: &[""],
+        contains: "PostgreSQL: 22007 invalid input syntax for type interval: \"infinity\"",
+        reason: "PostgreSQL 17 has infinite intervals.",
+    },
+    KnownDifference {
+        subjects: &[""],
+        contains: "PostgreSQL: 22007 invalid input syntax for type interval: \"-infinity\"",
+        reason: "PostgreSQL 17 has infinite intervals.",
+    },
+    KnownDifference {
+        subjects: &["input of date", "date_in(", "cast "],
+        contains: "PostgreSQL: 22007 invalid input syntax for type date: \"+infinity\"",
+        reason: "PostgreSQL 16 reads this spelling.",
+    },
+    KnownDifference {
+        subjects: &["operator -(", "timestamp_mi(", "timestamptz_mi("],
+        contains: "PostgreSQL: 22008 cannot subtract infinite timestamps",
+        reason: "The difference is an infinite interval, as in PostgreSQL 17.",
+    },
+    KnownDifference {
+        subjects: &["mul_d_interval(", "interval_mul(", "operator *("],
+        contains: "interval) infinity",
+        reason: "The product is an infinite interval, as in PostgreSQL 17.",
+    },
+    KnownDifference {
+        subjects: &["mul_d_interval(", "interval_mul(", "operator *("],
+        contains: "interval) -infinity",
+        reason: "The product is an infinite interval, as in PostgreSQL 17.",
     },
     KnownDifference {
         subjects: &["hash_record"],
@@ -77,8 +102,8 @@ pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
     },
     KnownDifference {
         subjects: &["age("],
-        contains: "'infinity'",
-        reason: "PostgreSQL 15 takes infinity for a day in the year 294277.",
+        contains: "infinity'",
+        reason: "PostgreSQL 15 takes infinity for a day in the year 294277, and rejects -infinity.",
     },
     KnownDifference {
         subjects: &["array_prepend(", "operator ||(anycompatible,"],

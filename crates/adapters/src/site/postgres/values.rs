@@ -147,7 +147,7 @@ pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<
 }
 
 pub(super) fn encode_interval(value: &str, out: &mut BytesMut) -> Result<()> {
-    let span = finite(text::parse_interval(value)?)?;
+    let span = text::parse_interval(value)?;
     out.put_i64(span.micros);
     out.put_i32(span.days);
     out.put_i32(span.months);
@@ -252,18 +252,7 @@ pub(super) fn decode_interval(bytes: &[u8]) -> Result<String> {
         days: i32::from_be_bytes(days),
         micros: i64::from_be_bytes([a, b, c, d, e, f, g, h]),
     };
-    Ok(finite(span)?.to_string())
-}
-
-/// Rejects the two intervals that stand for infinity since PostgreSQL 17.
-fn finite(span: Interval) -> Result<Interval> {
-    match (span.months, span.days, span.micros) {
-        (i32::MAX, i32::MAX, i64::MAX) | (i32::MIN, i32::MIN, i64::MIN) => {
-            Err(Error::new(ErrorKind::DatetimeOverflow, "interval out of range")
-                .detail("PostgreSQL sites use this value for an infinite interval, which Atoll does not support."))
-        }
-        _ => Ok(span),
-    }
+    Ok(span.to_string())
 }
 
 /// Checks that a value has exactly `N` bytes and returns them.

@@ -6,7 +6,7 @@
 use crate::catalog::objects::tag::words;
 use crate::{
     CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, Fragmentation, Generated,
-    Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef,
+    Index, RelationId, Replication, SiteId, Table, Tag, TypeKind, TypeRef, Value,
 };
 use std::collections::BTreeSet;
 
@@ -119,6 +119,8 @@ fn table_format(catalog: &Catalog, table: &Table) -> u32 {
     let repartitioning = &table.repartitioning;
     newest(&[
         (12, table.indexes.iter().any(Index::needs_format_12) || !table.global_indexes.is_empty()),
+        (12, table.columns.iter().any(|column| column.missing.has_infinite_interval())),
+        (12, table.fragments.iter().any(|fragment| fragment.bounds.any_value(Value::has_infinite_interval))),
         (11, table.columns.iter().any(|column| column.not_null_name.is_some() || column.holds_object_ids())),
         (11, table.has_subpartitions() || table.has_key_expressions()),
         (11, allocation.is_some_and(|allocation| allocation.may_spread)),

@@ -3,6 +3,7 @@
 //! Invariant: tokens are read from right to left, because a unit follows its number.
 
 use super::interval_sum::{IntervalSum, Quantity};
+use super::keywords::Keyword;
 use super::numbers::{parse_clock, parse_fraction, read_int4, read_int8};
 use super::tokens::{Token, TokenKind, tokenize, tokenize_at_most};
 use super::{InputError, InputResult, Unit, iso_duration, lenient, require};
@@ -55,7 +56,17 @@ pub(crate) fn parse_interval(text: &str, options: IntervalOptions) -> Result<Int
     match sum.and_then(IntervalSum::checked) {
         Ok(sum) => sum.to_interval(),
         Err(InputError::FieldRange) => Err(InputError::IntervalFieldRange.report("interval", text)),
-        Err(error) => Err(error.report("interval", text)),
+        Err(error) => infinity(text).ok_or_else(|| error.report("interval", text)),
+    }
+}
+
+fn infinity(text: &str) -> Option<Interval> {
+    let tokens = tokenize(text, CAPACITY).ok()?;
+    let [token] = &tokens[..] else { return None };
+    match Keyword::parse(&token.text)? {
+        Keyword::Infinity => Some(Interval::INFINITY),
+        Keyword::NegativeInfinity => Some(Interval::NEG_INFINITY),
+        _ => None,
     }
 }
 

@@ -100,7 +100,7 @@ impl Keyword {
             "tomorrow" => Keyword::Today(1),
             "allballs" => Keyword::Midnight,
             "epoch" => Keyword::Epoch,
-            "infinity" => Keyword::Infinity,
+            "infinity" | "+infinity" => Keyword::Infinity,
             "-infinity" => Keyword::NegativeInfinity,
             _ => return None,
         })

@@ -51,16 +51,10 @@ type InputResult<T> = Result<T, InputError>;
 impl InputError {
     /// Returns the SQL error for `text`, which was read as the named type.
     pub fn report(self, type_name: &str, text: &str) -> Error {
-        // PostgreSQL 16 and 17 added the infinite values that the parsers do not read.
-        let is_infinite = text.trim().trim_start_matches(['+', '-']).eq_ignore_ascii_case("infinity")
-            && (matches!(type_name, "date" | "interval") || type_name.starts_with("timestamp"));
         let text = excerpt(text);
         let error = |kind: ErrorKind, message: &str| Error::new(kind, format!("{message}: \"{text}\""));
         let field_range = || error(ErrorKind::DatetimeOverflow, "date/time field value out of range");
         match self {
-            InputError::Syntax if is_infinite => {
-                error(ErrorKind::NotSupported, &format!("this infinite value is not supported for type {type_name}"))
-            }
             InputError::Syntax => {
                 error(ErrorKind::InvalidDatetime, &format!("invalid input syntax for type {type_name}"))
             }

@@ -188,10 +188,10 @@ pub(crate) fn parse_seconds(name: &str, value: &str) -> Result<Option<u64>> {
     if value.eq_ignore_ascii_case("none") {
         return Ok(None);
     }
-    let Interval { months, days, micros } = parse_interval(value)?;
+    let span @ Interval { months, days, micros } = parse_interval(value)?;
     let seconds = (i64::from(months) * 30 + i64::from(days)) * 86_400 + micros / 1_000_000;
     match u64::try_from(seconds) {
-        Ok(seconds) if seconds > 0 => Ok(Some(seconds)),
+        Ok(seconds) if seconds > 0 && span.is_finite() => Ok(Some(seconds)),
         _ => Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
             .detail("The value must be none or an interval of at least one second, such as '7 days'.")),
     }

@@ -13,7 +13,7 @@ pub(super) use encoding::encode_base64;
 use super::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Datum, Interval, TimestampTz, Uuid};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use md5::Md5;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
@@ -51,6 +51,9 @@ fn crc(data: &[u8], polynomial: u32) -> i64 {
 
 /// Returns a version 7 UUID for the current time plus `shift`.
 fn shifted_uuid(shift: Interval, environment: &dyn Environment) -> Result<Uuid> {
+    if !shift.is_finite() {
+        return Err(Error::new(ErrorKind::DatetimeOverflow, "interval out of range for UUID version 7"));
+    }
     let time = environment.clock_time().checked_add(shift, &environment.settings().zone)?;
     let micros = u64::try_from(time.micros().saturating_sub(TimestampTz::from_unix_micros(0).micros()));
     let Some(micros) = micros.ok().filter(|micros| micros / 1000 < (1 << 48)) else {

@@ -1,6 +1,7 @@
 //! The arithmetic operators, and `age`.
 //!
-//! Invariant: adding to an infinite value leaves it unchanged, and a difference with an infinite value is an error.
+//! Invariant: a result is infinite if an operand is. Infinities that cancel out, and the difference of infinite dates,
+//! are errors.
 
 use super::justify::justify_hours;
 use super::truncate::zone_named;
@@ -71,6 +72,9 @@ pub(super) fn as_instant(value: &Datum) -> Result<TimestampTz> {
 pub(super) fn add(value: &Datum, span: Interval, zone: &TimeZone) -> Result<Datum> {
     Ok(match value {
         Datum::Date(date) => Datum::Timestamp(date.to_timestamp()?.checked_add(span)?),
+        Datum::Time(_) | Datum::TimeTz(_) if !span.is_finite() => {
+            return Err(Error::new(ErrorKind::DatetimeOverflow, "cannot add infinite interval to time"));
+        }
         Datum::Time(time) => Datum::Time(time.wrapping_add(span.micros)),
         Datum::TimeTz(zoned) => Datum::TimeTz(TimeTz { time: zoned.time.wrapping_add(span.micros), ..*zoned }),
         Datum::Timestamp(timestamp) => Datum::Timestamp(timestamp.checked_add(span)?),
@@ -83,7 +87,11 @@ pub(super) fn add(value: &Datum, span: Interval, zone: &TimeZone) -> Result<Datu
 pub(super) fn subtract(value: &Datum, span: Interval, zone: &TimeZone) -> Result<Datum> {
     match value {
         Datum::Interval(interval) => interval.checked_sub(span).map(Datum::Interval),
+        Datum::Time(_) | Datum::TimeTz(_) if !span.is_finite() => {
+            Err(Error::new(ErrorKind::DatetimeOverflow, "cannot subtract infinite interval from time"))
+        }
         Datum::Time(_) | Datum::TimeTz(_) => add(value, Interval::from_micros(-(span.micros % DAY)), zone),
+        _ if !span.is_finite() => add(value, span.checked_neg()?, zone),
         _ => {
             // A field at its minimum has no negation. The nearest value is also beyond the range of timestamps.
             let negated = Interval {
@@ -109,7 +117,7 @@ fn days_between(end: Date, start: Date) -> Result<i32> {
 
 fn difference(end: TimestampTz, start: TimestampTz) -> Result<Interval> {
     if !end.is_finite() || !start.is_finite() {
-        return Err(Error::new(ErrorKind::DatetimeOverflow, "cannot subtract infinite timestamps"));
+        return Interval::infinity(end.infinite_sign() - start.infinite_sign());
     }
     let micros = end.micros().checked_sub(start.micros()).ok_or_else(|| out_of_range("interval"))?;
     justify_hours(Interval::from_micros(micros))
@@ -120,7 +128,7 @@ fn distance(a: TimestampTz, b: TimestampTz) -> Result<Interval> {
     if a.is_finite() && b.is_finite() {
         return difference(a.max(b), a.min(b));
     }
-    Ok(Interval { months: i32::MAX, days: i32::MAX, micros: i64::MAX })
+    Ok(Interval::INFINITY)
 }
 
 fn at_time(date: Date, time: Time) -> Result<Timestamp> {
@@ -134,7 +142,7 @@ fn at_zoned_time(date: Date, time: TimeTz) -> Result<TimestampTz> {
 /// Subtracts the local dates and times field by field. A borrowed month has the length of the earlier date's month.
 fn age(end: TimestampTz, start: TimestampTz, zone: &TimeZone) -> Result<Interval> {
     if !end.is_finite() || !start.is_finite() {
-        return Err(out_of_range("timestamp"));
+        return difference(end, start);
     }
     if end < start {
         return age(start, end, zone)?.checked_neg();

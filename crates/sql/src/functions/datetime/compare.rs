@@ -34,7 +34,7 @@ pub(super) fn register(registry: &mut Registry) {
 
         "date_finite" (date: Date) => date.is_finite();
         "timestamp_finite" (value: &Datum) => as_instant(value)?.is_finite();
-        "interval_finite" () => true;
+        "interval_finite" (span: Interval) => span.is_finite();
 
         "overlaps_time" | "overlaps_timetz" | "overlaps_timestamp"
             | "overlaps(time,interval,time,interval)"
@@ -148,8 +148,11 @@ fn compare_with_bound(
             if let Datum::Date(date) = value {
                 date.to_timestamp()?;
             }
-            let bound = if precedes { subtract(base, offset, zone)? } else { add(base, offset, zone)? };
-            value.compare(&bound)
+            match if precedes { subtract(base, offset, zone) } else { add(base, offset, zone) } {
+                // Infinities that cancel out make a bound that admits every value.
+                Err(_) if !offset.is_finite() => Ok(Ordering::Equal),
+                bound => value.compare(&bound?),
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Casts between the date and time types, their length casts, and AT TIME ZONE.
 //!
-//! Invariant: infinity converts to infinity, or to NULL where the target type is a time of day.
+//! Invariant: infinity converts to infinity, where the target type has it. An infinite timestamp has no time of day.
 
 use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
@@ -8,7 +8,7 @@ use crate::types::datetime::calendar::SECOND;
 use crate::types::datetime::out_of_range;
 use crate::types::datetime::zone::{UTC, ZoneReference};
 use crate::types::{Date, Datum, Interval, Settings, Time, TimeTz, Timestamp, TimestampTz};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use std::borrow::Borrow;
 
 pub(super) fn register(registry: &mut Registry) {
@@ -18,7 +18,7 @@ pub(super) fn register(registry: &mut Registry) {
         "time_timetz" (time: Time) => time.to_timetz(call.settings());
         "time_interval" (time: Time) => Interval::from_micros(time.micros());
         "timetz_time" (zoned: TimeTz) => zoned.time;
-        "interval_time" (span: Interval) => Time::wrapping_from_micros(span.micros);
+        "interval_time" (span: Interval) => time_of_day(span)?;
         "timestamp_date" (local: Timestamp) => local.assume_utc().to_date(&UTC)?;
         "timestamp_time" (local: Timestamp) => local.assume_utc().to_timetz(&UTC).map(|zoned| zoned.time);
         "timestamp_timestamptz" (local: Timestamp) => local.to_timestamptz(&call.settings().zone)?;
@@ -55,11 +55,19 @@ pub(in crate::functions) fn prepare<'a>(key: &str, zone: &str) -> Option<Kernel<
     }))
 }
 
+fn time_of_day(span: Interval) -> Result<Time> {
+    if !span.is_finite() {
+        return Err(Error::new(ErrorKind::DatetimeOverflow, "cannot convert infinite interval to time"));
+    }
+    Ok(Time::wrapping_from_micros(span.micros))
+}
+
 /// Resolves the operand of AT TIME ZONE, which is a name or an interval east of Greenwich.
 fn resolve_zone(zone: &Datum, settings: &Settings) -> Result<ZoneReference> {
     let Datum::Interval(span) = zone else { return ZoneReference::resolve(zone.get()?) };
     if span.months != 0 || span.days != 0 {
-        let message = format!("interval time zone \"{}\" must not include months or days", zone.to_text(settings));
+        let rule = if span.is_finite() { "must not include months or days" } else { "must be finite" };
+        let message = format!("interval time zone \"{}\" {rule}", zone.to_text(settings));
         return Err(Error::invalid_value(message));
     }
     i32::try_from(span.micros / SECOND).map(ZoneReference::Offset).map_err(|_| out_of_range("interval"))

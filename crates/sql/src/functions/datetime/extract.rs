@@ -183,6 +183,11 @@ fn of_infinity(unit: Unit, is_negative: bool) -> Part {
 }
 
 fn of_interval(unit: Unit, span: Interval) -> Option<Part> {
+    if !span.is_finite() {
+        // Hours and days do not carry into a larger field, so they also grow without bound.
+        let like = if matches!(unit, Unit::Hour | Unit::Day) { Unit::Epoch } else { unit };
+        return of_interval(unit, Interval::default()).map(|_| of_infinity(like, span.months < 0));
+    }
     let years = i64::from(span.months / 12);
     let months = i64::from(span.months % 12);
     let days = i64::from(span.days);

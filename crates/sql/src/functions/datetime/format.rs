@@ -23,7 +23,8 @@ pub(super) fn register(registry: &mut Registry) {
         "timestamp_to_char" (local: Timestamp, format: &str) => format_instant(local.assume_utc(), None, format)?;
         "timestamptz_to_char" (instant: TimestampTz, format: &str) =>
             format_instant(instant, Some(&call.settings().zone), format)?;
-        "interval_to_char" (span: Interval, format: &str) => Value::from_interval(span).format(format)?;
+        "interval_to_char" (span: Interval, format: &str) =>
+            if span.is_finite() { Value::from_interval(span).format(format)? } else { None };
         "to_date" (text: &str, format: &str) => template::parse_date(text, format)?;
         "to_timestamp" (text: &str, format: &str) => template::parse_timestamptz(text, format, &call.settings().zone)?;
     }

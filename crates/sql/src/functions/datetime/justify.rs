@@ -11,9 +11,9 @@ const DAY_LENGTH: i128 = DAY as i128;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
-        "interval_justify_hours" (span: Interval) => justify_hours(span)?;
-        "interval_justify_days" (span: Interval) => justify_days(span)?;
-        "interval_justify_interval" (span: Interval) => justify_interval(span)?;
+        "interval_justify_hours" (span: Interval) => if span.is_finite() { justify_hours(span)? } else { span };
+        "interval_justify_days" (span: Interval) => if span.is_finite() { justify_days(span)? } else { span };
+        "interval_justify_interval" (span: Interval) => if span.is_finite() { justify_interval(span)? } else { span };
     }
 }
 

@@ -30,6 +30,9 @@ fn series(
     if direction.is_eq() {
         return Err(Error::invalid_value("step size cannot equal zero"));
     }
+    if !step.is_finite() {
+        return Err(Error::invalid_value("step size cannot be infinite"));
+    }
     let zone = zone.clone();
     let mut next = Some(start);
     Ok(Box::new(std::iter::from_fn(move || {

@@ -117,6 +117,9 @@ fn bin(stride: Interval, instant: TimestampTz, origin: TimestampTz) -> Result<Ti
     if !origin.is_finite() {
         return Err(out_of_range("origin"));
     }
+    if !stride.is_finite() {
+        return Err(Error::new(ErrorKind::DatetimeOverflow, "timestamps cannot be binned into infinite intervals"));
+    }
     if stride.months != 0 {
         return Err(Error::unsupported("timestamps cannot be binned into intervals containing months or years"));
     }

@@ -66,7 +66,7 @@ impl Metric {
         }
     }
 
-    /// Returns the radius of a distance. It is infinite for NULL and NaN, which sort last.
+    /// Returns the radius of a distance. It is infinite for infinity, NULL and NaN, which sort last.
     pub fn radius(self, distance: &Datum) -> f64 {
         let number = match distance {
             Datum::Int2(value) => f64::from(*value),
@@ -75,7 +75,7 @@ impl Metric {
             Datum::Oid(value) => f64::from(*value),
             Datum::Float4(value) => f64::from(*value),
             Datum::Float8(value) => *value,
-            Datum::Interval(value) => value.length() as f64,
+            Datum::Interval(value) if value.is_finite() => value.length() as f64,
             Datum::Extended(Extended::Money(value)) => value.0 as f64,
             _ => f64::NAN,
         };

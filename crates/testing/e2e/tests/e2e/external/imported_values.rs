@@ -58,7 +58,7 @@ fn mysql_defaults_have_the_values_that_the_site_computes() {
 }
 
 #[test]
-fn infinite_intervals_at_a_postgres_site_are_errors() {
+fn a_postgres_site_stores_infinite_intervals() {
     // PostgreSQL 17 and later use the representation of this interval for infinity.
     const GREATEST: &str = "2147483647 months 2147483647 days 9223372036854775807 microseconds";
     const LEAST: &str = "-2147483648 months -2147483648 days -9223372036854775808 microseconds";
@@ -75,9 +75,9 @@ fn infinite_intervals_at_a_postgres_site_are_errors() {
     );
     run(&mut client, &format!("CREATE SITE s ENGINE postgres OPTIONS (url '{}')", server.url()));
     run(&mut client, "IMPORT FOREIGN SCHEMA public FROM SERVER s");
-    let insert = format!("INSERT INTO t VALUES (4, '{GREATEST}')");
-    for sql in ["SELECT i FROM t WHERE id = 1", "SELECT a FROM t WHERE id = 2", "SELECT max(i) FROM t", &insert] {
-        assert_eq!(expect_sql_error(&mut client, sql).0, "22008", "{sql}");
-    }
+    run(&mut client, "INSERT INTO t VALUES (4, 'infinity')");
+    assert_eq!(rows(&mut site, &format!("SELECT id FROM t WHERE i = '{high}' ORDER BY id")), ["1", "4"]);
+    assert_eq!(rows(&mut client, "SELECT a FROM t WHERE id = 2"), ["{-infinity}"]);
+    assert_eq!(rows(&mut client, "SELECT max(i) FROM t"), ["infinity"]);
     assert_eq!(rows(&mut client, "SELECT i FROM t WHERE id = 3"), ["1 day"]);
 }
