@@ -18,7 +18,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 fn index_table() -> Declaration {
     declare! { pg_index(cx) for index in cx.entries().flat_map(TableEntry::indexes) =>
         indexrelid: oid = index.oid, indrelid: oid = index.owner.oid(), indnatts: int2 = index.column_names().len(),
-        indnkeyatts: int2 = index.definition.keys.len(), indisunique: bool = index.definition.unique,
+        indnkeyatts: int2 = index.definition.keys.len(), indisunique: bool = index.definition.is_declared_unique(),
         indnullsnotdistinct: bool = index.definition.nulls_not_distinct, indisprimary: bool = index.is_primary,
         indisexclusion: bool = index.definition.is_exclusion(),
         indimmediate: bool = index.definition.deferral.is_never(),
@@ -136,7 +136,7 @@ impl<'a> Constraint<'a> {
 pub(super) fn constraints<'a>(cx: &Context<'a>) -> Vec<Constraint<'a>> {
     let mut all = vec![];
     for entry in cx.entries().flat_map(TableEntry::constraints) {
-        let own = Constraint::new(entry.oid, entry.owner.table.name.sibling(&entry.name), entry.code());
+        let own = Constraint::new(entry.oid, entry.owner.table.name.sibling(&entry.name), entry.catalog_code());
         all.push(Constraint { deferral: entry.deferral(), relation: entry.owner.oid(), entry: Some(entry), ..own });
     }
     for ty in cx.types() {

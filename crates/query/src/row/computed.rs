@@ -11,7 +11,7 @@ use crate::datums;
 use crate::partition_keys::PartitionKeys;
 use crate::schema::DEFINITION_SETTINGS;
 use atoll_model::datetime::XmlInput;
-use atoll_model::{Error, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
+use atoll_model::{Error, ErrorKind, HiddenValue, Index, KeySource, Result, Row, Table, Value, packed, text};
 use atoll_ports::cluster::RowRules;
 use atoll_ports::site::RowChange;
 use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
@@ -209,6 +209,7 @@ impl<'a> Computer<'a> {
             }
             self.load(evaluator, &read, row)?;
             let keys = member_keys(evaluator, bound).await?;
+            check_period(self.table, index, keys.as_deref().and_then(<[Datum]>::last))?;
             for (id, content) in &index.hidden {
                 let value = keys.as_ref().map_or(Ok(Value::Null), |keys| hidden_value(index, bound, *content, keys))?;
                 row[self.table.position(*id).ok_or_else(|| unbound(self.table))?] = value;
@@ -240,6 +241,19 @@ async fn member_keys<'e>(evaluator: &mut Evaluator<'e>, index: &'e ComputedIndex
         keys.push(evaluator.evaluate(key.collation_key.as_ref().unwrap_or(&key.expr)).await?);
     }
     Ok(Some(keys))
+}
+
+/// Rejects an empty range as the last key of a constraint WITHOUT OVERLAPS. It would conflict with nothing.
+fn check_period(table: &Table, index: &Index, last_key: Option<&Datum>) -> Result<()> {
+    let definition = index.definition.as_ref().filter(|own| own.without_overlaps);
+    let Some((definition, period)) = definition.zip(last_key) else { return Ok(()) };
+    if period.is_null() || !interval_bounds(period)?.is_empty() {
+        return Ok(());
+    }
+    let position = definition.keys.last().and_then(|key| table.position(*key.column()?));
+    let column = position.map_or("", |position| table.columns[position].name.as_str());
+    let message = format!("empty WITHOUT OVERLAPS value found in column \"{column}\" in relation \"{}\"", table.name);
+    Err(Error::new(ErrorKind::CheckViolation, message))
 }
 
 fn hidden_value(index: &Index, bound: &ComputedIndex, content: HiddenValue, keys: &[Datum]) -> Result<Value> {

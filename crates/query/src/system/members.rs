@@ -297,12 +297,21 @@ impl<'a> ConstraintEntry<'a> {
         ObjectId::Constraint(self.owner.table.id, self.name.clone())
     }
 
-    /// Returns `pg_constraint.contype`.
+    /// Returns `pg_constraint.contype`. `pg_dump` would lose WITHOUT OVERLAPS, unless it sees an exclusion constraint.
+    pub fn catalog_code(&self) -> char {
+        if matches!(&self.kind, ConstraintKind::Index(index) if index.definition.is_exclusion()) {
+            'x'
+        } else {
+            self.code()
+        }
+    }
+
+    /// Returns the code of the kind that the constraint was declared as.
     pub fn code(&self) -> char {
         match &self.kind {
             ConstraintKind::Index(index) if index.is_primary => 'p',
-            ConstraintKind::Index(index) if index.definition.is_exclusion() => 'x',
-            ConstraintKind::Index(_) => 'u',
+            ConstraintKind::Index(index) if index.definition.is_declared_unique() => 'u',
+            ConstraintKind::Index(_) => 'x',
             ConstraintKind::Check(_) => 'c',
             ConstraintKind::Foreign(_) => 'f',
         }

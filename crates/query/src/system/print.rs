@@ -58,7 +58,7 @@ pub(crate) fn index(reader: &Reader<'_>, index: &IndexEntry<'_>, pretty: bool, o
     let table = if pretty { reader.relation(&index.owner.name()) } else { reader.qualified(&index.owner.name()) };
     format!(
         "CREATE {}INDEX {} ON {}{table} {}{}",
-        when(index.definition.unique, "UNIQUE "),
+        when(index.definition.is_declared_unique(), "UNIQUE "),
         quote_identifier(&index.name),
         when(only && index.owner.is_partitioned(), "ONLY "),
         index_body(reader, index, pretty, false),
@@ -147,15 +147,16 @@ pub(crate) fn constraint(reader: &Reader<'_>, constraint: &ConstraintEntry<'_>, 
     let body = match &constraint.kind {
         ConstraintKind::Check(_) => clause("CHECK (", check_condition(reader, constraint, pretty), ")"),
         ConstraintKind::Foreign(key) => foreign_key(reader, constraint.owner.table, key),
-        ConstraintKind::Index(index) if index.definition.is_exclusion() => {
+        ConstraintKind::Index(index) if constraint.code() == 'x' => {
             let predicate = clause(" WHERE (", index_predicate(reader, index, pretty), ")");
             format!("EXCLUDE {}{predicate}", index_body(reader, index, pretty, true))
         }
         ConstraintKind::Index(index) => format!(
-            "{}{} ({}){}",
+            "{}{} ({}{}){}",
             if index.is_primary { "PRIMARY KEY" } else { "UNIQUE" },
             when(index.definition.nulls_not_distinct, " NULLS NOT DISTINCT"),
             commas(index.definition.keys.iter().map(|key| index_key(reader, index, key, pretty))),
+            when(index.definition.without_overlaps, " WITHOUT OVERLAPS"),
             included_columns(index),
         ),
     };

@@ -42,6 +42,7 @@ pub(crate) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<
         method: method.to_owned(),
         unique: create.unique,
         primary: false,
+        without_overlaps: false,
         keys: create.keys.iter().map(key).collect(),
         include: create.include.iter().map(|key| key_column(key, "included columns")).collect::<Result<_>>()?,
         predicate: create.filter.as_ref().map(ToString::to_string),
@@ -153,6 +154,9 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     let allows_new_forms = binder.all_nodes_upgraded && can_have_hidden_columns(binder, table);
     for key in &mut definition.keys {
         let values = bind_key(binder, table, &row, key)?;
+        if declared.without_overlaps && key.operator.as_deref() == Some("&&") {
+            check_period(key, &values.ty)?;
+        }
         if let Some(class) = &key.operator_class {
             check_operator_class(binder.catalog, binder.identity.database, &declared.method, class, &values.ty)?;
         }
@@ -168,6 +172,16 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     }
     *index = NewIndex::declare(index.name.take(), definition, index.constraint);
     Ok(())
+}
+
+/// Checks the column before WITHOUT OVERLAPS.
+fn check_period(key: &IndexKey<String>, ty: &Type) -> Result<()> {
+    if ty.subtype().is_some() || ty.range().is_some() {
+        return Ok(());
+    }
+    let column = key.column().map_or("", String::as_str);
+    let message = format!("column \"{column}\" in WITHOUT OVERLAPS is not a range or multirange type");
+    Err(Error::new(ErrorKind::DatatypeMismatch, message))
 }
 
 fn can_have_hidden_columns(binder: &Binder<'_>, table: &Table) -> bool {

@@ -1,7 +1,8 @@
 //! Translates UNIQUE and EXCLUDE constraints to indexes, which [`index::bind`] then binds, and resolves the names in
 //! SET CONSTRAINTS.
 //!
-//! Invariant: rows are stored under their primary key unless it is INITIALLY DEFERRED, which makes it an index.
+//! Invariant: rows are stored under their primary key unless it is INITIALLY DEFERRED or WITHOUT OVERLAPS, which makes
+//! it an index.
 
 use super::table_constraint::TableConstraint;
 use super::{index, table_constraint};
@@ -20,8 +21,26 @@ pub(super) fn unique(
     deferral: Deferral,
 ) -> Result<NewIndex> {
     let nulls_not_distinct = key.nulls_not_distinct;
-    let definition = IndexDefinition { nulls_not_distinct, deferral, ..IndexDefinition::plain(&columns, true) };
+    let mut definition = IndexDefinition { nulls_not_distinct, deferral, ..IndexDefinition::plain(&columns, true) };
+    if key.without_overlaps {
+        definition = without_overlaps(definition)?;
+    }
     Ok(NewIndex { columns, ..with_parameters(name, definition, &key.index)? })
+}
+
+/// Turns a unique key into the constraint that excludes the overlaps of its last column.
+fn without_overlaps(mut definition: IndexDefinition<String>) -> Result<IndexDefinition<String>> {
+    let count = definition.keys.len();
+    if count < 2 {
+        return Err(Error::new(ErrorKind::Syntax, "constraint using WITHOUT OVERLAPS needs at least two columns"));
+    }
+    if definition.nulls_not_distinct {
+        return Err(Error::unsupported("NULLS NOT DISTINCT is not supported with WITHOUT OVERLAPS"));
+    }
+    for (number, key) in (1..).zip(&mut definition.keys) {
+        key.operator = Some(if number == count { "&&" } else { "=" }.to_owned());
+    }
+    Ok(IndexDefinition { method: "gist".to_owned(), unique: false, without_overlaps: true, ..definition })
 }
 
 /// Returns the index of an exclusion constraint.
@@ -42,7 +61,8 @@ pub(super) fn exclusion(name: Option<String>, exclusion: &Exclusion, deferral: D
 
 /// Turns a unique constraint into a primary key. If the rows are stored under it, its other clauses have no effect.
 pub(crate) fn primary_key(mut index: NewIndex) -> TableConstraint<'static> {
-    let Some(definition) = index.definition.as_mut().filter(|own| own.deferral == Deferral::Deferred) else {
+    let is_index = |own: &IndexDefinition<String>| own.deferral == Deferral::Deferred || own.without_overlaps;
+    let Some(definition) = index.definition.as_deref_mut().filter(|own| is_index(own)) else {
         return TableConstraint::PrimaryKey { name: index.name, columns: index.columns };
     };
     definition.primary = true;
@@ -52,7 +72,7 @@ pub(crate) fn primary_key(mut index: NewIndex) -> TableConstraint<'static> {
 /// Warns that a primary key which is only DEFERRABLE cannot be deferred. Rows stay stored under such a key, because
 /// sharding, co-location and leaderless replication depend on that.
 pub(crate) fn warn_of_immediate_primary_key(syntax: &Constraint, bound: &mut BoundDdl) {
-    if matches!(syntax.kind, ConstraintKind::PrimaryKey(_))
+    if matches!(&syntax.kind, ConstraintKind::PrimaryKey(key) if !key.without_overlaps)
         && table_constraint::deferral(syntax.attributes) == Deferral::Immediate
     {
         let message = "a primary key is checked at the end of each statement unless it is INITIALLY DEFERRED";

@@ -142,6 +142,7 @@ impl TableBuilder {
             ConstraintKind::Unique(key) | ConstraintKind::PrimaryKey(key) => {
                 reject(&[
                     (key.nulls_not_distinct, "NULLS NOT DISTINCT"),
+                    (key.without_overlaps, "WITHOUT OVERLAPS"),
                     (key.existing_index.is_some(), "USING INDEX"),
                     (key.index != IndexParameters::default(), "an index parameter"),
                 ])?;

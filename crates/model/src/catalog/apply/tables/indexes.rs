@@ -36,7 +36,7 @@ pub(super) fn add_index(names: &mut RelationNames, table: &mut Table, new: &NewI
     let name = new.name.clone().unwrap_or_else(|| {
         let label = match new.constraint {
             true if declared.primary => return names.choose(&table.name, "", "pkey"),
-            true if declared.is_exclusion() => "excl",
+            true if !declared.is_declared_unique() && declared.is_exclusion() => "excl",
             true => "key",
             false => "idx",
         };
@@ -188,7 +188,7 @@ pub(crate) fn check_computed_columns(catalog: &Catalog, checked: &Catalog) -> Re
     Ok(())
 }
 
-/// Checks that a deferrable primary key is the only one, and makes its columns NOT NULL.
+/// Checks that a primary key which is an index is the only one, and makes its columns NOT NULL.
 fn declare_primary_key(table: &mut Table, definition: &IndexDefinition) -> Result<()> {
     if !table.primary_key_columns().is_empty() {
         let message = format!("multiple primary keys for table \"{}\" are not allowed", table.name);

@@ -71,8 +71,9 @@ impl Index {
     }
 
     pub(crate) fn needs_format_12(&self) -> bool {
-        let mut keys = self.definition.iter().flat_map(|definition| &definition.keys);
-        self.collated.is_some() || self.global_parameter().is_some() || keys.any(|key| key.encoding.needs_format_12())
+        let is_new =
+            |own: &IndexDefinition| own.without_overlaps || own.keys.iter().any(|key| key.encoding.needs_format_12());
+        self.collated.is_some() || self.global_parameter().is_some() || self.definition.as_deref().is_some_and(is_new)
     }
 
     pub(crate) fn needs_format_9(&self) -> bool {
@@ -109,7 +110,7 @@ impl Table {
         positions
     }
 
-    /// Returns the columns of the declared primary key, which may be deferrable.
+    /// Returns the columns of the declared primary key, which may be deferrable or WITHOUT OVERLAPS.
     pub fn primary_key_columns(&self) -> Vec<ColumnId> {
         match self.indexes.iter().find(|index| index.is_primary()) {
             Some(index) => index.declared().keys.iter().filter_map(IndexKey::column).copied().collect(),

@@ -13,10 +13,13 @@ pub struct IndexDefinition<C = ColumnId> {
     pub method: String,
     /// UNIQUE
     pub unique: bool,
-    /// True for a primary key that was declared DEFERRABLE. Its values can repeat until they are checked, so its table
-    /// has a hidden key.
+    /// True for a primary key that was declared DEFERRABLE or WITHOUT OVERLAPS. Its values can repeat until they are
+    /// checked, so its table has a hidden key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub primary: bool,
+    /// True for an exclusion constraint that was declared as a key WITHOUT OVERLAPS. Its last key must not be empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_overlaps: bool,
     /// The keys.
     pub keys: Vec<IndexKey<C>>,
     /// The columns after INCLUDE.
@@ -162,6 +165,7 @@ impl<C: Clone> IndexDefinition<C> {
             method: "btree".to_owned(),
             unique,
             primary: false,
+            without_overlaps: false,
             keys: columns.iter().cloned().map(KeySource::Column).map(IndexKey::new).collect(),
             include: vec![],
             predicate: None,
@@ -174,6 +178,11 @@ impl<C: Clone> IndexDefinition<C> {
     /// Returns true for the index of an exclusion constraint.
     pub fn is_exclusion(&self) -> bool {
         self.keys.iter().any(|key| key.operator.is_some())
+    }
+
+    /// Returns true if the index was declared as unique, also by WITHOUT OVERLAPS.
+    pub fn is_declared_unique(&self) -> bool {
+        self.unique || self.without_overlaps
     }
 
     /// Returns the columns that are keys or included. Expressions can read further columns.
@@ -196,6 +205,7 @@ impl<C: Clone> IndexDefinition<C> {
             method,
             unique,
             primary,
+            without_overlaps,
             keys,
             include,
             predicate,
@@ -205,6 +215,17 @@ impl<C: Clone> IndexDefinition<C> {
         } = self.clone();
         let keys = keys.into_iter().map(convert_key).collect();
         let include = include.iter().map(&convert).collect();
-        IndexDefinition { method, unique, primary, keys, include, predicate, nulls_not_distinct, deferral, options }
+        IndexDefinition {
+            method,
+            unique,
+            primary,
+            without_overlaps,
+            keys,
+            include,
+            predicate,
+            nulls_not_distinct,
+            deferral,
+            options,
+        }
     }
 }

@@ -125,7 +125,11 @@ fn write_key(f: &mut Formatter<'_>, keywords: &str, key: &UniqueKey) -> fmt::Res
     f.write_str(keywords)?;
     write_name(f, " USING INDEX ", &key.existing_index)?;
     write_if(f, key.nulls_not_distinct, " NULLS NOT DISTINCT")?;
-    write_column_names(f, &key.columns)?;
+    if key.without_overlaps {
+        write!(f, " ({} WITHOUT OVERLAPS)", Names(&key.columns))?;
+    } else {
+        write_column_names(f, &key.columns)?;
+    }
     write_index_parameters(f, &key.index)
 }
 

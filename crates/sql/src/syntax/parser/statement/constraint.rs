@@ -149,16 +149,12 @@ fn enforcement(p: &mut Parser) -> Result<()> {
     Ok(())
 }
 
-/// Parses a column of a key, and rejects the temporal forms.
-fn key_column(p: &mut Parser) -> Result<Name> {
+/// Parses a column of a foreign key, and rejects the temporal form.
+fn referencing_column(p: &mut Parser) -> Result<Name> {
     if p.at_word("period") && p.at_col_id_nth(1) {
         return Err(p.unsupported("PERIOD in a foreign key"));
     }
-    let name = p.col_id()?;
-    if words::at(p, "WITHOUT OVERLAPS") {
-        return Err(p.unsupported("WITHOUT OVERLAPS").hint("Use an exclusion constraint."));
-    }
-    Ok(name)
+    p.col_id()
 }
 
 fn is_deferrable(kind: &ConstraintKind) -> bool {
@@ -261,7 +257,7 @@ pub(super) fn table_constraint(p: &mut Parser) -> Result<Constraint> {
         (ConstraintKind::Exclude(exclusion(p)?), attributes(p, "EXCLUDE", &[Deferrable])?)
     } else {
         words::expect(p, "FOREIGN KEY")?;
-        let columns = p.parenthesized_list(key_column)?;
+        let columns = p.parenthesized_list(referencing_column)?;
         (references(p, columns)?, attributes(p, "FOREIGN KEY", &[Deferrable, NotValid])?)
     };
     Ok(Constraint { name, kind, attributes, position })
@@ -272,9 +268,13 @@ fn unique_key(p: &mut Parser, nullable: bool) -> Result<Box<UniqueKey>> {
         return Ok(Box::new(UniqueKey { existing_index: Some(p.col_id()?), ..UniqueKey::default() }));
     }
     let nulls_not_distinct = nullable && nulls_not_distinct(p)?;
-    let columns = p.parenthesized_list(key_column)?;
+    p.expect('(')?;
+    let columns = p.comma_list(Parser::col_id)?;
+    let without_overlaps = eat(p, "WITHOUT OVERLAPS");
+    p.expect(')')?;
     let include = included_columns(p)?;
-    Ok(Box::new(UniqueKey { columns, nulls_not_distinct, index: index_parameters(p, include)?, existing_index: None }))
+    let index = index_parameters(p, include)?;
+    Ok(Box::new(UniqueKey { columns, without_overlaps, nulls_not_distinct, index, existing_index: None }))
 }
 
 /// Parses `[NULLS [NOT] DISTINCT]`.

@@ -154,6 +154,8 @@ pub struct Identity {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct UniqueKey {
     pub columns: Vec<Name>,
+    /// True if WITHOUT OVERLAPS follows the last column.
+    pub without_overlaps: bool,
     pub nulls_not_distinct: bool,
     pub index: IndexParameters,
     /// `USING INDEX name`, which excludes all other fields.
