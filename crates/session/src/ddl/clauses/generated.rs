@@ -2,13 +2,12 @@
 //!
 //! Invariant: such an expression is immutable, so its stored result stays right.
 
-use super::stored;
+use super::{mutability, stored};
 use crate::ddl::Binder;
-use atoll_model::{Column, ColumnId, Error, ErrorKind, NewColumn, Result, Table, TypeRef};
+use atoll_model::{Column, ColumnId, Error, ErrorKind, NewColumn, Result, Table};
 use atoll_query::schema::{self, CatalogSchema};
-use atoll_sql::algebra::{self, ColumnDefault, Conversion, Expr, ExprKind};
+use atoll_sql::algebra::{self, ColumnDefault, Expr, ExprKind};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
-use atoll_sql::catalog::{TypeId, Volatility};
 use atoll_sql::syntax::tree::Name;
 use atoll_sql::syntax::{build, parse_expression};
 use std::sync::Arc;
@@ -59,7 +58,7 @@ pub(crate) fn bind_text(
     // A literal such as 'today' is a constant only in the stored text.
     let schema = CatalogSchema::stored(binder.definitions, binder.identity.database);
     let fixed = row_expression(Context { schema: &schema, ..context }, row, &parse_expression(text)?, usage);
-    if fixed.map_err(Error::without_position)?.0.any(&mut is_mutable) {
+    if mutability::is_mutable(binder, &fixed.map_err(Error::without_position)?.0) {
         let message = match usage {
             RowUsage::IndexKey => "functions in index expression must be marked IMMUTABLE",
             RowUsage::IndexPredicate => "functions in index predicate must be marked IMMUTABLE",
@@ -81,29 +80,4 @@ pub(crate) fn bind_text(
     let test = build::is_null(syntax);
     binder.plan(|context| context.check(row, &test)).map_err(Error::without_position)?;
     Ok((expr, name))
-}
-
-fn is_mutable(expr: &Expr) -> bool {
-    let has_fixed_text = |ty: TypeId| {
-        let kinds = [TypeId::TEXT, TypeId::INT4, TypeId::BOOL, TypeId::UUID, TypeId::CIDR, TypeId::BIT];
-        kinds.iter().any(|kind| kind.info().category == ty.info().category)
-    };
-    // A rename changes the text of a `regclass` value.
-    let has_fixed_output = |ty: TypeId| has_fixed_text(ty) && !TypeRef::new(ty.oid()).holds_object_ids();
-    match &expr.kind {
-        ExprKind::Call(call)
-        | ExprKind::Distinct(call)
-        | ExprKind::NullIf(call)
-        | ExprKind::Any(call)
-        | ExprKind::All(call) => match call.function.name {
-            // These only cast their other operand to text.
-            "textanycat" | "anytextcat" => !call.argument_types.iter().copied().all(has_fixed_output),
-            _ => call.function.volatility != Volatility::Immutable,
-        },
-        ExprKind::CompareRows(calls) => calls.iter().any(|call| call.function.volatility != Volatility::Immutable),
-        ExprKind::Convert(Conversion::ViaText, operand) => {
-            !(has_fixed_output(operand.ty.id) && has_fixed_text(expr.ty.id))
-        }
-        _ => false,
-    }
 }
