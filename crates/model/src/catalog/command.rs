@@ -6,8 +6,9 @@
 use crate::{
     BrokerTopic, Catalog, ChangefeedChange, ClusterSettings, Collation, ConsumerDefinition, DatabaseId, DefaultKind,
     EndpointDefinition, LayoutStep, MembershipOptions, NamespaceCommand, NewFragment, NewIndex, NewSequence, NewTable,
-    ObjectCommand, ObjectId, OptionChange, Privileges, RefreshSettings, RelationId, RelationName, RepartitionStep,
-    RepositoryChange, RoleChange, Routine, RuleChange, SchemaId, Securable, SiteEngine, TableChange, TypeCommand,
+    ObjectCommand, ObjectId, OptionChange, Privileges, PublicationCommand, RefreshSettings, RelationId, RelationName,
+    RepartitionStep, RepositoryChange, RoleChange, Routine, RuleChange, SchemaId, Securable, SiteEngine, TableChange,
+    TypeCommand,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -416,6 +417,8 @@ pub enum CatalogCommand {
         /// The sequence's name.
         name: RelationName,
     },
+    /// Changes a publication or a replica identity.
+    Publication(PublicationCommand),
 }
 
 /// The object of a [`Grant`].

@@ -7,10 +7,10 @@ use super::objects::namespace::{are_initial_databases, are_initial_schemas, init
 use crate::{
     AccessControl, Allocation, Annotations, BOOTSTRAP_ROLE, CatalogVersion, ChangeLog, Changefeeds, ClusterSettings,
     Collations, Consumers, DEFAULT_SITE, DatabaseId, Databases, Dependents, Endpoint, Endpoints, Error, ErrorKind,
-    Extension, GlobalIndexState, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap, Policies, RelationId,
-    RelationName, RelationNames, Repositories, Result, Role, Roles, Routines, Schemas, Sequence, Sequences, Services,
-    SessionDefault, Site, SiteEngine, SiteId, Sites, Table, Tables, Tag, Topics, Triggers, UserTypes, View,
-    ViewOptions, Views,
+    Extension, GlobalIndexState, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap, Policies, Publications,
+    RelationId, RelationName, RelationNames, Repositories, Result, Role, Roles, Routines, Schemas, Sequence, Sequences,
+    Services, SessionDefault, Site, SiteEngine, SiteId, Sites, Table, TablePublishing, Tables, Tag, Topics, Triggers,
+    UserTypes, View, ViewOptions, Views,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,8 +31,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// - 10 adds cluster settings and default groups.
 /// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
 ///   IDs, and more role attributes, membership options and privileges.
-/// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, global indexes, and
-///   `spread_threshold = auto`.
+/// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, global indexes,
+///   `spread_threshold = auto`, publications and replica identities.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 12;
@@ -150,6 +150,15 @@ catalog! {
     /// The options of each view.
     #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
     view_options: PersistentMap<RelationId, ViewOptions>,
+    /// Publications by id.
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    publications: Publications,
+    /// The memberships in publications and the replica identities of each table.
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    table_publishing: PersistentMap<RelationId, TablePublishing>,
+    /// False if a table may have been given a replica identity by a release that did not record it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    records_identities: bool,
     /// The change log, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     change_log: Option<Arc<ChangeLog>>,
@@ -181,6 +190,7 @@ impl Catalog {
             sites: BTreeMap::from([(main.id, Arc::new(main))]).into(),
             databases: initial_databases(),
             schemas: initial_schemas(),
+            records_identities: true,
             roles: BTreeMap::from([(atoll.name.clone(), Arc::new(atoll))]).into(),
             ..Catalog::empty()
         }
@@ -291,8 +301,13 @@ impl Catalog {
             .triggers
             .keys_changed_since(&other.triggers)
             .chain(self.row_security.keys_changed_since(&other.row_security))
+            .chain(self.table_publishing.keys_changed_since(&other.table_publishing))
             .chain(self.unchecked_tables.symmetric_difference(&other.unchecked_tables));
-        Vec::from_iter(changed.copied()).into_iter()
+        let mut changed = Vec::from_iter(changed.copied());
+        if self.publications != other.publications {
+            changed.extend(self.tables.keys().filter(|id| !self.has_same_schema_publications(other, **id)));
+        }
+        changed.into_iter()
     }
 
     /// Returns true if a table has the same rules in both catalogs.
@@ -300,7 +315,16 @@ impl Catalog {
         std::ptr::eq(self, other)
             || (self.triggers.of(table) == other.triggers.of(table)
                 && self.row_security.get(&table) == other.row_security.get(&table)
-                && self.unchecked_tables.contains(&table) == other.unchecked_tables.contains(&table))
+                && self.unchecked_tables.contains(&table) == other.unchecked_tables.contains(&table)
+                && self.table_publishing.get(&table) == other.table_publishing.get(&table)
+                && self.has_same_schema_publications(other, table))
+    }
+
+    /// Returns false if only one of the catalogs publishes all tables of a table's schema.
+    fn has_same_schema_publications(&self, other: &Catalog, table: RelationId) -> bool {
+        let Some(schema) = self.tables.get(&table).map(|table| table.name.schema()) else { return true };
+        let database = self.schemas.database_of(schema);
+        self.publications.cover(database, schema) == other.publications.cover(database, schema)
     }
 
     /// Returns the format, as computed by [`Catalog::written_format`] when the catalog was written.

@@ -20,6 +20,7 @@ mod namespaces;
 mod objects;
 mod placement;
 mod privileges;
+mod publications;
 mod remove;
 mod rename;
 mod repositories;
@@ -98,6 +99,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     extensions::check_collations(&next, checked)?;
     indexes::check_computed_columns(&next, checked)?;
     type_rules::check(&next, catalog, checked)?;
+    publications::normalize(&mut next, catalog)?;
     comments::remove_orphaned_comments(&mut next, checked);
     namespaces::check_namespaces(&next, checked)?;
     rules::normalize(&mut next, checked)?;
@@ -202,6 +204,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
             roles::revoke_all(catalog, *database, role)
         }
         CatalogCommand::Rule(relation, change) => rules::change(catalog, relation, change),
+        CatalogCommand::Publication(command) => publications::apply(catalog, command),
         CatalogCommand::Namespace(command) => namespaces::change_namespace(catalog, command),
         CatalogCommand::ChangeOwner { object, owner } => roles::change_owner(catalog, *object, owner),
         CatalogCommand::InitializeAccess { first_id, owner } => {

@@ -46,6 +46,10 @@ fn remove_object(catalog: &mut Catalog, object: &ObjectId) -> Result<()> {
         ObjectId::Routine(id) => drop(catalog.routines.remove(id)),
         ObjectId::Collation(id) => drop(catalog.collations.remove(id)),
         ObjectId::Extension(id) => drop(catalog.extensions.remove(id)),
+        ObjectId::Publication(id) => drop(catalog.publications.remove(id)),
+        ObjectId::PublicationMember(table, id) => {
+            catalog.table_publishing.get_mut(table).ok_or_else(missing)?.members.retain(|member| member.id != *id);
+        }
         ObjectId::Trigger(id, name) => {
             catalog.triggers.get_mut(id).ok_or_else(missing)?.retain(|trigger| trigger.name != *name);
         }

@@ -3,8 +3,8 @@
 //! Invariant: a table is in the same schema as its indexes, declared fragments and sequences. An object keeps its
 //! comment.
 
-use super::comments;
 use super::errors::{duplicate_constraint_error, unexpected_object};
+use super::{comments, publications};
 use crate::catalog::objects::names;
 use crate::{
     Catalog, ColumnId, Error, ErrorKind, NamedObject, ObjectId, ROW_ID_COLUMN, RelationId, RelationName, Result,
@@ -19,6 +19,7 @@ pub(super) fn rename_object(catalog: &mut Catalog, object: &ObjectId, to: &str) 
         ObjectId::Fragment(id, from) => rename_fragment(catalog, *id, from, to),
         ObjectId::Index(id, from) => rename_index(catalog, *id, from, to),
         ObjectId::Constraint(id, from) => rename_constraint(catalog, *id, from, to),
+        ObjectId::Publication(id) => publications::rename(catalog, *id, to),
         ObjectId::Trigger(id, from) => {
             let trigger = catalog.triggers.get_or_default(*id).iter_mut().find(|own| own.name == *from);
             if let Some(partition) = trigger.and_then(|own| Arc::make_mut(own).partition.as_mut()) {
@@ -157,6 +158,7 @@ fn rename_fragment(catalog: &mut Catalog, id: RelationId, from: &str, to: &str) 
     let name = table.name.sibling(from);
     let triggers = catalog.triggers.get_mut(&id).into_iter().flatten().filter(|own| own.fragment() == Some(from));
     replace(triggers.filter_map(|own| Some(&mut Arc::make_mut(own).partition.as_mut()?.fragment)), from, to);
+    publications::rename_partition(catalog, id, from, to);
     comments::copy_comment(catalog, &ObjectId::Fragment(id, from.into()), &ObjectId::Fragment(id, to.into()));
     move_name(catalog, &name, name.sibling(to))
 }
@@ -178,6 +180,7 @@ fn rename_index(catalog: &mut Catalog, id: RelationId, from: &str, to: &str) -> 
     if let Some(properties) = catalog.annotations.properties.get_mut(&id) {
         replace(properties.clustered_index.iter_mut(), from, to);
     }
+    publications::rename_index(catalog, id, from, to);
     comments::copy_comment(catalog, &ObjectId::Index(id, from.into()), &ObjectId::Index(id, to.into()));
     Ok(())
 }

@@ -12,6 +12,7 @@ mod global_indexes;
 mod groups;
 mod incremental;
 mod losses;
+mod publications;
 mod repartition;
 mod replica_moves;
 mod topics;

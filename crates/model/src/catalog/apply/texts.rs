@@ -48,6 +48,10 @@ fn texts_mut<'a>(catalog: &'a mut Catalog, object: &ObjectId) -> Option<Vec<&'a 
             let policy = Arc::make_mut(policies.iter_mut().find(|policy| policy.name == *name)?);
             policy.using.iter_mut().chain(&mut policy.check).collect()
         }
+        ObjectId::PublicationMember(table, id) => {
+            let members = &mut catalog.table_publishing.get_mut(table)?.members;
+            members.iter_mut().find(|member| member.id == *id)?.filter.iter_mut().collect()
+        }
         ObjectId::Routine(id) => {
             let routine = Arc::make_mut(catalog.routines.get_mut(id)?);
             let body = if let RoutineBody::Standard(text) = &mut routine.body { Some(text) } else { None };

@@ -45,12 +45,14 @@ impl Catalog {
         retain(&mut part.extensions, &mut removed, |extension| keeps(&extension.name));
         retain(&mut part.endpoints, &mut removed, |_| keeps_schema(SchemaId::PUBLIC));
         retain(&mut part.consumers, &mut removed, |_| keeps_schema(SchemaId::PUBLIC));
+        retain(&mut part.publications, &mut removed, |publication| !databases.contains(&publication.database));
         for id in &removed {
             part.topics.remove(id);
             part.global_index_states.remove(id);
             part.materialized.remove(id);
             part.triggers.remove(id);
             part.row_security.remove(id);
+            part.table_publishing.remove(id);
             part.view_options.remove(id);
             part.allocations.remove(id);
             part.comments.remove(id);
@@ -85,7 +87,7 @@ impl Catalog {
             ($($part:ident),*) => { $(share_equal(&mut self.$part, &previous.$part);)* };
         }
         share!(schemas, tables, views, sequences, types, routines, extensions, collations);
-        share!(endpoints, consumers, materialized);
+        share!(endpoints, consumers, materialized, publications);
         self
     }
 

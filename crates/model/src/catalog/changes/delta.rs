@@ -78,6 +78,8 @@ compared_maps! {
     materialized: RelationId,
     triggers: RelationId,
     row_security: RelationId,
+    publications: RelationId,
+    table_publishing: RelationId,
     roles: String,
     allocations: RelationId,
     comments: RelationId,

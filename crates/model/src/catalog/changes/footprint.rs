@@ -69,6 +69,7 @@ impl Footprint {
         let mut footprint = Footprint { scope: scope_of(before, after), ..Footprint::default() };
         let mut defined = changed_ids!(databases, schemas, tables, views, sequences, types, routines);
         defined.extend(changed_ids!(extensions, collations, materialized, cache_ttls, triggers, row_security));
+        defined.extend(changed_ids!(publications, table_publishing));
         defined.extend(changed_ids!(
             view_options,
             allocations,
@@ -231,6 +232,8 @@ impl Footprint {
                 used.push(*routine);
             }
         }
+        let members = missing_from(after.publishing().members(id), before.publishing().members(id));
+        used.extend(members.iter().map(|member| member.publication));
         used.into_iter().for_each(|other| self.require(before, other));
     }
 
@@ -269,7 +272,7 @@ fn scope_of(before: &Catalog, after: &Catalog) -> DdlScope {
     // Operators and casts are not found by their names.
     let mut routines = after.routines.changes_since(&before.routines).filter_map(|(_, old, new)| new.or(old));
     if differ!(services, repositories, session_defaults, change_log, access.defaults)
-        || differ!(endpoints, topics, consumers, changefeeds)
+        || differ!(endpoints, topics, consumers, changefeeds, publications, records_identities)
         || routines.any(|routine| !routine.kind.is_callable())
         || after.roles.changes_since(&before.roles).any(|(.., new)| new.is_none())
         || after.sites.changes_since(&before.sites).any(|(.., new)| new.is_none())
@@ -349,6 +352,6 @@ fn extract(catalog: &Catalog, ids: &BTreeSet<RelationId>) -> Catalog {
             }
         )*};
     }
-    copy!(tables, views, materialized, view_options, triggers, row_security, types, routines);
+    copy!(tables, views, materialized, view_options, triggers, row_security, table_publishing, types, routines);
     part
 }

@@ -19,6 +19,7 @@ impl Catalog {
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),
+            (12, !self.publications.is_empty() || !self.table_publishing.is_empty()),
             (11, self.cluster_settings.need_format_11()),
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.roles.values().any(|role| role.connection_limit.is_some())),

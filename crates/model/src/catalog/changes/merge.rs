@@ -67,15 +67,16 @@ impl Catalog {
         all_parts! {
             maps: routines sites services repositories databases schemas tables views sequences types extensions
             collations endpoints topics changefeeds consumers materialized cache_ttls triggers row_security view_options
-            roles allocations comments names global_index_states;
+            roles allocations comments names global_index_states publications table_publishing;
             others: version next_id cluster_settings session_defaults change_log unlogged unchecked_tables annotations
-            access
+            access records_identities
         }
         merge_maps!(annotations.parameters, annotations.properties);
         merge_maps!(access.owners, access.lists, access.columns, access.members);
         merge_value(&mut merged.cluster_settings, &base.cluster_settings, cluster_settings)?;
         merge_value(&mut merged.session_defaults, &base.session_defaults, session_defaults)?;
         merge_value(&mut merged.change_log, &base.change_log, change_log)?;
+        merge_value(&mut merged.records_identities, &base.records_identities, records_identities)?;
         merge_value(&mut merged.access.schema, &base.access.schema, &access.schema)?;
         merge_value(&mut merged.access.defaults, &base.access.defaults, &access.defaults)?;
         for (set, old, new) in [

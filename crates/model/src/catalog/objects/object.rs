@@ -44,6 +44,10 @@ pub enum ObjectId {
     Routine(RelationId),
     /// A collation.
     Collation(RelationId),
+    /// A publication.
+    Publication(RelationId),
+    /// The membership of a table or partition in a publication: the table, and the ID of the membership.
+    PublicationMember(RelationId, RelationId),
 }
 
 impl ObjectId {
@@ -56,12 +60,13 @@ impl ObjectId {
             | ObjectId::Index(id, _)
             | ObjectId::Constraint(id, _)
             | ObjectId::Trigger(id, _)
-            | ObjectId::Policy(id, _) => Some(*id),
+            | ObjectId::Policy(id, _)
+            | ObjectId::PublicationMember(id, _) => Some(*id),
             _ => None,
         }
     }
 
-    /// Returns the ID of a member of a schema, or that of the parent for a part.
+    /// Returns the ID of a publication or a member of a schema, or that of the parent for a part.
     pub fn root(&self) -> Option<RelationId> {
         match self {
             ObjectId::Extension(id)
@@ -69,7 +74,8 @@ impl ObjectId {
             | ObjectId::Consumer(id)
             | ObjectId::Type(id)
             | ObjectId::Routine(id)
-            | ObjectId::Collation(id) => Some(*id),
+            | ObjectId::Collation(id)
+            | ObjectId::Publication(id) => Some(*id),
             _ => self.parent(),
         }
     }
@@ -78,7 +84,7 @@ impl ObjectId {
 /// A change to an existing object. The caller checks privileges, and updates the SQL texts that name the object.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ObjectCommand {
-    /// Removes a routine, collation, extension, trigger or policy, or the default of a view's column.
+    /// Removes a routine, collation, extension, trigger, policy, publication or membership, or a view's default.
     Remove(ObjectId),
     /// Renames an object other than a database, role, schema or type.
     Rename {

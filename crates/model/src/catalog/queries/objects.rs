@@ -20,6 +20,7 @@ impl<'a> Objects<'a> {
             || self.catalog.routines.contains_key(&id)
             || self.catalog.collations.contains_key(&id)
             || self.catalog.extensions.contains_key(&id)
+            || self.catalog.publications.contains_key(&id)
     }
 
     /// Returns true if the object exists.
@@ -46,6 +47,8 @@ impl<'a> Objects<'a> {
             ObjectId::Type(id) => self.catalog.types.contains_key(id),
             ObjectId::Routine(id) => self.catalog.routines.contains_key(id),
             ObjectId::Collation(id) => self.catalog.collations.contains_key(id),
+            ObjectId::Publication(id) => self.catalog.publications.contains_key(id),
+            ObjectId::PublicationMember(table, id) => self.catalog.publishing().member(*table, *id).is_some(),
         }
     }
 
@@ -136,6 +139,9 @@ impl<'a> Objects<'a> {
             (Securable::Schema(id), _) => ("schema", self.catalog.schemas.name_of(id).to_owned()),
             (Securable::Database(id), _) => ("database", self.catalog.databases.name_of(id).to_owned()),
             (_, Some((kind, name))) => (kind, name.to_string()),
+            _ if self.catalog.publications.contains_key(&object.key()) => {
+                ("publication", self.catalog.publications.name_of(object.key()).to_owned())
+            }
             _ => {
                 ("endpoint", self.catalog.endpoints.get(&object.key()).map(|e| e.definition.name()).unwrap_or_default())
             }
@@ -144,6 +150,9 @@ impl<'a> Objects<'a> {
 
     /// Returns the database that is or contains an object, and the schema that contains it.
     pub fn location_of(self, object: Securable) -> (DatabaseId, Option<SchemaId>) {
+        if let Some(publication) = self.catalog.publications.get(&object.key()) {
+            return (publication.database, None);
+        }
         let schema = match object {
             Securable::Database(id) => return (id, None),
             Securable::Schema(id) => return (self.catalog.schemas.database_of(id), None),

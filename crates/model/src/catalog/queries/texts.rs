@@ -47,6 +47,9 @@ impl<'a> Texts<'a> {
             let texts = policy.using.iter().chain(&policy.check);
             all.push((ObjectId::Policy(id, policy.name.clone()), texts.collect()));
         }
+        for member in self.catalog.table_publishing.get(&id).into_iter().flat_map(|own| &own.members) {
+            all.push((ObjectId::PublicationMember(id, member.id), member.filter.iter().collect()));
+        }
         if let Some(ty) = self.catalog.types.get(&id)
             && let TypeKind::Domain(domain) = &ty.kind
         {
