@@ -49,6 +49,7 @@ pub mod services;
 pub mod session;
 pub mod shipping;
 pub mod site;
+pub mod slots;
 pub mod splits;
 pub mod statistics;
 pub mod supervisor;
