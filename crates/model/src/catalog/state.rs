@@ -322,6 +322,9 @@ impl Catalog {
 
     /// Returns false if only one of the catalogs publishes all tables of a table's schema.
     fn has_same_schema_publications(&self, other: &Catalog, table: RelationId) -> bool {
+        if self.publications.is_empty() && other.publications.is_empty() {
+            return true;
+        }
         let Some(schema) = self.tables.get(&table).map(|table| table.name.schema()) else { return true };
         let database = self.schemas.database_of(schema);
         self.publications.cover(database, schema) == other.publications.cover(database, schema)

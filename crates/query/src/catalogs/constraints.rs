@@ -6,7 +6,7 @@ use super::rules::triggers;
 use super::table::{Context, Declaration};
 use crate::system::addresses::domain_checks;
 use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry, TableEntry};
-use crate::system::{definitions as def, operator_classes, print, texts};
+use crate::system::{definitions as def, operator_classes, print, publications, texts};
 use atoll_model::{
     ColumnId, Deferral, DomainCheck, ForeignKey, IndexKey, KeySource, ObjectId, RelationId, RelationName,
 };
@@ -25,7 +25,7 @@ fn index_table() -> Declaration {
         indisclustered: bool = index.owner.properties().clustered_index.as_ref() == Some(&index.name),
         indisvalid: bool = index.unfinished().is_none(), indcheckxmin: bool = false,
         indisready: bool = index.unfinished().is_none_or(atoll_model::Index::is_ready), indislive: bool = true,
-        indisreplident: bool = false,
+        indisreplident: bool = publications::is_declared_identity(cx.catalog, &index),
         indkey: int2vector = [key_numbers(&index), def::attnums(index.owner.table, &index.definition.include)].concat(),
         indcollation: oidvector = of_keys(cx, &index, |_, column| column.collation_oid()),
         indclass: oidvector = of_keys(cx, &index, |key, column| {

@@ -7,10 +7,11 @@ use super::attributes::Attribute;
 use super::class::{Class, classes};
 use super::declare::{declare, list};
 use super::table::{Context, Declaration, RowGenerator};
-use super::{large_objects, rules, types};
+use super::{large_objects, publications, rules, types};
 use crate::system::addresses::{self, Address, class, domain_checks};
 use crate::system::definitions as def;
 use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry};
+use crate::system::publications::PublishedEntry;
 use crate::system::reader::{type_oid, type_ref};
 use atoll_model::{CollationRef, ColumnId, ObjectId, RelationId, RelationName, Table, TriggerFunction, TypeRef};
 use atoll_sql::catalog;
@@ -90,6 +91,7 @@ fn edges(cx: &Context<'_>) -> Vec<(Address, Address, char)> {
     graph.types();
     graph.routines_and_rules();
     graph.extensions();
+    graph.publications();
     graph.texts();
     graph.edges
 }
@@ -243,6 +245,20 @@ impl Graph<'_> {
             let types = extension.types().map(|ty| Address::new(class::TYPE, ty.id.oid()));
             let functions = extension.functions().map(|function| Address::new(class::ROUTINE, function.oid));
             types.chain(functions).for_each(|member| self.add(member, [own], EXTENSION));
+        }
+    }
+
+    fn publications(&mut self) {
+        let publication = |id: RelationId| Address::new(class::PUBLICATION, id.0);
+        for (member, entry) in PublishedEntry::members(self.cx.reader) {
+            let own = Address::new(class::PUBLICATION_MEMBER, member.id.0);
+            let oid = entry.relation.oid();
+            self.add(own, [publication(member.publication), relation(oid)], AUTOMATIC);
+            self.add(own, entry.column_numbers().into_iter().flatten().map(|at| Address::column(oid, at)), NORMAL);
+        }
+        for (id, parent, schema) in publications::schemas(&self.cx) {
+            let own = Address::new(class::PUBLICATION_SCHEMA, id.0);
+            self.add(own, [publication(parent), Address::new(class::SCHEMA, schema.0)], AUTOMATIC);
         }
     }
 

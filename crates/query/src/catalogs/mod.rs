@@ -35,6 +35,7 @@ mod nodes;
 mod operator_families;
 mod operators;
 mod progress;
+mod publications;
 mod relations;
 mod resources;
 mod role_dependencies;
@@ -118,7 +119,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, views::tables()),
         (PG_CATALOG, activity::tables()),
         (PG_CATALOG, sessions::tables()),
-        (PG_CATALOG, unsupported::tables(unsupported::PUBLICATIONS)),
+        (PG_CATALOG, publications::tables()),
         (PG_CATALOG, vec![subscriptions::definitions()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
         (PG_CATALOG, vec![role_dependencies::table()]),

@@ -7,6 +7,7 @@ use super::table::Declaration;
 use crate::row_address::PAGE_BYTES;
 use crate::system::definitions as def;
 use crate::system::members::TableEntry;
+use crate::system::publications;
 use atoll_model::{Fragment, FragmentBounds, RelationId, Securable};
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -76,7 +77,7 @@ fn class_table() -> Declaration {
         relrowsecurity: bool = cx.catalog.row_security().get(&RelationId(class.oid)).is_some_and(|own| own.enabled),
         relforcerowsecurity: bool = cx.catalog.row_security().get(&RelationId(class.oid)).is_some_and(|own| own.forced),
         relispopulated: bool = class.is_populated(cx.catalog),
-        relreplident: char = if class.table.is_some() { 'd' } else { 'n' },
+        relreplident: char = class.table.map_or('n', |entry| publications::identity(cx.catalog, entry).code()),
         relispartition: bool = class.parent().is_some(), relrewrite: oid = 0, relfrozenxid: xid = 0,
         relminmxid: xid = 0,
         relacl: _aclitem = cx.acl(Securable::Relation(RelationId(class.oid))).filter(|_| class.kind != 'c'),

@@ -9,19 +9,7 @@ pub(super) fn tables(group: &[(&'static str, &'static str)]) -> Vec<Declaration>
     group.iter().map(|&(name, columns)| empty(name, columns)).collect()
 }
 
-/// The tables of `pg_catalog` that describe publications.
-pub(super) const PUBLICATIONS: &[(&str, &str)] = &[
-    (
-        "pg_publication",
-        "oid:oid pubname:name pubowner:oid puballtables:bool pubinsert:bool pubupdate:bool pubdelete:bool \
-         pubtruncate:bool pubviaroot:bool",
-    ),
-    ("pg_publication_rel", "oid:oid prpubid:oid prrelid:oid prqual:pg_node_tree prattrs:int2vector"),
-    ("pg_publication_namespace", "oid:oid pnpubid:oid pnnspid:oid"),
-    ("pg_publication_tables", "pubname:name schemaname:name tablename:name attnames:name[] rowfilter:text"),
-];
-
-/// The other tables of `pg_catalog` that tools read to describe or dump a database.
+/// The tables of `pg_catalog` that tools read to describe or dump a database.
 pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     (
         "pg_statistic_ext",

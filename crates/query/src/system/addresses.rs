@@ -20,6 +20,9 @@ pub(crate) mod class {
     pub const LANGUAGE: u32 = 2612;
     pub const OPERATOR: u32 = 2617;
     pub const POLICY: u32 = 3256;
+    pub const PUBLICATION: u32 = 6104;
+    pub const PUBLICATION_MEMBER: u32 = 6106;
+    pub const PUBLICATION_SCHEMA: u32 = 6237;
     pub const RELATION: u32 = 1259;
     pub const ROLE: u32 = 1260;
     pub const ROUTINE: u32 = 1255;
@@ -104,6 +107,8 @@ impl Address {
                 _ => (class::ROUTINE, id.0),
             },
             ObjectId::Collation(id) => (class::COLLATION, id.0),
+            ObjectId::Publication(id) => (class::PUBLICATION, id.0),
+            ObjectId::PublicationMember(_, id) => (class::PUBLICATION_MEMBER, id.0),
         };
         Some(Address::new(class, oid))
     }
@@ -142,6 +147,8 @@ impl Address {
             class::TYPE => ObjectId::Type(id),
             class::ROUTINE | class::OPERATOR | class::CAST => ObjectId::Routine(id),
             class::COLLATION => ObjectId::Collation(id),
+            class::PUBLICATION => ObjectId::Publication(id),
+            class::PUBLICATION_MEMBER => ObjectId::PublicationMember(*catalog.tags().ids(Tag::Part(oid)).first()?, id),
             _ => return None,
         })
     }

@@ -37,6 +37,11 @@ pub(super) fn describe(reader: &Reader<'_>, address: Address) -> Option<String> 
             ObjectId::Trigger(id, name) => format!("trigger {name} on {}", relation(reader, id.0)?),
             ObjectId::Policy(id, name) => format!("policy {name} on {}", relation(reader, id.0)?),
             ObjectId::Extension(id) => format!("extension {}", catalog.extensions().get(&id)?.name),
+            ObjectId::Publication(id) => format!("publication {}", catalog.publications().get(&id)?.name),
+            ObjectId::PublicationMember(table, id) => {
+                let name = catalog.publications().name_of(catalog.publishing().member(table, id)?.publication);
+                format!("publication of {} in publication {name}", relation(reader, table.0)?)
+            }
             ObjectId::Database(id) => format!("database {}", catalog.databases().get(&id)?.name),
             ObjectId::Role(name) => format!("role {name}"),
             _ => return None,

@@ -17,6 +17,7 @@ pub(crate) mod members;
 pub(crate) mod naming;
 pub(crate) mod operator_classes;
 pub(crate) mod print;
+pub(crate) mod publications;
 pub(crate) mod reader;
 pub(crate) mod settings;
 pub(crate) mod signatures;
@@ -24,6 +25,7 @@ pub(crate) mod texts;
 
 pub use members::{index_oids, is_partitioned};
 pub use operator_classes::check_operator_class;
+pub use publications::stored_index_name;
 pub use reader::Reader;
 
 use crate::access::{Identity, SessionAccess};

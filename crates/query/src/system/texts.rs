@@ -40,6 +40,9 @@ pub(crate) struct StoredText<'a> {
 
 /// Returns the database of an object.
 pub(crate) fn database_of(catalog: &Catalog, id: RelationId) -> DatabaseId {
+    if let Some(publication) = catalog.publications().get(&id) {
+        return publication.database;
+    }
     let name = catalog.relation_name(id).or_else(|| Some(&catalog.types().get(&id)?.name));
     let name = name.or_else(|| Some(&catalog.routines().get(&id)?.name));
     let name = name.or_else(|| Some(&catalog.collations().get(&id)?.name));

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only the objects that one command creates are affected.
 
-use atoll_model::{BOOTSTRAP_ROLE, CatalogCommand, Result, TableChange};
+use atoll_model::{BOOTSTRAP_ROLE, CatalogCommand, PublicationCommand, Result, TableChange};
 use atoll_ports::cluster::Transaction;
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogC
             | CatalogCommand::CreateConsumer { .. }
             | CatalogCommand::CreateExtension { .. }
             | CatalogCommand::CreateCollation { .. }
+            | CatalogCommand::Publication(PublicationCommand::Create { .. })
             | CatalogCommand::DefineRoutine { .. }
             | CatalogCommand::Type(_)
             | CatalogCommand::AlterTable { change: TableChange::AddColumn(_) | TableChange::AddIdentity { .. }, .. }

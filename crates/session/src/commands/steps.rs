@@ -6,6 +6,7 @@
 use super::{
     computed, data_steps, deferred, index_progress, large_objects, locks, object_ids, ownership, reindex, unreplicated,
 };
+use crate::ddl::services::publication;
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -81,6 +82,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;
                 deferred::check_no_pending_events(cx, &before, command, tag)?;
                 deferred::warn_of_immediate_keys(cx, &before, command);
+                warn_if_unpublished(cx, command);
                 data_steps::check_mergeable(cx, command)?;
                 Box::pin(computed::backfill(cx, &before, command, &progress)).await?;
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;
@@ -111,6 +113,17 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
         cx.notice(Notice::new("WARNING", "01000", message));
     }
     Ok(())
+}
+
+/// Warns if a command has created a table that the publication of its schema cannot include.
+fn warn_if_unpublished(cx: &StatementContext, command: &CatalogCommand) {
+    let catalog = cx.catalog();
+    if let CatalogCommand::CreateTable(new) = command
+        && let Some(table) = catalog.table(&new.name).filter(|table| catalog.publishing().covers_schema_of(table))
+        && let Some(warning) = publication::left_out_warning(&catalog, table)
+    {
+        cx.notice(warning);
+    }
 }
 
 fn rebuilt_tables(steps: &[DdlStep]) -> Vec<&RelationName> {

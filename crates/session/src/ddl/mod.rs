@@ -83,6 +83,7 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         Statement::Comment { object, text } => admin::comment::comment(binder, object, text.as_deref()),
 
         Statement::Repository(name, action) => Ok(admin::repository::bind(binder, name, action)),
+        Statement::Publication(name, action) => services::publication::bind(binder, name, action),
         Statement::CreateExtension(create) => admin::extension::create(binder, create),
         Statement::UpdateExtension { name, version } => admin::extension::update(binder, name, version.as_deref()),
         Statement::CreateCollation { name, if_not_exists, options } => {

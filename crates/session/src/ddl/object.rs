@@ -63,6 +63,9 @@ fn resolve_plain(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) ->
         ObjectKind::Role => catalog.roles().contains_key(bare).then(|| ObjectId::Role(bare.to_owned())),
         ObjectKind::Consumer => catalog.consumers().named(bare).map(|consumer| ObjectId::Consumer(consumer.id)),
         ObjectKind::Extension => catalog.extension(binder.identity.database, bare).map(|e| ObjectId::Extension(e.id)),
+        ObjectKind::Publication => {
+            catalog.publications().named(binder.identity.database, bare).map(|own| ObjectId::Publication(own.id))
+        }
         ObjectKind::Collation => (binder.schemas_for(name)?.into_iter())
             .find_map(|schema| catalog.collations().named(&RelationName::new(schema, bare)))
             .map(|collation| ObjectId::Collation(collation.id)),
@@ -186,6 +189,7 @@ pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
             _ => ObjectKind::Function,
         },
         ObjectId::Collation(_) => ObjectKind::Collation,
+        ObjectId::Publication(_) | ObjectId::PublicationMember(..) => ObjectKind::Publication,
     }
 }
 
@@ -227,6 +231,11 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
         ObjectId::Schema(id) => catalog.schemas().name_of(*id).to_owned(),
         ObjectId::Role(name) => name.clone(),
         ObjectId::Extension(id) | ObjectId::Consumer(id) => name_of(catalog, *id).to_string(),
+        ObjectId::Publication(id) => name_of(catalog, *id).to_string(),
+        ObjectId::PublicationMember(table, id) => {
+            let publication = catalog.publishing().member(*table, *id).map_or(*id, |member| member.publication);
+            format!("of {} in publication {}", parent(table), name_of(catalog, publication))
+        }
         ObjectId::Relation(id) if catalog.endpoints().contains_key(id) => name_of(catalog, *id).to_string(),
         ObjectId::Relation(id) | ObjectId::Type(id) | ObjectId::Routine(id) | ObjectId::Collation(id) => {
             match catalog.routines().get(id).and_then(|routine| routines::signature(binder.definitions, routine).ok()) {
@@ -283,6 +292,7 @@ pub(super) fn tags(kind: ObjectKind) -> Result<(&'static str, &'static str)> {
         Table "TABLE", View "VIEW", MaterializedView "MATERIALIZED VIEW", Index "INDEX", Sequence "SEQUENCE",
         Schema "SCHEMA", Type "TYPE", Domain "DOMAIN", Function "FUNCTION", Procedure "PROCEDURE", Routine "ROUTINE",
         Aggregate "AGGREGATE", Trigger "TRIGGER", Policy "POLICY", Extension "EXTENSION", Collation "COLLATION",
-        Topic "TOPIC", Consumer "CONSUMER", Endpoint "ENDPOINT", Operator "OPERATOR", Cast "CAST"
+        Topic "TOPIC", Consumer "CONSUMER", Endpoint "ENDPOINT", Operator "OPERATOR", Cast "CAST",
+        Publication "PUBLICATION"
     )
 }

@@ -13,7 +13,8 @@ pub(super) fn name_of(catalog: &Catalog, id: RelationId) -> RelationName {
     name.cloned().unwrap_or_else(|| {
         let endpoint = catalog.endpoints().get(&id).map(|endpoint| endpoint.definition.name());
         let consumer = catalog.consumers().get(&id).map(|consumer| consumer.definition.name.clone());
-        RelationName::public(&endpoint.or(consumer).unwrap_or_else(|| id.to_string()))
+        let publication = catalog.publications().get(&id).map(|publication| publication.name.clone());
+        RelationName::public(&endpoint.or(consumer).or(publication).unwrap_or_else(|| id.to_string()))
     })
 }
 

@@ -247,6 +247,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::Object(_)
         | CatalogCommand::Type(_)
         | CatalogCommand::Rule(..)
+        | CatalogCommand::Publication(_)
         | CatalogCommand::DefineRoutine { .. }
         | CatalogCommand::CreateExtension { .. }
         | CatalogCommand::CreateCollation { .. }

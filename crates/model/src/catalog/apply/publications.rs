@@ -174,6 +174,7 @@ pub(super) fn normalize(catalog: &mut Catalog, previous: &Catalog) -> Result<()>
     for id in affected {
         follow_repartition(catalog, previous, id)?;
         remove_dropped_parts(catalog, id);
+        check_identity_not_null(catalog, previous, id)?;
         check_stays_published(catalog, previous, id)?;
     }
     Ok(())
@@ -225,6 +226,23 @@ fn remove_dropped_parts(catalog: &mut Catalog, id: RelationId) {
         own.partition_identities.retain(|name, identity| exists(name) && *identity != ReplicaIdentity::Default);
         *own != TablePublishing::default()
     });
+}
+
+/// Rejects DROP NOT NULL on a column of the index that is a table's replica identity.
+fn check_identity_not_null(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Result<()> {
+    let (Some(table), Some(old)) = (catalog.tables.get(&id), previous.tables.get(&id)) else { return Ok(()) };
+    if !matches!(catalog.publishing().identity(table, None), ReplicaIdentity::Index(_)) {
+        return Ok(());
+    }
+    let identity = catalog.publishing().identity_columns(table, None).unwrap_or_default();
+    let was_not_null = |id: ColumnId| old.columns.iter().any(|column| column.id == id && column.not_null);
+    match table.columns.iter().find(|own| !own.not_null && identity.contains(&own.id) && was_not_null(own.id)) {
+        Some(column) => {
+            let message = format!("column \"{}\" is in index used as replica identity", column.name);
+            Err(Error::new(ErrorKind::InvalidTableDefinition, message))
+        }
+        None => Ok(()),
+    }
 }
 
 fn check_stays_published(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Result<()> {

@@ -65,7 +65,7 @@ pub enum Tag {
     Format(u32),
     /// The object or one of its parts has a name with this [hash](Tag::name).
     Name(u64),
-    /// The object has a trigger, a policy or a domain constraint with this object ID.
+    /// The object has a trigger, a policy, a membership in a publication or a domain constraint with this object ID.
     Part(u32),
 }
 

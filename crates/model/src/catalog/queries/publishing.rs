@@ -7,7 +7,7 @@
 
 use crate::{
     ColumnId, Error, ErrorKind, Fragmentation, IndexKey, NamedObject, Publication, PublicationMember, PublishedAction,
-    RelationId, ReplicaIdentity, Result, Table,
+    RelationId, ReplicaIdentity, Result, RowPlacement, Table, Value,
 };
 
 /// The reason why a table cannot be published.
@@ -136,6 +136,14 @@ impl<'a> Publishing<'a> {
         self.is_partition(table, owner).then_some(owner)
     }
 
+    /// Returns the leaf that has a row.
+    pub fn leaf_of_row(self, table: &Table, row: &[Value]) -> Option<usize> {
+        match table.place(row) {
+            RowPlacement::Fragment(position) => self.leaf_of(table, position),
+            _ => None,
+        }
+    }
+
     /// Returns the leaves of a table.
     pub fn leaves(self, table: &Table) -> Vec<Option<usize>> {
         if !self.is_partitioned(table, None) {
@@ -198,15 +206,11 @@ impl<'a> Publishing<'a> {
         key_columns(table, &self.identity_index(table, relation)?)
     }
 
-    /// Checks that subscribers could apply an update or a deletion of a fragment's rows.
+    /// Checks that subscribers could apply an update or a deletion of a leaf's rows.
     ///
     /// # Errors
     /// 42P10 if a row filter or the published columns do not fit the replica identity, and 55000 if there is none.
-    pub fn check_change(self, table: &Table, fragment: usize, action: PublishedAction) -> Result<()> {
-        if !self.is_published(table) {
-            return Ok(());
-        }
-        let leaf = self.leaf_of(table, fragment);
+    pub fn check_change(self, table: &Table, leaf: Option<usize>, action: PublishedAction) -> Result<()> {
         let name = leaf.map_or(table.name.as_str(), |position| table.fragments[position].name.as_str());
         let (verb, gerund) =
             if action == PublishedAction::Update { ("update", "updating") } else { ("delete from", "deleting from") };

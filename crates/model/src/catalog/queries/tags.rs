@@ -65,6 +65,7 @@ fn add_identifiers(catalog: &Catalog, id: RelationId, tags: &mut BTreeSet<Tag>) 
         tags.extend([Tag::name(trigger.declared_name()), Tag::Part(trigger.id.0)]);
     }
     tags.extend(catalog.row_security.policies_of(id).iter().map(|policy| Tag::Part(policy.id.0)));
+    tags.extend(catalog.publishing().members(id).iter().map(|member| Tag::Part(member.id.0)));
 }
 
 fn add_column(collations: &Collations, column: &Column, tags: &mut BTreeSet<Tag>) {

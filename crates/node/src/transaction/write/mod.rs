@@ -12,6 +12,7 @@ mod entries;
 pub(super) mod event_buffer;
 mod in_phase;
 pub(super) mod repartition;
+mod replica_identity;
 pub(super) mod row_version;
 
 use super::branches::Branches;
@@ -107,6 +108,7 @@ impl<'w> Writer<'w> {
 
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
+        replica_identity::check_changes(&self.catalog.definitions(), table, &changes)?;
         self.row_version.stamp(table, &mut changes);
         let counts = count_changes(&changes);
         self.write_images(table, changes).await.map(|()| self.counters.add(Subject::Table(table.id), &counts))
@@ -190,6 +192,7 @@ impl<'w> Writer<'w> {
         }
         self.check_writes(table)?;
         self.check_updates(table)?;
+        replica_identity::check_update(&self.catalog.definitions(), table, fragment_index)?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table).map_err(Error::before_any_effect)?;
         self.usage.record_write(&table.fragments[fragment_index]);
@@ -260,6 +263,7 @@ impl<'w> Writer<'w> {
             }
             self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
             self.catalog.check_current(table)?;
+            replica_identity::check_changes(&self.catalog.definitions(), table, placed.iter().map(|own| &own.change))?;
             self.counters.add(Subject::Table(table.id), &count_changes(placed.iter().map(|own| &own.change)));
             self.write_placed(table, placed, depth).await
         })

@@ -26,6 +26,7 @@ pub(super) fn statements(cx: &Context<'_>) -> Vec<String> {
     );
     objects.extend(relations.chain(catalog.endpoints().keys()).copied().map(ObjectId::Relation));
     objects.extend(catalog.consumers().keys().copied().map(ObjectId::Consumer));
+    objects.extend(catalog.publications().keys().copied().map(ObjectId::Publication));
     let mut all = list(objects.iter().filter_map(|object| owner_and_grants(cx, object)).flatten());
     all.extend(default_privileges(cx));
     all.extend(catalog.objects().all_comments().filter_map(|(object, text)| {
@@ -141,6 +142,8 @@ fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String
         }
         ObjectId::Collation(id) => ("COLLATION", named(&catalog.collations().get(id)?.name)?),
         ObjectId::Extension(id) => ("EXTENSION", quote_identifier(&catalog.extensions().get(id)?.name).into()),
+        ObjectId::Publication(id) => ("PUBLICATION", quote_identifier(catalog.publications().name_of(*id)).into()),
+        ObjectId::PublicationMember(..) => return None,
         ObjectId::Database(_) | ObjectId::Role(_) | ObjectId::Schema(_) | ObjectId::Default(..) => return None,
     })
 }

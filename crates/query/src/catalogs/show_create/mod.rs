@@ -7,6 +7,7 @@
 mod access;
 mod objects;
 mod placement;
+mod publications;
 mod relations;
 
 pub(super) use placement::topology;
@@ -40,7 +41,7 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
     for id in order {
         script.extend(relations::complete(cx, id).into_iter().map(|statement| (Some(id), statement)));
     }
-    let mut rest = vec![];
+    let mut rest = publications::statements(cx);
     if cx.reader.path.database() == DatabaseId::DEFAULT {
         rest.extend(catalog.consumers().values().map(|consumer| consumer_ddl(&consumer.definition)));
         rest.extend(catalog.endpoints().values().map(|endpoint| endpoint.definition.to_string()));
@@ -122,7 +123,7 @@ fn requirements(cx: &Context<'_>) -> BTreeMap<RelationId, Vec<RelationId>> {
     });
     let mut needs: BTreeMap<_, _> = all.into_iter().map(|(id, _, others)| (id, others)).collect();
     for (object, used) in reader.relations.text_dependencies() {
-        let is_later = matches!(object, ObjectId::Trigger(..) | ObjectId::Policy(..));
+        let is_later = matches!(object, ObjectId::Trigger(..) | ObjectId::Policy(..) | ObjectId::PublicationMember(..));
         if let Some(others) = object.root().filter(|_| !is_later).and_then(|id| needs.get_mut(&id)) {
             others.extend(used.iter().filter_map(ObjectId::root));
         }

@@ -79,6 +79,7 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         }
         all.extend(global_parameters(cx, table));
         all.extend(policies(cx, table));
+        all.extend(super::publications::identities(cx, table));
         let own = catalog.annotations().properties_of(id);
         all.extend(own.of_type.map(|ty| format!("ALTER TABLE {name} OF {}", reader.plain_type(type_ref(ty.0)))));
         all.extend(own.clustered_index.map(|key| format!("ALTER TABLE {name} CLUSTER ON {}", quote_identifier(&key))));

@@ -11,7 +11,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "getdatabaseencoding" => |_, _| Ok("UTF8".into()),
         "pg_tablespace_location" => |_, _| Ok("".into()),
         "pg_relation_filenode" => |_, _| Ok(Datum::Oid(0)),
-        "pg_jit_available" | "pg_is_in_recovery" | "pg_relation_is_publishable" => |_, _| Ok(false.into()),
+        "pg_jit_available" | "pg_is_in_recovery" => |_, _| Ok(false.into()),
         "pg_get_statisticsobjdef" | "pg_get_statisticsobjdef_columns" | "pg_get_statisticsobjdef_expressions" => {
             |_, _| Ok(Datum::Null)
         }

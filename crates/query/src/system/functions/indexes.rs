@@ -7,6 +7,7 @@ use super::objects;
 use crate::system::definitions::attnum;
 use crate::system::members::{IndexEntry, TableEntry};
 use crate::system::operator_classes::METHODS;
+use crate::system::publications;
 use atoll_model::{Error, IndexKey, Result};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Datum;
@@ -50,10 +51,9 @@ fn position(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(numbers.find(|(own, _)| *own == Some(number)).map(|(_, position)| position).into())
 }
 
-/// The replica identity is always the default: the primary key, unless that is deferrable.
 fn replica_identity(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let mut indexes = TableEntry::find(cx.catalog, call.argument(0)?).into_iter().flat_map(TableEntry::indexes);
-    let key = indexes.find(|index| index.is_primary && index.definition.deferral.is_never());
+    let entry = TableEntry::find(cx.catalog, call.argument(0)?);
+    let key = entry.and_then(|entry| publications::identity_index(cx.catalog, entry));
     Ok(key.map(|index| objects::named(cx, TypeId::REGCLASS, index.oid)).into())
 }
 

@@ -13,6 +13,7 @@ mod objects;
 mod partition_constraint;
 mod partitions;
 mod privileges;
+mod publications;
 mod reference;
 pub mod routines;
 mod server;
@@ -40,6 +41,7 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| updatable::lookup(name))
         .or_else(|| indexes::lookup(name))
         .or_else(|| partitions::lookup(name))
+        .or_else(|| publications::lookup(name))
         .or_else(|| server::lookup(name))
         .or_else(|| standard::lookup(name))
         .or_else(|| constants::lookup(name))

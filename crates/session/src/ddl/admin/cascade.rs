@@ -158,6 +158,7 @@ fn phase(catalog: &Catalog, object: &ObjectId) -> u8 {
             _ => 0,
         },
         ObjectId::Default(..) | ObjectId::Trigger(..) | ObjectId::Policy(..) | ObjectId::Consumer(_) => 0,
+        ObjectId::PublicationMember(..) => 0,
         ObjectId::Relation(id) if !catalog.sequences().contains_key(id) => 1,
         ObjectId::Index(..) => 2,
         ObjectId::Column(..) | ObjectId::Fragment(..) => 4,

@@ -133,6 +133,9 @@ fn of_column(catalog: &Catalog, id: RelationId, column: ColumnId) -> Vec<ObjectI
     let owned = catalog.tags().owned_sequences(id).filter(|sequence| sequence.owned_by == Some((id, column)));
     found.extend(owned.map(|sequence| ObjectId::Relation(sequence.id)));
     found.extend(triggers(catalog, [id], |trigger| trigger.columns.contains(&column)));
+    let members = catalog.publishing().members(id).iter();
+    let listing = members.filter(|member| member.columns.as_ref().is_some_and(|listed| listed.contains(&column)));
+    found.extend(listing.map(|member| ObjectId::PublicationMember(id, member.id)));
     let indexes = table.declared_indexes().filter(|index| index.declared().columns().any(|own| *own == column));
     found.extend(indexes.map(|index| ObjectId::Index(id, index.name.clone())));
     let keys = table.foreign_keys.iter().filter(|key| key.columns.contains(&column)).map(|key| &key.name);

@@ -69,8 +69,9 @@ fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<O
 
 fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
     let catalog = binder.catalog;
-    // The owner of a schema may drop its members, but not their triggers and policies.
-    let member = target.root().filter(|_| !matches!(target, ObjectId::Trigger(..) | ObjectId::Policy(..)));
+    // The owner of a schema may drop its members, but not their triggers and policies. A publication has no schema.
+    let is_in_schema = !matches!(target, ObjectId::Trigger(..) | ObjectId::Policy(..) | ObjectId::Publication(_));
+    let member = target.root().filter(|_| is_in_schema);
     if !member.is_some_and(|id| ownership::owns(binder, Securable::Schema(ownership::name_of(catalog, id).schema()))) {
         object::check_owner(binder, target)?;
     }

@@ -71,6 +71,7 @@ fn check_new_name(binder: &Binder<'_>, object: &ObjectId, name: &str) -> Result<
     let on_database = catalog.security().privileges_of(&identity.current_user, Securable::Database(identity.database));
     match (object, object.root()) {
         (ObjectId::Trigger(..) | ObjectId::Policy(..), _) => Ok(()),
+        (ObjectId::Publication(_), _) => Ok(()),
         (_, Some(_)) if name.starts_with(SYSTEM_SCHEMA) => denied("schema atoll".to_owned()),
         (_, Some(id)) => binder.check_create(ownership::name_of(catalog, id).schema()),
         (_, None) if on_database.contains(Privileges::CREATE) => Ok(()),

@@ -5,7 +5,7 @@ pub(super) mod collation;
 pub(super) mod expression;
 pub(super) mod generated;
 pub(super) mod leaderless;
-mod mutability;
+pub(super) mod mutability;
 pub(super) mod not_null;
 pub(super) mod only;
 pub(super) mod options;

@@ -17,7 +17,7 @@ use atoll_sql::types::Datum;
 const MAX_DEPTH: usize = 8;
 
 /// Returns true unless the expression is known to be immutable.
-pub(super) fn is_mutable(binder: &Binder<'_>, expr: &Expr) -> bool {
+pub(crate) fn is_mutable(binder: &Binder<'_>, expr: &Expr) -> bool {
     expr.any(&mut |part| is_mutable_step(binder, part, 0))
 }
 

@@ -5,7 +5,9 @@
 
 use super::add_column;
 use super::column_type::{self, TypeChange};
-use super::{alter_column, alter_constraint, alter_options, object_names, partition, partition_member};
+use super::{
+    alter_column, alter_constraint, alter_options, object_names, partition, partition_member, replica_identity,
+};
 use crate::ddl::admin::{cascade, rename};
 use crate::ddl::clauses::not_null;
 use crate::ddl::clauses::only::PartitionedTable;
@@ -148,6 +150,12 @@ pub(crate) fn bind_actions(
     }
     match (action, object, binder.catalog.tables().get(&id)) {
         (TableAction::OwnerTo(owner), ..) => rename::set_owner(binder, object, owner, bound),
+        (_, ObjectId::Relation(_), Some(table)) if let Some(identity) = replica_identity::declared_by(action) => {
+            replica_identity::set(binder, table, None, identity, bound)
+        }
+        (_, ObjectId::Fragment(_, name), Some(table)) if let Some(identity) = replica_identity::declared_by(action) => {
+            replica_identity::set(binder, table, table.fragments.position_of(name), identity, bound)
+        }
         (TableAction::SetOptions(_) | TableAction::ResetOptions(_), _, Some(table)) => {
             alter_options::set_options(binder.catalog, table, object, action, bound)
         }

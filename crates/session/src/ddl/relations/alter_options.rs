@@ -14,9 +14,7 @@ use atoll_sql::syntax::tree::{ColumnAction, TableAction, TableToggle};
 /// Returns true for an action that has no effect here. Fails if it names something that does not exist.
 pub(super) fn is_tuning(table: &Table, action: &TableAction) -> Result<bool> {
     use ColumnAction::{ResetOptions, SetCompression, SetOptions, SetStatistics, SetStorage};
-    use TableToggle::{
-        ReplicaIdentityDefault, ReplicaIdentityFull, ReplicaIdentityNothing, SetWithoutCluster, SetWithoutOids,
-    };
+    use TableToggle::{SetWithoutCluster, SetWithoutOids};
     match action {
         TableAction::AlterColumn { name, action, .. } => {
             column::find(table, &name.name)?;
@@ -25,17 +23,14 @@ pub(super) fn is_tuning(table: &Table, action: &TableAction) -> Result<bool> {
                 SetStatistics(_) | SetOptions(_) | ResetOptions(_) | SetStorage(_) | SetCompression(_)
             ))
         }
-        TableAction::ClusterOn(index) | TableAction::ReplicaIdentityIndex(index) => {
+        TableAction::ClusterOn(index) => {
             let message = format!("index \"{index}\" for table \"{}\" does not exist", table.name);
             let exists = table.index_names().any(|name| name == index);
             exists.then_some(true).ok_or_else(|| Error::new(ErrorKind::UndefinedObject, message))
         }
         TableAction::SetTablespace(name) => Ok(name == "pg_default"),
         TableAction::SetAccessMethod(name) => Ok(name == "heap"),
-        TableAction::SetKeyStatistics { .. }
-        | TableAction::Toggle(
-            ReplicaIdentityDefault | ReplicaIdentityFull | ReplicaIdentityNothing | SetWithoutCluster | SetWithoutOids,
-        ) => Ok(true),
+        TableAction::SetKeyStatistics { .. } | TableAction::Toggle(SetWithoutCluster | SetWithoutOids) => Ok(true),
         _ => Ok(false),
     }
 }

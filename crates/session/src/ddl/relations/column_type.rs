@@ -224,6 +224,7 @@ fn check_dependent(binder: &Binder<'_>, column: &Column, dependent: &ObjectId) -
         ObjectId::Relation(id) if !catalog.endpoints().contains_key(id) => ("by a view or rule", "rule _RETURN on "),
         ObjectId::Trigger(..) => ("in a trigger definition", ""),
         ObjectId::Policy(..) => ("in a policy definition", ""),
+        ObjectId::PublicationMember(..) => ("by a publication WHERE clause", ""),
         ObjectId::Routine(_) => ("by a function or procedure", ""),
         _ => ("by an endpoint or consumer", ""),
     };

@@ -12,5 +12,6 @@ pub(crate) mod layout;
 pub(crate) mod object_names;
 mod partition;
 pub(super) mod partition_member;
+mod replica_identity;
 pub(super) mod topic;
 pub(super) mod view;

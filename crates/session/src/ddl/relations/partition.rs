@@ -2,7 +2,7 @@
 //!
 //! Invariant: the rows, indexes, constraints and triggers of the partition survive. It must have no other dependents.
 
-use super::{alter_constraint, partition_member};
+use super::{alter_constraint, partition_member, replica_identity};
 use crate::ddl::admin::cascade;
 use crate::ddl::clauses::validation;
 use crate::ddl::names::{column_names, wrong_kind};
@@ -91,6 +91,9 @@ pub(super) fn attach(
             name: own.name.clone(),
         });
         bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, own.name.clone()), text });
+    }
+    for position in (0..child.fragments.len()).filter(|_| is_partitioned).map(Some).chain([None]) {
+        replica_identity::carry_over(catalog, child, position, bound);
     }
     for trigger in catalog.triggers().of(child.id) {
         copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
@@ -340,6 +343,9 @@ pub(super) fn detach(
         relation: name.clone(),
         owner: catalog.security().owner_of(table.id).to_owned(),
     });
+    for position in table.fragments.subtree(position) {
+        replica_identity::carry_over(catalog, table, Some(position), bound);
+    }
     let (_, detached) = preview.table_after(bound, &name)?;
     for trigger in catalog.triggers().of(table.id) {
         if table.is_within(trigger.fragment().and_then(|own| table.fragments.position_of(own)), &name) {

@@ -133,7 +133,7 @@ pub struct Role {
     /// True if row-level security does not apply to the role.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bypass_rls: bool,
-    /// The attribute REPLICATION. It is only recorded, because there are no replication connections.
+    /// The attribute REPLICATION, which allows replication connections and the use of slots.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replication: bool,
     /// The password's expiry time in microseconds since the Unix epoch, or `None` if it never expires.

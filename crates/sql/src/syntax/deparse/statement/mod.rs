@@ -12,6 +12,7 @@ mod layout;
 mod object;
 mod option;
 mod phrases;
+mod publication;
 mod role;
 mod session;
 mod subscription;
@@ -143,6 +144,7 @@ impl Display for Statement {
                 let or_replace = when(create.or_replace, " OR REPLACE");
                 write!(f, "CREATE{or_replace} AGGREGATE {} ({})", create.signature, Commas(&create.options))
             }
+            Statement::Publication(name, action) => publication::write(f, name, action),
             Statement::AlterObject(alter) => alter.fmt(f),
             Statement::Drop(objects) => objects.fmt(f),
             Statement::Comment { object, text } => {

@@ -4,7 +4,8 @@
 
 use super::words::{self, eat};
 use super::{
-    alter_table, cluster, definition, function, grant, object, option, role, sequence, service, setting, trigger,
+    alter_table, cluster, definition, function, grant, object, option, publication, role, sequence, service, setting,
+    trigger,
 };
 use crate::syntax::Keyword;
 use crate::syntax::lexer::TokenKind;
@@ -123,6 +124,7 @@ fn alter_other(p: &mut Parser, kind: ObjectKind) -> Result<Statement> {
         (O::Policy, ObjectName::Member { name, parent, .. }) => {
             trigger::policy_clauses(p, name, parent).map(Statement::AlterPolicy)
         }
+        (O::Publication, ObjectName::Plain(name)) => publication::alter_publication(p, name.name),
         (O::Operator, _) if p.at(Keyword::Set) => Err(p.unsupported("ALTER OPERATOR ... SET")),
         (O::Function | O::Procedure | O::Routine, name) => {
             let options = words::one_or_more(p, function::alterable_option)?;
@@ -144,7 +146,8 @@ fn shared_action(p: &mut Parser, kind: ObjectKind) -> Result<Option<ObjectAction
     let has_schema = is_type
         || (is_routine && !at_setting)
         || matches!(kind, O::Table | O::View | O::MaterializedView | O::Sequence | O::Extension);
-    let has_owner = is_routine || is_type || matches!(kind, O::Schema | O::Database | O::Consumer | O::Endpoint);
+    let has_owner =
+        is_routine || is_type || matches!(kind, O::Schema | O::Database | O::Publication | O::Consumer | O::Endpoint);
     let has_dependencies = is_routine || matches!(kind, O::Trigger | O::MaterializedView | O::Index);
 
     let action = if can_rename && p.eat(Keyword::Rename) {

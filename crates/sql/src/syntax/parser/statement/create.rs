@@ -3,7 +3,7 @@
 //! Invariant: CREATE SCHEMA cannot contain itself, so these rules need no depth limit.
 
 use super::words::{self, clause, eat};
-use super::{cluster, definition, function, grant, operator, role, sequence, service, table, trigger};
+use super::{cluster, definition, function, grant, operator, publication, role, sequence, service, table, trigger};
 use crate::syntax::Keyword;
 use crate::syntax::parser::Parser;
 use crate::syntax::tree::{CreateSchema, ObjectKind, Persistence, Statement};
@@ -44,6 +44,7 @@ pub(super) fn create(p: &mut Parser) -> Result<Statement> {
         Some(K::Operator) => operator::create_operator,
         Some(K::Cast) => operator::create_cast,
         Some(K::Policy) => trigger::create_policy,
+        Some(K::Publication) => publication::create_publication,
         Some(K::Role | K::Group) => |p| role::create_role(p, false),
         Some(K::User) => |p| role::create_role(p, true),
         _ => return schema_object(p, false),

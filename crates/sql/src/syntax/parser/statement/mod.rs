@@ -18,6 +18,7 @@ mod layout;
 mod object;
 mod operator;
 mod option;
+mod publication;
 mod role;
 mod sequence;
 mod service;

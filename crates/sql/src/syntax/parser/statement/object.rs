@@ -33,6 +33,7 @@ pub(super) const DROPPABLE: &[ObjectKind] = {
         O::Policy,
         O::Extension,
         O::Collation,
+        O::Publication,
         O::Site,
         O::Topic,
         O::Consumer,
@@ -50,6 +51,7 @@ pub(super) fn object_name(p: &mut Parser, kind: ObjectKind) -> Result<ObjectName
         O::Schema
         | O::Database
         | O::Extension
+        | O::Publication
         | O::Role
         | O::Language
         | O::Tablespace

@@ -37,7 +37,6 @@ const OBJECTS: &[ObjectCommands] = objects![
     "LANGUAGE",
     "OPERATOR CLASS",
     "OPERATOR FAMILY",
-    "PUBLICATION",
     "RULE",
     "SERVER",
     "STATISTICS",

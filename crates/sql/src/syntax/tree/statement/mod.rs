@@ -46,6 +46,7 @@ mod function;
 mod layout;
 mod object;
 mod option;
+mod publication;
 mod role;
 mod service;
 mod session;
@@ -62,6 +63,7 @@ pub use function::*;
 pub use layout::*;
 pub use object::*;
 pub use option::*;
+pub use publication::*;
 pub use role::*;
 pub use service::*;
 pub use session::*;
@@ -212,6 +214,7 @@ pub enum Statement {
         if_not_exists: bool,
         options: Vec<StorageOption>,
     },
+    Publication(Name, Box<PublicationAction>),
     AlterObject(Box<AlterObject>),
     Drop(DropObjects),
     Comment {

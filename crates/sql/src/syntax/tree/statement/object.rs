@@ -26,6 +26,7 @@ phrases! {
         Policy = "POLICY",
         Extension = "EXTENSION",
         Collation = "COLLATION",
+        Publication = "PUBLICATION",
         Role = "ROLE",
         Column = "COLUMN",
         Constraint = "CONSTRAINT",
