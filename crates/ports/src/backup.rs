@@ -76,6 +76,7 @@ pub fn has_backed_up_rows(catalog: &Catalog, table: &Table) -> bool {
     !catalog.schemas().is_temporary(table.name.schema())
         && catalog.topics().broker_topic(table.id).is_none()
         && !table.is_entry_table()
+        && !catalog.logging().is_stream(table)
 }
 
 /// The state of the backups in a repository, for metrics and views.

@@ -168,7 +168,7 @@ pub enum SpanKind {
 /// The archiver's durable state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStatus {
-    /// The log's ID in the catalog.
+    /// The archive's ID in the catalog.
     pub id: RelationId,
     /// The end of the archive.
     pub archived: LogPosition,

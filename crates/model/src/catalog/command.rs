@@ -80,6 +80,9 @@ pub enum CatalogCommand {
         tables: Vec<RelationName>,
         /// True if owned sequences are restarted, which gives them new IDs.
         restart_identity: bool,
+        /// True if the statement had CASCADE, which replication slots report. `tables` is complete in any case.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        cascades: bool,
     },
     /// ALTER TABLE
     AlterTable {
@@ -225,6 +228,8 @@ pub enum CatalogCommand {
     /// Creates the table of stored responses to requests with an `Idempotency-Key`, unless it exists.
     #[serde(rename = "CreateAnswers")]
     CreateResponseTable,
+    /// Sets the tables that the change stream covers. Creates the stream's table, or drops it if there are none.
+    SetStreamScope(crate::StreamScope),
     /// CREATE ENDPOINT
     CreateEndpoint {
         /// The endpoint's definition.

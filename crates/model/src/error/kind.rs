@@ -292,6 +292,8 @@ kinds! {
     OutOfMemory = "53200", "out_of_memory";
     /// The disk is full.
     DiskFull = "53100", "disk_full";
+    /// The limit of a configuration parameter was reached.
+    ConfigurationLimit = "53400", "configuration_limit_exceeded";
     /// A built-in limit was exceeded, such as statement size or number of columns or parameters.
     ProgramLimit = "54000", "program_limit_exceeded";
     /// The setting cannot be changed.

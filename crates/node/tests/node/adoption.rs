@@ -92,7 +92,7 @@ fn adopted_table_serves_as_fragment_and_survives_drop() -> TestResult {
     assert_eq!(query_number(&rig, 0, "SELECT count(*) FROM users WHERE uid = 'new' AND n IS NULL")?, 1);
     drop(node);
     rig.restart_node()?;
-    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false })
+    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false })
         .expect_err("TRUNCATE needs a prepared transaction on the site");
     rig.ddl(CatalogCommand::DropTable { name: "users".into(), cascade: false })?;
     std::thread::sleep(std::time::Duration::from_millis(1500));
@@ -114,13 +114,14 @@ fn truncate_empties_adopted_table() -> TestResult {
         insert(&*txn, "users", vec![vec![text("h"), text("home"), Value::Null]]).await?;
         txn.commit().await?;
         let txn = node.begin(short_timeout_options());
-        txn.apply(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }).await?;
+        txn.apply(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false })
+            .await?;
         assert_eq!(fixture::rows(&*txn, "users").await?, Vec::<String>::new());
         txn.rollback();
         Ok::<_, Error>(())
     })?;
     assert_eq!(query_number(&rig, 0, "SELECT count(*) FROM users")?, 1000);
-    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false })?;
+    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false })?;
     assert_eq!(query_number(&rig, 0, "SELECT count(*) FROM users")?, 0);
     let rows =
         rig.incarnation().block_on(async { fixture::rows(&*node.begin(short_timeout_options()), "users").await })?;
@@ -319,12 +320,13 @@ fn adopts_mariadb_tables() -> TestResult {
         assert_eq!(duplicate.err().map(|e| e.kind()), Some(ErrorKind::UniqueViolation));
         txn.rollback();
         let txn = node.begin(short_timeout_options());
-        txn.apply(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }).await?;
+        txn.apply(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false })
+            .await?;
         txn.rollback();
         Ok::<_, Error>(())
     })?;
     assert_eq!(query_number(&rig, 0, "SELECT COUNT(*) FROM users")?, 1001);
-    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false })?;
+    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false })?;
     assert_eq!(query_number(&rig, 0, "SELECT COUNT(*) FROM users")?, 0);
     rig.ddl(CatalogCommand::DropTable { name: "users".into(), cascade: false })?;
 

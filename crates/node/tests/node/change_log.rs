@@ -69,7 +69,12 @@ async fn captures_replicated_rows_once_and_obeys_savepoints() -> TestResult {
     let row = |id: i32| vec![int(id), text(&"x".repeat(id as usize * 20_000))];
     let txn = test.node.begin(short_timeout_options());
     fixture::insert(&*txn, "t", vec![row(1)]).await?;
-    txn.apply(CatalogCommand::Truncate { tables: vec![RelationName::public("t")], restart_identity: false }).await?;
+    txn.apply(CatalogCommand::Truncate {
+        tables: vec![RelationName::public("t")],
+        restart_identity: false,
+        cascades: false,
+    })
+    .await?;
     fixture::insert(&*txn, "t", vec![row(1), row(2)]).await?;
     let savepoint = txn.savepoint();
     for last in [20, 4, 12] {

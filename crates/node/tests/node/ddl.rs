@@ -66,7 +66,9 @@ async fn truncated_rows_are_invisible_and_purged() -> Result<()> {
     let old_table = test_node.table("t");
     let reader = test_node.node.begin(repeatable_read_options());
     assert_eq!(rows(&*reader, "t").await?.len(), 50);
-    test_node.ddl(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false }).await?;
+    test_node
+        .ddl(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false, cascades: false })
+        .await?;
     assert_eq!(test_node.rows("t").await?.len(), 0);
     // An older snapshot still sees the rows.
     assert_eq!(rows(&*reader, "t").await?.len(), 50);

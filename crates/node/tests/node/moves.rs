@@ -473,7 +473,7 @@ async fn schema_can_change_during_move() -> atoll_model::Result<()> {
     assert_eq!(test_node.rows("t").await?.len(), 2000);
     // The move continues even if the table is truncated meanwhile.
     test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_a", "s1") }).await?;
-    let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false };
+    let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false, cascades: false };
     let mut truncate_result = test_node.ddl(truncate.clone()).await;
     for _ in 0..20 {
         if error_kind(truncate_result.clone()) != Some(ErrorKind::LockTimeout) {

@@ -54,7 +54,7 @@ fn tables_follow_their_definitions(engines: [Engine; 2]) -> TestResult {
     assert_eq!(node.catalog().table("accounts").map(|t| t.columns.len()), Some(4));
     assert_eq!(rig.balances()?.len(), 6);
 
-    rig.ddl(CatalogCommand::Truncate { tables: vec!["accounts".into()], restart_identity: false })?;
+    rig.ddl(CatalogCommand::Truncate { tables: vec!["accounts".into()], restart_identity: false, cascades: false })?;
     assert_eq!(rig.balances()?.len(), 0);
     rig.ddl(CatalogCommand::DropTable { name: "accounts".into(), cascade: false })?;
     for _ in 0..600 {

@@ -49,7 +49,7 @@ async fn archive(engine: &Arc<EngineShared>, repository: &Repository, archiver: 
     let capture = engine.cluster.change_log();
     let Some(mut status) = capture.status().await? else { return Ok(false) };
     let log = engine.cluster.catalog().change_log().clone();
-    let is_current = log.is_some_and(|log| (log.id, log.repository) == (status.id, repository.id));
+    let is_current = log.is_some_and(|log| (log.archive(), log.repository) == (Some(status.id), Some(repository.id)));
     if !is_current || !engine.cluster.is_cluster_coordinator() || engine.cluster.term() != term {
         return Ok(false);
     }

@@ -116,7 +116,9 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             Ok(())
         }
         CatalogCommand::CreateBlobs => Err(permission_denied(catalog, &BLOBS_TABLE.into())),
-        CatalogCommand::CreateResponseTable => check_administrator(catalog, role, "create a system table"),
+        CatalogCommand::CreateResponseTable | CatalogCommand::SetStreamScope(_) => {
+            check_administrator(catalog, role, "create a system table")
+        }
         CatalogCommand::SetClusterSettings(_) => check_administrator(catalog, role, "change cluster settings"),
         CatalogCommand::Restore(..) => check_administrator(catalog, role, "restore a backup"),
         CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
@@ -153,7 +155,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::DropSequence { name }
         | CatalogCommand::RestartSequence { name }
         | CatalogCommand::DropIndex { name } => check_owner(catalog, role, name),
-        CatalogCommand::Truncate { tables, restart_identity } => {
+        CatalogCommand::Truncate { tables, restart_identity, .. } => {
             for table in tables {
                 check_privileges(catalog, role, table, Privileges::TRUNCATE)?;
                 if *restart_identity {

@@ -65,8 +65,8 @@ impl Catalog {
     /// # Errors
     /// `ProgramLimit` if there are too many sites.
     pub fn replicated_by_default(mut self, founder: NodeId) -> Result<Catalog> {
-        self.cluster_settings =
-            ClusterSettings { snapshots: self.cluster_settings.snapshots, ..ClusterSettings::NEW_CLUSTER };
+        let ClusterSettings { snapshots, slot_disk_limit, .. } = self.cluster_settings;
+        self.cluster_settings = ClusterSettings { snapshots, slot_disk_limit, ..ClusterSettings::NEW_CLUSTER };
         self.format = self.written_format();
         let own_site = self.sites.values().find(|site| site.node() == Some(founder)).map(|site| site.id);
         match own_site {
@@ -125,7 +125,9 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
         CatalogCommand::CreateFragment { table, fragment } => fragments::create_fragment(catalog, table, fragment),
         CatalogCommand::DropFragment { name } => remove::drop_fragment(catalog, name),
         CatalogCommand::DropTable { name, cascade } => remove::drop_table(catalog, name, *cascade),
-        CatalogCommand::Truncate { tables, restart_identity } => remove::truncate(catalog, tables, *restart_identity),
+        CatalogCommand::Truncate { tables, restart_identity, .. } => {
+            remove::truncate(catalog, tables, *restart_identity)
+        }
         CatalogCommand::AlterTable { table, change } => alter::alter_table(catalog, table, change),
         CatalogCommand::CreateIndex { table, index } => indexes::create_index(catalog, table, index),
         CatalogCommand::BeginMove { table, fragment, from, to } => {
@@ -163,6 +165,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
         CatalogCommand::Restore(plan, step) => restore::apply(catalog, plan, *step),
         CatalogCommand::CreateBlobs => blobs::create_blobs(catalog),
         CatalogCommand::CreateResponseTable => endpoints::create_response_table(catalog),
+        CatalogCommand::SetStreamScope(scope) => change_log::set_stream_scope(catalog, scope),
         CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
             endpoints::create_endpoint(catalog, definition, depends_on, *replace)
         }

@@ -435,7 +435,7 @@ fn rejects_dropping_objects_with_dependents() {
         s.error_of(alter("reads", TableChange::DropConstraint { name: "reads_uid_fkey".into() })),
         s.error_of(CatalogCommand::DropSite { name: "bj".into() }),
         s.error_of(CatalogCommand::DropFragment { name: "users_bj".into() }),
-        s.error_of(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }),
+        s.error_of(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false }),
         s.error_of(alter("users", TableChange::DropColumn { name: "region".into(), cascade: true })),
         s.error_of(alter("p", TableChange::DropColumn { name: "n".into(), cascade: false })),
         s.error_of(CatalogCommand::DropRole { name: "atoll".into() }),
@@ -462,7 +462,11 @@ fn rejects_dropping_objects_with_dependents() {
     s.ok(drop("p", true));
     assert!(s.catalog.views.is_empty() && s.table("c").foreign_keys.is_empty());
     let before = s.fragments("reads");
-    s.ok(CatalogCommand::Truncate { tables: vec!["users".into(), "reads".into()], restart_identity: false });
+    s.ok(CatalogCommand::Truncate {
+        tables: vec!["users".into(), "reads".into()],
+        restart_identity: false,
+        cascades: false,
+    });
     assert_eq!(s.fragments("reads"), before, "fragments must still be co-located with their parents under the new IDs");
     s.ok(drop("reads", false));
     s.ok(drop("users", false));
@@ -480,7 +484,7 @@ fn alter_table_updates_dependent_objects() {
     s.ok(alter("u", TableChange::DropColumn { name: "measure".into(), cascade: false }));
     assert!(s.table("u").indexes.is_empty());
     let old = s.catalog.sequence("t_n_seq").map(|q| q.id);
-    s.ok(CatalogCommand::Truncate { tables: vec!["u".into()], restart_identity: true });
+    s.ok(CatalogCommand::Truncate { tables: vec!["u".into()], restart_identity: true, cascades: false });
     assert_ne!(s.catalog.sequence("t_n_seq").map(|q| q.id), old, "the sequence must restart");
     assert_eq!(
         s.error_of(CatalogCommand::DropSequence { name: "t_n_seq".into() }),
@@ -578,7 +582,7 @@ fn external_table_can_be_adopted_only_once() {
     // TRUNCATE keeps the IDs of adopted fragments, because a new ID would not empty them.
     let before: Vec<FragmentId> = s.table("users").fragments.iter().map(|f| f.id).collect();
     s.ok(drop("reads", false));
-    s.ok(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false });
+    s.ok(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false });
     let after: Vec<FragmentId> = s.table("users").fragments.iter().map(|f| f.id).collect();
     assert_eq!(before.iter().zip(&after).map(|(a, b)| a == b).collect::<Vec<_>>(), [false, false, true, true]);
     // After its fragment is dropped, the table can be adopted again.

@@ -36,6 +36,7 @@ impl Catalog {
             (11, self.session_defaults.iter().any(|own| own.name == "transaction_timeout" && own.value != "0")),
             (11, self.session_defaults.iter().any(|own| own.name == "track_functions")),
             (11, self.repositories.values().any(|repository| repository.options.contains_key("encrypted"))),
+            (12, self.change_log.as_ref().is_some_and(|log| log.needs_format_12())),
             (9, !self.repositories.is_empty()),
             (9, defaults.any(|name| matches!(name, "idle_session_timeout" | "log_min_duration_statement"))),
             (8, uses_namespaces(self) || uses_namespace_privileges(self) || !self.session_defaults.is_empty()),

@@ -1,25 +1,61 @@
-//! Which tables are logged, and where sites store their changes.
+//! Which tables are logged, for whom, and where sites store their changes.
 
-use crate::{FragmentId, RelationId, SiteId, Table};
+use crate::{CHANGE_STREAM_TABLE, DatabaseId, FragmentId, RelationId, SchemaId, SiteId, StreamedTables, Table};
+use std::sync::Arc;
 
 queries! {
     /// Queries about the change log.
     logging: Logging
 }
 
-impl Logging<'_> {
-    /// Returns true if the changes of a table are captured while the log is on.
+impl<'a> Logging<'a> {
+    /// Returns true if the changes of a table are captured while the log is archived.
     pub fn is_logged(self, table: &Table) -> bool {
         table.leaderless().is_none()
             && !table.is_entry_table()
+            && !self.is_stream(table)
             && !self.catalog.schemas.is_temporary(table.name.schema())
             && self.catalog.topics.broker_topic(table.id).is_none()
             && !self.catalog.changefeeds.contains_key(&table.id)
     }
 
+    /// Returns true if the changes of a table go to the change stream.
+    pub fn is_streamed(self, table: &Table) -> bool {
+        match self.streamed_tables(self.catalog.schemas.database_of(table.name.schema())) {
+            None => false,
+            Some(StreamedTables::Published) => self.catalog.publishing().is_published(table),
+            Some(StreamedTables::All) => self.catalog.publishing().obstacle(table).is_none(),
+        }
+    }
+
+    /// Returns true if the archive or the change stream needs the changes of a table.
+    pub fn is_captured(self, table: &Table) -> bool {
+        if self.archive().is_some() { self.is_logged(table) } else { self.is_streamed(table) }
+    }
+
+    /// Returns the tables of a database that the change stream covers.
+    pub fn streamed_tables(self, database: DatabaseId) -> Option<StreamedTables> {
+        self.catalog.change_log.as_ref()?.streamed.get(&database).copied()
+    }
+
+    /// Returns the table of the change stream, if a replication slot needs one.
+    pub fn stream(self) -> Option<&'a Arc<Table>> {
+        self.catalog.table(CHANGE_STREAM_TABLE)
+    }
+
+    /// Returns true if this is the table of the change stream.
+    pub fn is_stream(self, table: &Table) -> bool {
+        table.name.as_str() == CHANGE_STREAM_TABLE && table.name.schema() == SchemaId::PUBLIC
+    }
+
     /// Returns the ID of the change log, if it is on.
     pub fn id(self) -> Option<RelationId> {
         self.catalog.change_log.as_ref().map(|log| log.id)
+    }
+
+    /// Returns the ID of the log's archive, if a repository has one.
+    pub fn archive(self) -> Option<RelationId> {
+        self.catalog.change_log.as_ref()?.archive()
     }
 
     /// Returns the outboxes of the change log.

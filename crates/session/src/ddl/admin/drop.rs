@@ -142,6 +142,6 @@ pub(crate) fn truncate(
         }
         next += 1;
     }
-    bound.apply(CatalogCommand::Truncate { tables, restart_identity });
+    bound.apply(CatalogCommand::Truncate { tables, restart_identity, cascades: cascade });
     Ok(bound)
 }

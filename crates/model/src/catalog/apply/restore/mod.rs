@@ -10,6 +10,7 @@ mod table;
 
 pub use sites::SiteMapping;
 
+use crate::catalog::apply::change_log;
 use crate::catalog::apply::tables::global_indexes;
 use crate::{Catalog, RelationId, RelationName, RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, Table};
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ impl RestorePlan {
     /// - `UndefinedObject` if a site has no counterpart in the target.
     pub fn new(mut source: Catalog, scope: RestoreScope, target: &Catalog, mapping: &SiteMapping) -> Result<Self> {
         global_indexes::drop_all(&mut source);
+        change_log::remove_stream(&mut source);
         let mut warnings = BTreeSet::new();
         match &scope {
             RestoreScope::Cluster => cluster::prepare(&mut source, target, mapping, &mut warnings)?,

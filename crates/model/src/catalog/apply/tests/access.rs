@@ -195,7 +195,7 @@ fn referenced_roles_cannot_be_dropped() {
 fn privileges_follow_their_objects() {
     let mut s = Script::with_roles();
     s.ok(grant_command("t_n_seq", Privileges::USAGE, "ann", Some("bob")));
-    s.ok(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: true });
+    s.ok(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: true, cascades: false });
     assert_eq!(s.acl_letters("bob", "t_n_seq"), "U", "the grant must survive the change of sequence ID");
     s.create(on_sites(table("u", "id integer key"), &["bj"]));
     s.ok(set_owner_command("u", "ann"));

@@ -65,7 +65,10 @@ fn older_tables_get_global_indexes_only_on_request() {
     let script = &mut cluster(3);
     script.run_at_node(create(users()), false);
     script.run_at_node(alter(TableChange::SetAutoSplit(true)), true);
-    script.run_at_node(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }, true);
+    script.run_at_node(
+        CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false },
+        true,
+    );
     assert!(script.global_indexes().is_empty());
     script.run_at_node(set_global("users_email_key", true), true);
     assert_eq!(script.global_indexes(), ["users_email_key (id, email) building"]);
@@ -90,7 +93,10 @@ fn entry_tables_are_replaced_when_rows_vanish_without_writes() {
     let error = script.error_of(CatalogCommand::BeginMove { table, fragment, from: None, to: "n4".into() });
     assert!(error.starts_with("0A000 cannot store"), "{error}");
 
-    script.run_at_node(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }, true);
+    script.run_at_node(
+        CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false, cascades: false },
+        true,
+    );
     assert_ne!(entry_table(script), first);
     assert_eq!(script.global_indexes(), ["users_email_key (id, email) ready"]);
     script.run_at_node(alter(TableChange::RebuildGlobalIndex(Some(IndexId(1)))), true);

@@ -32,7 +32,7 @@ fn create(table: NewTable) -> CatalogCommand {
 }
 
 fn truncate(name: &str) -> CatalogCommand {
-    CatalogCommand::Truncate { tables: vec![RelationName::public(name)], restart_identity: true }
+    CatalogCommand::Truncate { tables: vec![RelationName::public(name)], restart_identity: true, cascades: false }
 }
 
 fn random_command(catalog: &Catalog, below: &mut impl FnMut(u64) -> u64) -> CatalogCommand {

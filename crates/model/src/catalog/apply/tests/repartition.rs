@@ -122,7 +122,7 @@ fn other_ddl_aborts_repartition() {
     let change = TableChange::SetDefault { column: "id".into(), default: Some("1".into()) };
     for command in [
         CatalogCommand::AlterTable { table: "notes".into(), change },
-        CatalogCommand::Truncate { tables: vec!["carts".into()], restart_identity: false },
+        CatalogCommand::Truncate { tables: vec!["carts".into()], restart_identity: false, cascades: false },
         CatalogCommand::CreateTable(Box::new(derived(table("more", "k integer key"), "notes", "k"))),
         CatalogCommand::CancelMove { table: "notes".into(), fragment: "notes_0".into() },
         drop("notes", false),

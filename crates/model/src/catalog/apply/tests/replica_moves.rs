@@ -124,7 +124,8 @@ fn stale_replica_rejoins_and_is_promoted() {
     let column = ObjectId::Column(script.table("be_read").id, ColumnId(2));
     let rename = |to: &str| CatalogCommand::Object(ObjectCommand::Rename { object: column.clone(), name: to.into() });
     assert!(script.error_of(rename("m")).starts_with("55000"));
-    let truncate = CatalogCommand::Truncate { tables: vec!["be_read".into()], restart_identity: false };
+    let truncate =
+        CatalogCommand::Truncate { tables: vec!["be_read".into()], restart_identity: false, cascades: false };
     assert!(script.error_of(truncate).starts_with("55000"));
     let dropped = script.catalog.apply(&CatalogCommand::DropTable { name: "be_read".into(), cascade: false });
     assert!(dropped.is_ok());

@@ -1,16 +1,53 @@
 //! The change log's part of the catalog.
 
-use crate::{FragmentId, RelationId, SiteId};
+use crate::{DatabaseId, FragmentId, RelationId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The change log. [`Catalog::apply`](crate::Catalog::apply) derives it from the repositories and the tables.
+/// The system table that holds the changes that replication slots have yet to confirm. It exists while they need it.
+pub const CHANGE_STREAM_TABLE: &str = "atoll.change_stream";
+
+/// The tables of a database whose changes replication slots need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StreamedTables {
+    /// Those of any publication.
+    Published,
+    /// All that could be published.
+    All,
+}
+
+/// The tables that the change stream covers, by database.
+pub type StreamScope = BTreeMap<DatabaseId, StreamedTables>;
+
+/// The change log, which is on while a repository or a replication slot needs it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeLog {
     /// An ID that changes whenever the log is turned on.
     pub id: RelationId,
     /// The repository in which the log is archived.
-    pub repository: RelationId,
-    /// Each site's *outbox*: the fragment that holds committed changes until they are archived.
+    pub repository: Option<RelationId>,
+    /// The ID of the archive, if it began later than the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_archive: Option<RelationId>,
+    /// Each site's *outbox*: the fragment that holds committed changes until the archive and the stream have them.
     pub outboxes: BTreeMap<SiteId, FragmentId>,
+    /// The tables whose changes go to the change stream.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub streamed: StreamScope,
+}
+
+impl ChangeLog {
+    pub(crate) fn new(id: RelationId, repository: Option<RelationId>) -> ChangeLog {
+        ChangeLog { id, repository, later_archive: None, outboxes: BTreeMap::new(), streamed: StreamScope::new() }
+    }
+
+    /// Returns an ID that changes whenever a repository starts to archive the log, or `None` if none does.
+    pub fn archive(&self) -> Option<RelationId> {
+        self.repository.map(|_| self.later_archive.unwrap_or(self.id))
+    }
+
+    pub(crate) fn needs_format_12(&self) -> bool {
+        !self.streamed.is_empty() || self.later_archive.is_some()
+    }
 }

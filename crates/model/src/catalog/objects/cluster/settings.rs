@@ -91,6 +91,9 @@ pub struct ClusterSettings {
     /// The bounds on old row versions.
     #[serde(skip_serializing_if = "SnapshotSettings::are_unset")]
     pub snapshots: SnapshotSettings,
+    /// The bytes of changes that a replication slot may retain. It also applies to a standalone server.
+    #[serde(skip_serializing_if = "is_unset_slot_limit")]
+    pub slot_disk_limit: u64,
 }
 
 /// The bounds on old row versions. They also apply to a standalone server.
@@ -124,11 +127,13 @@ impl ClusterSettings {
         drained_nodes: BTreeSet::new(),
         leaders_follow_clients: true,
         snapshots: SnapshotSettings::DEFAULT,
+        slot_disk_limit: 8 << 30,
     };
 
     /// Returns true if a setting about the placement of data has been stored.
     pub fn affect_placement(&self) -> bool {
-        *self != ClusterSettings { snapshots: self.snapshots, ..ClusterSettings::default() }
+        let ClusterSettings { snapshots, slot_disk_limit, .. } = *self;
+        *self != ClusterSettings { snapshots, slot_disk_limit, ..ClusterSettings::default() }
     }
 
     /// Returns the size above which a table spreads, if that many nodes receive new fragments.
@@ -151,7 +156,9 @@ impl ClusterSettings {
     }
 
     pub(crate) fn need_format_12(&self) -> bool {
-        self.spread_threshold == SpreadThreshold::Auto || self.leaders_follow_clients
+        self.spread_threshold == SpreadThreshold::Auto
+            || self.leaders_follow_clients
+            || !is_unset_slot_limit(&self.slot_disk_limit)
     }
 }
 
@@ -161,6 +168,10 @@ fn is_unset_layout(layout: &DefaultLayout) -> bool {
 
 fn is_unset_threshold(threshold: &SpreadThreshold) -> bool {
     *threshold == ClusterSettings::default().spread_threshold
+}
+
+fn is_unset_slot_limit(limit: &u64) -> bool {
+    *limit == ClusterSettings::default().slot_disk_limit
 }
 
 /// The settings of a catalog that stores none.
@@ -193,7 +204,7 @@ pub struct ClusterSetting {
 
 impl ClusterSetting {
     /// All settings.
-    pub const ALL: [ClusterSetting; 11] = [
+    pub const ALL: [ClusterSetting; 12] = [
         ClusterSetting {
             name: "default_replication",
             description: "The replication of new tables without placement options.",
@@ -284,11 +295,18 @@ impl ClusterSetting {
             format: |settings| String::from(if settings.leaders_follow_clients { "on" } else { "off" }),
             parse: |settings, text| boolean(text).map(|value| settings.leaders_follow_clients = value),
         },
+        ClusterSetting {
+            name: "slot_disk_limit",
+            description: "The size of the changes that a replication slot retains, above which it is invalidated.",
+            valid_values: "a size such as '8GB'",
+            format: |settings| format_size(settings.slot_disk_limit),
+            parse: |settings, text| parse_size(text).map(|value| settings.slot_disk_limit = value),
+        },
     ];
 
     /// Returns true if a standalone server has the setting too.
     pub fn applies_to_standalone(&self) -> bool {
-        matches!(self.name, "snapshot_retention" | "snapshot_disk_limit")
+        matches!(self.name, "snapshot_retention" | "snapshot_disk_limit" | "slot_disk_limit")
     }
 
     /// Looks up a setting.
