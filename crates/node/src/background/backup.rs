@@ -156,7 +156,7 @@ impl BackupSource for BackupService {
 /// Returns false if a timestamp defines the moment of a backup. It does not define a position in the change log.
 fn needs_pause(node: &NodeContext, catalog: &Catalog, replicas: &[Replica]) -> bool {
     !node.role.uses_timestamps()
-        || catalog.logging().id().is_some()
+        || catalog.logging().archive().is_some()
         || replicas.iter().any(|replica| replica.table.leaderless().is_some() || is_external(catalog, replica.site))
 }
 

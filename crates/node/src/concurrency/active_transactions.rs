@@ -35,7 +35,7 @@ pub(crate) trait ActiveTransaction: Send + Sync {
     /// Returns the version of the catalog that the transaction sees.
     fn catalog_version(&self) -> CatalogVersion;
 
-    /// Returns true if the transaction began to write before this change log was turned on.
+    /// Returns true if the transaction began to write before this change log was turned on or widened.
     fn bypasses_log(&self, log: RelationId) -> bool;
 
     /// Returns the timestamp of the oldest snapshot that the transaction may still read.

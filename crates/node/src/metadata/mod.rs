@@ -4,3 +4,4 @@ pub(crate) mod indexed_catalog;
 pub(crate) mod outbox;
 pub(crate) mod persist;
 pub(crate) mod prepared_registry;
+pub(crate) mod stream_entry;

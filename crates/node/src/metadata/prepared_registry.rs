@@ -8,7 +8,8 @@
 
 use super::outbox::Pieces;
 use super::persist;
-use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, RelationId, Result, SiteId};
+use super::stream_entry::Omissions;
+use atoll_model::{Catalog, CommitTime, Error, ErrorKind, ParticipantId, RelationId, Result, SiteId};
 use atoll_ports::cluster::PreparedTransaction;
 use atoll_ports::site::{Branch, BranchOptions, PreparedName, Site};
 use atoll_protocol::Incarnation;
@@ -36,6 +37,9 @@ pub(crate) struct PreparedRecord {
     pub(crate) read: Vec<RelationId>,
     /// The entries of the change log in the held branches.
     pub(crate) logged: Vec<(SiteId, Pieces)>,
+    /// Absent in the records of release 0.4.0.
+    #[serde(default)]
+    pub(crate) omissions: Option<Omissions>,
     pub(crate) decision: Option<CommitDecision>,
 }
 
@@ -51,6 +55,14 @@ pub(crate) struct CommitDecision {
 impl PreparedRecord {
     pub(crate) fn has_branch(&self, name: &PreparedName) -> bool {
         self.name == *name || self.decision.as_ref().is_some_and(|decision| decision.name == *name)
+    }
+
+    /// Returns true if the transaction lacks changes that the change log needs under a later catalog.
+    pub(crate) fn bypasses_log(&self, catalog: &Catalog) -> bool {
+        match &self.omissions {
+            Some(omissions) => omissions.matter_in(catalog),
+            None => catalog.logging().stream().is_some(),
+        }
     }
 
     /// Commits the branches if that has been decided. Any node may call this at any time.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::sync::{Notify, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -23,11 +23,14 @@ pub(crate) struct CommitOrder {
     /// The local part of the commit lock.
     lock: RwLock<()>,
     state: Mutex<OrderState>,
+    /// Wakes the merger of the change stream, which therefore need not poll.
+    pub(crate) activity: Arc<Notify>,
 }
 
 #[derive(Default)]
 struct OrderState {
     last_time: i64,
+    last_commit: Stamp,
     next_ticket: u64,
     running: BTreeSet<u64>,
     /// The commits whose outcome is unknown, with the sites at which they may still take effect.
@@ -36,7 +39,7 @@ struct OrderState {
 
 impl CommitOrder {
     pub(crate) fn new(role: Arc<ClusterRole>, incarnation: u32) -> Self {
-        CommitOrder { role, incarnation, lock: RwLock::default(), state: Mutex::default() }
+        CommitOrder { role, incarnation, lock: RwLock::default(), state: Mutex::default(), activity: Arc::default() }
     }
 
     /// Waits until commits may begin. The caller drops the guard before it commits.
@@ -60,6 +63,21 @@ impl CommitOrder {
     pub(crate) async fn stamp(&self) -> Result<Stamp> {
         self.role.check_majority()?;
         self.role.at_coordinator(&NodeRequest::Stamp, |_| std::future::ready(Ok(self.next_stamp()))).await
+    }
+
+    /// Like [`CommitOrder::stamp`], for something that the change stream must pass.
+    pub(crate) async fn commit_stamp(&self) -> Result<Stamp> {
+        let stamp = self.stamp().await?;
+        let mut state = self.state.lock();
+        state.last_commit = stamp.max(state.last_commit);
+        drop(state);
+        self.activity.notify_one();
+        Ok(stamp)
+    }
+
+    /// Returns the greatest [stamp of a commit](CommitOrder::commit_stamp). Only the coordinator knows them all.
+    pub(crate) fn last_commit(&self) -> Stamp {
+        self.state.lock().last_commit
     }
 
     fn next_stamp(&self) -> Stamp {

@@ -20,12 +20,11 @@ use std::sync::Arc;
 use std::task::Poll;
 
 /// Returns true if a vote of one group is all that the commit of a new transaction would need. The commit of a
-/// serializable one validates its replicas, and that of a logged one needs a stamp.
+/// serializable one validates its replicas.
 pub(super) fn is_possible(txn: &Txn, group: ParticipantId) -> bool {
     txn.branch_set.is_empty()
         && txn.options.isolation != Isolation::Serializable
         && !txn.has_public_id()
-        && txn.capture().log().is_none()
         && txn.node.coordinator.timestamp_source().is_some()
         && txn.node.sites.is_timestamped_group(group)
         && txn.node.role.all_nodes_run(Release::V0_5)

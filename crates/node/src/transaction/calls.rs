@@ -72,10 +72,11 @@ async fn send(
     commit: Option<CallCommit>,
 ) -> Result<Option<CallOutcome>> {
     let participant = txn.node.sites.participant(site)?;
-    let commit = commit.filter(|_| call_commit::is_possible(txn, participant));
     let locked = txn.lock_set.locked_tables();
     let catalog = txn.catalog().version();
-    let log = if locked.is_empty() { None } else { txn.capture().log() };
+    let log = txn.capture().log_for(&locked);
+    // A logged commit needs a stamp.
+    let commit = commit.filter(|_| log.is_none() && call_commit::is_possible(txn, participant));
     let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log };
     let call = ShippedCall { statement, scope };
     txn.parent_cache.lock().clear();

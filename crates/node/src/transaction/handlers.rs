@@ -140,7 +140,13 @@ impl Txn {
     }
 
     pub(super) fn capture(&self) -> Capture<'_> {
-        Capture { node: &self.node, id: self.id, state: &self.capture_state, branches: self.branches() }
+        Capture {
+            node: &self.node,
+            id: self.id,
+            state: &self.capture_state,
+            branches: self.branches(),
+            is_hidden: false,
+        }
     }
 
     pub(super) fn writer(&self) -> Writer<'_> {

@@ -104,6 +104,10 @@ impl Transaction for Txn {
         timestamp::fix(self).await
     }
 
+    async fn pin_snapshots(&self, sites: &[SiteId]) -> Result<()> {
+        timestamp::pin(self, sites).await
+    }
+
     fn has_fixed_snapshot(&self) -> bool {
         self.options.isolation != atoll_ports::site::Isolation::ReadCommitted && timestamp::has_snapshot(self)
     }
@@ -420,7 +424,26 @@ impl Transaction for Txn {
     }
 
     async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
-        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().write_images(table, changes)).await
+        let mut writer = self.writer();
+        writer.capture.is_hidden = true;
+        self.node.deadlocks().with_deadlock_detection(self.id, writer.write_images(table, changes)).await
+    }
+
+    fn set_copy_targets(&self, tables: Vec<atoll_model::RelationId>) {
+        self.capture_state.lock().copy_targets = tables;
+    }
+
+    async fn log_message(&self, message: atoll_ports::slots::LogicalMessage) -> Result<()> {
+        self.require_own_node()?;
+        let stream = self.latest_catalog().logging().stream().map(|table| table.id);
+        if let Some(table) = stream {
+            if self.is_read_only() {
+                let message = "cannot emit a transactional message in a read-only transaction";
+                return Err(Error::new(ErrorKind::ReadOnlyTransaction, message));
+            }
+            self.locker().acquire_table_lock(table, TableLock::Write).await?;
+        }
+        self.capture().record_message(stream, message).await
     }
 
     async fn write_with(
@@ -727,7 +750,7 @@ impl ActiveTransaction for Txn {
     }
 
     fn bypasses_log(&self, log: atoll_model::RelationId) -> bool {
-        self.capture_state.lock().bypasses_log(log)
+        self.capture_state.lock().bypasses_log(log, &self.node.catalog.latest())
     }
 
     fn info(&self) -> TransactionInfo {

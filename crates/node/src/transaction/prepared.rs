@@ -74,7 +74,8 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     check_vacant(node, gid).await?;
     holder.set_lock_timeout(txn.lock_set.timeout.get());
     holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
-    let logged = txn.capture().write_all().await?;
+    let logged = txn.capture().write_all(txn.xid()).await?;
+    let omissions = txn.capture_state.lock().omissions.clone();
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
     let gid = gid.to_owned();
     let me = node.coordinator.me();
@@ -87,6 +88,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
         written: txn.lock_set.locked_tables(),
         read,
         logged,
+        omissions: Some(omissions),
         decision: None,
     };
     let txn = txn.this.upgrade().ok_or_else(transaction_ended_error)?;

@@ -19,6 +19,8 @@ pub(super) struct ReadTimestamp {
     /// The first timestamp. A cursor can read at it after its statement has ended.
     pub(super) oldest: Option<CommitTime>,
     pub(super) exports: Vec<ExportedSnapshot>,
+    /// True if a replication slot starts at the snapshot.
+    pub(super) is_pinned: bool,
     /// The oldest catalog whose replicas the snapshot reads, if it has earlier layouts.
     pub(super) layout_version: Option<CatalogVersion>,
 }
@@ -33,7 +35,7 @@ impl ReadTimestamp {
 
     /// Returns true if the snapshot cannot be replaced, even if no branch has used it.
     pub(super) fn is_final(&self) -> bool {
-        self.current.as_ref().is_some_and(|current| current.is_adopted() || !self.exports.is_empty())
+        self.current.as_ref().is_some_and(|current| current.is_adopted() || self.is_pinned || !self.exports.is_empty())
     }
 }
 

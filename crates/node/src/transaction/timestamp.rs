@@ -8,7 +8,7 @@ use super::catalog::CatalogState;
 use crate::concurrency::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
 use crate::metadata::indexed_catalog::IndexedCatalog;
 use crate::snapshots;
-use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, Tag};
+use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, SiteId, Tag};
 use atoll_ports::cluster::{SnapshotAt, SnapshotId, Transaction as _};
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::sync::Arc;
@@ -107,6 +107,25 @@ pub(super) async fn fix(txn: &Txn) -> Result<()> {
             catalog = later;
         }
     }
+    Ok(())
+}
+
+/// Like [`fix`], and also takes the snapshots of those sites that do not read at the timestamp.
+pub(super) async fn pin(txn: &Txn, sites: &[SiteId]) -> Result<()> {
+    let node = &*txn.node;
+    txn.catalog_state.lock().refresh(node.catalog.current.load_full())?;
+    let mut untimed = Vec::from_iter(node.role.term.is_none().then(|| node.home.site.id()));
+    for site in sites {
+        if !txn.branches().is_timestamped(node.sites.participant(*site)?) {
+            untimed.push(*site);
+        }
+    }
+    untimed.iter().for_each(|site| txn.snapshots().announce(*site));
+    fix(txn).await?;
+    for site in untimed {
+        txn.snapshots().branch_for_read(site).await?.take_snapshot().await?;
+    }
+    txn.snapshot_state.timestamp.lock().is_pinned = true;
     Ok(())
 }
 

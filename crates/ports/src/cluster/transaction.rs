@@ -126,6 +126,13 @@ pub trait Transaction: Send + Sync {
     /// `SiteUnavailable`.
     async fn fix_snapshot(&self) -> Result<()>;
 
+    /// Like [`Transaction::fix_snapshot`], but reads of `sites` see this very moment, whatever their engine. The caller
+    /// must have paused commits.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn pin_snapshots(&self, sites: &[SiteId]) -> Result<()>;
+
     /// Returns true if later statements keep the current snapshot and catalog.
     fn has_fixed_snapshot(&self) -> bool;
 
@@ -481,6 +488,15 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// As `write`.
     async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
+
+    /// Declares the tables into which DDL copies existing rows, until the next call. Replication slots skip such rows.
+    fn set_copy_targets(&self, tables: Vec<atoll_model::RelationId>);
+
+    /// Adds a message to the change stream when the transaction commits, if a replication slot exists.
+    ///
+    /// # Errors
+    /// As `write`.
+    async fn log_message(&self, message: crate::slots::LogicalMessage) -> Result<()>;
 
     /// Inserts rows into all replicas of a fragment of a staging table, for RESTORE. Checks only the keys within that
     /// fragment, and records nothing in the change log.

@@ -99,6 +99,7 @@ pub(super) async fn copy(
     let owned =
         existing.or_else(|| catalog.names().secured_relation(source)).ok_or_else(|| ddl::undefined_table(source))?;
     let as_owner = cx.restricted_to(catalog.security().owner_of(owned));
+    cx.txn.set_copy_targets(plan.targets.iter().map(|table| table.id).collect());
     let copied = match catalog.table(source).zip(staging.and_then(|name| catalog.table(name))) {
         Some((from, to)) if keeps_stored_values(from, to) => {
             Box::pin(copy_stored_values(&as_owner, cx.identity(), from, to)).await
@@ -109,6 +110,7 @@ pub(super) async fn copy(
         }
         _ => as_owner.execute(&plan, vec![]).await.map(drop),
     };
+    cx.txn.set_copy_targets(vec![]);
     copied.map_err(|error| describe_existing_rows(source, error))
 }
 

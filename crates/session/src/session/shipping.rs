@@ -11,7 +11,7 @@ use crate::settings::Forwarding;
 use crate::shared::MAX_STATEMENT_BYTES;
 use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
-use atoll_model::{CompleteError, Result, SiteId, Value};
+use atoll_model::{Catalog, CompleteError, Result, SiteId, Value};
 use atoll_ports::calls::{CallAnswer, CallCommit, CallNotice, CallOutcome, CallOutput, CallStatement};
 use atoll_ports::cluster::{Release, Transaction};
 use atoll_ports::session::{Execution, Notice};
@@ -118,12 +118,19 @@ fn commit_terms(block: &TransactionBlock, txn: &dyn Transaction, bound: &Bound) 
     // With forwarding off, the statement is rejected after it has run.
     let is_final = block.expects_sync && !block.is_open() && settings.forwarding() != Forwarding::Off;
     let can_vote = txn.options().isolation != Isolation::Serializable
-        && txn.catalog().logging().id().is_none()
+        && !needs_stamp(&txn.catalog(), bound)
         && block.shared().cluster.maintenance().all_nodes_run(Release::V0_5);
     let timeout = settings.statement_timeout();
     let time_limit = if timeout.is_zero() { MAX_TIME_TO_COMMIT } else { MAX_TIME_TO_COMMIT.min(timeout / 2) };
     let is_short = bound.plan.as_ref().is_some_and(|plan| plan.is_point());
     (is_final && can_vote).then_some(CallCommit { time_limit, is_short })
+}
+
+/// Returns true if a statement is known to write changes that the change log captures.
+fn needs_stamp(catalog: &Catalog, bound: &Bound) -> bool {
+    let logging = catalog.logging();
+    let is_streamed = |plan: &Arc<RowPlan>| plan.targets.iter().any(|table| logging.is_streamed(table));
+    logging.archive().is_some() || (logging.id().is_some() && bound.plan.as_ref().is_some_and(is_streamed))
 }
 
 /// Returns true if a change should be shipped so that it takes its values at the group's host, which is usually the

@@ -1,4 +1,4 @@
-//! Waits for the logged commits of all nodes, and pauses commits while a backup opens its snapshots.
+//! Waits for the logged commits of all nodes, and pauses commits while a backup or a slot opens its snapshots.
 //!
 //! Invariant: a commit that the snapshots contain began before the pause. Everything that it has read was therefore
 //! visible before the first snapshot. With the log on, the snapshots contain exactly the commits up to one stamp.
@@ -7,7 +7,7 @@ use super::records;
 use crate::cluster::term::{NodeRequest, term_ended};
 use crate::shared::context::NodeContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
-use atoll_ports::change_log::LogPosition;
+use atoll_ports::change_log::{LogPosition, Stamp};
 use atoll_ports::join::try_join_all;
 use futures::future::try_join;
 use serde::de::DeserializeOwned;
@@ -76,11 +76,20 @@ pub(crate) fn has_uncaptured_writers(node: &NodeContext, log: Option<RelationId>
     })
 }
 
+async fn has_uncaptured_prepared(node: &NodeContext) -> Result<bool> {
+    let catalog = node.catalog.latest();
+    if catalog.logging().id().is_none() {
+        return Ok(false);
+    }
+    Ok(node.prepared.list(&node.home).await?.iter().any(|record| record.bypasses_log(&catalog)))
+}
+
 /// Checks that all nodes take the commit lock, and that all their writers capture their changes.
 pub(super) async fn check_writers(node: &NodeContext) -> Result<()> {
     let log = node.catalog.latest().logging().id();
     let others = call_others::<bool>(node, &NodeRequest::UncapturedWriters(log)).await?;
-    if others.contains(&true) || has_uncaptured_writers(node, log) {
+    // A transaction stays open until its prepared record is stored, so the records come last.
+    if others.contains(&true) || has_uncaptured_writers(node, log) || has_uncaptured_prepared(node).await? {
         let message = "a transaction that began to write before the change log was turned on is still open";
         return Err(Error::new(ErrorKind::LockTimeout, message).hint("Find it in pg_stat_activity, and end it."));
     }
@@ -103,18 +112,31 @@ pub(crate) async fn await_writers(node: &NodeContext) -> Result<()> {
     }
 }
 
-/// Runs `open`, which takes snapshots, while no commit can begin. Also returns their position if the log is on. The
-/// caller must hold the catalog lock.
+/// Like [`pause_at_stamp`], but returns the position of the snapshots in the archive, if there is one.
 ///
 /// # Errors
-/// `LockTimeout` if the pause would be too long, after which the call can be repeated. Any error from `open`.
+/// As [`pause_at_stamp`].
 pub(crate) async fn pause_commits<T>(
     node: &NodeContext,
     open: impl Future<Output = Result<T>>,
 ) -> Result<(T, Option<LogPosition>)> {
-    check_writers(node).await?;
     let status = records::status(node).await?;
-    if status.is_some() {
+    let (opened, stamp) = pause_at_stamp(node, status.is_some(), open).await?;
+    Ok((opened, status.zip(stamp).map(|(status, stamp)| LogPosition { stamp, ..status.archived })))
+}
+
+/// Runs `open`, which takes snapshots, while no commit can begin. With `needs_stamp`, also returns the stamp up to which
+/// they have the logged commits. The caller must hold the catalog lock.
+///
+/// # Errors
+/// `LockTimeout` if the pause would be too long, after which the call can be repeated. Any error from `open`.
+pub(crate) async fn pause_at_stamp<T>(
+    node: &NodeContext,
+    needs_stamp: bool,
+    open: impl Future<Output = Result<T>>,
+) -> Result<(T, Option<Stamp>)> {
+    check_writers(node).await?;
+    if needs_stamp {
         // A long commit should finish before the others have to wait.
         drain(node).await?;
     }
@@ -124,16 +146,16 @@ pub(crate) async fn pause_commits<T>(
     };
     let paused = async {
         let _lock = node.commits.lock_exclusive().await?;
-        let mut position = None;
-        if let Some(status) = status {
+        let mut stamp = None;
+        if needs_stamp {
             if !drain(node).await?.is_empty() {
                 return Err(busy());
             }
-            position = Some(LogPosition { stamp: node.commits.stamp().await?, ..status.archived });
+            stamp = Some(node.commits.stamp().await?);
         }
         let opened = open.await?;
         node.role.confirm_term().await?;
-        Ok((opened, position))
+        Ok((opened, stamp))
     };
     timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())?
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct ChainPosition {
     /// The stamp of the chain's whole catalog.
     pub(super) chain: Stamp,
-    version: CatalogVersion,
+    pub(super) version: CatalogVersion,
     /// The bytes of deltas that may follow.
     allowance: usize,
 }

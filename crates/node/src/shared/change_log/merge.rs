@@ -6,7 +6,7 @@
 use super::records::CatalogRecord;
 use crate::metadata::outbox::{self, CommitRecord, Outbox};
 use atoll_model::Result;
-use atoll_ports::change_log::{LogEvent, LoggedChange, Span, Stamp};
+use atoll_ports::change_log::{LogEvent, Span, Stamp};
 use atoll_ports::site::Site;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(super) struct Merge {
     records: VecDeque<CatalogRecord>,
     catalog: Stamp,
     /// The remaining DDL entries of the current transaction, or `None` between transactions.
-    schema_changes: Option<VecDeque<(u64, LoggedChange)>>,
+    schema_changes: Option<VecDeque<(u64, Vec<u8>)>>,
 }
 
 impl Merge {
@@ -92,9 +92,9 @@ impl Merge {
         let Some(schema_changes) = &mut self.schema_changes else { return self.begin().await };
         let lowest = self.cursors.iter().filter_map(|cursor| Some(cursor.entry.as_ref()?.0)).min();
         if schema_changes.front().is_some_and(|(number, _)| lowest.is_none_or(|lowest| *number < lowest))
-            && let Some((_, change)) = schema_changes.pop_front()
+            && let Some((_, entry)) = schema_changes.pop_front()
         {
-            return Ok(Some(LogEvent::Change(outbox::encode(&change, vec![])?)));
+            return Ok(Some(LogEvent::Change(entry)));
         }
         let mut event = LogEvent::Commit;
         for cursor in &mut self.cursors {
@@ -123,7 +123,12 @@ impl Merge {
         if next_catalog == lowest
             && let Some(record) = self.records.pop_front()
         {
-            (self.catalog, changes) = (stamp, record.effects.changes);
+            self.catalog = stamp;
+            changes = record.effects.stream_entries;
+            for (number, change) in &record.effects.changes {
+                changes.push((*number, outbox::encode(change, vec![])?));
+            }
+            changes.sort_by_key(|(number, _)| *number);
         }
         self.schema_changes = Some(changes.into());
         Ok(Some(LogEvent::Begin { stamp, catalog: self.catalog }))

@@ -1,7 +1,8 @@
 //! The change log's values on the home site: the archiver's status, and a record of each catalog change.
 //!
 //! Invariant: a record commits together with its catalog. The last record before the end of the archive is retained,
-//! because it describes the catalog with which the next segment begins.
+//! because it describes the catalog with which the next segment begins. So is the last one before the oldest change
+//! that a replication slot may read.
 
 use super::catalogs::{self, ChainPosition};
 use super::keys::{FORMAT, PREFIX, key};
@@ -9,11 +10,12 @@ use crate::cluster::term::NodeRequest;
 use crate::metadata::persist;
 use crate::shared::context::NodeContext;
 use crate::shared::sequences::Peak;
-use atoll_model::{Catalog, RelationId, Result, Sequence, SiteId};
+use atoll_model::{Catalog, RelationId, Result, Sequence, SiteId, Table};
 use atoll_ports::change_log::{LogPosition, LogStatus, LoggedAction, LoggedChange, SequencePositions, Stamp};
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -27,6 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct SchemaEffects {
     /// The changes, with their numbers among all entries of the transaction.
     pub(crate) changes: Vec<(u64, LoggedChange)>,
+    /// The encoded [entries](crate::metadata::stream_entry::StreamEntry) for the change stream, numbered likewise.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) stream_entries: Vec<(u64, Vec<u8>)>,
     /// The sites whose outboxes have lost their content.
     pub(crate) lost_sites: Vec<SiteId>,
 }
@@ -36,7 +41,7 @@ pub(crate) struct SchemaEffects {
 pub(super) struct CatalogRecord {
     pub(super) stamp: Stamp,
     pub(super) effects: SchemaEffects,
-    /// The serving replicas of the logged fragments, without duplicates.
+    /// The serving replicas of the captured fragments, without duplicates.
     pub(super) placements: BTreeSet<Vec<SiteId>>,
     /// The last positions of the sequences that were dropped or restarted.
     pub(super) sequences: SequencePositions,
@@ -62,8 +67,8 @@ fn record_key(log: RelationId, stamp: Stamp) -> Vec<u8> {
 }
 
 pub(super) async fn status(node: &NodeContext) -> Result<Option<LogStatus>> {
-    let Some(log) = node.catalog.latest().logging().id() else { return Ok(None) };
-    persist::read(&*node.home.branch().await?, "change log status", &key(log, "status"), FORMAT)
+    let Some(archive) = node.catalog.latest().logging().archive() else { return Ok(None) };
+    persist::read(&*node.home.branch().await?, "change log status", &key(archive, "status"), FORMAT)
 }
 
 pub(super) fn write_status(branch: &dyn Branch, status: &LogStatus) -> Result<()> {
@@ -83,13 +88,48 @@ pub(super) async fn replace_loss(node: &NodeContext, log: RelationId, stamp: Sta
     branch.commit().await.map(|_| previous)
 }
 
-/// Returns the records in the order of their stamps.
-pub(super) fn list(branch: &dyn Branch, log: RelationId) -> Result<Vec<CatalogRecord>> {
-    persist::list(branch, "change log record", &key(log, "record/"), FORMAT)
+/// The encoded records, in the order of their stamps. A lagging slot can retain many, so few are decoded.
+struct StoredRecords {
+    log: RelationId,
+    entries: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl StoredRecords {
+    fn read(branch: &dyn Branch, log: RelationId) -> Result<Self> {
+        Ok(StoredRecords { log, entries: persist::meta(branch)?.list(&key(log, "record/"))? })
+    }
+
+    /// Returns the position of the record that is in force at a stamp.
+    fn in_force(&self, stamp: Stamp) -> usize {
+        let limit = record_key(self.log, stamp);
+        self.entries.partition_point(|(key, _)| *key <= limit).saturating_sub(1)
+    }
+
+    fn decode(&self, positions: Range<usize>) -> Result<Vec<CatalogRecord>> {
+        let entries = self.entries.get(positions).unwrap_or_default();
+        entries.iter().map(|(_, bytes)| persist::decode("change log record", FORMAT, bytes)).collect()
+    }
+}
+
+/// Returns the record that is in force at a stamp, and the later ones in order.
+pub(super) fn list_from(branch: &dyn Branch, log: RelationId, stamp: Stamp) -> Result<Vec<CatalogRecord>> {
+    let stored = StoredRecords::read(branch, log)?;
+    stored.decode(stored.in_force(stamp)..stored.entries.len())
+}
+
+/// Returns the size of the catalogs that have followed the one in force at a stamp.
+pub(crate) fn catalog_bytes(branch: &dyn Branch, log: RelationId, stamp: Stamp) -> Result<u64> {
+    Ok(list_from(branch, log, stamp)?.iter().skip(1).map(|record| record.bytes).sum())
+}
+
+/// Returns true if a catalog is at least as new as the last record.
+pub(super) fn are_known(branch: &dyn Branch, log: RelationId, catalog: &Catalog) -> Result<bool> {
+    let last = list_from(branch, log, Stamp { run: u32::MAX, time: 0 })?.pop();
+    Ok(last.and_then(|record| record.position).is_none_or(|position| position.version <= catalog.version()))
 }
 
 /// Reads the catalog of a record. See [`catalogs::read`] for `last`.
-pub(super) fn catalog(
+pub(crate) fn catalog(
     branch: &dyn Branch,
     log: RelationId,
     stamp: Stamp,
@@ -99,22 +139,31 @@ pub(super) fn catalog(
     catalogs::read(branch, log, stamp, record.and_then(|record| record.position), last)
 }
 
-/// Returns the position of the record that is in force at a stamp.
-pub(super) fn in_force(records: &[CatalogRecord], stamp: Stamp) -> usize {
-    records.partition_point(|record| record.stamp <= stamp).saturating_sub(1)
-}
-
-/// Deletes the records that were superseded at a stamp.
-pub(super) async fn trim(node: &NodeContext, log: RelationId, through: Stamp) -> Result<()> {
-    let branch = node.home.branch().await?;
-    let records = list(&*branch, log)?;
-    for (record, next) in records[..in_force(&records, through)].iter().zip(records.iter().skip(1)) {
-        persist::remove(&*branch, &record_key(log, record.stamp))?;
+/// Deletes the records that were superseded at `through`. The archive and the stream have read the outboxes up to
+/// `passed`, which is later if a slot lags.
+pub(super) fn trim(branch: &dyn Branch, log: RelationId, through: Stamp, passed: Stamp) -> Result<()> {
+    let stored = StoredRecords::read(branch, log)?;
+    let first_kept = stored.in_force(through);
+    let records = stored.decode(0..first_kept + 1)?;
+    for (record, next) in records.iter().zip(records.iter().skip(1)) {
+        persist::remove(branch, &record_key(log, record.stamp))?;
         if record.chain() != next.chain() {
-            catalogs::remove_chain(&*branch, log, record.chain())?;
+            catalogs::remove_chain(branch, log, record.chain())?;
         }
     }
-    branch.commit().await.map(drop)
+    let position = stored.in_force(passed);
+    if position > first_kept
+        && let Some(record) = stored.decode(position..position + 1)?.pop()
+        && last_passed(branch, log)? < record.stamp
+    {
+        persist::write(branch, &key(log, "passed"), FORMAT, &record.stamp)?;
+    }
+    Ok(())
+}
+
+/// Returns a stamp before which records remain only for their catalogs.
+fn last_passed(branch: &dyn Branch, log: RelationId) -> Result<Stamp> {
+    Ok(persist::read(branch, "change log position", &key(log, "passed"), FORMAT)?.unwrap_or_default())
 }
 
 /// Returns a position that is not behind the rows of any commit that has yet to be archived.
@@ -142,9 +191,14 @@ pub(crate) async fn write_change(
         keys.iter().try_for_each(|key| persist::remove(branch, key))?;
     }
     let Some((log, stamp)) = next.logging().id().zip(stamp) else { return Ok(()) };
-    if is_switch {
+    let old_archive = previous.logging().archive();
+    let new_archive = next.logging().archive();
+    if let Some(id) = old_archive.filter(|_| old_archive != new_archive) {
+        persist::remove(branch, &key(id, "status"))?;
+    }
+    if let Some(id) = new_archive.filter(|_| old_archive != new_archive) {
         let archived = LogPosition { log: stamp, stamp };
-        write_status(branch, &LogStatus { id: log, archived, pending: None, last_gap: stamp, error: None })?;
+        write_status(branch, &LogStatus { id, archived, pending: None, last_gap: stamp, error: None })?;
     }
     let mut sequences = SequencePositions::new();
     for (id, sequence) in previous.sequences().added_since(next.sequences()) {
@@ -160,10 +214,13 @@ pub(crate) async fn write_change(
 }
 
 fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
+    let logging = catalog.logging();
+    // Messages are recorded at the sites of the stream's table.
+    let is_captured = |table: &Table| logging.is_captured(table) || logging.is_stream(table);
     let mut placements = BTreeSet::<Vec<SiteId>>::new();
     for table in catalog.tables().values() {
         for fragment in &table.fragments {
-            if !placements.contains(&fragment.replicas) && !fragment.lost && catalog.logging().is_logged(table) {
+            if !placements.contains(&fragment.replicas) && !fragment.lost && is_captured(table) {
                 placements.insert(fragment.replicas.clone());
             }
         }
@@ -171,12 +228,14 @@ fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
     placements
 }
 
-/// Waits for a limited time until the archiver no longer needs a site's outbox.
+/// Waits for a limited time until neither the archive nor the stream needs a site's outbox.
 pub(crate) async fn await_archived(node: &NodeContext, log: RelationId, site: SiteId) -> Result<()> {
     let deadline = Instant::now() + ARCHIVE_TIMEOUT;
     let uses_site = |record: &CatalogRecord| record.placements.iter().any(|sites| sites.contains(&site));
     loop {
-        let records = list(&*node.home.branch().await?, log)?;
+        let home = node.home.branch().await?;
+        let records = list_from(&*home, log, last_passed(&*home, log)?)?;
+        drop(home);
         if records.last().is_some_and(uses_site) || !records.iter().any(uses_site) || Instant::now() > deadline {
             return Ok(());
         }

@@ -1,7 +1,9 @@
-//! Provides the captured changes to the archiver.
+//! Provides the captured changes to the archiver and to the merger of the change stream.
 //!
-//! Invariant: the stamp that limits a segment is issued first. Then the commits in progress are awaited, and only then
-//! are the outboxes and the catalog records read.
+//! Invariants:
+//! - The stamp that limits a segment is issued first. Then the commits in progress are awaited, and only then are the
+//!   outboxes and the catalog records read.
+//! - A change is deleted only after each consumer in the catalog has passed it.
 
 use super::barrier;
 use super::merge::{Merge, OutboxCursor};
@@ -10,15 +12,16 @@ use super::records::{self, CatalogRecord};
 use crate::cluster::term::record::TermRecord;
 use crate::cluster::term::term_ended;
 use crate::metadata::outbox::{CommitRecord, Outbox};
+use crate::metadata::stream_entry;
 use crate::shared::context::NodeContext;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, SiteId};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::change_log::{
     CapturedSegment, ChangeCapture, LogEvent, LogPosition, LogStatus, SequencePositions, Span, SpanKind, Stamp,
 };
 use atoll_ports::join::join_all;
 use atoll_ports::site::Site;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +35,23 @@ const SITE_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum size of the catalogs that wait on the home site, which every node of a cluster holds in memory.
-const MAX_CATALOG_BYTES: u64 = 256 << 20;
+pub(crate) const MAX_CATALOG_BYTES: u64 = 256 << 20;
+
+/// A reader of the outboxes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Consumer {
+    Archive,
+    Stream,
+}
+
+/// What a consumer no longer needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// The stamp up to which it has stored the changes.
+    pub(crate) changes: Stamp,
+    /// The stamp before which it needs no catalog.
+    pub(crate) catalogs: Stamp,
+}
 
 /// Provides a new [`CaptureService`] each time that this node becomes the coordinator or steps down.
 pub(crate) struct ChangeLog(Mutex<Arc<CaptureService>>);
@@ -59,24 +78,40 @@ pub(crate) struct CaptureService {
     started_at: Instant,
     /// Held while a segment is planned, and while lost data is accepted.
     planning: tokio::sync::Mutex<()>,
+    /// What each consumer has reported in this epoch. It is held while the outboxes are trimmed.
+    progress: tokio::sync::Mutex<BTreeMap<Consumer, Progress>>,
     /// The stamp up to which each outbox is empty. Scans start there, because skipping deleted rows is slow.
     trimmed: Mutex<BTreeMap<FragmentId, Stamp>>,
-    /// The bytes that each outbox holds up to a stamp, counted while archiving fails. The statistics of an external
+    /// The bytes that each outbox holds up to a stamp, counted while a consumer fails. The statistics of an external
     /// database would include deleted rows.
-    backlog: Mutex<BTreeMap<FragmentId, (Stamp, u64)>>,
+    backlog: Mutex<BTreeMap<(Consumer, FragmentId), (Stamp, u64)>>,
     /// The catalog that was read last, and its chain. The next one usually takes only one delta.
     last_catalog: Mutex<Option<(Stamp, Catalog)>>,
 }
 
 impl CaptureService {
     fn new(node: Arc<NodeContext>) -> Arc<Self> {
-        let (planning, trimmed, backlog, last_catalog) = Default::default();
-        let epoch = node.role.coordinator_epoch();
-        Arc::new(CaptureService { node, epoch, started_at: Instant::now(), planning, trimmed, backlog, last_catalog })
+        Arc::new(CaptureService {
+            epoch: node.role.coordinator_epoch(),
+            node,
+            started_at: Instant::now(),
+            planning: Default::default(),
+            progress: Default::default(),
+            trimmed: Mutex::default(),
+            backlog: Mutex::default(),
+            last_catalog: Mutex::default(),
+        })
     }
 
     fn epoch(&self) -> Result<u64> {
         self.epoch.ok_or_else(term_ended)
+    }
+
+    /// Returns the ID of the log, if it still has the archive that `status` describes.
+    fn log_of(&self, status: &LogStatus) -> Result<RelationId> {
+        let catalog = self.node.catalog.latest();
+        let log = catalog.logging().id().filter(|_| catalog.logging().archive() == Some(status.id));
+        log.ok_or_else(outbox_removed_error)
     }
 
     /// Runs a repair that may discard committed transactions. The gap is recorded first, in case of a crash, and is
@@ -87,7 +122,7 @@ impl CaptureService {
             return repair.await;
         };
         let _planning = self.planning.lock().await;
-        let earlier = records::replace_loss(node, log, node.commits.stamp().await?).await?;
+        let earlier = records::replace_loss(node, log, node.commits.commit_stamp().await?).await?;
         let result = repair.await;
         if result
             .as_ref()
@@ -122,7 +157,7 @@ impl CaptureService {
         Ok(site)
     }
 
-    /// Makes an outbox's commits up to `limit` durable, and returns the first one that is not archived.
+    /// Makes an outbox's commits up to `limit` durable, and returns the first one after `after`.
     async fn open(&self, outbox: &Outbox, after: Stamp, limit: Stamp) -> Result<Option<Stamp>> {
         let open = async {
             let site = self.settled_site(outbox).await?;
@@ -150,17 +185,117 @@ impl CaptureService {
     }
 
     /// Adds an outbox's new commit records to its backlog.
-    async fn measure(&self, outbox: &Outbox, archived: Stamp, through: Stamp) -> Result<()> {
+    async fn measure(&self, consumer: Consumer, outbox: &Outbox, passed: Stamp, through: Stamp) -> Result<()> {
         let site = self.node.sites.get(outbox.site())?.site;
-        let fragment = outbox.replica.fragment;
-        let (mut after, mut bytes) = self.backlog.lock().get(&fragment).copied().unwrap_or((archived, 0));
+        let key = (consumer, outbox.replica.fragment);
+        let (mut after, mut bytes) = self.backlog.lock().get(&key).copied().unwrap_or((passed, 0));
         while after < through {
             let page = outbox.page(&*site, after, through).await?;
             bytes += page.iter().map(CommitRecord::bytes).sum::<u64>();
             after = page.last().map_or(through, |record| record.stamp);
-            self.backlog.lock().insert(fragment, (after, bytes));
+            self.backlog.lock().insert(key, (after, bytes));
         }
         Ok(())
+    }
+
+    /// Reads the segment that follows `after`, with the entries of both consumers. See [`ChangeCapture::read`].
+    pub(crate) async fn read_after(
+        &self,
+        consumer: Consumer,
+        log: RelationId,
+        after: Stamp,
+        pending: Option<Span>,
+    ) -> Result<CapturedSegment> {
+        let node = &*self.node;
+        let _planning = self.planning.lock().await;
+        let (limit, unknown) = self.close_stamp().await?;
+        let catalog = node.catalog.latest();
+        let mut outboxes = Outbox::all(&catalog);
+        outboxes.retain(|outbox| !unknown.contains(&outbox.site()));
+        let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
+        let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
+        // A later coordinator may have emptied the outboxes.
+        node.role.confirm_coordinator(self.epoch()?).await?;
+        check_not_purged(node, outboxes.iter())?;
+        // A sequence that is dropped from now on has its position in a record.
+        let mut sequences = SequencePositions::new();
+        if consumer == Consumer::Archive {
+            for (id, sequence) in catalog.sequences().iter() {
+                sequences.insert(*id, node.sequences.furthest_since(sequence, after.time, &node.home).await?);
+            }
+        }
+        let home = node.home.branch().await?;
+        let records = records::list_from(&*home, log, after)?;
+        if records::last_loss(&*home, log)? > after {
+            return Ok(lost_segment(after, limit));
+        }
+        let first = opened.values().flatten().flatten().min().copied();
+        let span = pending.unwrap_or_else(|| plan::next_span(&records, after, first, limit));
+        match plan::coverage(&records, span.through, |site| opened.get(&site).is_some_and(Result::is_ok)) {
+            Coverage::Lost => Ok(lost_segment(after, limit)),
+            Coverage::Needs(site) => {
+                let cause = opened.get(&site).and_then(|opened| opened.as_ref().err());
+                let cause = cause.map_or("the outcome of a commit is unknown", Error::message);
+                let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.sites().name_of(site));
+                Err(Error::new(ErrorKind::SiteUnavailable, message))
+            }
+            Coverage::Complete => {
+                outboxes.retain(|outbox| matches!(opened.get(&outbox.site()), Some(Ok(Some(_)))));
+                self.segment(span, outboxes, records, sequences)
+            }
+        }
+    }
+
+    /// Returns the latest stamp, if more than `limit` bytes wait for a consumer at one site.
+    pub(crate) async fn find_overflow(
+        &self,
+        consumer: Consumer,
+        log: RelationId,
+        after: Stamp,
+        limit: u64,
+    ) -> Result<Option<Stamp>> {
+        let catalog_bytes = records::catalog_bytes(&*self.node.home.branch().await?, log, after)?;
+        let (through, _) = self.close_stamp().await?;
+        let outboxes = Outbox::all(&self.node.catalog.latest());
+        // A site that cannot be read receives no changes either.
+        let measured =
+            outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.measure(consumer, outbox, after, through)));
+        join_all(measured).await;
+        let is_full = |outbox: &Outbox| {
+            self.backlog.lock().get(&(consumer, outbox.replica.fragment)).is_some_and(|(_, bytes)| *bytes > limit)
+        };
+        Ok((outboxes.iter().any(is_full) || catalog_bytes > limit.min(MAX_CATALOG_BYTES)).then_some(through))
+    }
+
+    /// Records a consumer's progress, and deletes what no consumer needs. Returns false if some is left for later.
+    pub(crate) async fn advance(&self, consumer: Consumer, log: RelationId, progress: Progress) -> Result<bool> {
+        let mut reported = self.progress.lock().await;
+        reported.insert(consumer, progress);
+        self.backlog.lock().retain(|(own, _), _| *own != consumer);
+        let home = self.node.home.branch().await?;
+        let catalog = self.node.catalog.latest();
+        // A failed node may have added a consumer without publishing its catalog.
+        if catalog.logging().id() != Some(log) || !records::are_known(&*home, log, &catalog)? {
+            return Ok(false);
+        }
+        let archive = catalog.logging().archive().map(|_| Consumer::Archive);
+        let stream = catalog.logging().stream().map(|_| Consumer::Stream);
+        let mut passed = progress;
+        for other in [archive, stream].into_iter().flatten() {
+            let other = reported.get(&other).copied().unwrap_or_default();
+            passed =
+                Progress { changes: passed.changes.min(other.changes), catalogs: passed.catalogs.min(other.catalogs) };
+        }
+        records::trim(&*home, log, passed.catalogs, passed.changes)?;
+        home.commit().await?;
+        let outboxes = Outbox::all(&catalog);
+        self.trimmed.lock().retain(|fragment, _| outboxes.iter().any(|outbox| outbox.replica.fragment == *fragment));
+        let trimmed = outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.trim_outbox(outbox, passed.changes)));
+        let outcomes = join_all(trimmed).await;
+        for error in outcomes.iter().flatten().filter_map(|outcome| outcome.as_ref().err()) {
+            tracing::debug!(%error, "could not delete consumed changes at a site");
+        }
+        Ok(outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(())))))
     }
 
     /// Assembles a segment. `records` begins with the one in force at the span's start.
@@ -204,6 +339,14 @@ async fn next_event(mut state: MergeState) -> Result<Option<(LogEvent<Vec<u8>>, 
     check_not_purged(node, merge.cursors.iter().map(|cursor| &cursor.outbox)).map(|()| None)
 }
 
+/// Returns an event as the archive stores it, or `None` if only the stream needs it.
+fn archived_event(event: LogEvent<Vec<u8>>) -> Result<Option<LogEvent<Vec<u8>>>> {
+    match event {
+        LogEvent::Change(entry) => Ok(stream_entry::archived_form(entry)?.map(LogEvent::Change)),
+        other => Ok(Some(other)),
+    }
+}
+
 /// Checks, after outboxes were read, that the purge cannot have emptied them.
 fn check_not_purged<'a>(node: &NodeContext, mut outboxes: impl Iterator<Item = &'a Outbox>) -> Result<()> {
     let catalog = node.catalog.latest();
@@ -239,77 +382,27 @@ impl ChangeCapture for CaptureService {
     }
 
     async fn read(&self, status: &LogStatus) -> Result<CapturedSegment> {
-        let node = &*self.node;
         let after = status.archived.stamp;
         if let Some(Span { through, kind: SpanKind::Lost, .. }) = status.pending {
             return Ok(lost_segment(after, through));
         }
-        let _planning = self.planning.lock().await;
-        let (limit, unknown) = self.close_stamp().await?;
-        let catalog = node.catalog.latest();
-        let mut outboxes = Outbox::all(&catalog);
-        outboxes.retain(|outbox| !unknown.contains(&outbox.site()));
-        let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
-        let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
-        // A later coordinator may have emptied the outboxes.
-        node.role.confirm_coordinator(self.epoch()?).await?;
-        check_not_purged(node, outboxes.iter())?;
-        // A sequence that is dropped from now on has its position in a record.
-        let mut sequences = SequencePositions::new();
-        for (id, sequence) in catalog.sequences().iter() {
-            sequences.insert(*id, node.sequences.furthest_since(sequence, after.time, &node.home).await?);
-        }
-        let home = node.home.branch().await?;
-        let mut records = records::list(&*home, status.id)?;
-        records.drain(..records::in_force(&records, after));
-        if records::last_loss(&*home, status.id)? > after {
-            return Ok(lost_segment(after, limit));
-        }
-        let first = opened.values().flatten().flatten().min().copied();
-        let span = status.pending.unwrap_or_else(|| plan::next_span(&records, after, first, limit));
-        match plan::coverage(&records, span.through, |site| opened.get(&site).is_some_and(Result::is_ok)) {
-            Coverage::Lost => Ok(lost_segment(after, limit)),
-            Coverage::Needs(site) => {
-                let cause = opened.get(&site).and_then(|opened| opened.as_ref().err());
-                let cause = cause.map_or("the outcome of a commit is unknown", Error::message);
-                let message = format!("cannot read the changes at site \"{}\": {cause}", catalog.sites().name_of(site));
-                Err(Error::new(ErrorKind::SiteUnavailable, message))
-            }
-            Coverage::Complete => {
-                outboxes.retain(|outbox| matches!(opened.get(&outbox.site()), Some(Ok(Some(_)))));
-                self.segment(span, outboxes, records, sequences)
-            }
-        }
+        let segment = self.read_after(Consumer::Archive, self.log_of(status)?, after, status.pending).await?;
+        let events = segment.events.try_filter_map(|event| std::future::ready(archived_event(event))).boxed();
+        Ok(CapturedSegment { events, ..segment })
     }
 
     async fn catalog(&self, status: &LogStatus, stamp: Stamp) -> Result<Catalog> {
         let home = self.node.home.branch().await?;
-        records::catalog(&*home, status.id, stamp, &mut self.last_catalog.lock())
+        records::catalog(&*home, self.log_of(status)?, stamp, &mut self.last_catalog.lock())
     }
 
     async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
-        let records = records::list(&*self.node.home.branch().await?, status.id)?;
-        let catalog_bytes: u64 = records.iter().skip(1).map(|record| record.bytes).sum();
-        let (through, _) = self.close_stamp().await?;
-        let outboxes = Outbox::all(&self.node.catalog.latest());
-        let after = status.archived.stamp;
-        // A site that cannot be read receives no changes either.
-        join_all(outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.measure(outbox, after, through)))).await;
-        let is_full = |outbox: &Outbox| {
-            self.backlog.lock().get(&outbox.replica.fragment).is_some_and(|(_, bytes)| *bytes > limit)
-        };
-        Ok((outboxes.iter().any(is_full) || catalog_bytes > limit.min(MAX_CATALOG_BYTES)).then_some(through))
+        let Ok(log) = self.log_of(status) else { return Ok(None) };
+        self.find_overflow(Consumer::Archive, log, status.archived.stamp, limit).await
     }
 
     async fn trim(&self, status: &LogStatus, through: Stamp) -> Result<()> {
-        let outboxes = Outbox::all(&self.node.catalog.latest());
-        self.trimmed.lock().retain(|fragment, _| outboxes.iter().any(|outbox| outbox.replica.fragment == *fragment));
-        self.backlog.lock().clear();
-        records::trim(&self.node, status.id, through).await?;
-        let trimmed = outboxes.iter().map(|outbox| timeout(SITE_TIMEOUT, self.trim_outbox(outbox, through)));
-        for error in join_all(trimmed).await.into_iter().flatten().filter_map(Result::err) {
-            tracing::debug!(%error, "could not delete archived changes at a site");
-        }
-        Ok(())
+        let Ok(log) = self.log_of(status) else { return Ok(()) };
+        self.advance(Consumer::Archive, log, Progress { changes: through, catalogs: through }).await.map(drop)
     }
 }

@@ -42,11 +42,11 @@ impl CommitTicket {
             CommitTicket { node: node.clone(), number, stamp: Stamp::default(), floor: None, outboxes: vec![] };
         match node.role.follower_term().filter(|_| needs_floor) {
             Some(term) => {
-                let (stamp, floor) = try_join(work::fork(node.commits.stamp()), work::fork(term.now())).await?;
+                let (stamp, floor) = try_join(work::fork(node.commits.commit_stamp()), work::fork(term.now())).await?;
                 ticket.stamp = stamp;
                 ticket.floor = Some(floor);
             }
-            None => ticket.stamp = node.commits.stamp().await?,
+            None => ticket.stamp = node.commits.commit_stamp().await?,
         }
         Ok(ticket)
     }

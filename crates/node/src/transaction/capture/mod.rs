@@ -1,24 +1,31 @@
 //! Captures a transaction's changes for the change log.
 //!
-//! Invariants: a change is recorded at every site with a serving replica of its row, so the log adds no participant to
-//! the commit. A transaction captures either all its rows or none, depending on whether the log is on at its first
-//! write. Turning the log on therefore needs no table locks.
+//! Invariants: a change is recorded at every site with a serving replica of a fragment that it writes to, so the log
+//! adds no participant to the commit. A transaction captures nothing unless the log is on at its first write, and
+//! records what else it omits. Turning the log on, or widening it, therefore needs no table locks.
 
+mod audience;
 mod entries;
+mod order;
 mod schema;
 
 use super::branches::{BranchList, Branches};
+use super::pending_catalog::CatalogOverlay;
 use super::placement::PlacedChange;
 use crate::metadata::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
+use crate::metadata::stream_entry::{Omissions, StreamEntry};
 use crate::shared::change_log::CommitTicket;
 use crate::shared::change_log::records::{self, SchemaEffects};
 use crate::shared::context::NodeContext;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
 use atoll_ports::group::Blob;
+use atoll_ports::slots::LogicalMessage;
+use audience::Audience;
 use entries::Entry;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The captured changes that have not been written. A clone serves as a savepoint.
@@ -31,11 +38,18 @@ pub(super) struct CaptureState {
     pub(super) effects: SchemaEffects,
     /// The staging tables of rewrites, each with the table that it replaces.
     staging: Vec<(RelationId, RelationId)>,
+    /// See [`Transaction::set_copy_targets`](atoll_ports::cluster::Transaction::set_copy_targets).
+    pub(super) copy_targets: Vec<RelationId>,
+    pub(super) omissions: Omissions,
+    /// The definitions that entries have announced to the stream.
+    announced: BTreeMap<RelationId, Arc<Table>>,
+    has_stream_entries: bool,
 }
 
 impl CaptureState {
-    pub(super) fn bypasses_log(&self, log: RelationId) -> bool {
-        self.log.is_some_and(|own| own != Some(log))
+    /// Returns true if the transaction lacks changes that `log` needs under the latest catalog.
+    pub(super) fn bypasses_log(&self, log: RelationId, latest: &Catalog) -> bool {
+        self.log.is_some_and(|own| own != Some(log)) || self.omissions.matter_in(latest)
     }
 
     pub(super) fn set_log(&mut self, log: Option<RelationId>) {
@@ -65,6 +79,29 @@ impl CaptureState {
         self.last_number += 1;
         self.effects.changes.push((self.last_number, LoggedChange { table, action }));
     }
+
+    fn add_schema_entry(&mut self, entry: &StreamEntry<'_>) -> Result<()> {
+        self.last_number += 1;
+        self.effects.stream_entries.push((self.last_number, entry.encode()?));
+        Ok(())
+    }
+
+    /// Returns the transaction's streams, each with its last entry if the change stream needs one.
+    fn finish(&mut self, xid: u32) -> Result<Vec<SiteStream>> {
+        let mut streams = std::mem::take(&mut self.streams);
+        if self.has_stream_entries {
+            let entry = StreamEntry::Xid(xid).encode()?;
+            // No further piece can be written, so the tail may exceed the size of one.
+            streams.iter_mut().try_for_each(|stream| stream.extend_tail(self.last_number + 1, &entry))?;
+        } else if !self.effects.stream_entries.is_empty() {
+            self.add_schema_entry(&StreamEntry::Xid(xid))?;
+        }
+        Ok(streams)
+    }
+
+    fn replaced_by(&self, staging: RelationId) -> Option<RelationId> {
+        self.staging.iter().find(|(own, _)| *own == staging).map(|(_, replaced)| *replaced)
+    }
 }
 
 /// A transaction's entries for one outbox.
@@ -81,14 +118,21 @@ struct SiteStream {
 type Piece = (Outbox, Pieces, Vec<u8>);
 
 impl SiteStream {
-    fn append(&mut self, number: u64, entry: &[u8], complete: &mut Vec<Piece>) -> Result<()> {
+    fn extend_tail(&mut self, number: u64, entry: &[u8]) -> Result<()> {
         let mut tail = self.tail.lock();
         tail.truncate(self.length);
         tail.reserve(entry.len() + 20);
         *tail = outbox::encode(&(number, entry.len()), std::mem::take(&mut *tail))?;
         tail.extend_from_slice(entry);
-        self.length = tail.len() % PIECE_BYTES;
-        if tail.len() >= PIECE_BYTES {
+        self.length = tail.len();
+        Ok(())
+    }
+
+    fn append(&mut self, number: u64, entry: &[u8], complete: &mut Vec<Piece>) -> Result<()> {
+        self.extend_tail(number, entry)?;
+        if self.length >= PIECE_BYTES {
+            let tail = self.tail.lock();
+            self.length %= PIECE_BYTES;
             for piece in tail.chunks_exact(PIECE_BYTES) {
                 complete.push((self.outbox.clone(), self.pieces, piece.to_vec()));
                 self.pieces.count += 1;
@@ -100,6 +144,16 @@ impl SiteStream {
         }
         Ok(())
     }
+
+    /// Turns the tail into a short piece.
+    fn take_piece(&mut self) -> Piece {
+        let bytes = self.tail.lock()[..self.length].to_vec();
+        let piece = (self.outbox.clone(), self.pieces, bytes);
+        self.pieces.count += 1;
+        self.tail = Arc::default();
+        self.length = 0;
+        piece
+    }
 }
 
 /// Records row changes and the effects of DDL.
@@ -108,6 +162,8 @@ pub(super) struct Capture<'a> {
     pub(super) id: u64,
     pub(super) state: &'a Mutex<CaptureState>,
     pub(super) branches: Branches<'a>,
+    /// True if the writes change only hidden columns, of which the stream reports nothing.
+    pub(super) is_hidden: bool,
 }
 
 impl Capture<'_> {
@@ -116,14 +172,52 @@ impl Capture<'_> {
         *self.state.lock().log.get_or_insert_with(|| self.node.catalog.current.load().logging().id())
     }
 
-    /// Returns true if the transaction must capture its changes to a table.
+    /// Returns the log for which a shipped call that may write to `relations` must capture, if any.
+    pub(super) fn log_for(&self, relations: &[RelationId]) -> Option<RelationId> {
+        if relations.is_empty() {
+            return None;
+        }
+        let log = self.log()?;
+        let catalog = self.branches.catalog.definitions();
+        let mut is_needed = false;
+        // The guest's omissions do not come back, so every table is checked here.
+        for table in relations.iter().filter_map(|id| catalog.tables().get(id)) {
+            is_needed |= self.covers(table);
+        }
+        is_needed.then_some(log)
+    }
+
+    /// Returns true if the transaction must capture the changes that it is about to make to a table.
     pub(super) fn covers(&self, table: &Table) -> bool {
-        self.log().is_some() && self.branches.catalog.definitions().logging().is_logged(table)
+        !self.audience(table).is_empty()
+    }
+
+    /// Returns who needs the changes that are about to be made to a table, and records who will not get them.
+    fn audience(&self, table: &Table) -> Audience {
+        if self.log().is_none() || !self.branches.catalog.definitions().logging().is_logged(table) {
+            return Audience::default();
+        }
+        // Under this lock, whoever has published a later catalog finds the omission.
+        let mut state = self.state.lock();
+        let catalog = self.newest_catalog();
+        let has_archive = catalog.logging().archive().is_some();
+        let is_copy = state.replaced_by(table.id).is_some() || state.copy_targets.contains(&table.id);
+        state.omissions.has_unarchived_rows |= !has_archive;
+        let mut stream = None;
+        if !is_copy && !self.is_hidden {
+            if catalog.logging().is_streamed(table) {
+                stream = Some(catalog.schemas().database_of(table.name.schema()));
+            } else {
+                state.omissions.unstreamed_tables.insert(table.id);
+            }
+        }
+        Audience { has_archive, stream }
     }
 
     /// Encodes changes before they are applied. Returns no entries if they need not be captured.
     pub(super) fn encode(&self, table: &Table, placed: &[PlacedChange]) -> Result<Vec<Entry>> {
-        if !self.covers(table) {
+        let audience = self.audience(table);
+        if audience.is_empty() {
             return Ok(vec![]);
         }
         if self.node.role.minority.is_some() {
@@ -131,18 +225,57 @@ impl Capture<'_> {
             return Err(Error::new(ErrorKind::CannotConnectNow, message)
                 .detail("The change log is on, and only the cluster's coordinator can order its commits."));
         }
-        let replaced = self.state.lock().staging.iter().find(|(staging, _)| *staging == table.id).map(|(_, id)| *id);
-        if replaced.is_some_and(|id| !self.newest_catalog().tables().get(&id).is_some_and(|table| self.covers(table))) {
+        let replaced = self.state.lock().replaced_by(table.id);
+        let is_logged = |id: RelationId| {
+            let catalog = self.newest_catalog();
+            catalog.tables().get(&id).is_some_and(|table| catalog.logging().is_logged(table))
+        };
+        if replaced.is_some_and(|id| !is_logged(id)) {
             return Ok(vec![]);
         }
-        entries::encode(table, replaced, placed)
+        audience.encode(table, replaced, placed)
     }
 
     /// Records the entries of changes that have been applied.
-    pub(super) async fn record(&self, table: &Table, entries: Vec<Entry>) -> Result<()> {
-        let pieces =
-            self.append(entries.iter().map(|own| (&table.fragments[own.fragment].replicas[..], &own.bytes[..])))?;
+    pub(super) async fn record(&self, table: &Arc<Table>, entries: Vec<Entry>) -> Result<()> {
+        let definition = self.definition(table, &entries)?;
+        let all = definition.iter().chain(&entries);
+        let pieces = self.append(all.map(|own| (&table.fragments[own.fragment].replicas[..], &own.bytes[..])))?;
+        if definition.is_some() {
+            self.state.lock().announced.insert(table.id, table.clone());
+        }
         drop(entries);
+        self.write_pieces(pieces).await
+    }
+
+    /// Returns the entry that must precede a write, if the transaction's DDL may have changed the table since the last.
+    fn definition(&self, table: &Arc<Table>, entries: &[Entry]) -> Result<Option<Entry>> {
+        let Some(first) = entries.iter().find(|entry| StreamEntry::matches(&entry.bytes)) else { return Ok(None) };
+        let has_ddl = self.branches.catalog.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
+        if !has_ddl || self.state.lock().announced.get(&table.id).is_some_and(|known| Arc::ptr_eq(known, table)) {
+            return Ok(None);
+        }
+        let database = self.newest_catalog().schemas().database_of(table.name.schema());
+        let json = table.to_json().map_err(|error| Error::internal(format!("could not encode a table: {error}")))?;
+        Ok(Some(Entry { fragment: first.fragment, bytes: StreamEntry::Definition(database, &json).encode()? }))
+    }
+
+    /// Records a message at the sites of the stream's table, which the transaction must have locked if it exists.
+    pub(super) async fn record_message(&self, stream: Option<RelationId>, message: LogicalMessage) -> Result<()> {
+        let catalog = self.newest_catalog();
+        let Some(table) = self.log().and(stream).and_then(|id| catalog.tables().get(&id)) else {
+            self.state.lock().omissions.has_messages = true;
+            return Ok(());
+        };
+        let sites = &table.fragments[0].replicas[..];
+        let entry = StreamEntry::Message(message).encode()?;
+        let mut pieces = self.append([(sites, &entry[..])].into_iter())?;
+        // The sites must take part in the commit, although the transaction may have no rows there.
+        for stream in &mut self.state.lock().streams {
+            if stream.pieces.count == 0 && sites.contains(&stream.outbox.site()) {
+                pieces.push(stream.take_piece());
+            }
+        }
         self.write_pieces(pieces).await
     }
 
@@ -166,12 +299,13 @@ impl Capture<'_> {
     fn append<'e>(&self, entries: impl Iterator<Item = (&'e [SiteId], &'e [u8])>) -> Result<Vec<Piece>> {
         let catalog = self.newest_catalog();
         let mut complete = vec![];
-        let CaptureState { log, last_number, streams, .. } = &mut *self.state.lock();
+        let CaptureState { log, last_number, streams, has_stream_entries, .. } = &mut *self.state.lock();
         if *log != Some(catalog.logging().id()) {
             return Ok(complete);
         }
         for (sites, bytes) in entries {
             *last_number += 1;
+            *has_stream_entries |= StreamEntry::matches(bytes);
             for site in sites {
                 let position = streams.iter().position(|stream| stream.outbox.site() == *site).unwrap_or(streams.len());
                 if position == streams.len() {
@@ -232,26 +366,24 @@ impl Capture<'_> {
             _ => next.tables().updated_since(previous.tables()).map(|(_, table)| table).collect(),
         };
         for table in tables {
-            if let Some(action) = schema::effect(previous, next, table, command) {
-                state.add_schema_change(table.id, action);
+            let Some(action) = schema::effect(previous, next, table, command) else { continue };
+            if let Some(gap) = schema::stream_gap(previous, next, table, &action) {
+                state.add_schema_entry(&gap)?;
             }
+            state.add_schema_change(table.id, action);
         }
-        Ok(())
+        schema::truncation(next, command).map_or(Ok(()), |entry| state.add_schema_entry(&entry))
     }
 
     /// Writes the remaining entries as short pieces, so that another transaction can write the commit records.
-    pub(super) async fn write_all(&self) -> Result<Vec<(SiteId, Pieces)>> {
+    pub(super) async fn write_all(&self, xid: u32) -> Result<Vec<(SiteId, Pieces)>> {
         if self.log() != self.node.catalog.latest().logging().id() {
             let message = "the change log was turned on or off during the transaction";
             return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
         }
-        let streams = std::mem::take(&mut self.state.lock().streams);
-        let mut written = vec![];
-        let mut last_pieces = vec![];
-        for SiteStream { outbox, pieces, tail, length } in streams {
-            written.push((outbox.site(), Pieces { count: pieces.count + 1, ..pieces }));
-            last_pieces.push((outbox, pieces, tail.lock()[..length].to_vec()));
-        }
+        let mut streams = self.state.lock().finish(xid)?;
+        let last_pieces = streams.iter_mut().map(SiteStream::take_piece).collect();
+        let written = streams.iter().map(|stream| (stream.outbox.site(), stream.pieces)).collect();
         self.write_pieces(last_pieces).await.map(|()| written)
     }
 
@@ -261,8 +393,9 @@ impl Capture<'_> {
         branches: &BranchList,
         catalog: &Catalog,
         needs_floor: bool,
+        xid: u32,
     ) -> Result<CommitTicket> {
-        let mut streams = std::mem::take(&mut self.state.lock().streams);
+        let mut streams = self.state.lock().finish(xid)?;
         streams.retain(|stream| stream.outbox.is_in(catalog));
         let mut ticket = CommitTicket::acquire(self.node, needs_floor).await?;
         let writes = streams.iter().map(|stream| self.write_record(branches, stream, &ticket));

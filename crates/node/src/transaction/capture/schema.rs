@@ -2,6 +2,7 @@
 //!
 //! Invariant: a command that adds or removes stored rows is a gap, unless the log is known to describe its effect.
 
+use crate::metadata::stream_entry::StreamEntry;
 use atoll_model::{Catalog, CatalogCommand, Column, Fragment, ObjectCommand, Table};
 use atoll_ports::change_log::{GapCause, LoggedAction};
 use std::sync::Arc;
@@ -57,4 +58,34 @@ pub(super) fn effect(
     }
     let has_lost_fragment = old?.fragments.iter().any(|fragment| find(table, fragment).is_none());
     has_lost_fragment.then_some(LoggedAction::Gap(GapCause::DroppedFragment))
+}
+
+/// Returns the gap that an [`effect`] leaves in the change stream. Rows that come or go with a whole table or partition
+/// leave none, because PostgreSQL does not report them either.
+pub(super) fn stream_gap(
+    previous: &Catalog,
+    next: &Catalog,
+    table: &Table,
+    effect: &LoggedAction,
+) -> Option<StreamEntry<'static>> {
+    let old = previous.tables().get(&table.id).filter(|old| previous.logging().is_streamed(old))?;
+    let is_gap = match effect {
+        LoggedAction::Gap(GapCause::DataLoss) => true,
+        LoggedAction::Gap(GapCause::Unlogged) => next.publishing().obstacle(table).is_some(),
+        _ => false,
+    };
+    let database = previous.schemas().database_of(old.name.schema());
+    is_gap.then(|| StreamEntry::Gap { database, is_published: previous.publishing().is_published(old) })
+}
+
+/// Returns the entry of a TRUNCATE for the change stream. It includes unpublished tables, because a concurrent
+/// transaction may publish them first.
+pub(super) fn truncation(catalog: &Catalog, command: &CatalogCommand) -> Option<StreamEntry<'static>> {
+    let CatalogCommand::Truncate { tables, restart_identity, cascades } = command else { return None };
+    let mut tables: Vec<&Arc<Table>> = tables.iter().filter_map(|name| catalog.table(name)).collect();
+    tables.retain(|table| catalog.publishing().obstacle(table).is_none());
+    let database = catalog.schemas().database_of(tables.first()?.name.schema());
+    catalog.logging().streamed_tables(database)?;
+    let tables = tables.iter().map(|table| table.id).collect();
+    Some(StreamEntry::Truncate { database, tables, cascades: *cascades, restarts_identity: *restart_identity })
 }
