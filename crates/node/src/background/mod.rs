@@ -13,5 +13,6 @@ pub(crate) mod job_store;
 pub(crate) mod purge;
 pub(crate) mod replicas;
 pub(crate) mod scrub;
+pub(crate) mod slots;
 pub(crate) mod splits;
 pub(crate) mod verify;

@@ -1,0 +1,4 @@
+//! Replication slots, and the change stream that they read.
+
+mod format;
+mod table;
