@@ -72,7 +72,7 @@ pub struct LogicalMessage {
 /// A committed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotTransaction {
-    /// The `xmin` of the rows that it has written.
+    /// The low half of its `pg_current_xact_id()` if it had one, or else the `xmin` of its rows.
     pub xid: u32,
     /// The commit time, in microseconds since the Unix epoch.
     pub committed_at: i64,
@@ -169,6 +169,12 @@ pub trait ReplicationSlots: Send + Sync {
     /// # Errors
     /// `SiteUnavailable` if the latest changes cannot be read.
     async fn current_lsn(&self) -> Result<Lsn>;
+
+    /// Like [`ReplicationSlots::current_lsn`], without waiting for the latest commits.
+    ///
+    /// # Errors
+    /// `SiteUnavailable` if the stream cannot be read.
+    async fn last_lsn(&self) -> Result<Lsn>;
 
     /// Returns the distance from the end of the stream beyond which a slot is invalidated.
     fn max_lag_bytes(&self) -> u64;

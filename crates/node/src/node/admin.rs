@@ -23,7 +23,7 @@ pub(super) struct Admin {
     pub(super) node: Arc<NodeContext>,
     pub(super) replicas: Arc<ReplicaManager>,
     pub(super) allocator: Arc<Allocator>,
-    pub(super) change_log: ChangeLog,
+    pub(super) change_log: Arc<ChangeLog>,
 }
 
 #[dyn_async]

@@ -16,6 +16,7 @@ use crate::background::damaged_node::DamagedNode;
 use crate::background::job_store::HomeJobStore;
 use crate::background::replicas::{self, ReplicaManager};
 use crate::background::scrub::Scrub;
+use crate::background::slots::SlotService;
 use crate::background::splits::SplitManager;
 use crate::background::{dropped_indexes, dropped_sites, global_indexes, purge};
 use crate::cluster::minority::MinorityState;
@@ -61,6 +62,7 @@ use atoll_ports::monitor::Monitor;
 use atoll_ports::scrub::StoreFiles;
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, BranchOptions, Site};
+use atoll_ports::slots::ReplicationSlots;
 use atoll_ports::splits::Splitter;
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
@@ -95,6 +97,7 @@ pub struct Node {
     sequences: Arc<SequenceService>,
     advisory: Arc<AdvisoryService>,
     backups: Arc<BackupService>,
+    slots: Arc<SlotService>,
     admin: Arc<Admin>,
     views: Arc<Views>,
     monitor: Arc<ClusterMonitor>,
@@ -238,7 +241,9 @@ impl Node {
             supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));
         }
         let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
+        let change_log = Arc::new(ChangeLog::new(context.clone()));
         Arc::new(Node {
+            slots: SlotService::start(&context, change_log.clone()),
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),
             sequences,
             advisory: Arc::new(AdvisoryService::new(context.role.clone(), context.coordinator.me())),
@@ -246,7 +251,7 @@ impl Node {
             admin: Arc::new(Admin {
                 allocator: Allocator::start(context.clone(), replicas.clone(), splits.clone()),
                 node: context.clone(),
-                change_log: ChangeLog::new(context.clone()),
+                change_log,
                 replicas: replicas.clone(),
             }),
             views: Arc::new(Views { node: context.clone(), replicas: replicas.clone(), splits: splits.clone() }),
@@ -509,6 +514,10 @@ impl Cluster for Node {
 
     fn change_log(&self) -> Arc<dyn ChangeCapture> {
         self.admin.change_log.current()
+    }
+
+    fn slots(&self) -> Arc<dyn ReplicationSlots> {
+        self.slots.clone()
     }
 
     fn views(&self) -> Arc<dyn ClusterViews> {

@@ -65,7 +65,8 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &())
             }
             NodeRequest::Monitor(request) => self.monitor.respond(epoch, request),
-            NodeRequest::Stamp => wire::encode(epoch, &node.commits.stamp().await?),
+            NodeRequest::Stamp => wire::encode(epoch, &node.commits.commit_stamp().await?),
+            NodeRequest::Slots(request) => wire::encode(epoch, &Box::pin(self.slots.respond(request)).await?),
             NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),
             NodeRequest::UncapturedWriters(log) => wire::encode(epoch, &change_log::has_uncaptured_writers(node, log)),
             NodeRequest::Hosts(request) => Box::pin(hosts::respond(&node.sites.hosts, epoch, request)).await,

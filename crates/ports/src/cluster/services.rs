@@ -73,6 +73,9 @@ pub trait Cluster: Send + Sync {
     /// Returns the captured changes of the change log.
     fn change_log(&self) -> Arc<dyn crate::change_log::ChangeCapture>;
 
+    /// Returns the replication slots.
+    fn slots(&self) -> Arc<dyn crate::slots::ReplicationSlots>;
+
     /// Returns the source of the system views.
     fn views(&self) -> Arc<dyn ClusterViews>;
 

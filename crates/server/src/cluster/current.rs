@@ -89,6 +89,10 @@ impl Cluster for CurrentNode {
         self.0.load().change_log()
     }
 
+    fn slots(&self) -> Arc<dyn atoll_ports::slots::ReplicationSlots> {
+        self.0.load().slots()
+    }
+
     fn views(&self) -> Arc<dyn ClusterViews> {
         self.0.load().views()
     }

@@ -18,6 +18,7 @@ use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::mailbox::Notification;
 use atoll_ports::monitor::Signal;
 use atoll_ports::repair::Repair;
+use atoll_ports::slots::SlotDefinition;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::{LockNotification, LockReport, Mode};
 use bytes::Bytes;
@@ -228,6 +229,43 @@ pub(crate) enum NodeRequest {
     ReaderGates,
     /// Asks about one of the node's public transaction IDs. Response: `transaction_status::Status`.
     TransactionStatus(u64),
+    /// Uses the replication slots. Response: `u64`.
+    Slots(SlotRequest),
+}
+
+/// A request to the coordinator about replication slots. Each can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum SlotRequest {
+    /// Returns the end of the change stream. With `is_current`, that is after all acknowledged commits.
+    End { is_current: bool },
+    /// Acts on one slot.
+    Slot { name: String, holder: SlotHolder, action: SlotAction },
+}
+
+/// One use of a slot by a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotHolder {
+    pub(crate) node: Incarnation,
+    /// Unique within the incarnation.
+    pub(crate) token: u64,
+    pub(crate) pid: i32,
+}
+
+/// What a holder does with a slot. The result is an LSN where one is named, and otherwise zero.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum SlotAction {
+    Create(SlotDefinition),
+    Acquire,
+    /// Makes a new slot keep the stream from its current end, and returns that.
+    Pin,
+    /// Advances the position, and returns it. The first confirmation is the slot's start.
+    Confirm(u64),
+    /// Returns the position, unless the slot is invalidated.
+    Check,
+    /// Waits briefly for the stream to pass an LSN, and returns its end.
+    Await(u64),
+    Release,
+    Remove,
 }
 
 /// A use of a relation that a gate can stop.
@@ -310,6 +348,7 @@ impl NodeRequest {
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
             NodeRequest::Hosts(atoll_protocol::hosts::HostRequest::Demand(_)) => 13,
             NodeRequest::Hosts(_) => 11,
+            NodeRequest::Slots(_) => 13,
             NodeRequest::StopWriters(_) | NodeRequest::CpuCounters | NodeRequest::TransactionStatus(_) => 12,
             NodeRequest::DrainUntimedCommits | NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => {
                 12

@@ -1,0 +1,186 @@
+//! The coordinator's part of the slots: it changes the registry, and tells all nodes where the stream ends.
+//!
+//! Invariant: the registry is written under the coordinator's epoch, so a deposed coordinator changes nothing.
+
+use super::registry::Registry;
+use super::table::{Head, StreamTable};
+use crate::cluster::term::wire::{SlotAction, SlotHolder, SlotRequest};
+use crate::shared::context::NodeContext;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::slots::{Invalidation, SlotDefinition};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::time::{Instant, timeout_at};
+
+/// The longest time that a reader's request waits for new changes.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest wait for the merger. It is shorter than the timeout of a request to the coordinator.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The state of one epoch.
+pub(super) struct SlotCoordinator {
+    pub(super) node: Arc<NodeContext>,
+    pub(super) epoch: u64,
+    /// The stored registry, unless it has yet to be read or the last write has failed.
+    registry: Mutex<Option<Registry>>,
+    /// The head, once the merger has taken over. It is also sent when a slot is invalidated.
+    head: watch::Sender<Option<Head>>,
+    /// Wakes the retention job when a slot may have ended.
+    pub(super) slot_ended: Arc<Notify>,
+}
+
+impl SlotCoordinator {
+    pub(super) fn new(node: Arc<NodeContext>, epoch: u64) -> Arc<SlotCoordinator> {
+        let head = watch::Sender::new(None);
+        Arc::new(SlotCoordinator { node, epoch, registry: Mutex::default(), head, slot_ended: Arc::default() })
+    }
+
+    /// Returns the head of the stream that the catalog has, if it is known.
+    pub(super) fn head(&self) -> Option<Head> {
+        let table = StreamTable::current(&self.node)?;
+        let head = *self.head.borrow();
+        head.filter(|head| head.table == table.id)
+    }
+
+    /// Announces a head that is durable, or the end of the stream.
+    pub(super) fn publish(&self, head: Option<Head>) {
+        self.head.send_if_modified(|known| std::mem::replace(known, head) != head);
+    }
+
+    /// Reads the registry, and stores it if `change` has succeeded in changing it.
+    pub(super) async fn update<T>(&self, change: impl FnOnce(&mut Registry) -> Result<T>) -> Result<T> {
+        let mut cached = self.registry.lock().await;
+        let mut registry = self.load(&mut cached).await?;
+        let result = change(&mut registry)?;
+        self.store(&mut cached, registry).await?;
+        Ok(result)
+    }
+
+    async fn load(&self, cached: &mut Option<Registry>) -> Result<Registry> {
+        if cached.is_none() {
+            let branch = self.node.home.coordinator_branch(self.epoch).await?;
+            *cached = Some(Registry::read(&*branch)?);
+        }
+        let mut registry = cached.clone().unwrap_or_default();
+        registry.forget_departed(&self.node);
+        Ok(registry)
+    }
+
+    async fn store(&self, cached: &mut Option<Registry>, registry: Registry) -> Result<()> {
+        if cached.as_ref() != Some(&registry) {
+            *cached = None;
+            let branch = self.node.home.coordinator_branch(self.epoch).await?;
+            registry.write(&*branch)?;
+            branch.commit().await?;
+            *cached = Some(registry);
+        }
+        Ok(())
+    }
+
+    /// Durably invalidates the slots whose definition and position satisfy a condition.
+    pub(super) async fn invalidate(
+        &self,
+        cause: Invalidation,
+        applies: impl Fn(&SlotDefinition, u64) -> bool + Send,
+    ) -> Result<()> {
+        for slot in self.update(move |registry| Ok(registry.invalidate(cause, applies))).await? {
+            tracing::warn!(%slot, ?cause, "invalidated a replication slot");
+            self.head.send_modify(|_| {});
+            self.slot_ended.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Serves a request. See [`SlotRequest`] for the results.
+    pub(super) async fn serve(&self, request: &SlotRequest) -> Result<u64> {
+        match request {
+            SlotRequest::End { is_current } => self.end(*is_current).await,
+            SlotRequest::Slot { name, holder, action } => self.act(name, *holder, action).await,
+        }
+    }
+
+    async fn act(&self, name: &str, holder: SlotHolder, action: &SlotAction) -> Result<u64> {
+        match action {
+            SlotAction::Create(definition) => self.update(|slots| slots.create(definition, holder)).await?,
+            SlotAction::Acquire => self.update(|slots| slots.acquire(name, holder)).await?,
+            SlotAction::Pin => return self.pin(name, holder).await,
+            SlotAction::Confirm(lsn) => return self.confirm(name, holder, *lsn).await,
+            SlotAction::Check => return self.update(|slots| slots.position(name, holder)).await,
+            SlotAction::Await(after) => return self.await_changes(name, holder, *after).await,
+            SlotAction::Release => {
+                let release = |slots: &mut Registry| {
+                    slots.release(name, holder);
+                    Ok(())
+                };
+                self.update(release).await?;
+                self.slot_ended.notify_one();
+            }
+            SlotAction::Remove => {
+                self.update(|slots| slots.remove(name, holder)).await?;
+                self.slot_ended.notify_one();
+            }
+        }
+        Ok(0)
+    }
+
+    async fn pin(&self, name: &str, holder: SlotHolder) -> Result<u64> {
+        self.end(true).await?;
+        // The head is read under the registry's lock, so that no trim has passed it.
+        self.update(|slots| {
+            let head = self.head().ok_or_else(not_merged_error)?;
+            slots.pin(name, holder, head.lsn)?;
+            slots.position(name, holder)
+        })
+        .await
+    }
+
+    async fn confirm(&self, name: &str, holder: SlotHolder, lsn: u64) -> Result<u64> {
+        self.update(|slots| slots.position(name, holder)).await?;
+        let end = self.end(false).await?;
+        self.update(|slots| slots.confirm(name, holder, lsn.min(end))).await
+    }
+
+    async fn await_changes(&self, name: &str, holder: SlotHolder, after: u64) -> Result<u64> {
+        let deadline = Instant::now() + POLL_TIMEOUT;
+        let mut heads = self.head.subscribe();
+        loop {
+            let end = self.head().map_or(after, |head| head.lsn);
+            // The slot is checked second, because it is invalidated before the head passes a gap.
+            self.update(|slots| slots.position(name, holder)).await?;
+            if end > after || timeout_at(deadline, heads.changed()).await.is_err() {
+                return Ok(end.max(after));
+            }
+        }
+    }
+
+    /// Returns the end of the stream. With `is_current`, waits until it has every commit that has obtained a stamp.
+    async fn end(&self, is_current: bool) -> Result<u64> {
+        let deadline = Instant::now() + MERGE_TIMEOUT;
+        let mut heads = self.head.subscribe();
+        let mut last_commit = None;
+        while StreamTable::current(&self.node).is_some() {
+            // The merger takes a commit's stamp before its first head, which covers those of earlier coordinators.
+            if let Some(head) = self.head()
+                && (!is_current || head.stamp >= *last_commit.get_or_insert_with(|| self.node.commits.last_commit()))
+            {
+                return Ok(head.lsn);
+            }
+            self.node.commits.activity.notify_one();
+            tokio::select! {
+                _ = heads.changed() => {}
+                () = tokio::time::sleep(POLL_TIMEOUT / 10) => self.node.role.confirm_coordinator(self.epoch).await?,
+            }
+            if Instant::now() >= deadline {
+                return Err(not_merged_error());
+            }
+        }
+        self.update(|slots| Ok(slots.reserved)).await
+    }
+}
+
+fn not_merged_error() -> Error {
+    Error::new(ErrorKind::SiteUnavailable, "could not bring the change stream up to date")
+        .hint("The job \"change stream\" in atoll.jobs shows the cause.")
+}

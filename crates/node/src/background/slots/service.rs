@@ -1,0 +1,215 @@
+//! Implements the port of replication slots.
+//!
+//! Invariant: a slot starts only after all transactions that have omitted some of its changes have ended. With a
+//! snapshot, it starts after exactly the transactions up to the snapshot's stamp.
+
+use super::client::{Hold, SlotClient, SlotRef};
+use super::cursor::Cursor;
+use super::decoder::Decoder;
+use super::registry::{Registry, SlotRecord, undefined_slot_error};
+use super::table::{StreamTable, damaged_error};
+use super::{merger, retention, scope};
+use crate::cluster::term::wire::{SlotAction, SlotRequest};
+use crate::shared::change_log::{ChangeLog, await_writers, pause_at_stamp};
+use crate::shared::context::NodeContext;
+use crate::transaction::Txn;
+use atoll_macros::dyn_async;
+use atoll_model::{DatabaseId, Error, ErrorKind, Result, SiteId};
+use atoll_ports::change_log::Stamp;
+use atoll_ports::cluster::{Release, Transaction};
+use atoll_ports::site::BranchOptions;
+use atoll_ports::slots::{LogicalMessage, Lsn, ReplicationSlots, Slot, SlotDefinition, SlotEvents, SlotInfo};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The time between two attempts to start a slot, in which paused commits proceed.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Implements [`ReplicationSlots`].
+pub(crate) struct SlotService {
+    client: Arc<SlotClient>,
+}
+
+impl SlotService {
+    /// Creates the service, and starts its jobs whenever this node is the coordinator.
+    pub(crate) fn start(node: &Arc<NodeContext>, change_log: Arc<ChangeLog>) -> Arc<SlotService> {
+        let client = SlotClient::new(node.clone(), change_log);
+        retention::reset_metrics();
+        let weak = Arc::downgrade(&client);
+        node.role.spawn_while_coordinator("change stream", move |job, epoch| merger::run(weak.clone(), job, epoch));
+        let weak = Arc::downgrade(&client);
+        node.role
+            .spawn_while_coordinator("replication slots", move |job, epoch| retention::run(weak.clone(), job, epoch));
+        Arc::new(SlotService { client })
+    }
+
+    /// Serves a request from another node.
+    pub(crate) async fn respond(&self, request: SlotRequest) -> Result<u64> {
+        self.client.call(request).await
+    }
+
+    async fn end(&self, is_current: bool) -> Result<Lsn> {
+        let node = &self.client.node;
+        // Without a stream, the coordinator may still run a release that has no slots.
+        if StreamTable::current(node).is_none() {
+            return Ok(Lsn(Registry::latest(node).await?.reserved));
+        }
+        self.client.call(SlotRequest::End { is_current }).await.map(Lsn)
+    }
+
+    /// Returns the start of a registered slot, and gives `reader` the matching snapshot.
+    async fn find_start(&self, slot: &SlotRef, database: DatabaseId, reader: Option<&dyn Transaction>) -> Result<u64> {
+        let node = &*self.client.node;
+        await_writers(node).await?;
+        let pinned = slot.call(SlotAction::Pin).await?;
+        let Some(reader) = reader else { return Ok(pinned) };
+        let catalog_lock = node.catalog.lock().await?;
+        let sites = streamed_sites(node, database);
+        let ((), stamp) = pause_at_stamp(node, true, reader.pin_snapshots(&sites)).await?;
+        drop(catalog_lock);
+        let stamp = stamp.ok_or_else(|| Error::internal("commits were paused without a stamp"))?;
+        let Lsn(end) = self.end(true).await?;
+        first_after(slot, stamp, pinned, end).await
+    }
+}
+
+/// Returns the sites at which the streamed tables of a database can be read.
+fn streamed_sites(node: &NodeContext, database: DatabaseId) -> Vec<SiteId> {
+    let catalog = node.catalog.latest();
+    let mut sites = BTreeSet::new();
+    for table in catalog.tables().values() {
+        if catalog.schemas().database_of(table.name.schema()) == database && catalog.logging().is_streamed(table) {
+            sites.extend(table.fragments.iter().flat_map(|fragment| node.sites.reachable(&fragment.replicas)));
+        }
+    }
+    sites.into_iter().collect()
+}
+
+/// Returns the start of the first transaction after a stamp, or `end` if none begins before that.
+async fn first_after(slot: &SlotRef, stamp: Stamp, from: u64, end: u64) -> Result<u64> {
+    let mut cursor = Cursor::open(slot.clone(), from).await?;
+    while cursor.position() < end {
+        let begin = cursor.position();
+        let header = cursor.begin().await?;
+        if header.stamp > stamp {
+            return Ok(begin);
+        }
+        if begin + header.length <= cursor.position() {
+            return Err(damaged_error());
+        }
+        cursor.skip_to(begin + header.length);
+    }
+    Ok(end)
+}
+
+#[dyn_async]
+impl ReplicationSlots for SlotService {
+    async fn create(
+        &self,
+        definition: SlotDefinition,
+        pid: i32,
+        reader: Option<Arc<dyn Transaction>>,
+    ) -> Result<Arc<dyn Slot>> {
+        let node = &self.client.node;
+        if !node.role.all_nodes_run(Release::V0_5) {
+            let message = "replication slots are not supported until the upgrade of the cluster is complete";
+            return Err(Error::unsupported(message).hint("Upgrade and start all nodes first."));
+        }
+        let reader = reader.as_deref();
+        let has_snapshot = || reader.is_some_and(|reader| reader.has_fixed_snapshot());
+        if has_snapshot() {
+            let message = "the snapshot of a replication slot must be taken before any query";
+            return Err(Error::new(ErrorKind::ActiveTransaction, message));
+        }
+        let hold = Hold::begin(&self.client, &definition.name, pid, SlotAction::Create(definition.clone())).await?;
+        Box::pin(scope::widen(node, &definition)).await?;
+        let start = loop {
+            match Box::pin(self.find_start(&hold.slot, definition.database, reader)).await {
+                // As in PostgreSQL, the wait for earlier writers has no limit. A snapshot cannot be taken again.
+                Err(error) if error.kind() == ErrorKind::LockTimeout && !has_snapshot() => {}
+                start => break start?,
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        };
+        let confirmed = AtomicU64::new(hold.slot.call(SlotAction::Confirm(start)).await?);
+        Ok(Arc::new(HeldSlot { definition, hold, confirmed }) as Arc<dyn Slot>)
+    }
+
+    async fn acquire(&self, name: &str, pid: i32) -> Result<Arc<dyn Slot>> {
+        let node = &self.client.node;
+        if !node.role.all_nodes_run(Release::V0_5) {
+            return Err(undefined_slot_error(name));
+        }
+        let hold = Hold::begin(&self.client, name, pid, SlotAction::Acquire).await?;
+        let record = Registry::latest(node).await?.slots.remove(name).ok_or_else(|| undefined_slot_error(name))?;
+        let confirmed = AtomicU64::new(record.position.unwrap_or_default());
+        Ok(Arc::new(HeldSlot { definition: record.definition, hold, confirmed }) as Arc<dyn Slot>)
+    }
+
+    async fn list(&self) -> Result<Vec<SlotInfo>> {
+        Ok(Registry::latest(&self.client.node).await?.slots.into_values().map(SlotRecord::info).collect())
+    }
+
+    async fn current_lsn(&self) -> Result<Lsn> {
+        self.end(true).await
+    }
+
+    async fn last_lsn(&self) -> Result<Lsn> {
+        self.end(false).await
+    }
+
+    fn max_lag_bytes(&self) -> u64 {
+        self.client.node.catalog.latest().cluster_settings().slot_disk_limit
+    }
+
+    async fn emit(&self, transaction: &dyn Transaction, message: LogicalMessage) -> Result<Lsn> {
+        if message.is_transactional {
+            transaction.log_message(message).await?;
+            return self.end(false).await;
+        }
+        let own = Txn::begin(&self.client.node, BranchOptions::default());
+        own.log_message(message).await?;
+        own.commit().await?;
+        self.end(true).await
+    }
+}
+
+/// Implements [`Slot`].
+struct HeldSlot {
+    definition: SlotDefinition,
+    hold: Hold,
+    confirmed: AtomicU64,
+}
+
+#[dyn_async]
+impl Slot for HeldSlot {
+    fn definition(&self) -> &SlotDefinition {
+        &self.definition
+    }
+
+    fn confirmed(&self) -> Lsn {
+        Lsn(self.confirmed.load(Ordering::Relaxed))
+    }
+
+    async fn read(&self, from: Lsn) -> Result<SlotEvents> {
+        let from = self.hold.slot.call(SlotAction::Check).await?.max(from.0);
+        let cursor = Cursor::open(self.hold.slot.clone(), from).await?;
+        Ok(Decoder::new(cursor, self.definition.database, from).into_events())
+    }
+
+    async fn confirm(&self, lsn: Lsn) -> Result<()> {
+        let position = self.hold.slot.call(SlotAction::Confirm(lsn.0)).await?;
+        self.confirmed.fetch_max(position, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn release(&self) -> Result<()> {
+        self.hold.end(SlotAction::Release).await
+    }
+
+    async fn remove(&self) -> Result<()> {
+        self.hold.end(SlotAction::Remove).await
+    }
+}
