@@ -14,6 +14,7 @@ mod rig;
 mod scrub;
 mod short_path;
 mod site_ddl;
+mod slots;
 mod transactions;
 mod upgrade;
 mod verify;
