@@ -157,6 +157,17 @@ groups:
         annotations:
           summary: "the change log has a gap"
           description: "The times from the gap to the next backup cannot be restored. SELECT * FROM atoll.backups shows whether that backup exists."
+      - alert: AtollReplicationSlotLagging
+        expr: max without (instance) (atoll_replication_slot_lag_bytes) > max without (instance) (atoll_replication_slot_limit_bytes) / 2
+        for: 5m
+        annotations:
+          summary: "a replication slot retains {{ $value | humanize1024 }}B, more than half of slot_disk_limit"
+          description: "At the limit, it is invalidated. SELECT * FROM pg_replication_slots shows which slot it is, and whether its consumer is connected."
+      - alert: AtollReplicationSlotInvalidated
+        expr: max without (instance) (atoll_replication_slots_invalidated) > 0
+        annotations:
+          summary: "a replication slot is invalidated"
+          description: "Its consumer gets no more changes. SELECT slot_name FROM pg_replication_slots WHERE wal_status = 'lost' names it."
       - alert: AtollFilesRunOut
         expr: process_open_fds{job="atoll"} / process_max_fds{job="atoll"} > 0.8
         for: 5m
