@@ -97,6 +97,15 @@ pub struct Client {
 impl Client {
     /// Connects as `user` to `database`.
     pub fn connect(address: SocketAddr, user: &str, database: &str) -> Result<Self, Error> {
+        Client::open(address, &[("user", user), ("database", database)])
+    }
+
+    /// Opens a connection that also accepts the commands of logical replication.
+    pub fn connect_for_replication(address: SocketAddr, user: &str, database: &str) -> Result<Self, Error> {
+        Client::open(address, &[("user", user), ("database", database), ("replication", "database")])
+    }
+
+    fn open(address: SocketAddr, parameters: &[(&str, &str)]) -> Result<Self, Error> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(10))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(120)))?;
@@ -112,7 +121,7 @@ impl Client {
             notices: vec![],
             notifications: vec![],
         };
-        let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8")];
+        let parameters = parameters.iter().copied().chain([("client_encoding", "UTF8")]);
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush()?;
         client.read_response()?;

@@ -27,6 +27,7 @@ mod shard_keys;
 mod sharded_reads;
 mod shared_state;
 mod shipping;
+mod slots;
 mod slow_disks;
 mod spreading;
 mod stalls;

@@ -22,6 +22,7 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     }
     let client = &mut cluster.node(1).connect()?;
     assert_eq!(expect_sql_error(client, STORE_MD5_HASH).0, "0A000");
+    assert_eq!(expect_sql_error(client, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')").0, "0A000");
     client.query("CREATE ROLE meanwhile; ALTER ROLE earlier RENAME TO renamed; INSERT INTO t VALUES (1)")?;
     let roles = "SELECT rolname FROM pg_roles WHERE rolname IN ('earlier', 'meanwhile', 'renamed') ORDER BY 1";
     assert_eq!(rows(&mut cluster.node(3).connect()?, roles), ["meanwhile", "renamed"]);

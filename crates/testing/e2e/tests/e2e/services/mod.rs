@@ -9,4 +9,5 @@ mod job_roles;
 pub(crate) mod kafka;
 mod redis;
 mod s3;
+mod slots;
 mod subscriptions;
