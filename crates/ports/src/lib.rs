@@ -40,6 +40,7 @@ pub mod query;
 pub mod repair;
 mod replica;
 pub mod replica_health;
+pub mod replication;
 mod row_lock;
 pub mod rows;
 mod scan;

@@ -9,6 +9,7 @@ pub mod cache;
 pub mod catalogs;
 pub mod collations;
 pub mod datums;
+pub mod decoding;
 mod explain;
 mod extensions;
 mod job_state;

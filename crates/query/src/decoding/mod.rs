@@ -1,0 +1,154 @@
+//! Logical decoding: turns the events of a replication slot into the messages of an output plugin, without I/O.
+//!
+//! Invariant: a change is described with the definitions and publications of its own time.
+
+mod pgoutput;
+mod plugin;
+mod relations;
+mod test_decoding;
+
+use crate::access::Identity;
+use crate::subscriptions;
+use atoll_model::{Catalog, Error, ErrorKind, Result};
+use atoll_ports::replication::{OutputMessage, PluginOption};
+use atoll_ports::slots::{ChangedTable, Lsn, SlotEvent, SlotTransaction};
+use pgoutput::PgOutput;
+use plugin::{Behavior, Piece, Plugin};
+use std::sync::Arc;
+use test_decoding::TestDecoding;
+
+/// An output plugin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PluginKind {
+    /// `pgoutput`, the protocol of PostgreSQL's subscribers.
+    PgOutput,
+    /// `test_decoding`, a line of text for each change.
+    TestDecoding,
+}
+
+impl PluginKind {
+    /// Looks up a plugin by name.
+    ///
+    /// # Errors
+    /// 58P01, as PostgreSQL reports for a missing library.
+    pub fn named(name: &str) -> Result<Self> {
+        match name {
+            "pgoutput" => Ok(PluginKind::PgOutput),
+            "test_decoding" => Ok(PluginKind::TestDecoding),
+            _ => Err(Error::new(ErrorKind::UndefinedFile, format!("output plugin \"{name}\" does not exist"))
+                .hint("The output plugins are pgoutput and test_decoding.")),
+        }
+    }
+
+    /// Returns true if the plugin also describes the changes of unpublished tables.
+    pub fn needs_all_tables(self) -> bool {
+        self == PluginKind::TestDecoding
+    }
+}
+
+/// Decodes the events of one read of a slot.
+pub struct Decoder {
+    plugin: Box<dyn Plugin>,
+    behavior: Behavior,
+    /// The open transaction.
+    transaction: Option<SlotTransaction>,
+    /// True if its first message has been produced.
+    has_begun: bool,
+    /// The last catalog that [`Decoder::check_origin`] has accepted.
+    checked: Option<Arc<Catalog>>,
+}
+
+impl Decoder {
+    /// Starts a plugin for a session. `catalog` is the latest one.
+    ///
+    /// # Errors
+    /// 22023, 42601 or 0A000 for the options, and 42704 for a publication that does not exist.
+    pub fn new(kind: PluginKind, options: &[PluginOption], catalog: &Catalog, identity: &Identity) -> Result<Self> {
+        let plugin: Box<dyn Plugin> = match kind {
+            PluginKind::PgOutput => Box::new(PgOutput::new(options, catalog, identity)?),
+            PluginKind::TestDecoding => Box::new(TestDecoding::new(options, identity)?),
+        };
+        Ok(Decoder { behavior: plugin.behavior(), plugin, transaction: None, has_begun: false, checked: None })
+    }
+
+    /// Returns true if the messages are not text.
+    pub fn is_binary(&self) -> bool {
+        self.behavior.is_binary
+    }
+
+    /// Appends the messages for an event.
+    ///
+    /// # Errors
+    /// Those of a row filter, and 0A000 if the publications or the options cannot be followed.
+    pub fn decode(&mut self, event: &SlotEvent, out: &mut Vec<OutputMessage>) -> Result<()> {
+        let mut pieces = Vec::new();
+        let lsn = match event {
+            SlotEvent::Begin(transaction) => {
+                self.transaction = Some(*transaction);
+                if !self.behavior.skips_empty_transactions {
+                    self.begin(transaction.begin_lsn, out);
+                }
+                return Ok(());
+            }
+            SlotEvent::Commit(transaction) => {
+                self.transaction = None;
+                if std::mem::take(&mut self.has_begun) {
+                    let data = self.plugin.commit(transaction);
+                    out.push(OutputMessage {
+                        lsn: transaction.end_lsn,
+                        xid: transaction.xid,
+                        is_preamble: false,
+                        data,
+                    });
+                }
+                return Ok(());
+            }
+            SlotEvent::Progress(_) => return Ok(()),
+            SlotEvent::Row { lsn, table, change } => {
+                self.check_origin(table)?;
+                relations::by_leaf(table, change, |leaf, change| self.plugin.row(table, leaf, change, &mut pieces))?;
+                *lsn
+            }
+            SlotEvent::Truncate { lsn, tables, cascades, restarts_identity } => {
+                tables.iter().try_for_each(|table| self.check_origin(table))?;
+                self.plugin.truncate(tables, *cascades, *restarts_identity, &mut pieces)?;
+                *lsn
+            }
+            SlotEvent::Message { lsn, message } => {
+                pieces.extend(self.plugin.message(*lsn, message).map(Piece::Change));
+                *lsn
+            }
+        };
+        let xid = self.transaction.map_or(0, |transaction| transaction.xid);
+        for piece in pieces {
+            self.begin(lsn, out);
+            out.push(match piece {
+                Piece::Preamble(data) => OutputMessage { lsn, xid, is_preamble: true, data },
+                Piece::Change(data) => OutputMessage { lsn, xid, is_preamble: false, data },
+            });
+        }
+        Ok(())
+    }
+
+    /// Produces the first message of the open transaction, unless that has happened.
+    fn begin(&mut self, lsn: Lsn, out: &mut Vec<OutputMessage>) {
+        if let Some(transaction) = self.transaction.filter(|_| !self.has_begun) {
+            self.has_begun = true;
+            let data = self.plugin.begin(&transaction);
+            out.push(OutputMessage { lsn, xid: transaction.xid, is_preamble: false, data });
+        }
+    }
+
+    /// The stream does not tell which changes a subscription has applied, so none may exist.
+    fn check_origin(&mut self, table: &ChangedTable) -> Result<()> {
+        let is_checked = self.checked.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, &table.catalog));
+        if !self.behavior.is_local_only || is_checked {
+            return Ok(());
+        }
+        if !subscriptions::list(&table.catalog).is_empty() {
+            return Err(Error::unsupported("cannot filter changes by their origin while a subscription exists"));
+        }
+        self.checked = Some(table.catalog.clone());
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! The interface of output plugins.
+
+use atoll_model::{Result, Value};
+use atoll_ports::slots::{ChangedTable, LogicalMessage, Lsn, SlotTransaction};
+
+/// What a plugin asks of its decoder.
+#[derive(Clone, Copy)]
+pub(super) struct Behavior {
+    pub(super) is_binary: bool,
+    /// True if a transaction without other messages gets none for its start and its commit.
+    pub(super) skips_empty_transactions: bool,
+    /// True if the changes that subscriptions have applied must be left out.
+    pub(super) is_local_only: bool,
+}
+
+/// A change to a row that stays within one leaf of its table.
+#[derive(Clone, Copy)]
+pub(super) enum LeafChange<'a> {
+    Insert(&'a [Value]),
+    Update { old: &'a [Value], new: &'a [Value] },
+    Delete(&'a [Value]),
+}
+
+/// A message about a change.
+pub(super) enum Piece {
+    /// A definition that the next change needs.
+    Preamble(Vec<u8>),
+    Change(Vec<u8>),
+}
+
+/// Encodes the events of a slot.
+pub(super) trait Plugin: Send {
+    fn behavior(&self) -> Behavior;
+
+    fn begin(&self, transaction: &SlotTransaction) -> Vec<u8>;
+
+    fn commit(&self, transaction: &SlotTransaction) -> Vec<u8>;
+
+    fn row(
+        &mut self,
+        table: &ChangedTable,
+        leaf: Option<usize>,
+        change: LeafChange<'_>,
+        out: &mut Vec<Piece>,
+    ) -> Result<()>;
+
+    fn truncate(
+        &mut self,
+        tables: &[ChangedTable],
+        cascades: bool,
+        restarts_identity: bool,
+        out: &mut Vec<Piece>,
+    ) -> Result<()>;
+
+    fn message(&self, lsn: Lsn, message: &LogicalMessage) -> Option<Vec<u8>>;
+}
