@@ -7,6 +7,7 @@ mod advisory;
 mod random;
 mod short_addresses;
 mod signals;
+mod slots;
 mod totals;
 mod triggers;
 
@@ -16,6 +17,7 @@ pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
 pub use short_addresses::ShortAddresses;
 pub use signals::send_signal;
+pub use slots::{SlotAccess, SlotRead};
 pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
@@ -184,7 +186,7 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Undoes what routines have opened, moved and closed since a mark.
     ///
     /// # Errors
-    /// 0A000 if they have advanced the query of a declared cursor.
+    /// 0A000 if they have advanced the query of a declared cursor, and 40001 if changes of a slot have been consumed.
     fn rewind_cursors(&self, mark: &CursorMark) -> Result<()>;
     /// Implements WHERE CURRENT OF: returns the `ctid` that the cursor's row of a table has now, or NULL if that row is
     /// deleted.
@@ -194,6 +196,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum>;
     /// Returns the service that lists and signals the sessions of all nodes. It checks no privileges.
     fn monitor(&self) -> Arc<dyn Monitor>;
+    /// Returns the operations on replication slots.
+    fn slots(&self) -> &dyn SlotAccess;
     /// Returns the statistics counters of the current transaction.
     fn counters(&self) -> &TransactionCounters;
     /// Returns true if the current role may view all that the sessions and jobs of `user` do, including their values.

@@ -108,7 +108,7 @@ impl RunContext {
 
     /// Marks the session's cursors, if a statement can use them.
     pub(super) fn mark_cursors(&self, plan: &RowPlan) -> Option<CursorMark> {
-        plan.may_call_routines().then(|| self.session.mark_cursors())
+        (plan.may_call_routines() || plan.consumes_changes).then(|| self.session.mark_cursors())
     }
 
     /// Call this before a statement starts again, or its routines would skip the rows that they have already fetched.

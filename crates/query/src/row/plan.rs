@@ -92,6 +92,8 @@ pub struct RowPlan {
     pub declared_types: Vec<Option<ParameterType>>,
     /// True if the statement calls a function that changes something or waits, so that it must run only once.
     pub has_effects: bool,
+    /// True if it consumes the changes of a replication slot, which a second attempt would miss.
+    pub(super) consumes_changes: bool,
     /// True for a statement that may read enough rows to need the batch executor.
     pub may_be_large: bool,
     /// The part of [`BindOptions::literals`] on which the plan depends.
@@ -245,6 +247,7 @@ impl RowPlan {
             is_internal: options.is_internal,
             is_replicated,
             has_effects: false,
+            consumes_changes: false,
             may_be_large: false,
             writes_in_with: changes > usize::from(algebra.command != Command::Select),
             write_timing: WriteTiming::AtEnd,
@@ -274,6 +277,8 @@ impl RowPlan {
             "uuidv7" => false,
             _ => call.code.is_none() && call.function.volatility == Volatility::Volatile,
         });
+        plan.consumes_changes =
+            plan.has_effects && plan.any_call(|call| call.function.name.starts_with("pg_logical_slot_get_"));
         plan.has_effects |= plan.summary.calls_volatile_routines;
         let is_bounded = plan.is_point() || choices::is_bounded(&plan.algebra.root, &plan.sources);
         // The two executors give a row different IDs, so two changes would not recognize it.

@@ -172,6 +172,17 @@ pub(crate) fn check_connect(catalog: &Catalog, user: &str, name: &str) -> Result
     Ok(database.id)
 }
 
+/// Checks that a role is a superuser or has the attribute REPLICATION, which is not inherited.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_replication(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
+    if catalog.roles().get(role).is_some_and(|role| role.superuser || role.replication) {
+        return Ok(());
+    }
+    Err(insufficient_privilege(format!("must be superuser or replication role to {action}")))
+}
+
 /// Checks that a role may perform cluster administration.
 ///
 /// # Errors

@@ -367,7 +367,9 @@ impl TransactionBlock {
 
     /// Returns true if a rollback undoes everything that the last statement may have changed in the session.
     pub(super) fn can_repeat_statement(&self) -> bool {
-        !self.state.advisory.has_any() && !self.state.pending_settings.lock().has_changes_since(0)
+        !self.state.advisory.has_any()
+            && !self.state.pending_settings.lock().has_changes_since(0)
+            && !self.current.txn().is_some_and(|txn| self.state.slots.has_consumed(&**txn))
     }
 
     /// Commits the transaction, but keeps the settings and advisory locks that end with it.

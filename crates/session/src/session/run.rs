@@ -373,6 +373,9 @@ impl Retries {
         if error.kind() == ErrorKind::StatementCompletionUnknown {
             return Err(error);
         }
+        if self.is_first && block.state.slots.has_consumed(txn) {
+            return Err(error);
+        }
         let has_attempts = self.attempts < MAX_ATTEMPTS;
         let can_restart = self.can_restart && txn.options().isolation == Isolation::ReadCommitted;
         if has_attempts && can_restart && error.is_before_any_effect() {

@@ -21,7 +21,7 @@ use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
     AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
-    ShortAddresses, StatementTotals, Totals, TriggerCall,
+    ShortAddresses, SlotAccess, StatementTotals, Totals, TriggerCall,
 };
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -182,6 +182,10 @@ impl SessionAccess for SessionView {
 
     fn monitor(&self) -> Arc<dyn Monitor> {
         self.shared().cluster.monitor()
+    }
+
+    fn slots(&self) -> &dyn SlotAccess {
+        self
     }
 
     fn can_monitor(&self, user: &str) -> bool {

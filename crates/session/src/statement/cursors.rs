@@ -171,6 +171,8 @@ pub(crate) struct OpenCursors {
     undo: UndoLog<String, (Entry, Position)>,
     /// The open large objects, which follow savepoints in the same way.
     pub(crate) descriptors: Descriptors,
+    /// Records that changes of a replication slot were consumed, which cannot be undone.
+    consumed: UndoLog<(), ()>,
 }
 
 impl OpenCursors {
@@ -214,11 +216,22 @@ impl OpenCursors {
         let mark = CursorMark::default();
         self.undo.begin(&mark);
         self.descriptors.undo.begin(&mark);
+        self.consumed.begin(&mark);
         mark
+    }
+
+    /// Keeps the running statements from starting again, because they have consumed changes of a slot.
+    pub(crate) fn forbid_rewind(&mut self) {
+        self.consumed.record(&(), || Some(()));
     }
 
     /// Undoes what routines have opened, moved and closed since a mark.
     pub(crate) fn rewind(&mut self, mark: &CursorMark) -> Result<()> {
+        if !self.consumed.take(mark).is_empty() {
+            let message = "could not restart a statement that has consumed changes of a replication slot";
+            return Err(Error::new(ErrorKind::SerializationFailure, message)
+                .hint("Peek at the changes, and advance the slot after the commit."));
+        }
         self.descriptors.rewind(mark);
         for (name, state) in self.undo.take(mark) {
             if let Some((entry, position)) = state {

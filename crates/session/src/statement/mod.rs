@@ -17,6 +17,8 @@ mod named;
 mod pending;
 pub(crate) mod routine_rows;
 pub(crate) mod routines;
+mod slot_functions;
+pub(crate) mod slots;
 mod state;
 mod undo_log;
 mod view;

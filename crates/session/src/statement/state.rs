@@ -9,6 +9,7 @@ use super::cursors::{Cursor, OpenCursors};
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
 use super::routines::RoutineCache;
+use super::slots::SessionSlots;
 use crate::settings::Settings;
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
@@ -43,6 +44,7 @@ pub(crate) struct SessionState {
     pub(crate) commands: Arc<RunningCommands>,
     pub(crate) clock: Arc<SessionClock>,
     pub(crate) advisory: AdvisoryLocks,
+    pub(crate) slots: SessionSlots,
     pub(crate) roles: AssumedRoles,
     pub(crate) lock_waits: LockWaits,
     pub(crate) nesting: Arc<atoll_query::row::Nesting>,
@@ -79,6 +81,7 @@ impl SessionState {
             nesting: Arc::default(),
             temporary: std::sync::OnceLock::new(),
             advisory: AdvisoryLocks::new(shared.cluster.clone()),
+            slots: SessionSlots::new(shared.cluster.clone(), process_id),
             roles: AssumedRoles::default(),
             lock_waits: LockWaits::default(),
             statements: Mutex::default(),

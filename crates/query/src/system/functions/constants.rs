@@ -15,11 +15,6 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_get_statisticsobjdef" | "pg_get_statisticsobjdef_columns" | "pg_get_statisticsobjdef_expressions" => {
             |_, _| Ok(Datum::Null)
         }
-        // Monitoring tools use these in queries over the views of replication, which have no rows.
-        "pg_current_wal_flush_lsn" | "pg_current_wal_insert_lsn" | "pg_current_wal_lsn" => |_, call| {
-            Err(Error::unsupported(format!("function {}() is not supported", call.function.name))
-                .detail("Atoll has no single write-ahead log."))
-        },
         // As in PostgreSQL with its default, `track_commit_timestamp = off`.
         "pg_last_committed_xact" | "pg_xact_commit_timestamp" | "pg_xact_commit_timestamp_origin" => |_, _| {
             Err(Error::new(ErrorKind::NotInPrerequisiteState, "could not get commit timestamp data")

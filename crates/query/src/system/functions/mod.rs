@@ -19,6 +19,7 @@ pub mod routines;
 mod server;
 mod session;
 mod sizes;
+mod slots;
 mod standard;
 mod statistics;
 mod updatable;

@@ -3,6 +3,7 @@
 //! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
 
 use super::context::{Call, CallContext};
+use super::slots::SlotFunction;
 use super::{backends, objects, sizes, statistics};
 use crate::access::AdvisoryCall;
 use atoll_model::{Error, ErrorKind, Result, clock};
@@ -34,6 +35,7 @@ pub(super) enum Operation {
     AssignedTransactionId,
     TransactionStatus,
     ResolveTransaction,
+    Slot(SlotFunction),
 }
 
 impl Operation {
@@ -63,6 +65,7 @@ impl Operation {
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
+            _ if let Some(function) = SlotFunction::named(name) => Operation::Slot(function),
             _ => Operation::GetCounter(statistics::Getter::named(name)?),
         })
     }
@@ -99,6 +102,7 @@ impl Operation {
             Operation::SiteSize => Box::pin(sizes::site_size(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
+            Operation::Slot(function) => Box::pin(function.run(cx, call)).await,
         }
     }
 }

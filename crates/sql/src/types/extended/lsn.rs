@@ -6,7 +6,7 @@ use atoll_model::Result;
 
 /// A `pg_lsn` value, in bytes.
 #[derive(Debug)]
-pub struct Lsn(pub(crate) u64);
+pub struct Lsn(pub u64);
 
 impl Lsn {
     pub(super) fn parse(text: &str) -> Result<Lsn> {

@@ -1,0 +1,133 @@
+//! The functions with which SQL statements use replication slots.
+//!
+//! Invariant: as in PostgreSQL, their effects on a slot are not part of the transaction.
+
+use super::slots::{self, NewSlot};
+use super::view::SessionView;
+use crate::privileges;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::replication::OutputMessage;
+use atoll_ports::slots::{LogicalMessage, Lsn, Slot, SlotEvent};
+use atoll_query::access::{SlotAccess, SlotRead};
+use atoll_query::decoding::{Decoder, PluginKind};
+use std::sync::Arc;
+
+/// The size of the messages that one call can return.
+const MAX_RESULT_BYTES: usize = 256 << 20;
+/// The memory that a row of the result takes besides its message.
+const ROW_OVERHEAD_BYTES: usize = 256;
+
+impl SessionView {
+    fn check_replication(&self) -> Result<()> {
+        privileges::check_replication(self.authorization_context().current(), self.role(), "use replication slots")
+    }
+
+    async fn hold_slot(&self, name: &str) -> Result<Arc<dyn Slot>> {
+        self.check_replication()?;
+        self.session.slots.hold(name, self.settings.identity().database).await
+    }
+
+    async fn advance(&self, slot: &dyn Slot, target: Lsn) -> Result<Lsn> {
+        let minimum = slot.confirmed();
+        if target < minimum {
+            let message = format!("cannot advance replication slot to {target}, minimum is {minimum}");
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+        }
+        slot.confirm(target.min(self.current_lsn().await?)).await?;
+        Ok(slot.confirmed())
+    }
+
+    async fn decode(&self, slot: &dyn Slot, read: &SlotRead) -> Result<Vec<OutputMessage>> {
+        let plugin = &slot.definition().plugin;
+        let catalog = self.txn.latest_catalog();
+        let decoder = Decoder::new(PluginKind::named(plugin)?, &read.options, &catalog, self.settings.identity())?;
+        if decoder.is_binary() && !read.accepts_binary {
+            let message = format!("logical decoding output plugin \"{plugin}\" produces binary output");
+            return Err(Error::unsupported(message)
+                .hint("Use pg_logical_slot_get_binary_changes or pg_logical_slot_peek_binary_changes."));
+        }
+        let end = self.current_lsn().await?;
+        let until = read.until.map_or(end, |until| until.min(end));
+        let (messages, position) = collect(slot, decoder, until, read.limit.unwrap_or(usize::MAX)).await?;
+        if read.consumes {
+            self.session.slots.record_consumption(&*self.txn);
+            self.session.cursors.lock().forbid_rewind();
+            slot.confirm(position).await?;
+        }
+        Ok(messages)
+    }
+}
+
+/// Decodes whole transactions that commit before `until`, up to `limit` messages. Also returns the position reached.
+async fn collect(slot: &dyn Slot, mut decoder: Decoder, until: Lsn, limit: usize) -> Result<(Vec<OutputMessage>, Lsn)> {
+    let mut position = slot.confirmed();
+    let mut events = slot.read(position).await?;
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    while position < until {
+        let event = slots::next_event(&mut events).await?;
+        match &event {
+            SlotEvent::Begin(transaction) if transaction.commit_lsn >= until => return Ok((messages, until)),
+            SlotEvent::Progress(lsn) if *lsn >= until => return Ok((messages, until)),
+            SlotEvent::Message { lsn, .. } if *lsn > until => break,
+            _ => {}
+        }
+        let known = messages.len();
+        decoder.decode(&event, &mut messages)?;
+        bytes += messages[known..].iter().map(|message| message.data.len() + ROW_OVERHEAD_BYTES).sum::<usize>();
+        if bytes > MAX_RESULT_BYTES {
+            return Err(Error::new(ErrorKind::ProgramLimit, "the changes are too large for one result")
+                .hint("Set upto_nchanges, or read the slot through a replication connection."));
+        }
+        if let Some(reached) = slots::position_after(&event) {
+            position = position.max(reached);
+            if messages.len() >= limit {
+                break;
+            }
+        }
+        // The events may never have to wait, but the statement must remain cancellable.
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok((messages, position))
+}
+
+#[dyn_async]
+impl SlotAccess for SessionView {
+    async fn create_slot(&self, name: &str, plugin: &str, is_temporary: bool) -> Result<Lsn> {
+        self.check_replication()?;
+        slots::check_has_not_written(&*self.txn)?;
+        let database = self.settings.identity().database;
+        self.session.slots.create(NewSlot { name, database, plugin, is_temporary }, None).await
+    }
+
+    async fn drop_slot(&self, name: &str) -> Result<()> {
+        self.check_replication()?;
+        self.session.slots.remove(name).await
+    }
+
+    async fn advance_slot(&self, name: &str, target: Lsn) -> Result<Lsn> {
+        let slot = self.hold_slot(name).await?;
+        let result = self.advance(&*slot, target).await;
+        slots::release(&*slot).await.and(result)
+    }
+
+    async fn read_slot(&self, name: &str, read: SlotRead) -> Result<Vec<OutputMessage>> {
+        let slot = self.hold_slot(name).await?;
+        let result = self.decode(&*slot, &read).await;
+        // An error here would lose the consumed changes, and the slot is then released in the background.
+        _ = slots::release(&*slot).await;
+        result
+    }
+
+    async fn emit_message(&self, is_transactional: bool, prefix: &str, content: &[u8]) -> Result<Lsn> {
+        let database = self.settings.identity().database;
+        let message =
+            LogicalMessage { database, is_transactional, prefix: prefix.to_owned(), content: content.to_vec() };
+        self.shared().cluster.slots().emit(&*self.txn, message).await
+    }
+
+    async fn current_lsn(&self) -> Result<Lsn> {
+        self.shared().cluster.slots().current_lsn().await
+    }
+}
