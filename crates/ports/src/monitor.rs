@@ -6,6 +6,7 @@ use crate::advisory::AdvisoryKey;
 use crate::connection::ClientConnection;
 use crate::counters::{CounterReport, ResetTarget};
 use crate::progress::{Command, ProgressState};
+use crate::replication::SenderState;
 use crate::supervisor::JobStatus;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, NodeId, RelationId, Result};
@@ -29,6 +30,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the connections and the progress of each node's sessions.
     async fn session_details(&self) -> NodeReports<Vec<SessionDetails>>;
+
+    /// Returns each node's [`LocalMonitor::senders`].
+    async fn senders(&self) -> NodeReports<BTreeMap<i32, SenderState>>;
 
     /// Returns the sessions that have this process ID, or all.
     ///
@@ -71,6 +75,9 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Returns the connections and the progress of all sessions.
     fn session_details(&self) -> Vec<SessionDetails>;
+
+    /// Returns the sessions that are sending the changes of a slot, by process ID.
+    fn senders(&self) -> BTreeMap<i32, SenderState>;
 
     /// Signals a session. Its start time distinguishes it from a later session with the same process ID.
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool;

@@ -13,6 +13,7 @@ use crate::copy::{CopyDestination, CopySource};
 use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
 use crate::progress::{Progress, ProgressState};
+use crate::replication::OutputStream;
 pub use crate::scan::BatchStream;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -128,6 +129,8 @@ pub struct Startup {
     pub process_id: i32,
     /// The connection of a wire protocol client.
     pub client: Option<ClientConnection>,
+    /// True for a replication connection, which also accepts [replication commands](Session::replicate).
+    pub is_replication: bool,
 }
 
 /// The credentials that authenticate a user.
@@ -209,6 +212,14 @@ pub trait Session: Send {
     /// As [`Session::execute`].
     async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
         Err(Error::unsupported("restarting COPY is not supported"))
+    }
+
+    /// Runs a simple query of a replication connection. Returns `None` if it is SQL, and has run nothing then.
+    ///
+    /// # Errors
+    /// `Syntax`, and those of the command.
+    async fn replicate(&mut self, _text: &str) -> Result<Option<ReplicationReply>> {
+        Err(Error::unsupported("replication connections are not supported"))
     }
 
     /// Ends an implicit transaction by committing it, or by rolling it back if `failed`.
@@ -502,6 +513,14 @@ pub enum Execution {
     },
     /// An empty statement.
     Empty,
+}
+
+/// The reply to a replication command.
+pub enum ReplicationReply {
+    /// An ordinary result.
+    Result(Execution),
+    /// The reply to `START_REPLICATION`.
+    Stream(OutputStream),
 }
 
 /// The destination of a `COPY … FROM`.

@@ -89,6 +89,9 @@ impl Database for SqlEngine {
                 format!("role \"{}\" is not permitted to log in", startup.user),
             ));
         };
+        if startup.is_replication {
+            crate::privileges::check_replication(&catalog, &startup.user, "start walsender")?;
+        }
         let database = crate::privileges::check_connect(&catalog, &startup.user, &startup.database)?;
         let open = |settings: Arc<Settings>, notices: Vec<Notice>| -> Result<Box<dyn Session>> {
             let session = SqlSession::new(&self.shared, startup.process_id, settings, notices);

@@ -144,6 +144,7 @@ impl QueryRunner {
             settings: vec![("application_name".to_string(), "http".to_string())],
             process_id: self.process_ids.next(),
             client: None,
+            is_replication: false,
         }
     }
 

@@ -235,7 +235,7 @@ pub(super) fn function_result(
     finish_message(out, length_offset)
 }
 
-/// Writes `CopyInResponse` (`G`) or `CopyOutResponse` (`H`). All columns use the same format.
+/// Writes `CopyInResponse` (`G`), `CopyOutResponse` (`H`) or `CopyBothResponse` (`W`). All columns use the same format.
 pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: CopyFormat) {
     let code = u8::from(format == CopyFormat::Binary);
     message(out, tag, |o| {

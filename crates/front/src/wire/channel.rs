@@ -20,7 +20,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Size at which the output buffer is sent.
@@ -159,6 +159,28 @@ impl Channel {
                 () = abort.as_mut() => return Err(Stop::Fatal(shutdown_error())),
             }
         }
+    }
+
+    /// Sends some of the output or reads more input, whichever is possible first. Cancelling it loses nothing.
+    pub(super) async fn transfer(&mut self) -> Result<(), Stop> {
+        let Channel { shutdown, io, input, out, due, limit, received, sent, .. } = self;
+        let (mut reader, mut writer) = tokio::io::split(io);
+        let write = async {
+            if out.is_empty() {
+                writer.flush().await?;
+                std::future::pending::<()>().await;
+            }
+            writer.write(out).await
+        };
+        let written = tokio::select! {
+            () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
+            read = fill(&mut reader, input, *limit, received) => return read,
+            written = write => written?,
+        };
+        sent.increment(written as u64);
+        out.drain(..written);
+        *due = due.saturating_sub(written);
+        if written == 0 { Err(Stop::Disconnected) } else { Ok(()) }
     }
 
     /// Returns true if the next message has already arrived, and is a Sync.
@@ -303,7 +325,12 @@ impl Channel {
 }
 
 /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
-async fn fill(io: &mut ClientStream, input: &mut BytesMut, limit: usize, received: &Counter) -> Result<(), Stop> {
+async fn fill(
+    io: &mut (impl AsyncRead + Unpin),
+    input: &mut BytesMut,
+    limit: usize,
+    received: &Counter,
+) -> Result<(), Stop> {
     // Grow the buffer as data arrives instead of trusting the length in the message header.
     let additional = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
     input.reserve(additional);

@@ -8,6 +8,7 @@ use super::backend::{self, Severity};
 use super::channel::{Channel, SEND_THRESHOLD};
 use super::frontend::{Formats, Frame, Message, protocol_violation};
 use super::portal::{Named, Portal, Statement};
+use super::replication;
 use super::stop::Stop;
 use super::threads::ThreadPlacement;
 use super::workers::{OffloadingSession, Workers};
@@ -18,7 +19,7 @@ use crate::metrics::{StatementKind, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::counters::Event;
 use atoll_ports::mailbox::Mailbox;
-use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, TransactionStatus};
+use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, ReplicationReply, TransactionStatus};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -42,6 +43,8 @@ pub(super) struct Connection {
     pub(super) needs_sync: bool,
     /// True if an extended protocol message has failed. Messages are skipped until the next Sync.
     pub(super) skip_until_sync: bool,
+    /// True if a simple query can be a replication command.
+    pub(super) is_replication: bool,
 }
 
 impl Connection {
@@ -227,6 +230,9 @@ impl Connection {
     }
 
     async fn run_simple_statements(&mut self, sql: &str) -> Result<(), Stop> {
+        if self.is_replication && Box::pin(self.run_replication_command(sql)).await? {
+            return Ok(());
+        }
         let statements = self.session.parse(sql)?;
         if statements.is_empty() {
             backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
@@ -239,6 +245,22 @@ impl Connection {
             self.run_simple_statement(statement, is_alone).await.map_err(|stop| shift_error_position(stop, offset))?;
         }
         Ok(())
+    }
+
+    /// Returns false if the text is SQL.
+    async fn run_replication_command(&mut self, text: &str) -> Result<bool, Stop> {
+        self.needs_sync = true;
+        self.canceller.reset();
+        match self.channel.drive(&self.canceller, self.session.replicate(text)).await?? {
+            Some(ReplicationReply::Result(execution)) => {
+                self.send_result(execution, &Formats::All(Format::Text), true).await?;
+            }
+            Some(ReplicationReply::Stream(stream)) => {
+                replication::send(&mut self.channel, &self.canceller, stream).await?;
+            }
+            None => return Ok(false),
+        }
+        Ok(true)
     }
 
     async fn run_simple_statement(&mut self, statement: Parsed, is_alone: bool) -> Result<(), Stop> {

@@ -19,6 +19,7 @@ mod function_call;
 pub mod fuzzing;
 mod listener;
 mod portal;
+mod replication;
 mod results;
 mod scram;
 mod server;

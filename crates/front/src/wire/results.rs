@@ -40,7 +40,10 @@ pub(super) async fn next_batch(
 
 /// Returns true if PostgreSQL appends a row count to this command tag.
 fn has_row_count(tag: &str) -> bool {
-    !matches!(tag, "SHOW" | "EXPLAIN" | "CALL")
+    !matches!(
+        tag,
+        "SHOW" | "EXPLAIN" | "CALL" | "IDENTIFY_SYSTEM" | "CREATE_REPLICATION_SLOT" | "READ_REPLICATION_SLOT"
+    )
 }
 
 impl Connection {

@@ -67,7 +67,7 @@ pub(super) async fn start(
     let PendingConnection { stream, client, connection, packet, input, binding } = pending;
     let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown, &server.abort));
     match negotiate(&mut channel, client, connection, database, server, &packet, binding.as_deref()).await {
-        Ok(Some((session, process_id, permit))) => {
+        Ok(Some(Established { session, process_id, permit, is_replication })) => {
             channel.limit = server.limits.max_message_bytes;
             let connection = Connection {
                 canceller: session.canceller(),
@@ -83,6 +83,7 @@ pub(super) async fn start(
                 idle_deadline: None,
                 needs_sync: false,
                 skip_until_sync: false,
+                is_replication,
             };
             Ok(StartupOutcome::Session(Box::new(connection), process_id, permit))
         }
@@ -147,7 +148,12 @@ impl PendingConnection {
     }
 }
 
-type Established = (Box<dyn atoll_ports::session::Session>, i32, OwnedSemaphorePermit);
+struct Established {
+    session: Box<dyn atoll_ports::session::Session>,
+    process_id: i32,
+    permit: OwnedSemaphorePermit,
+    is_replication: bool,
+}
 
 async fn negotiate(
     channel: &mut Channel,
@@ -200,6 +206,7 @@ async fn negotiate(
     let process_id = server.next_process_id();
     startup.process_id = process_id;
     startup.client = Some(connection);
+    let is_replication = startup.is_replication;
     let session = database.connect(startup).await.map_err(Stop::Fatal)?;
     let secret = i32::from_be_bytes(random().map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?);
     server.register(process_id, secret, session.canceller());
@@ -210,13 +217,13 @@ async fn negotiate(
     backend::backend_key(&mut channel.out, process_id, secret);
     backend::ready(&mut channel.out, session.status());
     channel.mark_all_due();
-    Ok(Some((session, process_id, permit)))
+    Ok(Some(Established { session, process_id, permit, is_replication }))
 }
 
 /// Parses the parameters that follow the version in a startup packet. Also returns the unrecognized protocol options.
 ///
 /// # Errors
-/// 08P01 or 22021 for a malformed packet, 0A000 for a replication connection, or 42601 for a malformed `options`
+/// 08P01 or 22021 for a malformed packet, 0A000 for physical replication, or 42601 for a malformed `options`
 /// parameter.
 pub(super) fn parse_startup_parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
     let mut fields = Fields::new(body);
@@ -231,8 +238,10 @@ pub(super) fn parse_startup_parameters(body: &[u8]) -> Result<(Startup, Vec<&str
         match name {
             "user" => startup.user = value.to_string(),
             "database" => startup.database = value.to_string(),
+            "replication" if value == "database" => startup.is_replication = true,
             "replication" if !matches!(value, "false" | "off" | "no" | "0") => {
-                return Err(Error::unsupported("replication connections are not supported"));
+                return Err(Error::unsupported("physical replication connections are not supported")
+                    .hint("For logical replication, name a database and connect with replication=database."));
             }
             "replication" => {}
             "options" => startup.settings.extend(parse_options(value)?),

@@ -7,7 +7,8 @@
 
 use atoll_model::{Error, Result, Value, Zone};
 use atoll_ports::session::{
-    Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session, TransactionStatus,
+    Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, ResultColumn, RowSink, Session,
+    TransactionStatus,
 };
 use atoll_ports::task::{Task, TaskError, TaskScope};
 use futures::StreamExt as _;
@@ -179,6 +180,18 @@ impl OffloadingSession {
 
     pub(super) async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
         self.offload(|session| Box::pin(async move { session.restart_copy().await })).await
+    }
+
+    pub(super) async fn replicate(&mut self, text: &str) -> Result<Option<ReplicationReply>> {
+        let text = text.to_owned();
+        let reply = self.offload(move |session| Box::pin(async move { session.replicate(&text).await })).await?;
+        Ok(reply.map(|reply| match reply {
+            ReplicationReply::Stream(mut stream) => {
+                stream.batches = self.workers.offload_stream(stream.batches);
+                ReplicationReply::Stream(stream)
+            }
+            result @ ReplicationReply::Result(_) => result,
+        }))
     }
 
     pub(super) async fn sync(&mut self, failed: bool) -> Result<()> {

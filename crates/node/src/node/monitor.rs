@@ -17,12 +17,13 @@ use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionDetails,
     SessionInfo, Signal, StatementHistory,
 };
+use atoll_ports::replication::SenderState;
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 /// The [`Monitor`] of one term.
@@ -60,6 +61,7 @@ impl ClusterMonitor {
                 wire::encode(epoch, &local.signal(process_id, started_at, signal))
             }
             MonitorRequest::SessionDetails => wire::encode(epoch, &local.session_details()),
+            MonitorRequest::Senders => wire::encode(epoch, &local.senders()),
             MonitorRequest::Resources => wire::encode(epoch, &local.resources()),
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
@@ -186,6 +188,11 @@ impl Monitor for ClusterMonitor {
     async fn session_details(&self) -> NodeReports<Vec<SessionDetails>> {
         let own = self.local().map(|local| local.session_details());
         self.gather_all(own, MonitorRequest::SessionDetails).await
+    }
+
+    async fn senders(&self) -> NodeReports<BTreeMap<i32, SenderState>> {
+        let own = self.local().map(|local| local.senders());
+        self.gather_all(own, MonitorRequest::Senders).await
     }
 
     async fn find_sessions(&self, process_id: Option<i32>) -> Result<Vec<SessionInfo>> {

@@ -37,6 +37,7 @@ mod operators;
 mod progress;
 mod publications;
 mod relations;
+mod replication;
 mod resources;
 mod role_dependencies;
 mod roles;
@@ -128,7 +129,7 @@ pub(crate) static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|
         (PG_CATALOG, vec![statistics::columns()]),
         (PG_CATALOG, unsupported::tables(unsupported::LABELS_AND_RULES)),
         (PG_CATALOG, vec![transactions::prepared()]),
-        (PG_CATALOG, unsupported::tables(unsupported::LATER_DEFINITIONS)),
+        (PG_CATALOG, replication::tables()),
         (PG_CATALOG, vec![sessions::ssl()]),
         (PG_CATALOG, unsupported::tables(unsupported::AFTER_SSL)),
         (PG_CATALOG, text::search_components()),

@@ -1,7 +1,7 @@
 //! System tables, each declared by its columns and a function that generates its rows.
 //!
-//! [`declare!`](super::declare) builds rows column by column. Most other generators return stored values: an OID as a
-//! `bigint`, a vector as an array, and a `"char"` or `regproc` as its text.
+//! [`declare!`](super::declare) builds rows column by column. Most other generators return stored values: an OID or an
+//! interval as a `bigint`, a vector as an array, and a `"char"` or `regproc` as its text.
 //!
 //! Invariant: [`SystemTable::rows`] returns values of the declared types.
 
@@ -22,7 +22,7 @@ use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, functions, type_named};
 use atoll_sql::eval::ScanRequest;
 use atoll_sql::functions::Environment;
-use atoll_sql::types::{Array, Datum, Settings, Type};
+use atoll_sql::types::{Array, Datum, Interval, Settings, Type};
 use futures::future::BoxFuture;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -339,6 +339,7 @@ fn convert(value: Value, ty: TypeId) -> Result<Datum> {
     let mismatch = || Error::internal(format!("a generated value does not have type {ty}"));
     Ok(match (value, ty) {
         (Value::Int8(oid), TypeId::OID | TypeId::XID) => Datum::Oid(oid.try_into().map_err(|_| mismatch())?),
+        (Value::Int8(micros), TypeId::INTERVAL) => Datum::Interval(Interval::from_micros(micros)),
         (Value::Text(text), TypeId::CHAR) => Datum::Char(text.bytes().next().unwrap_or(0)),
         (Value::Text(name), TypeId::REGPROC) => regproc(&name),
         (Value::Text(text), TypeId::PG_LSN) => Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC))?,

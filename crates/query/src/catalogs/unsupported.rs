@@ -43,23 +43,6 @@ pub(super) const LABELS_AND_RULES: &[(&str, &str)] = &[
     ("pg_rules", "schemaname:name tablename:name rulename:name definition:text"),
 ];
 
-/// Further tables of `pg_catalog`, whose OIDs follow that of `pg_prepared_xacts`.
-pub(super) const LATER_DEFINITIONS: &[(&str, &str)] = &[
-    (
-        "pg_replication_slots",
-        "slot_name:name plugin:name slot_type:text datoid:oid database:name temporary:bool active:bool \
-         active_pid:int4 xmin:xid catalog_xmin:xid restart_lsn:pg_lsn confirmed_flush_lsn:pg_lsn wal_status:text \
-         safe_wal_size:int8 two_phase:bool",
-    ),
-    (
-        "pg_stat_replication",
-        "pid:int4 usesysid:oid usename:name application_name:text client_addr:inet client_hostname:text \
-         client_port:int4 backend_start:timestamptz backend_xmin:xid state:text sent_lsn:pg_lsn write_lsn:pg_lsn \
-         flush_lsn:pg_lsn replay_lsn:pg_lsn write_lag:interval flush_lag:interval replay_lag:interval \
-         sync_priority:int4 sync_state:text reply_time:timestamptz",
-    ),
-];
-
 /// Further tables of `pg_catalog`, whose OIDs follow that of `pg_stat_ssl`.
 pub(super) const AFTER_SSL: &[(&str, &str)] =
     &[("pg_stat_gssapi", "pid:int4 gss_authenticated:bool principal:text encrypted:bool")];

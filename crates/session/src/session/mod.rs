@@ -17,6 +17,7 @@ mod guest;
 mod parse;
 mod prepare;
 mod replay;
+mod replication;
 mod run;
 mod select_into;
 mod set;
@@ -39,13 +40,14 @@ use crate::statement::{SessionState, StatementContext, interrupted};
 use crate::stats::{CallPlan, ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone, clock};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::connection::ClientConnection;
 use atoll_ports::counters::Event;
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{
-    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, RequestKey, ResultColumn, RowSink, Session,
-    StoredResponse, TransactionStatus, Usage,
+    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ReplicationReply, RequestKey, ResultColumn, RowSink,
+    Session, StoredResponse, TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
 use atoll_query::row::RowPlan;
@@ -70,6 +72,8 @@ pub(crate) struct SqlSession {
     forwarding: ForwardingPolicy,
     /// The statement, table and columns of the latest COPY, if it may start again.
     restartable_copy: Option<(Arc<Prepared>, RelationId, Vec<ResultColumn>)>,
+    /// The transaction that keeps the snapshot which a new slot has exported.
+    exporter: Option<Arc<dyn Transaction>>,
 }
 
 impl SqlSession {
@@ -88,6 +92,7 @@ impl SqlSession {
             replica_usage: ReplicaUsage::default(),
             forwarding: ForwardingPolicy::default(),
             restartable_copy: None,
+            exporter: None,
         }
     }
 
@@ -359,6 +364,10 @@ impl Session for SqlSession {
             Execution::CopyIn(copy) if copy.columns == columns => Ok(copy.sink),
             _ => Err(Error::new(ErrorKind::SerializationFailure, "the columns of the table have changed during COPY")),
         }
+    }
+
+    async fn replicate(&mut self, text: &str) -> Result<Option<ReplicationReply>> {
+        replication::run(&mut self.block, &mut self.exporter, text).await
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {

@@ -114,7 +114,9 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("max_parallel_workers", "8"),
     ("max_parallel_workers_per_gather", "2"),
     ("max_prepared_transactions", "1000"),
+    ("max_replication_slots", "64"),
     ("max_stack_depth", "2MB"),
+    ("max_wal_senders", "64"),
     ("min_parallel_index_scan_size", "512kB"),
     ("min_parallel_table_scan_size", "8MB"),
     ("parallel_leader_participation", "on"),
@@ -148,6 +150,8 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("transaction_isolation", "read committed"),
     ("transaction_read_only", "off"),
     ("transaction_timeout", "0"),
+    ("wal_level", "logical"),
+    ("wal_sender_timeout", "1min"),
     ("work_mem", "64MB"),
     ("xmloption", "content"),
 ];
@@ -167,10 +171,13 @@ pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
     "max_identifier_length",
     "max_index_keys",
     "max_prepared_transactions",
+    "max_replication_slots",
+    "max_wal_senders",
     "server_encoding",
     "server_version",
     "server_version_num",
     "track_commit_timestamp",
+    "wal_level",
 ];
 
 /// The settings that only a superuser can change.

@@ -493,6 +493,11 @@ impl Settings {
         self.parsed.transaction_timeout
     }
 
+    /// Returns how long a client that receives changes may be silent, if that is limited.
+    pub(crate) fn sender_timeout(&self) -> Option<Duration> {
+        Some(self.parsed.sender_timeout).filter(|timeout| !timeout.is_zero())
+    }
+
     /// Returns how long the client may be idle, if that is limited.
     pub(crate) fn idle_timeout(&self, is_in_transaction: bool) -> Option<Duration> {
         let timeout =

@@ -106,6 +106,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "log_min_duration_statement" if lower == "-1" => Ok(lower),
         "lock_timeout"
         | "idle_session_timeout"
+        | "wal_sender_timeout"
         | "log_min_duration_statement"
         | "statement_timeout"
         | "transaction_timeout"

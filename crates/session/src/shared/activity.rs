@@ -10,12 +10,13 @@ use atoll_ports::counters::{self, Counts, Event, Subject};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, LockTarget, SessionDetails, SessionInfo, Signal};
 use atoll_ports::progress::RunningCommands;
+use atoll_ports::replication::SenderState;
 use atoll_ports::session::{Canceller, TransactionStatus};
 use atoll_sql::syntax::RedactedText;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Maximum length of a text in a session's report.
@@ -62,6 +63,8 @@ struct Activity {
     public_id: Option<(u64, u64)>,
     /// The times that `pg_stat_database` does not include yet.
     unreported: Counts,
+    /// The progress of `START_REPLICATION`, while that runs.
+    sender: Weak<Mutex<SenderState>>,
 }
 
 /// A session's handle to its registry entry. Dropping it removes the entry.
@@ -94,6 +97,7 @@ impl Sessions {
             transaction_started_at: None,
             public_id: None,
             unreported: Counts::default(),
+            sender: Weak::new(),
         };
         let entry = Arc::new(SessionEntry {
             process_id,
@@ -151,6 +155,14 @@ impl Sessions {
             client: entry.activity.lock().client.clone(),
         });
         details.collect()
+    }
+
+    /// Returns the progress of the sessions that are sending the changes of a slot.
+    pub(super) fn senders(&self) -> BTreeMap<i32, SenderState> {
+        let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        let senders =
+            entries.iter().filter_map(|entry| Some((entry.process_id, entry.activity.lock().sender.upgrade()?)));
+        senders.map(|(process_id, state)| (process_id, *state.lock())).collect()
     }
 
     /// Describes one session or all, in the order of their process IDs.
@@ -245,6 +257,11 @@ impl ActivityHandle {
     /// Records the client's connection.
     pub(crate) fn set_client(&self, client: Option<ClientConnection>) {
         self.entry.activity.lock().client = client;
+    }
+
+    /// Reports the progress of a sender for as long as it exists.
+    pub(crate) fn set_sender(&self, state: &Arc<Mutex<SenderState>>) {
+        self.entry.activity.lock().sender = Arc::downgrade(state);
     }
 
     /// Records the session's current transaction.

@@ -8,7 +8,9 @@ use atoll_ports::counters::{self, CounterReport, ResetTarget, Subject};
 use atoll_ports::monitor::{
     HistoryPeriod, LocalMonitor, Resources, SessionDetails, SessionInfo, Signal, StatementHistory,
 };
+use atoll_ports::replication::SenderState;
 use atoll_query::subscriptions;
+use std::collections::BTreeMap;
 
 impl LocalMonitor for EngineShared {
     fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
@@ -17,6 +19,10 @@ impl LocalMonitor for EngineShared {
 
     fn session_details(&self) -> Vec<SessionDetails> {
         self.sessions.details(self.cluster.catalog().roles())
+    }
+
+    fn senders(&self) -> BTreeMap<i32, SenderState> {
+        self.sessions.senders()
     }
 
     fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {

@@ -322,6 +322,8 @@ pub(crate) enum MonitorRequest {
     ResetCounters(atoll_ports::counters::ResetTarget),
     /// Response: `Vec<SessionDetails>`.
     SessionDetails,
+    /// Response: `BTreeMap<i32, SenderState>`.
+    Senders,
 }
 
 impl NodeRequest {
@@ -342,6 +344,7 @@ impl NodeRequest {
                 | MonitorRequest::Counters
                 | MonitorRequest::ResetCounters(_),
             ) => 12,
+            NodeRequest::Monitor(MonitorRequest::Senders) => 13,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
