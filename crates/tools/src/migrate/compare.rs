@@ -43,9 +43,15 @@ impl Digest {
 
 impl Migration {
     pub(super) async fn compare(&mut self) -> Result<()> {
+        self.take_snapshots().await?;
+        self.compare_rows().await?;
+        self.release_snapshots().await
+    }
+
+    /// Compares the rows that the two connections see.
+    pub(super) async fn compare_rows(&mut self) -> Result<()> {
         let sql = format!("{RELATIONS} SELECT name FROM relations WHERE is_table AND NOT relispartition ORDER BY 1");
         let tables = self.source.column(&sql).await?;
-        self.take_snapshots().await?;
         let bar = step("compare");
         let key = RandomState::new();
         let mut rows = 0_u64;
@@ -63,7 +69,6 @@ impl Migration {
             bar.inc(1);
         }
         drop(bar);
-        self.release_snapshots().await?;
         if !differences.is_empty() {
             return Err(Error::Stopped(format!("the rows of these tables differ:\n{}", differences.join("\n"))));
         }

@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 
 use super::connection::{Connection, Error, Result, SOURCE};
 use super::messages::step;
-use super::migration::Migration;
+use super::migration::{Direction, Migration};
 use super::source::{GATE_LOCK, RELATIONS, RETRY_DELAY};
 
 /// The number of times that a step tries to fit into a pause.
@@ -67,12 +67,17 @@ impl Migration {
         for _ in 0..MAX_PAUSES {
             // This leaves only the busy large objects and sequences for the pause.
             self.copy_large_objects().await?;
-            self.copy_sequences(&mut copied).await?;
+            self.copy_sequences(Direction::Forward, &mut copied).await?;
             let Some(pause) = self.pause(&bar).await? else { continue };
             self.check_schema().await?;
             self.catch_up(&bar).await?;
             self.copy_large_objects().await?;
-            self.copy_sequences(&mut copied).await?;
+            self.copy_sequences(Direction::Forward, &mut copied).await?;
+            if self.state.is_reversible {
+                // The source already has all that the target has received so far.
+                let slot = quote_literal(&self.state.name);
+                self.target.run(&format!("SELECT pg_replication_slot_advance({slot}, pg_current_wal_lsn())")).await?;
+            }
             if let Some(length) = pause.end_with("SELECT setval('atoll_migration.closed', 1); COMMIT").await {
                 drop(bar);
                 term::eprint_line(format_args!("Writes paused for {:.2} s.", length.as_secs_f64()));
@@ -82,40 +87,42 @@ impl Migration {
         Err(pause_failure())
     }
 
-    /// Gives the target's sequences the values of the source's. `copied` has the calls that the last time has left in
-    /// effect, which are not repeated.
-    async fn copy_sequences(&mut self, copied: &mut BTreeSet<String>) -> Result<()> {
+    /// Copies the values of the sequences. `copied` has the calls that the last time has left in effect, which are not
+    /// repeated.
+    pub(super) async fn copy_sequences(&mut self, direction: Direction, copied: &mut BTreeSet<String>) -> Result<()> {
         let names = self.source.column(&format!("{RELATIONS} SELECT name FROM relations WHERE relkind = 'S'")).await?;
+        let (from, to) = self.ends(direction);
         let earlier = std::mem::take(copied);
         for chunk in names.chunks(MAX_SEQUENCES) {
             let call = "format('setval(%L, %L, %L)'";
             let read =
                 |name: &String| format!("SELECT {call}, {}, last_value, is_called) FROM {name}", quote_literal(name));
             let sql = chunk.iter().map(read).collect::<Vec<_>>().join(" UNION ALL ");
-            let mut calls = self.source.column(&sql).await?;
+            let mut calls = from.column(&sql).await?;
             copied.extend(calls.iter().cloned());
             calls.retain(|call| !earlier.contains(call));
             if !calls.is_empty() {
-                self.target.run(&format!("SELECT {}", calls.join(", "))).await?;
+                to.run(&format!("SELECT {}", calls.join(", "))).await?;
             }
         }
         Ok(())
     }
 
     /// Fills the materialized views that have rows in the source.
-    pub(super) async fn refresh_views(&mut self) -> Result<()> {
+    pub(super) async fn refresh_views(&mut self, direction: Direction) -> Result<()> {
         let sql = format!("{RELATIONS} SELECT name FROM relations WHERE relkind = 'm' AND relispopulated");
         let mut views = self.source.column(&sql).await?;
         // The dump creates each view after those that it reads.
         views.sort_by_cached_key(|view| self.state.script.find(&format!("CREATE MATERIALIZED VIEW {view} ")));
         let bar = step("refresh");
         bar.set_length(views.len() as u64);
+        let (_, to) = self.ends(direction);
         // The functions that a view calls may rely on the default path.
-        self.target.run("RESET search_path").await?;
+        to.run("RESET search_path").await?;
         for view in views {
-            self.target.run(&format!("REFRESH MATERIALIZED VIEW {view}")).await?;
+            to.run(&format!("REFRESH MATERIALIZED VIEW {view}")).await?;
             bar.inc(1);
         }
-        self.target.run(&format!("SET search_path = {SYSTEM_SEARCH_PATH}")).await
+        to.run(&format!("SET search_path = {SYSTEM_SEARCH_PATH}")).await
     }
 }

@@ -31,8 +31,17 @@ pub struct MigrateArgs {
     /// The longest time for which writes may wait
     #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) max_pause: u16,
+    /// Keep the source current after the cutover
+    #[arg(long, conflicts_with_all = ["check", "no_cutover"])]
+    pub(super) reversible: bool,
+    /// Undo --reversible
+    #[arg(long, conflicts_with_all = ["check", "reversible"])]
+    pub(super) irreversible: bool,
+    /// Return to the source after a reversible cutover
+    #[arg(long, conflicts_with_all = ["check", "no_cutover", "reversible", "irreversible"])]
+    pub(super) go_back: bool,
     /// Remove the migration from the source, which then accepts writes
-    #[arg(long, conflicts_with_all = ["check", "no_cutover", "no_compare"])]
+    #[arg(long, conflicts_with_all = ["check", "no_cutover", "no_compare", "reversible", "irreversible", "go_back"])]
     pub(super) abandon: bool,
 }
 
@@ -44,4 +53,23 @@ pub(super) struct Migration {
     pub(super) max_pause: Duration,
     /// True once the target has the table of large objects' versions.
     pub(super) moves_large_objects: bool,
+}
+
+/// The direction in which data moves.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    /// From the source to the target.
+    Forward,
+    /// From the target to the source.
+    Back,
+}
+
+impl Migration {
+    /// Returns the server that has the data, and the one that receives it.
+    pub(super) fn ends(&mut self, direction: Direction) -> (&mut Connection, &mut Connection) {
+        match direction {
+            Direction::Forward => (&mut self.source, &mut self.target),
+            Direction::Back => (&mut self.target, &mut self.source),
+        }
+    }
 }

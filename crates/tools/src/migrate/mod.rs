@@ -18,6 +18,7 @@ mod schema;
 mod source;
 mod subscription;
 mod unvalidated;
+mod way_back;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use atoll_cli::term;
 use connection::{Connection, Error, Result, SOURCE, TARGET};
 use messages::{must_restart, step, warn};
 pub use migration::MigrateArgs;
-use migration::Migration;
+use migration::{Direction, Migration};
 use source::State;
 
 const POSTGRES_PORT: u16 = 5432;
@@ -48,9 +49,26 @@ async fn migrate(args: &MigrateArgs) -> Result<()> {
     let origin = Target::parse_with_port(&args.source, POSTGRES_PORT).map_err(|error| Error::Client(SOURCE, error))?;
     let address = Target::parse(&args.target).map_err(|error| Error::Client(TARGET, error))?;
     let mut source = Connection::open_exclusive(SOURCE, &origin).await?;
-    let state = State::read(&mut source).await?;
+    let mut state = State::read(&mut source).await?;
+    let max_pause = Duration::from_secs(args.max_pause.into());
     if args.abandon {
         return abandon(&mut source, &address, state).await;
+    }
+    if args.go_back {
+        let state = state.ok_or_else(|| Error::Stopped("the source has no migration".into()))?;
+        let target = Connection::open_exclusive(TARGET, &address).await?;
+        let migration = Migration { source, target, state, max_pause, moves_large_objects: false };
+        return migration.go_back(!args.no_compare).await;
+    }
+    match &mut state {
+        Some(state) if args.irreversible && state.is_reversible => {
+            way_back::remove(&mut source, &mut Connection::open(TARGET, &address).await?, state).await?;
+            term::eprint_line("The way back is removed.");
+        }
+        Some(state) if args.reversible && state.is_closed && !state.is_reversible => {
+            return Err(Error::Stopped("the cutover has already happened without a way back".into()));
+        }
+        _ => {}
     }
     let is_resumed = match &state {
         Some(state) => has_marker(&address, state).await?,
@@ -77,7 +95,6 @@ async fn migrate(args: &MigrateArgs) -> Result<()> {
     let state = State::read(&mut source).await?.ok_or_else(|| must_restart("the migration's state is missing"))?;
     let mut target = Connection::open_exclusive(TARGET, &address).await?;
     let moves_large_objects = large_objects::has_version_table(&mut target, &state).await?;
-    let max_pause = Duration::from_secs(args.max_pause.into());
     let result = Migration { source, target, state, max_pause, moves_large_objects }.complete(args).await;
     if result.is_err() {
         term::eprint_line("The migration is unfinished, and the source may retain WAL. Resume it, or use --abandon.");
@@ -108,7 +125,10 @@ impl Migration {
                 term::eprint_line("The target follows the source. Run the command without --no-cutover to finish.");
                 return Ok(true);
             }
-            self.refresh_views().await?;
+            self.refresh_views(Direction::Forward).await?;
+            if args.reversible || self.state.is_reversible {
+                self.prepare_way_back().await?;
+            }
             self.cut_over().await?;
         }
         self.close_large_objects().await?;
@@ -116,10 +136,16 @@ impl Migration {
         term::eprint_line("The source now rejects writes. Point the applications to the target.");
         let bar = step("clean up");
         subscription::remove(&mut self.target, &self.source.address, &self.state).await?;
-        source::unpublish(&mut self.source, &self.state).await?;
+        source::unpublish(&mut self.source, &self.state.slot).await?;
+        if self.state.is_reversible {
+            self.follow_target().await?;
+        }
         let is_complete = self.verify_large_objects().await?;
         drop_marker(&mut self.target, &self.state).await?;
         drop(bar);
+        if self.state.is_reversible {
+            term::eprint_line("The source follows the target, until you use --go-back or --irreversible.");
+        }
         if is_complete {
             term::eprint_line("The migration is complete.");
         }
@@ -134,13 +160,15 @@ async fn abandon(source: &mut Connection, address: &Target, state: Option<State>
         return Ok(());
     };
     let bar = step("abandon");
+    source::unsubscribe(source).await?;
     source::reopen(source).await?;
     let detached = detach(address, &source.address, &state).await;
     source::remove(source, &state).await?;
     drop(bar);
     term::eprint_line("The migration is abandoned. The target database keeps what was copied.");
     if let Err(error) = detached {
-        warn(format_args!("{error}\nHINT:  If the target returns, run DROP SUBSCRIPTION {} there.", state.name));
+        let object = if state.is_reversible { "the subscription or the slot" } else { "the subscription" };
+        warn(format_args!("{error}\nHINT:  If the target returns, drop {object} {} there.", state.name));
     }
     Ok(())
 }
@@ -148,6 +176,9 @@ async fn abandon(source: &mut Connection, address: &Target, state: Option<State>
 async fn detach(address: &Target, origin: &Target, state: &State) -> Result<()> {
     let mut target = Connection::open_exclusive(TARGET, address).await?;
     drop_marker(&mut target, state).await?;
+    if state.is_reversible {
+        source::unpublish(&mut target, &state.name).await?;
+    }
     subscription::remove(&mut target, origin, state).await
 }
 

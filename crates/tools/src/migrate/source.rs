@@ -46,6 +46,10 @@ pub(super) struct State {
     pub(super) is_closed: bool,
     /// True if the slot and the publications have been dropped after the cutover.
     pub(super) is_finished: bool,
+    /// True if the source is to follow the target after the cutover.
+    pub(super) is_reversible: bool,
+    /// True once going back has given the source all that the target has.
+    pub(super) has_returned: bool,
 }
 
 impl State {
@@ -57,16 +61,19 @@ impl State {
             return Ok(None);
         }
         let sql = "SELECT name, target, script, slot, is_called, \
-                       is_called AND NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'atoll_migration') \
+                       is_called AND NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'atoll_migration'), \
+                       to_regclass('atoll_migration.reversible'), to_regclass('atoll_migration.returned') \
                    FROM atoll_migration.state, atoll_migration.slot, atoll_migration.closed";
-        let row = source.rows::<6>(sql).await?.pop();
-        Ok(row.map(|[name, target, script, slot, closed, finished]| Self {
+        let row = source.rows::<8>(sql).await?.pop();
+        Ok(row.map(|[name, target, script, slot, closed, finished, reversible, returned]| Self {
             name,
             target,
             script,
             slot,
             is_closed: closed == "t",
             is_finished: finished == "t",
+            is_reversible: !reversible.is_empty(),
+            has_returned: !returned.is_empty(),
         }))
     }
 
@@ -75,7 +82,7 @@ impl State {
         if let Some(earlier) = Self::read(source).await? {
             remove(source, &earlier).await?;
         }
-        let install = include_str!("install.sql").replace("GATE_LOCK", GATE_LOCK);
+        let install = format!("{}{}", include_str!("install.sql"), gate());
         let target = quote_literal(target);
         let script = quote_literal(script);
         let name = source.value("SELECT 'migration_' || left(gen_random_uuid()::text, 8)").await?;
@@ -91,6 +98,11 @@ impl State {
         self.slot = slot;
         Ok(())
     }
+}
+
+/// Returns the statement that creates or replaces the gate's function.
+pub(super) fn gate() -> String {
+    include_str!("gate.sql").replace("GATE_LOCK", GATE_LOCK)
 }
 
 /// Returns a table that lacks the gate, if there is one.
@@ -114,35 +126,52 @@ pub(super) async fn publish(source: &mut Connection) -> Result<()> {
         alter_table(source, &sql).await?;
         bar.inc(1);
     }
-    let list = "SELECT 'FOR TABLE ' || string_agg(name, ', ') FROM relations WHERE";
-    let plain = source.value(&format!("{RELATIONS} {list} relkind = 'r' AND NOT in_hash")).await?;
-    let hashed = source.value(&format!("{RELATIONS} {list} relkind = 'p' AND in_hash AND NOT relispartition")).await?;
-    let sql = format!(
-        "DROP PUBLICATION IF EXISTS {PUBLICATIONS}; CREATE PUBLICATION atoll_migration {plain}; \
-         CREATE PUBLICATION atoll_migration_hash {hashed} WITH (publish_via_partition_root)"
-    );
+    let sql = publication_statements(source).await?;
     source.run(&sql).await
 }
 
-/// Drops the publications, and the slot if the target has not dropped it.
-pub(super) async fn unpublish(source: &mut Connection, state: &State) -> Result<()> {
-    let slot = quote_literal(&state.slot);
-    // A target that this command cannot reach may still stream from the slot, and connects again when that ends.
+/// Returns the statements that publish the source's tables, on either server.
+pub(super) async fn publication_statements(source: &mut Connection) -> Result<String> {
+    let list = "SELECT 'FOR TABLE ' || string_agg(name, ', ') FROM relations WHERE";
+    let plain = source.value(&format!("{RELATIONS} {list} relkind = 'r' AND NOT in_hash")).await?;
+    let hashed = source.value(&format!("{RELATIONS} {list} relkind = 'p' AND in_hash AND NOT relispartition")).await?;
+    Ok(format!(
+        "DROP PUBLICATION IF EXISTS {PUBLICATIONS}; CREATE PUBLICATION atoll_migration {plain}; \
+         CREATE PUBLICATION atoll_migration_hash {hashed} WITH (publish_via_partition_root)"
+    ))
+}
+
+/// Drops the publications of either server, and its slot if the subscriber has not dropped it.
+pub(super) async fn unpublish(server: &mut Connection, name: &str) -> Result<()> {
+    let slot = quote_literal(name);
+    // A subscriber that this command cannot reach may still stream from the slot, and connects again when that ends.
     let sql = format!(
         "SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text \
          ELSE pg_drop_replication_slot(slot_name)::text END FROM pg_replication_slots WHERE slot_name = {slot}"
     );
     for attempt in 1.. {
-        match source.has_rows(&sql).await {
+        match server.has_rows(&sql).await {
             Ok(false) => break,
             Ok(true) if attempt >= MAX_DROP_ATTEMPTS => {
-                return Err(Error::Stopped(format!("replication slot {} is in use", state.slot)));
+                return Err(Error::Stopped(format!("replication slot {name} is in use")));
             }
             Err(error) if attempt >= MAX_DROP_ATTEMPTS => return Err(error),
             _ => tokio::time::sleep(DROP_INTERVAL).await,
         }
     }
-    source.run(&format!("DROP PUBLICATION IF EXISTS {PUBLICATIONS}")).await
+    server.run(&format!("DROP PUBLICATION IF EXISTS {PUBLICATIONS}")).await
+}
+
+/// Drops the subscription of the way back, if it exists. Its slot remains in the target.
+pub(super) async fn unsubscribe(source: &mut Connection) -> Result<()> {
+    let exists = "SELECT 1 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
+                  WHERE subname = 'atoll_migration' AND datname = current_database()";
+    if !source.has_rows(exists).await? {
+        return Ok(());
+    }
+    let sql = "ALTER SUBSCRIPTION atoll_migration DISABLE; ALTER SUBSCRIPTION atoll_migration SET (slot_name = NONE); \
+               DROP SUBSCRIPTION atoll_migration";
+    source.run(sql).await
 }
 
 /// Lets the source accept writes after a cutover.
@@ -152,7 +181,7 @@ pub(super) async fn reopen(source: &mut Connection) -> Result<()> {
 
 /// Removes all that the migration has added.
 pub(super) async fn remove(source: &mut Connection, state: &State) -> Result<()> {
-    unpublish(source, state).await?;
+    unpublish(source, &state.slot).await?;
     for table in source.column("SELECT tgrelid::regclass FROM pg_trigger WHERE tgname = 'atoll_migration'").await? {
         alter_table(source, &format!("DROP TRIGGER atoll_migration ON {table}")).await?;
     }
@@ -161,7 +190,7 @@ pub(super) async fn remove(source: &mut Connection, state: &State) -> Result<()>
 
 /// Repeats statements until they get their table's lock. The timeout exceeds the default `deadlock_timeout`, after
 /// which autovacuum gives way.
-async fn alter_table(source: &mut Connection, sql: &str) -> Result<()> {
+pub(super) async fn alter_table(source: &mut Connection, sql: &str) -> Result<()> {
     while !source.run_unless_locked(&format!("SET LOCAL lock_timeout = '1500ms'; {sql}")).await? {
         tokio::time::sleep(RETRY_DELAY).await;
     }

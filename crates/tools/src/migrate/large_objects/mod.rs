@@ -1,5 +1,6 @@
 //! Copies large objects, which logical replication does not carry. A table in the target's marker schema records the
-//! version of each copy, so that a later pass repeats only the objects that have changed.
+//! version of each copy, so that a later pass repeats only the objects that have changed. Going back has no such table,
+//! and compares the contents instead.
 //!
 //! Invariants:
 //! - The table has a row exactly for the objects that the migration has created. An incomplete copy has no version.
@@ -14,7 +15,7 @@ use atoll_cli::client::{quote_ident, quote_literal};
 
 use super::connection::{Connection, Error, Result};
 use super::messages::warn;
-use super::migration::Migration;
+use super::migration::{Direction, Migration};
 use super::source::State;
 
 /// Maximum number of versions in one result.
@@ -24,6 +25,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// The size of the statements at which a transaction of the target commits.
 const MAX_PENDING_BYTES: usize = 1 << 17;
 const INV_WRITE: i32 = 0x2_0000;
+const VERSIONS: &str = include_str!("versions.sql");
+const DIGESTS: &str = include_str!("digests.sql");
 const WRITERS: &str = include_str!("writers.sql");
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ANY_OBJECT: &str = "SELECT 1 FROM pg_largeobject_metadata LIMIT 1";
@@ -63,13 +66,15 @@ impl Migration {
         if !self.detect_large_objects().await? {
             return Ok(());
         }
-        let mut pass = Pass::begin(self).await?;
-        while let Some(differences) = pass.next_differences().await? {
-            for (id, versions) in differences {
-                pass.replace(id, versions).await?;
-            }
+        Pass::begin(self, Direction::Forward).await?.copy().await
+    }
+
+    /// Makes the source's large objects equal to the target's.
+    pub(super) async fn return_large_objects(&mut self) -> Result<()> {
+        if !self.source.has_rows(ANY_OBJECT).await? && !self.target.has_rows(ANY_OBJECT).await? {
+            return Ok(());
         }
-        pass.finish().await
+        Pass::begin(self, Direction::Back).await?.copy().await
     }
 
     /// Keeps the source's ordinary roles from writing large objects.
@@ -101,7 +106,7 @@ impl Migration {
         if self.source.has_rows(WRITERS).await? {
             warn("the source has open transactions. If they commit changes of large objects, the target lacks those.");
         }
-        let mut pass = Pass::begin(self).await?;
+        let mut pass = Pass::begin(self, Direction::Forward).await?;
         let mut are_equal = true;
         while let Some(differences) = pass.next_differences().await? {
             are_equal &= differences.is_empty();
@@ -115,21 +120,31 @@ impl Migration {
 
 /// Visits all objects in the order of their IDs.
 struct Pass<'a> {
-    source: &'a mut Connection,
-    target: &'a mut Connection,
-    table: String,
+    from: &'a mut Connection,
+    to: &'a mut Connection,
+    /// The table of versions, except when going back.
+    table: Option<String>,
     /// The ID up to which the objects have been visited.
     visited: u32,
-    /// The statements of the target's next transaction.
+    /// The statements of the receiver's next transaction.
     pending: String,
 }
 
 impl<'a> Pass<'a> {
-    async fn begin(migration: &'a mut Migration) -> Result<Self> {
-        let Migration { source, target, state, .. } = migration;
-        let table = version_table(state);
-        source.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL jit = off").await?;
-        Ok(Pass { source, target, table, visited: 0, pending: String::new() })
+    async fn begin(migration: &'a mut Migration, direction: Direction) -> Result<Self> {
+        let table = matches!(direction, Direction::Forward).then(|| version_table(&migration.state));
+        let (from, to) = migration.ends(direction);
+        from.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL jit = off").await?;
+        Ok(Pass { from, to, table, visited: 0, pending: String::new() })
+    }
+
+    async fn copy(mut self) -> Result<()> {
+        while let Some(differences) = self.next_differences().await? {
+            for (id, versions) in differences {
+                self.replace(id, versions).await?;
+            }
+        }
+        self.finish().await
     }
 
     /// Returns the objects that differ within the next range of IDs, or `None` after the last range.
@@ -137,10 +152,14 @@ impl<'a> Pass<'a> {
         if self.visited == u32::MAX {
             return Ok(None);
         }
-        let versions = include_str!("versions.sql");
         let range = format!("> '{}' ORDER BY 1 LIMIT {MAX_VERSIONS}", self.visited);
-        let old = self.source.rows::<2>(&format!("{versions} WHERE oid {range}")).await?;
-        let new = self.target.rows::<2>(&format!("SELECT id, version FROM {} WHERE id {range}", self.table)).await?;
+        let read = |query: &str| format!("{query} WHERE oid {range}");
+        let [old, new] = match &self.table {
+            Some(table) => [read(VERSIONS), format!("SELECT id, version FROM {table} WHERE id {range}")],
+            None => [read(DIGESTS), read(DIGESTS)],
+        };
+        let old = self.from.rows::<2>(&old).await?;
+        let new = self.to.rows::<2>(&new).await?;
         let (differences, end) = differences([old, new], MAX_VERSIONS)?;
         self.visited = end;
         Ok(Some(differences))
@@ -149,13 +168,16 @@ impl<'a> Pass<'a> {
     async fn replace(&mut self, id: u32, [version, copied]: Versions) -> Result<()> {
         let table = self.table.clone();
         if copied.is_some() {
-            self.send(&format!("SELECT lo_unlink('{id}'); DELETE FROM {table} WHERE id = {id};")).await?;
+            let forget = table.as_ref().map(|table| format!("DELETE FROM {table} WHERE id = {id};"));
+            self.send(&format!("SELECT lo_unlink('{id}'); {}", forget.unwrap_or_default())).await?;
         }
         let Some(version) = version else { return Ok(()) };
-        self.send(&format!("SELECT lo_create('{id}'); INSERT INTO {table} VALUES ({id});")).await?;
-        let access = self.source.column(&include_str!("access.sql").replace(":id", &id.to_string())).await?;
+        let record = table.as_ref().map(|table| format!("INSERT INTO {table} VALUES ({id});"));
+        self.send(&format!("SELECT lo_create('{id}'); {}", record.unwrap_or_default())).await?;
+        let access = self.from.column(&include_str!("access.sql").replace(":id", &id.to_string())).await?;
         self.send(&access.concat()).await?;
         self.copy_contents(id).await?;
+        let Some(table) = table else { return Ok(()) };
         self.send(&format!("UPDATE {table} SET version = '{version}' WHERE id = {id};")).await
     }
 
@@ -163,8 +185,7 @@ impl<'a> Pass<'a> {
         let sql =
             include_str!("chunk.sql").replace(":id", &id.to_string()).replace(":length", &CHUNK_BYTES.to_string());
         let mut start = 0_u64;
-        while let Some([position, hex]) = self.source.rows::<2>(&sql.replace(":start", &start.to_string())).await?.pop()
-        {
+        while let Some([position, hex]) = self.from.rows::<2>(&sql.replace(":start", &start.to_string())).await?.pop() {
             start = number(&position)?;
             // An object that `lo_truncate` has extended can end with an empty page.
             let write = if hex.is_empty() {
@@ -188,12 +209,12 @@ impl<'a> Pass<'a> {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        if self.pending.is_empty() { Ok(()) } else { self.target.run(&std::mem::take(&mut self.pending)).await }
+        if self.pending.is_empty() { Ok(()) } else { self.to.run(&std::mem::take(&mut self.pending)).await }
     }
 
     async fn finish(mut self) -> Result<()> {
         self.flush().await?;
-        self.source.run("ROLLBACK").await
+        self.from.run("ROLLBACK").await
     }
 }
 

@@ -182,6 +182,41 @@ fn large_objects_move_with_their_later_changes() {
 }
 
 #[test]
+fn reversible_migration_goes_back_with_the_writes_of_the_target() -> io::Result<()> {
+    let source = start_source();
+    let atoll = Atoll::start();
+    create_bank(&source)?;
+    let mut old = connect(&source);
+    run(&mut old, "CREATE ROLE ann; CREATE TABLE emptied (id int PRIMARY KEY); INSERT INTO emptied VALUES (1)");
+    run(&mut old, "SELECT lo_from_bytea(id, 'abc') FROM generate_series(1, 5) id");
+    let _writes = start_writes(&source)?;
+    assert_outcome(migrate(&source, &atoll, &["--reversible", "--no-compare"]), 0, &["The source follows"]);
+
+    let mut new = connect_to_shop(&atoll, "atoll");
+    run(&mut new, "INSERT INTO pgbench_history (tid) VALUES (1), (2); DELETE FROM pgbench_history WHERE tid = 2");
+    run(&mut new, "UPDATE \"Hashed\" SET k = k + 100 WHERE k < 9; TRUNCATE emptied; SELECT nextval('unused')");
+    run(&mut new, LARGE_OBJECT_CHANGES);
+    run(&mut new, "ALTER LARGE OBJECT 1 OWNER TO ann");
+    await_query_result(&mut old, "SELECT count(*) FROM emptied", &["0"]);
+    assert_eq!(expect_sql_error(&mut old, "SET session_replication_role = replica; TRUNCATE emptied").0, "25006");
+
+    run(&mut new, "CREATE TABLE later (id int PRIMARY KEY)");
+    assert_outcome(migrate(&source, &atoll, &["--go-back"]), 1, &["lacks these relations: public.later"]);
+    run(&mut new, "DROP TABLE later; INSERT INTO emptied VALUES (2)");
+    assert_outcome(migrate(&source, &atoll, &["--go-back"]), 0, &["rows are equal", "has moved back"]);
+    for query in [LARGE_OBJECT_STATE, "SELECT nextval('unused'), nextval('pgbench_history_id_seq')"] {
+        assert_eq!(rows(&mut old, query), rows(&mut new, query), "{query}");
+    }
+    for write in ["DELETE FROM odd", "TRUNCATE emptied"] {
+        assert_eq!(expect_sql_error(&mut new, write).0, "25006", "{write}");
+        run(&mut old, write);
+    }
+    assert_eq!(rows(&mut new, SLOTS), ["0"]);
+    assert_eq!(rows(&mut old, &format!("{TRACES} + (SELECT count(*) FROM pg_subscription)")), ["0"]);
+    Ok(())
+}
+
+#[test]
 fn large_objects_need_a_superuser() {
     let source = start_source();
     let atoll = Atoll::start();
