@@ -7,6 +7,7 @@ mod consumer_batches;
 mod consumers;
 mod job_roles;
 pub(crate) mod kafka;
+mod publishing;
 mod redis;
 mod s3;
 mod slots;
