@@ -1,4 +1,5 @@
-//! Logical replication out of Atoll: the output plugins, replication connections, and PostgreSQL's own consumers.
+//! Logical replication out of Atoll: publications, the output plugins, and PostgreSQL's own consumers.
 
 mod consumers;
+mod definitions;
 mod plugins;
