@@ -375,7 +375,12 @@ impl Schema for CatalogSchema<'_> {
         if let Some(system) = names::is_system_schema(schema).then(|| catalogs::by_name(schema, name)).flatten() {
             return Ok(Some(system.definition().clone()));
         }
-        self.path().relation(self.catalog(), Some(schema), name)?.map_or(Ok(None), |name| self.relation(&name))
+        let Some(name) = self.path().relation(self.catalog(), Some(schema), name)? else { return Ok(None) };
+        if self.caller.is_some_and(|caller| caller.identity.restricts_views) && self.catalog().view(&name).is_some() {
+            let message = format!("access to non-system view \"{name}\" is restricted");
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+        }
+        self.relation(&name)
     }
 
     fn user_type(&self, schema: &str, name: &str) -> Result<Option<Type>> {

@@ -88,6 +88,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         lock_timeout: config.lock_timeout.0,
         synchronous_commit: config.synchronous_commit,
         max_connections: connection_limit(config),
+        server_settings: server_settings(config),
         plan_cache_size: config.cache.plans,
         statistics: config.statistics,
         backup_key_file: config.backup_key_file.clone(),
@@ -98,6 +99,17 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
     let engine = SqlEngine::with_services(node, workspace, options, Some(Arc::new(services)));
     engine.start_background_jobs();
     engine
+}
+
+/// Returns the values of PostgreSQL's settings that correspond to a part of the configuration.
+fn server_settings(config: &ServeConfig) -> Vec<(&'static str, String)> {
+    let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+    vec![
+        ("data_directory", data.display().to_string()),
+        ("listen_addresses", config.sql_addr.ip().to_string()),
+        ("port", config.sql_addr.port().to_string()),
+        ("ssl", if config.tls.cert.is_some() { "on" } else { "off" }.to_owned()),
+    ]
 }
 
 /// Returns the configuration of the listeners.

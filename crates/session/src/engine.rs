@@ -115,7 +115,7 @@ impl Database for SqlEngine {
         }
         let mut notices = vec![];
         for (name, value) in &startup.settings {
-            match settings.set(name, Some(value)) {
+            match settings.set_at_startup(name, value) {
                 // Drivers send their machine's time zone automatically, so an invalid one only causes a warning. The
                 // effective zone is reported to the client and included in every time value.
                 Err(error) if name.eq_ignore_ascii_case("timezone") => notices.push(Notice::new(

@@ -6,6 +6,7 @@ mod advice;
 mod advisory;
 mod random;
 mod short_addresses;
+mod settings;
 mod signals;
 mod slots;
 mod totals;
@@ -16,6 +17,7 @@ pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
 pub use short_addresses::ShortAddresses;
+pub use settings::{SettingDescription, check_reads_setting};
 pub use signals::send_signal;
 pub use slots::{SlotAccess, SlotRead};
 pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
@@ -44,26 +46,6 @@ pub type CursorMark = Arc<()>;
 /// The default of the setting `search_path`.
 pub const DEFAULT_SEARCH_PATH: &str = "\"$user\", public";
 
-/// A setting as `pg_settings` shows it.
-pub struct SettingDescription {
-    /// The name.
-    pub name: &'static str,
-    /// The type: `bool`, `enum`, `integer`, `real` or `string`.
-    pub kind: &'static str,
-    /// Who can change the setting, in PostgreSQL's terms.
-    pub context: &'static str,
-    /// The unit of the values.
-    pub unit: Option<&'static str>,
-    /// The values that an enum accepts.
-    pub choices: Option<&'static [&'static str]>,
-    /// The current value.
-    pub value: String,
-    /// The value before any configuration.
-    pub boot_value: String,
-    /// The value that RESET restores.
-    pub reset_value: String,
-}
-
 /// The session's roles, time zone and namespace, on which the names and constants in its plans depend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
@@ -77,6 +59,8 @@ pub struct Identity {
     pub is_replica: bool,
     /// The setting `quote_all_identifiers`.
     pub quotes_all_identifiers: bool,
+    /// True if `restrict_nonsystem_relation_kind` keeps statements from using views.
+    pub restricts_views: bool,
     /// The session's time zone.
     pub zone: Zone,
     /// The database that the session is connected to.
@@ -97,6 +81,7 @@ impl Identity {
             row_security: true,
             is_replica: false,
             quotes_all_identifiers: false,
+            restricts_views: false,
             zone: Zone::UTC,
             database: DatabaseId::DEFAULT,
             search_path: DEFAULT_SEARCH_PATH.into(),

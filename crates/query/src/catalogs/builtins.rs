@@ -83,7 +83,7 @@ fn session_tables() -> Vec<Declaration> {
             "name:text setting:text unit:text category:text short_desc:text extra_desc:text context:text vartype:text \
              source:text min_val:text max_val:text enumvals:text[] boot_val:text reset_val:text sourcefile:text \
              sourceline:int4 pending_restart:bool",
-            |s| settings::rows(s.session),
+            |s| settings::rows(s.session, s.user),
         ),
     ]
 }

@@ -12,8 +12,8 @@ use crate::statement::routines::{CachedPlan, PlanSlot};
 use atoll_model::{Error, ErrorKind, Result, Value, effort};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
-use atoll_query::access::SessionAccess;
 use atoll_query::row::{self, BindOptions, NestedResult, RowPlan, RowTracker};
+use atoll_query::access::{SessionAccess, check_reads_setting};
 use atoll_sql::algebra::{Routine, RoutineCall, RowIds, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
@@ -284,6 +284,7 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
         }
         S::Reset(Some(name)) => drop(cx.view.set_setting(name, None, false)?),
         S::Show(Some(name)) => {
+            check_reads_setting(cx.authorization().current(), &cx.identity().current_user, name)?;
             return cx
                 .settings()
                 .get(name)

@@ -75,6 +75,9 @@ fn set_with_modes(block: &mut TransactionBlock, name: &str, value: Option<&str>,
 
 /// Changes a setting, or resets it if `value` is `None`.
 pub(super) fn set_value(block: &mut TransactionBlock, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+    if let Some(warning) = value.and_then(|value| settings::warning(name, value)) {
+        block.warn("01000", &warning);
+    }
     if name.eq_ignore_ascii_case("role") {
         set_role(block, value.filter(|role| !role.eq_ignore_ascii_case("none")), local)
     } else if name.eq_ignore_ascii_case("session_authorization") {

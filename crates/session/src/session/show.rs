@@ -6,6 +6,7 @@ use super::block::TransactionBlock;
 use crate::settings::{self, Settings};
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
+use atoll_query::access::check_reads_setting;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Phrase, QualifiedName, Query, Select, Target};
 
@@ -24,13 +25,20 @@ pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<E
     let options = block.current.txn().map_or_else(|| block.options(), |txn| txn.options());
     let value = |name: &str, stored: &str| {
         let clock_value = settings::clock_setting(name, &block.state.clock, &*block.shared().cluster);
-        Value::Text(clock_value.unwrap_or_else(|| settings::mode(&options, name).unwrap_or(stored).to_owned()))
+        let local_value = clock_value.or_else(|| block.shared().server_setting(name));
+        Value::Text(local_value.unwrap_or_else(|| settings::mode(&options, name).unwrap_or(stored).to_owned()))
     };
-    let row =
-        |(name, stored): (&str, &str)| vec![Value::Text(name.into()), value(name, stored), Value::Text(String::new())];
+    let row = |(name, stored): (&str, &str)| {
+        vec![Value::Text(name.into()), value(name, stored), Value::Text(settings::description(name).into())]
+    };
+    let auth = block.authorization(block.catalog());
+    let check = |name: &str| check_reads_setting(auth.current(), &block.identity().current_user, name);
     let rows = match name {
-        None => block.settings().all().map(row).collect(),
-        Some(name) => vec![vec![value(name, block.settings().get(name)?)]],
+        None => block.settings().all().filter(|(name, _)| check(name).is_ok()).map(row).collect(),
+        Some(name) => {
+            check(name)?;
+            vec![vec![value(name, block.settings().get(name)?)]]
+        }
     };
     Ok(Execution::Rows { columns: columns(name).into(), rows, tag: "SHOW" })
 }

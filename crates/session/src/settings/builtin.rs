@@ -23,9 +23,8 @@ pub(super) const REPORTED_SETTINGS: [&str; 13] = [
     "standard_conforming_strings",
 ];
 
-/// The names and defaults of all built-in settings, including those that have no effect.
+/// The names and defaults of the settings that every session stores. `unlisted` handles PostgreSQL's other settings.
 pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
-    ("allow_system_table_mods", "off"),
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
@@ -129,6 +128,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("plan_cache_mode", "auto"),
     ("quote_all_identifiers", "off"),
     ("random_page_cost", "4"),
+    ("restrict_nonsystem_relation_kind", ""),
     ("role", "none"),
     ("row_security", "on"),
     ("session_replication_role", "origin"),
@@ -159,7 +159,6 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
 /// Read-only settings that describe the server or the session.
 pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
     LAST_WRITE,
-    "allow_system_table_mods",
     "block_size",
     "in_hot_standby",
     "integer_datetimes",

@@ -1,41 +1,68 @@
-//! Describes the settings for `pg_settings`.
+//! Describes the settings for `pg_settings`, and says how Atoll treats each.
 //!
 //! Invariant: a setting with a numeric type shows a plain number in its unit, because monitoring tools parse it.
 
 use super::builtin::{READ_ONLY_SETTINGS, SUPERUSER_SETTINGS};
-use super::values::{choices, parse_duration};
-use super::{BUILTIN, Settings};
+use super::values::choices;
+use super::{BUILTIN, Settings, units, unlisted};
 use atoll_query::access::SettingDescription;
+use atoll_sql::catalog::{SettingDefinition, setting_named};
+
+/// The settings of PostgreSQL that a session can change, and that have an effect.
+#[rustfmt::skip]
+const IMPLEMENTED: &[&str] = &[
+    "application_name", "bytea_output", "check_function_bodies", "client_encoding", "client_min_messages", "DateStyle",
+    "default_text_search_config", "default_transaction_isolation", "default_transaction_read_only", "enable_bitmapscan",
+    "enable_hashjoin", "enable_indexonlyscan", "enable_indexscan", "enable_mergejoin", "enable_nestloop",
+    "enable_seqscan", "enable_sort", "extra_float_digits", "idle_in_transaction_session_timeout",
+    "idle_session_timeout", "IntervalStyle", "lock_timeout", "log_min_duration_statement", "quote_all_identifiers",
+    "restrict_nonsystem_relation_kind", "role", "row_security", "search_path", "session_authorization",
+    "session_replication_role", "statement_timeout", "synchronous_commit", "TimeZone", "track_functions",
+    "transaction_isolation", "transaction_read_only", "transaction_timeout", "xmloption",
+];
+
+/// The unlisted read-only settings whose values are true of Atoll.
+#[rustfmt::skip]
+const FACTS: &[&str] = &[
+    "archive_mode", "data_checksums", "data_directory", "fsync", "listen_addresses", "log_timezone", "port",
+    "reserved_connections", "shared_preload_libraries", "ssl", "ssl_library", "superuser_reserved_connections",
+    "unix_socket_directories",
+];
 
 impl Settings {
-    /// Describes a built-in setting. `value` is what SHOW returns.
+    /// Describes a setting that is not user-defined. `value` is what SHOW returns.
     pub(crate) fn describe(&self, name: &'static str, value: &str) -> SettingDescription {
-        let boot = BUILTIN.values[name].as_str();
-        let reset = self.defaults[name].as_str();
-        // A setting without effect accepts any value. It is a string while that value is no number.
-        let numeric = numeric_type(name, boot).filter(|(_, unit)| to_number(value, *unit).is_some());
+        let definition = setting_named(name);
+        let context = context(name, definition);
+        let is_read_only = matches!(context, "internal" | "postmaster" | "sighup");
+        let boot = if is_read_only { value } else { BUILTIN.get(name).unwrap_or_default() };
+        let reset = self.defaults.get(name).map(String::as_str);
+        let reset = reset.or_else(|| self.custom_defaults.get(name).map(|value| &**value)).unwrap_or(boot);
+        // A built-in setting without effect accepts any value. It is a string while that value is no number.
+        let numeric = definition.filter(|own| own.range.is_some() && units::to_number(own, value).is_some());
         let show = |text: &str| {
-            let number = numeric.and_then(|(_, unit)| to_number(text, unit));
+            let number = numeric.filter(|own| own.unit.is_some()).and_then(|own| units::to_number(own, text));
             number.map_or_else(|| text.to_owned(), |number| number.to_string())
         };
+        let choices = choices(name).or_else(|| definition.map(|own| own.choices.as_slice()));
+        let choices = choices.filter(|choices| !choices.is_empty());
         let kind = match numeric {
-            Some((kind, _)) => kind,
-            None if choices(name).is_some() => "enum",
+            Some(numeric) => numeric.kind,
+            None if choices.is_some() => "enum",
             None if matches!(boot, "on" | "off") => "bool",
+            None if name.starts_with("pg_trgm.") => "real",
             None => "string",
-        };
-        let context = match name {
-            "max_connections" | "max_prepared_transactions" | "track_commit_timestamp" => "postmaster",
-            _ if READ_ONLY_SETTINGS.contains(&name) => "internal",
-            _ if SUPERUSER_SETTINGS.contains(&name) => "superuser",
-            _ => "user",
         };
         SettingDescription {
             name,
             kind,
             context,
-            unit: numeric.and_then(|(_, unit)| unit),
-            choices: choices(name),
+            category: definition.map_or("Atoll", |own| own.category),
+            description: description(name),
+            support: support(name, definition, is_read_only),
+            unit: numeric.and_then(|own| own.unit),
+            range: numeric.and_then(|own| own.range),
+            choices,
             value: show(value),
             boot_value: show(boot),
             reset_value: show(reset),
@@ -43,38 +70,34 @@ impl Settings {
     }
 }
 
-/// Returns the type and the unit of a numeric setting, which PostgreSQL's naming conventions imply.
-fn numeric_type(name: &str, default: &str) -> Option<(&'static str, Option<&'static str>)> {
-    let ends_with = |suffixes: &[&str]| suffixes.iter().any(|suffix| name.ends_with(*suffix));
-    if ends_with(&["_timeout", "_duration_statement"]) {
-        Some(("integer", Some("ms")))
-    } else if ends_with(&["_mem"]) {
-        Some(("integer", Some("kB")))
-    } else if ends_with(&["_buffers", "_cache_size", "_scan_size"]) {
-        Some(("integer", Some("8kB")))
-    } else if ends_with(&["_cost", "_fraction", "_multiplier", "similarity_threshold"]) {
-        Some(("real", None))
-    } else {
-        default.parse::<i32>().is_ok().then_some(("integer", None))
+/// Returns PostgreSQL's sentence about a setting.
+pub(crate) fn description(name: &str) -> &'static str {
+    setting_named(name).map_or("", |setting| setting.description)
+}
+
+/// Returns who can change a setting, in PostgreSQL's terms.
+fn context(name: &str, definition: Option<&SettingDefinition>) -> &'static str {
+    match definition {
+        Some(own) if READ_ONLY_SETTINGS.contains(&name) || !BUILTIN.values.contains_key(name) => own.context,
+        _ if READ_ONLY_SETTINGS.contains(&name) => "internal",
+        _ if SUPERUSER_SETTINGS.contains(&name) => "superuser",
+        _ => "user",
     }
 }
 
-/// Converts a value to a number of `unit`.
-fn to_number(text: &str, unit: Option<&str>) -> Option<f64> {
-    if let Ok(number) = text.trim().parse::<f64>() {
-        return Some(number);
+/// Says how Atoll treats a setting. The manual lists the settings by these texts.
+fn support(name: &str, definition: Option<&SettingDefinition>, is_read_only: bool) -> String {
+    if let Some((setting, reason)) = definition.and_then(|own| Some((own, unlisted::reason_to_fix(own)?))) {
+        return format!("Rejects values other than '{}'. {reason}", unlisted::default(setting));
     }
-    let amount = match unit? {
-        "ms" => parse_duration(text)?.as_secs_f64() * 1000.0,
-        "kB" => parse_bytes(text)? / 1024.0,
-        _ => parse_bytes(text)? / 8192.0,
+    let text = match name {
+        "standard_conforming_strings" => "Rejects values other than 'on'. A backslash is an ordinary character.",
+        "lc_numeric" | "lc_time" => "Rejects values other than 'C'. Numbers and dates have no local formats.",
+        "lc_monetary" => "Accepted with a warning, unless it is 'C' or 'en_US'. Money is always in dollars.",
+        _ if READ_ONLY_SETTINGS.contains(&name) || FACTS.contains(&name) => "Read-only. The value describes Atoll.",
+        _ if is_read_only => "Read-only, because it configures PostgreSQL's server. The value has no meaning.",
+        _ if name.contains('.') || IMPLEMENTED.contains(&name) => "Implemented.",
+        _ => "Accepted without effect.",
     };
-    Some(amount.round())
-}
-
-fn parse_bytes(text: &str) -> Option<f64> {
-    ["B", "kB", "MB", "GB", "TB"].into_iter().zip(0_i32..).find_map(|(unit, power)| {
-        let number: f64 = text.trim().strip_suffix(unit)?.trim().parse().ok()?;
-        Some(number * 1024_f64.powi(power))
-    })
+    text.to_owned()
 }

@@ -1,7 +1,7 @@
 //! Session settings: the values that SET accepts and SHOW returns.
 //!
-//! Invariant: a setting that affects results is either honored or rejected. Settings that tools send routinely and that
-//! have no effect here are stored and shown. As in PostgreSQL, names with a dot are user-defined settings.
+//! Invariant: a setting that affects results is either honored or rejected. PostgreSQL's other settings are stored and
+//! shown. As in PostgreSQL, names with a dot are user-defined settings.
 
 mod builtin;
 mod clock;
@@ -9,10 +9,13 @@ mod describe;
 mod parsed;
 #[cfg(test)]
 mod tests;
+mod units;
+mod unlisted;
 mod values;
 
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
-pub(crate) use values::{Forwarding, isolation, mode, text_of};
+pub(crate) use describe::description;
+pub(crate) use values::{Forwarding, isolation, mode, text_of, warning};
 
 use atoll_model::text::DateStyle;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
@@ -21,6 +24,7 @@ use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use atoll_query::read::DistributionMode;
 use atoll_query::row::LocalReads;
+use atoll_sql::catalog::{self, SettingDefinition};
 use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS};
 use clock::ClockChange;
 use parsed::ParsedSettings;
@@ -40,8 +44,8 @@ static BUILTIN: LazyLock<Settings> = LazyLock::new(|| Settings::new(BranchOption
 pub(crate) struct Settings {
     values: BTreeMap<&'static str, String>,
     defaults: BTreeMap<&'static str, String>,
-    /// User-defined settings of the form `prefix.name`. They are only stored and returned. Copies share the values,
-    /// so that a copy cannot take much memory between two checks of the budget.
+    /// User-defined settings of the form `prefix.name`, and the unlisted settings that have been changed. Copies share
+    /// the values, so that a copy cannot take much memory between two checks of the budget.
     custom: BTreeMap<String, Arc<str>>,
     custom_defaults: BTreeMap<String, Arc<str>>,
     changed: Vec<&'static str>,
@@ -61,6 +65,7 @@ pub(crate) struct Settings {
 /// A resolved setting name.
 enum SettingName {
     Builtin(&'static str),
+    Unlisted(&'static SettingDefinition),
     Custom(String),
 }
 
@@ -96,7 +101,7 @@ impl Settings {
             Some((prefix, rest)) if !prefix.is_empty() && !rest.is_empty() && !prefix.eq_ignore_ascii_case("atoll") => {
                 Ok(SettingName::Custom(name.to_lowercase()))
             }
-            _ => Err(unrecognized(name)),
+            _ => catalog::setting_named(name).map(SettingName::Unlisted).ok_or_else(|| unrecognized(name)),
         }
     }
 
@@ -107,10 +112,15 @@ impl Settings {
     pub(crate) fn get(&self, name: &str) -> Result<&str> {
         match Self::canonical(name)? {
             SettingName::Builtin(name) => Ok(&self.values[name]),
+            SettingName::Unlisted(setting) => Ok(self.unlisted_value(setting)),
             SettingName::Custom(custom) => {
                 self.custom.get(&custom).map(|value| &**value).ok_or_else(|| unrecognized(name))
             }
         }
+    }
+
+    fn unlisted_value(&self, setting: &SettingDefinition) -> &str {
+        self.custom.get(setting.name).map_or(unlisted::default(setting), |value| &**value)
     }
 
     /// Returns true if `client_min_messages` asks for notices of this severity. INFO is always sent.
@@ -126,14 +136,19 @@ impl Settings {
     pub(crate) fn display_name(name: &str) -> String {
         match Self::canonical(name) {
             Ok(SettingName::Builtin(builtin_name)) => builtin_name.to_owned(),
+            Ok(SettingName::Unlisted(setting)) => setting.name.to_owned(),
             Ok(SettingName::Custom(custom)) => custom,
             Err(_) => name.to_owned(),
         }
     }
 
-    /// Returns all built-in settings, sorted by name.
+    /// Returns all settings that are not user-defined, sorted by name.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        self.values.iter().map(|(k, v)| (*k, v.as_str()))
+        let builtin = self.values.iter().map(|(name, value)| (*name, value.as_str()));
+        let others = catalog::settings().iter().filter(|setting| !self.values.contains_key(setting.name));
+        let mut all: Vec<_> = builtin.chain(others.map(|own| (own.name, self.unlisted_value(own)))).collect();
+        all.sort_by_cached_key(|(name, _)| name.to_ascii_lowercase());
+        all.into_iter()
     }
 
     /// Sets a setting, or resets it to its default if `value` is `None`.
@@ -144,9 +159,9 @@ impl Settings {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
             SettingName::Builtin(name) if SUPERUSER_SETTINGS.contains(&name) && !self.is_superuser() => {
-                let message = format!("permission denied to set parameter \"{name}\"");
-                return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+                return Err(unlisted::permission_denied(name));
             }
+            SettingName::Unlisted(setting) => self.set_unlisted(setting, value, false)?,
             SettingName::Builtin(name) => {
                 let value = match value {
                     None if READ_ONLY_SETTINGS.contains(&name) || name == "session_authorization" => {
@@ -167,6 +182,24 @@ impl Settings {
         Ok(())
     }
 
+    /// Like [`Settings::set`], for a value that the client sends when it connects.
+    pub(crate) fn set_at_startup(&mut self, name: &str, value: &str) -> Result<()> {
+        match Self::canonical(name)? {
+            SettingName::Unlisted(setting) => self.set_unlisted(setting, Some(value), true),
+            _ => self.set(name, Some(value)),
+        }
+    }
+
+    fn set_unlisted(&mut self, setting: &SettingDefinition, value: Option<&str>, is_starting: bool) -> Result<()> {
+        unlisted::check_context(setting, self.is_superuser(), is_starting)?;
+        let value = match value {
+            Some(value) => Some(Arc::from(unlisted::validate(setting, value)?)),
+            None => self.custom_defaults.get(setting.name).cloned(),
+        };
+        self.saved_by_local.remove(setting.name);
+        self.put_custom(setting.name.to_owned(), value)
+    }
+
     /// Sets a setting until the transaction ends.
     ///
     /// # Errors
@@ -174,6 +207,7 @@ impl Settings {
     pub(crate) fn set_local(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         let (name, before) = match Self::canonical(name)? {
             SettingName::Builtin(name) => (name.to_owned(), Some(Arc::<str>::from(self.values[name].as_str()))),
+            SettingName::Unlisted(setting) => (setting.name.to_owned(), self.custom.get(setting.name).cloned()),
             SettingName::Custom(name) => {
                 let before = self.custom.get(&name).cloned();
                 (name, before)
@@ -190,7 +224,7 @@ impl Settings {
         for (name, value) in std::mem::take(&mut self.saved_by_local) {
             match (Self::canonical(&name), value) {
                 (Ok(SettingName::Builtin(name)), Some(value)) => self.put(name, value.to_string()),
-                (Ok(SettingName::Custom(name)), value) => {
+                (Ok(SettingName::Unlisted(_) | SettingName::Custom(_)), value) => {
                     // Restoring an earlier value cannot exceed the limit.
                     let _ = self.put_custom(name, value);
                 }
@@ -234,6 +268,9 @@ impl Settings {
                 let zone = atoll_model::Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
                 let formats = atoll_model::OutputFormats::from_settings(|name| self.values[name].as_str());
                 self.identity.zone = zone.with_dates(self.date_style()).with_formats(formats);
+            }
+            if name == "restrict_nonsystem_relation_kind" {
+                self.identity.restricts_views = self.values[name].to_ascii_lowercase().contains("view");
             }
             self.identity.row_security = self.values["row_security"] == "on";
             self.identity.is_replica = self.values["session_replication_role"] == "replica";
@@ -451,7 +488,9 @@ impl Settings {
         for (name, value) in &shipped.values {
             match Self::canonical(name)? {
                 SettingName::Builtin(name) => settings.put(name, value.clone()),
-                SettingName::Custom(name) => settings.put_custom(name, Some(value.as_str().into()))?,
+                SettingName::Unlisted(_) | SettingName::Custom(_) => {
+                    settings.put_custom(name.clone(), Some(value.as_str().into()))?;
+                }
             }
         }
         (settings.identity.database, settings.has_fixed_role) = (shipped.database, shipped.has_fixed_role);

@@ -3,10 +3,12 @@
 //! Invariant: a validated value is in the form that SHOW returns.
 
 use super::builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS};
+use super::units::normalize;
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::names::split_identifiers;
+use atoll_sql::catalog::setting_named;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::OptionValue;
 use std::time::Duration;
@@ -84,6 +86,10 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
         "DateStyle" => DateStyle::parse_setting(value, date_style).map(|style| style.to_string()),
         "search_path" if split_identifiers(value).is_none() => Err(invalid().detail("List syntax is invalid.")),
+        "restrict_nonsystem_relation_kind" => {
+            let is_known = |kind: &str| matches!(kind.trim(), "" | "view" | "foreign-table");
+            lower.split(',').all(is_known).then(|| value.to_owned()).ok_or_else(invalid)
+        }
         "default_text_search_config" => {
             let language = atoll_sql::types::Language::of_configuration(value).map_err(|_| invalid())?;
             Ok(format!("pg_catalog.{}", language.name))
@@ -129,8 +135,20 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             "off" | "false" | "no" | "0" | "f" | "n" => Ok("off".into()),
             _ => Err(invalid().hint("The parameter requires a Boolean value.")),
         },
-        _ => Ok(value.to_owned()),
+        // These settings have no effect, and earlier releases have accepted any value.
+        _ => {
+            let normalized = setting_named(name).filter(|own| own.range.is_some()).map(|own| normalize(own, value));
+            Ok(normalized.and_then(Result::ok).unwrap_or_else(|| value.to_owned()))
+        }
     }
+}
+
+/// Returns the warning for a value that would change results in PostgreSQL, but that earlier releases have accepted.
+pub(crate) fn warning(name: &str, value: &str) -> Option<String> {
+    let language = value.split('.').next().unwrap_or_default();
+    let has_dollars = ["", "C", "POSIX", "en_US"].iter().any(|known| known.eq_ignore_ascii_case(language));
+    (name.eq_ignore_ascii_case("lc_monetary") && !has_dollars)
+        .then(|| format!("locale \"{value}\" is not supported for money, which is always formatted in dollars"))
 }
 
 /// Parses the name of an isolation level.

@@ -47,6 +47,8 @@ pub struct EngineOptions {
     pub synchronous_commit: bool,
     /// The listeners' limit on sessions, which `max_connections` shows.
     pub max_connections: usize,
+    /// The values of the read-only settings that describe this server, such as `port`.
+    pub server_settings: Vec<(&'static str, String)>,
     /// Maximum number of bound statements in the shared plan cache.
     pub plan_cache_size: usize,
     /// Capacity of the result cache in bytes.
@@ -160,6 +162,12 @@ secret_key '...').",
     /// Returns the binder's view of a catalog.
     pub(crate) fn definitions(&self, catalog: &Arc<Catalog>) -> Arc<Definitions> {
         self.definitions.get_or_insert_with(&Arc::as_ptr(catalog).addr(), || Definitions::new(catalog.clone()))
+    }
+
+    /// Returns the value of a setting that describes this server, or `None` for any other setting.
+    pub(crate) fn server_setting(&self, name: &str) -> Option<String> {
+        let mut settings = self.options.server_settings.iter();
+        settings.find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value.clone())
     }
 
     /// Returns the settings of a new session, before those that the client requests.

@@ -18,6 +18,7 @@ use atoll_ports::connection::Addresses;
 use atoll_ports::counters::TransactionCounters;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
+use atoll_ports::session::Notice;
 use atoll_ports::site::FragmentStatistics;
 use atoll_query::access::{
     AdvisoryCall, CursorMark, InlineFunction, OutdatedIndex, RandomGenerator, SessionAccess, SettingDescription,
@@ -82,6 +83,9 @@ impl SessionAccess for SessionView {
         let mut validated = self.settings.as_ref().clone();
         self.session.pending_settings.lock().apply_since(self.settings_version, &mut validated);
         validated.set(name, value)?;
+        if let Some(warning) = value.and_then(|value| settings::warning(name, value)) {
+            self.session.notice(&self.settings, Notice::new("WARNING", "01000", warning));
+        }
         if settings::mode(&self.txn.options(), name).is_some_and(|mode| validated.get(name).ok() != Some(mode)) {
             let message = format!("parameter \"{name}\" must be set before any query");
             return Err(Error::new(ErrorKind::ActiveTransaction, message));
@@ -435,9 +439,10 @@ impl SessionView {
     /// tables) or the transaction's mode instead of the stored value.
     fn effective_setting(&self, name: &str, value: &str) -> String {
         let clock_value = settings::clock_setting(name, &self.session.clock, &*self.shared().cluster);
-        // A shipped call does not carry the clock, and is declined when it ends.
-        let clock_value = clock_value.filter(|_| self.txn.require_own_node().is_ok());
-        clock_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
+        let local_value = clock_value.or_else(|| self.shared().server_setting(name));
+        // A shipped call does not carry these values, and is declined when it ends.
+        let local_value = local_value.filter(|_| self.txn.require_own_node().is_ok());
+        local_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
     fn set_role(&self, role: Option<&str>, local: bool) -> Result<String> {

@@ -47,6 +47,7 @@ impl TestServer {
             lock_timeout: Duration::from_secs(10),
             synchronous_commit: true,
             max_connections: 100,
+            server_settings: vec![],
             plan_cache_size: 100,
             result_cache_bytes: 1 << 20,
         };

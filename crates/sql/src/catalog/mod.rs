@@ -11,12 +11,14 @@ mod extension;
 mod function;
 mod load;
 pub mod reference;
+mod setting;
 mod tsv;
 mod type_id;
 
 pub use cast::{Cast, CastContext, CastMethod};
 pub use extension::{Extension, available_extensions, extension_named, extension_of, extensions, is_always_installed};
 pub use function::{Function, FunctionKind, Operator, Volatility};
+pub use setting::{SettingDefinition, setting_named, settings};
 use tsv::FIRST_OID;
 use type_id::TYPES;
 pub use type_id::{Category, TypeId, TypeInfo, extension_type_named, type_named, types};

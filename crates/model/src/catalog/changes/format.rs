@@ -4,6 +4,7 @@
 
 use crate::catalog::objects::access::roles::is_predefined;
 use crate::catalog::objects::namespace::{are_initial_databases, are_initial_schemas};
+use crate::catalog::objects::stored_settings::is_new_in_format_12;
 use crate::catalog::queries::tags::newest;
 use crate::{
     BLOBS_TABLE, CATALOG_FORMAT, CLUSTER_SETTINGS_FORMAT, Catalog, DatabaseId, PRELOADED_EXTENSIONS, Privileges,
@@ -20,6 +21,7 @@ impl Catalog {
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),
             (12, !self.publications.is_empty() || !self.table_publishing.is_empty()),
+            (12, self.session_defaults.iter().any(|default| is_new_in_format_12(&default.name))),
             (11, self.cluster_settings.need_format_11()),
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.roles.values().any(|role| role.connection_limit.is_some())),

@@ -49,6 +49,7 @@ mod routine;
 mod rules;
 mod sequence;
 pub(super) mod services;
+pub(super) mod stored_settings;
 pub(super) mod tables;
 pub(super) mod tag;
 mod trigger;

@@ -3,6 +3,7 @@
 //! Invariant: an object's tags depend only on its own entries in the catalog, on the database of its schema, and on the
 //! types of the columns that it references.
 
+use crate::catalog::objects::stored_settings::is_new_in_format_12;
 use crate::catalog::objects::tag::words;
 use crate::{
     CLUSTER_SETTINGS_FORMAT, Catalog, CollationRef, Collations, Column, EXACT_TYPES_FORMAT, Fragmentation, Generated,
@@ -23,6 +24,7 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
     }
     if let Some(routine) = catalog.routines.get(&id) {
         tags.extend(routine.aggregate_modes().any(|own| own.inverse.is_some()).then_some(Tag::Format(11)));
+        tags.extend(routine.settings.iter().any(|(name, _)| is_new_in_format_12(name)).then_some(Tag::Format(12)));
         tags.extend(routine.types().filter_map(TypeRef::object).map(Tag::UsesType));
     }
     if let Some(ty) = catalog.types.get(&id) {

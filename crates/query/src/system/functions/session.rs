@@ -2,6 +2,7 @@
 
 use super::context::{Call, CallContext, Code};
 use super::objects;
+use crate::access::check_reads_setting;
 use crate::names::{PG_TEMP, SearchPath};
 use crate::system::settings;
 use crate::uuids;
@@ -52,7 +53,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         },
         "pg_notification_queue_usage" => |cx, _| Ok(Datum::Float8(cx.session.mailbox().usage())),
         "current_setting" => current_setting,
-        "pg_show_all_settings" => |cx, call| Ok(call.records(settings::rows(cx.session))),
+        "pg_show_all_settings" => |cx, call| Ok(call.records(settings::rows(cx.session, &cx.identity.current_user))),
         "set_config" => set_config,
         "set_limit" => |cx, call| {
             let limit: f32 = call.argument(0)?;
@@ -97,6 +98,7 @@ fn notify(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 fn current_setting(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let name = call.argument::<&str>(0)?.to_lowercase();
+    check_reads_setting(cx.catalog, &cx.identity.current_user, &name)?;
     match cx.session.setting(&name) {
         None if !call.flag(1) => {
             Err(Error::new(ErrorKind::UndefinedObject, format!("unrecognized configuration parameter \"{name}\"")))

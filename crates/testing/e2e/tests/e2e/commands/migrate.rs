@@ -323,9 +323,8 @@ fn hosted_database_moves_without_what_belongs_to_its_provider() {
     run(&mut connect(&source), include_str!("migrate_hosted.sql"));
     let url = format!("postgres://app@{}/postgres", source.address());
     let skipped = [
-        "skipped setting log_statement of role cloud_admin",
+        "skipped setting session_preload_libraries of role cloud_admin",
         "skipped setting role of role cloud_agent",
-        "skipped setting log_lock_waits of database shop",
         "Nothing prevents",
     ];
     assert_outcome(migrate_from(&url, &atoll, &["--check"]), 0, &skipped);

@@ -10,6 +10,7 @@ mod indexes;
 mod namespaces;
 mod object_names;
 mod routines;
+mod settings;
 mod slt;
 mod stale_state;
 mod statement_times;

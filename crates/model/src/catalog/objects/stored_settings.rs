@@ -1,0 +1,26 @@
+//! The settings that release 0.4.0 can apply. It fails on any other that is stored for a role, database or routine.
+
+const SETTINGS_OF_FORMAT_11: &str = "\
+    DateStyle IntervalStyle TimeZone application_name bytea_output check_function_bodies client_encoding \
+    client_min_messages constraint_exclusion cpu_index_tuple_cost cpu_operator_cost cpu_tuple_cost \
+    cursor_tuple_fraction deadlock_timeout default_statistics_target default_table_access_method default_tablespace \
+    default_text_search_config default_transaction_deferrable default_transaction_isolation \
+    default_transaction_read_only default_with_oids effective_cache_size effective_io_concurrency \
+    enable_async_append enable_bitmapscan enable_gathermerge enable_hashagg enable_hashjoin enable_incremental_sort \
+    enable_indexonlyscan enable_indexscan enable_material enable_memoize enable_mergejoin enable_nestloop \
+    enable_parallel_append enable_parallel_hash enable_partition_pruning enable_partitionwise_aggregate \
+    enable_partitionwise_join enable_seqscan enable_sort enable_tidscan escape_string_warning extra_float_digits \
+    from_collapse_limit geqo geqo_threshold hash_mem_multiplier idle_in_transaction_session_timeout \
+    idle_session_timeout jit jit_above_cost join_collapse_limit lc_messages lc_monetary lc_numeric lc_time \
+    lock_timeout log_min_duration_statement maintenance_work_mem max_parallel_maintenance_workers \
+    max_parallel_workers max_parallel_workers_per_gather max_stack_depth min_parallel_index_scan_size \
+    min_parallel_table_scan_size parallel_leader_participation parallel_setup_cost parallel_tuple_cost \
+    password_encryption plan_cache_mode quote_all_identifiers random_page_cost role row_security search_path \
+    seq_page_cost session_authorization session_replication_role standard_conforming_strings statement_timeout \
+    synchronize_seqscans synchronous_commit temp_buffers track_functions transaction_deferrable \
+    transaction_isolation transaction_read_only transaction_timeout work_mem xmloption";
+
+/// Returns true if a reader of catalog format 11 does not know a setting.
+pub(crate) fn is_new_in_format_12(name: &str) -> bool {
+    !name.contains('.') && !SETTINGS_OF_FORMAT_11.split(' ').any(|known| known.eq_ignore_ascii_case(name))
+}
