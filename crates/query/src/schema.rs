@@ -464,6 +464,11 @@ impl Schema for CatalogSchema<'_> {
         }
     }
 
+    fn catalog_row_version(&self, table: &algebra::Table) -> Option<u32> {
+        // PostgreSQL reserves the IDs below 3.
+        system::definitions::is_catalog_table(table.oid).then(|| (self.catalog().version().0 as u32).saturating_add(3))
+    }
+
     fn rules(&self) -> Option<&dyn atoll_sql::bind::Rules> {
         Some(self)
     }

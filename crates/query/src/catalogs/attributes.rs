@@ -30,7 +30,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         atthasdef: bool = column.has_default(cx.catalog, class), atthasmissing: bool = false,
         attidentity: char = column.identity(cx.catalog).filter(|_| class.parent().is_none()).map_or("", |own| own.0),
         attgenerated: char = print::when(column.is_generated(), "s"), attisdropped: bool = false,
-        attislocal: bool = class.parent().is_none(), attinhcount: int4 = i32::from(class.parent().is_some()),
+        attislocal: bool = !class.is_partition(), attinhcount: int4 = i32::from(class.is_partition()),
         attcollation: oid = column.collation_oid(),
         attacl: _aclitem = cx.acl(Securable::Column(RelationId(class.oid), column.id())),
         attoptions: _text, attfdwoptions: _text, attmissingval: text,
@@ -88,7 +88,7 @@ impl<'a> Attribute<'a> {
         Attribute { name: name.into(), number: 0, ty, collation: None, stored: None }
     }
 
-    fn of_column(cx: &Context<'_>, column: &'a Column) -> Self {
+    pub fn of_column(cx: &Context<'_>, column: &'a Column) -> Self {
         let ty = user_types::column_type(cx.catalog, column).unwrap_or(TypeId::UNKNOWN.into());
         Attribute { collation: column.collation.clone(), stored: Some(column), ..Attribute::new(&column.name, ty) }
     }

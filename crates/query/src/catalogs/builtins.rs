@@ -27,7 +27,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         datacl: _aclitem = cx.acl(Securable::Database(database.id)),
     };
     let methods = declare! { pg_am(_) for (name, oid) in [("heap", 2)].into_iter().chain(METHODS) =>
-        oid: oid = oid, amname: name = name, amhandler: regproc = if name == "btree" { "bthandler" } else { "-" },
+        oid: oid = oid, amname: name = name, amhandler: regproc = "-",
         amtype: char = if name == "heap" { 't' } else { 'i' },
     };
     let classes = declare! { pg_opclass(_) for class in CLASSES.iter() =>

@@ -8,6 +8,12 @@ use atoll_model::{Catalog, CheckOption, Fragment, RelationId, RelationName, Sche
 
 const HEAP_METHOD: u32 = 2;
 
+#[rustfmt::skip]
+const SHARED_TABLES: [&str; 11] = [
+    "pg_auth_members", "pg_authid", "pg_database", "pg_db_role_setting", "pg_parameter_acl", "pg_replication_origin",
+    "pg_shdepend", "pg_shdescription", "pg_shseclabel", "pg_subscription", "pg_tablespace",
+];
+
 /// A row of `pg_class`.
 pub(super) struct Class<'a> {
     pub oid: u32,
@@ -45,6 +51,10 @@ impl<'a> Class<'a> {
         self.index.as_ref().map_or_else(|| self.table?.parent().map(TableEntry::oid), |index| index.parent)
     }
 
+    pub fn is_partition(&self) -> bool {
+        self.table.is_some_and(|entry| entry.partition.is_some())
+    }
+
     /// Returns the composite type of a typed table.
     pub fn row_definition(&self) -> Option<RelationId> {
         self.table?.properties().of_type
@@ -72,8 +82,18 @@ impl<'a> Class<'a> {
         catalog.materialized().get(&RelationId(self.oid)).is_none_or(|view| view.as_of.is_some())
     }
 
-    pub fn has_row_type(&self, cx: &Context<'_>) -> bool {
-        self.oid == self.id.0 && self.kind != 'S' && !cx.system_tables.contains_key(&self.oid)
+    /// Returns the OID of the row type, or 0.
+    pub fn row_type(&self, cx: &Context<'_>) -> u32 {
+        match cx.system_tables.get(&self.oid) {
+            Some(system) => system.definition().row_type_oid.unwrap_or(self.oid),
+            None if self.index.is_some() || self.kind == 'S' => 0,
+            None => self.oid,
+        }
+    }
+
+    /// Returns true for a system table that all databases share.
+    pub fn is_shared(&self) -> bool {
+        self.name.schema().0 == def::PG_CATALOG && SHARED_TABLES.contains(&self.name.as_str())
     }
 
     pub fn method(&self) -> u32 {
@@ -139,9 +159,13 @@ pub(super) fn all_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
 /// Returns the system tables of all schemas.
 pub(super) fn system_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
     let tables = cx.system_tables.values().map(|table| table.definition());
-    list(tables.filter(|table| cx.scope.has_oid_or_name(table.oid, &table.name)).filter_map(|table| {
+    let tables = tables.filter(|table| {
+        cx.scope.has_oid_or_name(table.oid, &table.name) || table.row_type_oid.is_some_and(|oid| cx.scope.has_oid(oid))
+    });
+    list(tables.filter_map(|table| {
         let (schema, kind) = match table.schema.as_str() {
-            super::table::PG_CATALOG => (def::PG_CATALOG, 'r'),
+            super::table::PG_CATALOG if def::is_catalog_table(table.oid) => (def::PG_CATALOG, 'r'),
+            super::table::PG_CATALOG => (def::PG_CATALOG, 'v'),
             super::table::INFORMATION_SCHEMA => (def::INFORMATION_SCHEMA, 'v'),
             _ => (def::ATOLL, 'v'),
         };

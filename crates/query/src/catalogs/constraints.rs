@@ -8,8 +8,9 @@ use crate::system::addresses::domain_checks;
 use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry, TableEntry};
 use crate::system::{definitions as def, operator_classes, print, publications, texts};
 use atoll_model::{
-    ColumnId, Deferral, DomainCheck, ForeignKey, IndexKey, KeySource, ObjectId, RelationId, RelationName,
+    ColumnId, Deferral, DomainCheck, ForeignKey, IndexKey, KeySource, ObjectId, RelationId, RelationName, Table,
 };
+use atoll_sql::catalog::TypeId;
 
 pub(super) fn tables() -> Vec<Declaration> {
     vec![index_table(), constraint_table()]
@@ -73,16 +74,19 @@ fn constraint_table() -> Declaration {
         confdeltype: char = own.foreign_key().map_or(' ', |key| print::actions(key)[1].0),
         confmatchtype: char = own.foreign_key().map_or(' ', |key| if key.options.match_full { 'f' } else { 's' }),
         conislocal: bool = own.parent().is_none(), coninhcount: int4 = i32::from(own.parent().is_some()),
-        connoinherit: bool = own.code != 'c' || own.entry.iter().any(ConstraintEntry::has_no_inherit),
+        connoinherit: bool = own.parent().is_none()
+            && (own.code != 'c' || own.entry.iter().any(ConstraintEntry::has_no_inherit)),
         conkey: _int2 = own.numbers(cx),
         confkey: _int2 = own.foreign_key().and_then(|key| {
             Some(def::attnums(cx.catalog.tables().get(&key.parent)?, &key.parent_columns))
         }),
-        conpfeqop: _oid, conppeqop: _oid, conffeqop: _oid,
+        conpfeqop: _oid = own.equalities(cx, |parent, child| (parent, child)),
+        conppeqop: _oid = own.equalities(cx, |parent, _| (parent, parent)),
+        conffeqop: _oid = own.equalities(cx, |_, child| (child, child)),
         confdelsetcols: _int2 = own.foreign_key().zip(own.numbers(cx)).and_then(|(key, numbers)| {
             nonempty(key.options.delete_columns.iter().map(|position| numbers[*position]))
         }),
-        conexclop: _oid, conbin: pg_node_tree = own.condition(cx),
+        conexclop: _oid = own.exclusion_operators(cx), conbin: pg_node_tree = own.condition(cx),
     }
 }
 
@@ -123,6 +127,29 @@ impl<'a> Constraint<'a> {
             ConstraintKind::Index(index) => Some(key_numbers(index)),
             _ => nonempty(def::attnums(entry.owner.table, &columns(cx, entry))),
         }
+    }
+
+    /// Returns an equality operator for each column of a foreign key. `operands` chooses between the types of the
+    /// referenced and the referencing column.
+    fn equalities(&self, cx: &Context<'_>, operands: fn(TypeId, TypeId) -> (TypeId, TypeId)) -> Option<Vec<u32>> {
+        let key = self.foreign_key()?;
+        let child = self.entry.as_ref()?.owner.table;
+        let parent = cx.catalog.tables().get(&key.parent)?;
+        let ty =
+            |table: &Table, id: &ColumnId| Some(Attribute::of_column(cx, &table.columns[table.position(*id)?]).ty.id);
+        nonempty(key.parent_columns.iter().zip(&key.columns).filter_map(|(referenced, referencing)| {
+            let (left, right) = operands(ty(parent, referenced)?, ty(child, referencing)?);
+            Some(operator_classes::operator_oid("=", left, right))
+        }))
+    }
+
+    fn exclusion_operators(&self, cx: &Context<'_>) -> Option<Vec<u32>> {
+        let ConstraintKind::Index(index) = &self.entry.as_ref()?.kind else { return None };
+        index.definition.is_exclusion().then(|| {
+            of_keys(cx, index, |key, column| {
+                operator_classes::operator_oid(key.operator.as_deref().unwrap_or("="), column.ty.id, column.ty.id)
+            })
+        })
     }
 
     pub fn condition(&self, cx: &Context<'_>) -> Option<String> {

@@ -7,13 +7,16 @@ use super::attributes::Attribute;
 use super::class::{Class, classes};
 use super::declare::{declare, list};
 use super::table::{Context, Declaration, RowGenerator};
-use super::{large_objects, publications, rules, types};
+use super::{constraints, large_objects, publications, rules, types};
 use crate::system::addresses::{self, Address, class, domain_checks};
 use crate::system::definitions as def;
 use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry};
 use crate::system::publications::PublishedEntry;
 use crate::system::reader::{type_oid, type_ref};
-use atoll_model::{CollationRef, ColumnId, ObjectId, RelationId, RelationName, Table, TriggerFunction, TypeRef};
+use atoll_model::{
+    CollationRef, ColumnId, ObjectId, RelationId, RelationName, RoutineBody, RoutineKind, Table, TriggerFunction,
+    TypeRef,
+};
 use atoll_sql::catalog;
 use atoll_sql::types::Datum;
 
@@ -25,6 +28,8 @@ const AUTOMATIC: char = 'a';
 const INTERNAL: char = 'i';
 /// The dependent object is a partition's copy of the other.
 const PARTITION: char = 'P';
+/// The dependent object is such a copy, and the other is its partition.
+const IN_PARTITION: char = 'S';
 const EXTENSION: char = 'e';
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -132,9 +137,12 @@ impl Graph<'_> {
                 let columns = list(index.definition.columns().copied());
                 self.on_columns(own, index.owner.oid(), index.owner.table, &columns, AUTOMATIC);
             }
+            self.add(own, index.parent.map(|_| relation(index.owner.oid())), IN_PARTITION);
             return self.add(own, index.parent.map(relation), PARTITION);
         }
-        self.on_schema(own, &class.name);
+        if class.kind != 'c' {
+            self.on_schema(own, &class.name);
+        }
         self.add(own, class.row_definition().map(|ty| Address::new(class::TYPE, ty.0)), NORMAL);
         self.add(own, class.parent().map(relation), AUTOMATIC);
         if matches!(class.kind, 'v' | 'm') {
@@ -168,6 +176,7 @@ impl Graph<'_> {
             ConstraintKind::Index(index) => {
                 self.add(relation(index.oid), [own], INTERNAL);
                 self.add(own, constraint.parent.map(|oid| Address::new(class::CONSTRAINT, oid)), PARTITION);
+                self.add(own, constraint.parent.map(|_| relation(constraint.owner.oid())), IN_PARTITION);
                 list(index.definition.columns().copied())
             }
             ConstraintKind::Foreign(key) => {
@@ -177,7 +186,7 @@ impl Graph<'_> {
                 }
                 key.columns.clone()
             }
-            ConstraintKind::Check(_) => vec![],
+            ConstraintKind::Check(_) => constraints::columns(&self.cx, constraint),
         };
         self.on_columns(own, constraint.owner.oid(), constraint.owner.table, &columns, AUTOMATIC);
     }
@@ -213,7 +222,12 @@ impl Graph<'_> {
         let routine = |id: RelationId| Address::new(class::ROUTINE, id.0);
         for defined in self.cx.routines_and_operators() {
             let Some(own) = Address::of(reader.catalog, &ObjectId::Routine(defined.id)) else { continue };
-            self.on_schema(own, &defined.name);
+            if defined.kind != RoutineKind::Cast {
+                self.on_schema(own, &defined.name);
+            }
+            if matches!(defined.body, RoutineBody::PlPgSql(_)) {
+                self.add(own, [Address::new(class::LANGUAGE, def::PLPGSQL_LANGUAGE)], NORMAL);
+            }
             defined.types().for_each(|ty| self.on_type(own, *ty));
             self.add(own, defined.support_functions().map(routine), NORMAL);
         }
@@ -223,6 +237,10 @@ impl Graph<'_> {
             self.add(own, [relation(entry.relation)], AUTOMATIC);
             self.add(own, trigger.referenced_table.map(|id| relation(id.0)), AUTOMATIC);
             self.add(own, entry.parent.map(|parent| Address::new(class::TRIGGER, parent)), PARTITION);
+            self.add(own, entry.parent.map(|_| relation(entry.relation)), IN_PARTITION);
+            if trigger.constraint.is_some() {
+                self.add(Address::new(class::CONSTRAINT, entry.oid), [own], INTERNAL);
+            }
             if let TriggerFunction::Routine(id) = trigger.function {
                 self.add(own, [routine(id)], NORMAL);
             }
@@ -244,7 +262,8 @@ impl Graph<'_> {
             let Some(extension) = catalog::extension_named(&installed.name) else { continue };
             let types = extension.types().map(|ty| Address::new(class::TYPE, ty.id.oid()));
             let functions = extension.functions().map(|function| Address::new(class::ROUTINE, function.oid));
-            types.chain(functions).for_each(|member| self.add(member, [own], EXTENSION));
+            let operators = extension.operators().map(|operator| Address::new(class::OPERATOR, operator.oid));
+            types.chain(functions).chain(operators).for_each(|member| self.add(member, [own], EXTENSION));
         }
     }
 
@@ -274,7 +293,10 @@ impl Graph<'_> {
             };
             let used = list(used.iter().filter_map(|used| Address::of(catalog, used)));
             let has_columns = |whole: &Address| used.iter().any(|own| own.column != 0 && relation(own.oid) == *whole);
-            self.add(own, used.iter().copied().filter(|whole| !has_columns(whole)), NORMAL);
+            for used in used.iter().copied().filter(|whole| !has_columns(whole)) {
+                let is_indexed = matches!(object, ObjectId::Index(..)) && used.column != 0;
+                self.add(own, [used], if is_indexed { AUTOMATIC } else { NORMAL });
+            }
         }
     }
 }

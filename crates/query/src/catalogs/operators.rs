@@ -50,10 +50,13 @@ pub(super) fn tables() -> [Declaration; 2] {
 }
 
 fn operators<'a>(cx: &Context<'a>) -> Vec<Operator<'a>> {
-    let built_in = catalog::operators().iter().map(|own| Operator {
+    let installed = catalog::extensions().iter().flat_map(|extension| extension.operators());
+    let installed = installed.filter_map(|own| Some((own, cx.reader.extension_schema(own.oid)?.0)));
+    let built_in = catalog::operators().iter().map(|own| (own, def::PG_CATALOG)).chain(installed);
+    let built_in = built_in.map(|(own, schema)| Operator {
         oid: own.oid,
         name: own.name,
-        schema: def::PG_CATALOG,
+        schema,
         operands: list(own.operands.iter().map(|ty| ty.oid())),
         result: own.function.result.oid(),
         function: own.function.oid,

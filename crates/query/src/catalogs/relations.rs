@@ -3,12 +3,11 @@
 use super::attributes::Attribute;
 use super::class::{all_classes, classes, size};
 use super::declare::{assignments, declare, list};
-use super::table::Declaration;
+use super::table::{Context, Declaration};
 use crate::row_address::PAGE_BYTES;
-use crate::system::definitions as def;
 use crate::system::members::TableEntry;
-use crate::system::publications;
-use atoll_model::{Fragment, FragmentBounds, RelationId, Securable};
+use crate::system::{definitions as def, operator_classes, publications};
+use atoll_model::{Fragment, FragmentBounds, Fragmentation, RelationId, Securable};
 
 pub(super) fn tables() -> Vec<Declaration> {
     let inherits = declare! { pg_inherits(cx)
@@ -22,8 +21,8 @@ pub(super) fn tables() -> Vec<Declaration> {
         partnatts: int2 = key_numbers(entry).len(),
         partdefid: oid = default_partition(entry).map_or(0, Fragment::oid),
         partattrs: int2vector = key_numbers(entry),
-        partclass: oidvector = vec![0; key_numbers(entry).len()],
-        partcollation: oidvector = vec![0; key_numbers(entry).len()],
+        partclass: oidvector = key_classes(cx, entry),
+        partcollation: oidvector = list(key_columns(cx, entry).iter().map(Attribute::collation_oid)),
         partexprs: pg_node_tree = key_expressions(entry),
     };
     vec![class_table(), inherits, partitioned]
@@ -38,6 +37,17 @@ fn key_numbers(entry: TableEntry<'_>) -> Vec<i16> {
             .iter()
             .map(|id| def::attnum(entry.table, *id).unwrap_or(0)),
     )
+}
+
+fn key_columns<'a>(cx: &Context<'_>, entry: TableEntry<'a>) -> Vec<Attribute<'a>> {
+    let positions = entry.table.key_positions_of(entry.table.partition_key(entry.position()));
+    list(positions.into_iter().map(|position| Attribute::of_column(cx, &entry.table.columns[position])))
+}
+
+fn key_classes(cx: &Context<'_>, entry: TableEntry<'_>) -> Vec<u32> {
+    let is_hashed = matches!(entry.table.partition_key(entry.position()), Fragmentation::Hash(_));
+    let method = if is_hashed { "hash" } else { "btree" };
+    list(key_columns(cx, entry).iter().map(|column| operator_classes::class_oid(method, None, column.ty.id)))
 }
 
 fn key_expressions(entry: TableEntry<'_>) -> Option<String> {
@@ -61,7 +71,7 @@ fn pages(bytes: i64) -> i64 {
 fn class_table() -> Declaration {
     declare! { pg_class(cx) for class in all_classes(cx) =>
         oid: oid = class.oid, relname: name = &class.name, relnamespace: oid = class.name.schema().0,
-        reltype: oid = if class.has_row_type(cx) { class.oid } else { 0 },
+        reltype: oid = class.row_type(cx),
         reloftype: oid = class.row_definition().map_or(0, |ty| ty.0),
         relowner: oid = cx.owner(class.id), relam: oid = class.method(),
         relfilenode: oid = if matches!(class.kind, 'v' | 'c' | 'p' | 'I') { 0 } else { class.storage_id() },
@@ -69,7 +79,8 @@ fn class_table() -> Declaration {
         relpages: int4 = class.table.map_or(0, |entry| pages(size(cx, entry).1)),
         reltuples: float4 = class.table.map_or(-1, |entry| size(cx, entry).0),
         relallvisible: int4 = 0, reltoastrelid: oid = 0, relhasindex: bool = class.has_indexes(),
-        relisshared: bool = false, relpersistence: char = class.persistence(cx.catalog), relkind: char = class.kind,
+        relisshared: bool = class.is_shared(),
+        relpersistence: char = class.persistence(cx.catalog), relkind: char = class.kind,
         relnatts: int2 = Attribute::of(cx, &class).len(),
         relchecks: int2 = class.table.into_iter().flat_map(TableEntry::constraints).filter(|c| c.code() == 'c').count(),
         relhasrules: bool = matches!(class.kind, 'v' | 'm'), relhastriggers: bool = class.has_triggers(cx.catalog),

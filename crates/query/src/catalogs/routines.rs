@@ -9,32 +9,34 @@ use crate::system::reader::type_oid;
 use crate::system::{definitions as def, lookup, print, signatures};
 use atoll_model::{
     AggregateDefinition, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind,
-    RoutineVolatility, SchemaId, Securable,
+    RoutineVolatility, SchemaId, Securable, SupportFunction,
 };
+use atoll_sql::catalog::reference::{BuiltInRows, uncallable_functions};
 use atoll_sql::catalog::{self, FunctionKind, TypeId};
 use atoll_sql::types::Datum;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-/// The functions of `pg_catalog`. Drivers recognize array types by their receive function, so it is listed too.
+/// The functions of `pg_catalog`.
 static BUILT_IN: LazyLock<Vec<Routine>> = LazyLock::new(|| {
-    let mut all = list(catalog::functions().iter().map(|own| signatures::built_in(own, SchemaId(def::PG_CATALOG))));
-    let send = all.iter().find(|routine| routine.name.as_str() == "array_send").cloned();
-    all.extend(send.map(|send| Routine {
-        id: RelationId(send.id.0 - 1),
-        name: send.name.sibling("array_recv"),
-        ..send
-    }));
-    all
+    let callable = catalog::functions().iter().map(|own| signatures::built_in(own, SchemaId(def::PG_CATALOG)));
+    list(callable.chain(uncallable_functions().iter().map(signatures::uncallable)))
 });
 
 pub(super) fn tables() -> Vec<Declaration> {
     let languages = declare! { pg_language(_) for (oid, name) in def::LANGUAGES =>
         oid: oid = oid, lanname: name = name, lanowner: oid = def::OWNER, lanispl: bool = name == "plpgsql",
-        lanpltrusted: bool = name.ends_with("sql"), lanplcallfoid: oid = if name == "plpgsql" { oid } else { 0 },
-        laninline: oid = 0, lanvalidator: oid = 0, lanacl: _aclitem,
+        lanpltrusted: bool = name.ends_with("sql"), lanplcallfoid: oid = language_function(name, "call_handler"),
+        laninline: oid = language_function(name, "inline_handler"),
+        lanvalidator: oid = language_function(name, "validator"), lanacl: _aclitem,
     };
     [procedures(), aggregates(), languages].into_iter().chain(super::operators::tables()).collect()
+}
+
+/// Returns the OID of a handler or of the validator of a language, or 0.
+fn language_function(language: &str, purpose: &str) -> u32 {
+    let prefix = if language == "plpgsql" { "" } else { "fmgr_" };
+    lookup::regproc(&format!("{prefix}{language}_{purpose}")).get().unwrap_or(0)
 }
 
 fn procedures() -> Declaration {
@@ -42,7 +44,7 @@ fn procedures() -> Declaration {
         oid: oid = routine.id.0, proname: name = &routine.name, pronamespace: oid = routine.name.schema().0,
         proowner: oid = cx.owner(routine.id),
         prolang: oid = def::LANGUAGES.iter().find(|own| own.1 == signatures::language(&routine)).map(|own| own.0),
-        procost: float4 = number(routine.cost.as_deref(), if routine.id.0 < 16_384 { 1.0 } else { 100.0 }),
+        procost: float4 = number(routine.cost.as_deref(), default_cost(&routine)),
         prorows: float4 = number(routine.rows.as_deref(), if routine.returns_set { 1000.0 } else { 0.0 }),
         provariadic: oid = routine.inputs().find(|own| own.mode == ParameterMode::Variadic).map_or(0, |own| own.ty.oid),
         prosupport: regproc = "-", prokind: char = kind(&routine), prosecdef: bool = routine.security_definer,
@@ -73,21 +75,35 @@ fn procedures() -> Declaration {
 }
 
 fn aggregates() -> Declaration {
-    declare! { pg_aggregate(cx) for (id, own) in cx.routines().filter_map(aggregate) =>
-        aggfnoid: regproc = regproc(cx, id.0), aggkind: char = 'n', aggnumdirectargs: int2 = 0,
-        aggtransfn: regproc = regproc(cx, support_oid(own.transition)),
-        aggfinalfn: regproc = regproc(cx, own.finish.map_or(0, support_oid)),
+    declare! { pg_aggregate(cx) for (oid, own, moving) in aggregate_definitions(cx) =>
+        aggfnoid: regproc = regproc(cx, oid), aggkind: char = 'n', aggnumdirectargs: int2 = 0,
+        aggtransfn: regproc = support(cx, own.map(|own| own.transition)),
+        aggfinalfn: regproc = support(cx, own.and_then(|own| own.finish)),
         aggcombinefn: regproc = "-", aggserialfn: regproc = "-", aggdeserialfn: regproc = "-",
-        aggmtransfn: regproc = regproc(cx, own.moving.as_ref().map_or(0, |own| support_oid(own.transition))),
-        aggminvtransfn: regproc = regproc(cx, own.moving.as_ref().and_then(|own| own.inverse).map_or(0, support_oid)),
-        aggmfinalfn: regproc = regproc(cx, own.moving.as_ref().and_then(|own| own.finish).map_or(0, support_oid)),
-        aggfinalextra: bool = own.finish_extra,
-        aggmfinalextra: bool = own.moving.as_ref().is_some_and(|own| own.finish_extra), aggfinalmodify: char = 'r',
-        aggmfinalmodify: char = 'r', aggsortop: oid = 0, aggtranstype: oid = type_oid(own.state),
-        aggtransspace: int4 = 0, aggmtranstype: oid = own.moving.as_ref().map_or(0, |own| type_oid(own.state)),
-        aggmtransspace: int4 = 0, agginitval: text = own.initial.as_ref(),
-        aggminitval: text = own.moving.as_ref().and_then(|own| own.initial.as_ref()),
+        aggmtransfn: regproc = support(cx, moving.map(|own| own.transition)),
+        aggminvtransfn: regproc = support(cx, moving.and_then(|own| own.inverse)),
+        aggmfinalfn: regproc = support(cx, moving.and_then(|own| own.finish)),
+        aggfinalextra: bool = own.is_some_and(|own| own.finish_extra),
+        aggmfinalextra: bool = moving.is_some_and(|own| own.finish_extra), aggfinalmodify: char = 'r',
+        aggmfinalmodify: char = 'r', aggsortop: oid = 0, aggtranstype: oid = own.map_or(0, |own| type_oid(own.state)),
+        aggtransspace: int4 = 0, aggmtranstype: oid = moving.map_or(0, |own| type_oid(own.state)),
+        aggmtransspace: int4 = 0, agginitval: text = own.and_then(|own| own.initial.as_ref()),
+        aggminitval: text = moving.and_then(|own| own.initial.as_ref()),
     }
+}
+
+/// An aggregate's OID, and the definitions of its plain and moving modes unless it is built in.
+type Aggregate<'a> = (u32, Option<&'a AggregateDefinition>, Option<&'a AggregateDefinition>);
+
+fn aggregate_definitions<'a>(cx: &Context<'a>) -> Vec<Aggregate<'a>> {
+    let built_in = BuiltInRows::of("pg_aggregate").into_iter().flat_map(|rows| rows.oids());
+    let mut all: Vec<Aggregate<'a>> = list(built_in.map(|oid| (oid, None, None)));
+    all.extend(cx.routines().filter_map(aggregate).map(|(id, own)| (id.0, Some(own), own.moving.as_deref())));
+    all
+}
+
+fn support(cx: &Context<'_>, function: Option<SupportFunction>) -> Datum {
+    regproc(cx, function.map_or(0, support_oid))
 }
 
 fn routines<'a>(cx: &Context<'a>) -> Vec<Cow<'a, Routine>> {
@@ -107,6 +123,10 @@ fn regproc(cx: &Context<'_>, oid: u32) -> Datum {
 
 fn number(text: Option<&str>, default: f32) -> f32 {
     text.and_then(|text| text.parse().ok()).unwrap_or(default)
+}
+
+fn default_cost(routine: &Routine) -> f32 {
+    if signatures::language(routine) == "internal" { 1.0 } else { 100.0 }
 }
 
 fn kind(routine: &Routine) -> char {

@@ -13,7 +13,7 @@ use atoll_model::{
     TriggerFunction, TriggerTiming,
 };
 use atoll_sql::algebra::OutputColumn;
-use atoll_sql::catalog::functions_named;
+use atoll_sql::catalog::reference::uncallable_functions_named;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::Dml;
 use atoll_sql::types::Datum;
@@ -101,7 +101,7 @@ pub(super) fn triggers<'a>(cx: &Context<'a>) -> Vec<TriggerEntry<'a>> {
 fn function_oid(trigger: &Trigger) -> u32 {
     match &trigger.function {
         TriggerFunction::Routine(id) => id.0,
-        TriggerFunction::BuiltIn(name) => functions_named(name).first().map_or(0, |function| function.oid),
+        TriggerFunction::BuiltIn(name) => uncallable_functions_named(name).next().map_or(0, |function| function.oid),
     }
 }
 

@@ -69,6 +69,12 @@ impl Scope {
         })
     }
 
+    /// Returns true if the name of a type, or that of its array type, was looked up.
+    pub(super) fn has_type_name(&self, name: &str) -> bool {
+        let is_meant = |own: &String| own == name || own.strip_prefix('_') == Some(name);
+        self.objects.as_ref().is_none_or(|objects| objects.names.iter().any(is_meant))
+    }
+
     pub(super) fn has_schema(&self, oid: u32) -> bool {
         self.schemas.as_ref().is_none_or(|schemas| schemas.contains(&oid))
     }

@@ -305,7 +305,7 @@ impl SystemTable {
         }
         let rows = match self.rows {
             RowGenerator::Columns(generate) => {
-                let mut rows = Rows::new(&self.definition.columns, cx.read);
+                let mut rows = Rows::new(&self.definition, cx.read);
                 generate(cx, &mut rows);
                 return Ok(rows.finish());
             }

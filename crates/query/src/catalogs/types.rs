@@ -1,15 +1,20 @@
 //! `pg_type`, `pg_enum` and `pg_range`, and the physical properties of types that `pg_attribute` repeats.
 //!
-//! Invariant: of the built-in types, `pg_type` lists the pseudo-types and those that a value can have.
+//! Invariant: `pg_type` lists every type that another catalog refers to.
 
 use super::declare::declare;
-use super::table::{Context, Declaration};
+use super::rows::exported_value;
+use super::table::{ATOLL, Context, Declaration, PG_CATALOG};
+use crate::system::lookup::regproc;
 use crate::system::reader::{type_oid, type_ref};
 use crate::system::{definitions as def, operator_classes, texts};
-use atoll_model::{DomainType, EnumLabel, ObjectId, RelationId, RelationName, Securable, TypeKind, TypeRef, UserType};
+use atoll_model::{
+    DomainType, EnumLabel, ObjectId, RelationId, RelationName, SchemaId, Securable, TypeKind, TypeRef, UserType,
+};
+use atoll_sql::catalog::reference::BuiltInRows;
 use atoll_sql::catalog::{self, TypeId, TypeInfo};
 use atoll_sql::syntax::truncate_identifier;
-use atoll_sql::types::Type;
+use atoll_sql::types::Datum;
 use std::collections::HashSet;
 
 /// The OID of the database's default collation.
@@ -45,16 +50,16 @@ pub(super) fn tables() -> Vec<Declaration> {
 fn types() -> Declaration {
     declare! { pg_type(cx) for ty in entries(cx) =>
         oid: oid = ty.oid, typname: name = &ty.name, typnamespace: oid = ty.schema,
-        typowner: oid = type_ref(ty.oid).object().map_or(def::OWNER, |id| cx.owner(id)),
+        typowner: oid = ty.object.map_or(def::OWNER, |id| cx.owner(id)),
         typlen: int2 = ty.info.length, typbyval: bool = is_passed_by_value(ty.info), typtype: char = ty.kind,
         typcategory: char = ty.category, typispreferred: bool = ty.info.preferred && ty.domain.is_none(),
         typisdefined: bool = true, typdelim: char = ty.info.id.delimiter(),
-        typrelid: oid = if ty.kind == 'c' { ty.oid } else { 0 },
+        typrelid: oid = ty.relation,
         typsubscript: regproc = if ty.element == 0 { "-" } else { "array_subscript_handler" },
         typelem: oid = ty.element, typarray: oid = ty.array,
-        typinput: regproc = ty.function("in"), typoutput: regproc = ty.function("out"),
-        typreceive: regproc = ty.function("recv"), typsend: regproc = ty.function("send"),
-        typmodin: regproc = "-", typmodout: regproc = "-", typanalyze: regproc = "-",
+        typinput: regproc = ty.function("typinput", "in"), typoutput: regproc = ty.function("typoutput", "out"),
+        typreceive: regproc = ty.function("typreceive", "recv"), typsend: regproc = ty.function("typsend", "send"),
+        typmodin: regproc = "-", typmodout: regproc = "-", typanalyze: regproc = ty.analysis_function(),
         typalign: char = alignment(ty.info), typstorage: char = storage(ty.info),
         typnotnull: bool = ty.domain.is_some_and(|domain| domain.not_null),
         typbasetype: oid = ty.domain.map_or(0, |domain| type_oid(domain.base)),
@@ -79,16 +84,34 @@ pub(super) struct Entry<'a> {
     pub element: u32,
     array: u32,
     domain: Option<&'a DomainType>,
+    /// The relation of a row type, or 0.
+    relation: u32,
+    /// The object whose owner also owns the type.
+    object: Option<RelationId>,
 }
 
 impl Entry<'_> {
-    fn function(&self, suffix: &str) -> String {
-        match (self.kind, suffix) {
-            ('e', _) => format!("enum_{suffix}"),
-            ('r', _) => format!("range_{suffix}"),
-            ('m', _) => format!("multirange_{suffix}"),
-            ('d', "in" | "recv") => format!("domain_{suffix}"),
-            _ => function_prefix(self.info) + suffix,
+    /// Returns the input, output, receive or send function.
+    fn function(&self, column: &str, suffix: &str) -> Datum {
+        let prefix = match (self.kind, self.info.id) {
+            ('d', _) if matches!(suffix, "in" | "recv") => "domain",
+            _ if self.category == 'A' => "array",
+            (_, TypeId::ENUM) => "enum",
+            ('r', _) | (_, TypeId::RANGE) => "range",
+            ('m', _) | (_, TypeId::MULTIRANGE) => "multirange",
+            _ if let Some(function) = exported(self.info, column) => return exported_value(function, TypeId::REGPROC),
+            (_, TypeId::CITEXT) => return regproc(&format!("citext{suffix}")),
+            _ => self.info.name,
+        };
+        regproc(&format!("{prefix}_{suffix}"))
+    }
+
+    fn analysis_function(&self) -> &'static str {
+        match self.kind {
+            'b' if self.element != 0 => "array_typanalyze",
+            'r' => "range_typanalyze",
+            'm' => "multirange_typanalyze",
+            _ => "-",
         }
     }
 }
@@ -111,10 +134,31 @@ pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
             all.extend([Entry { domain, ..own }, array]);
         }
     }
+    for partition in cx.entries().filter(|entry| entry.partition.is_some()) {
+        let [own, _] = defined(partition.oid(), &partition.name(), 'c', TypeId::RECORD.info());
+        all.push(Entry { array: 0, object: Some(partition.table.id), ..own });
+    }
+    all.extend(system_row_types(cx));
     let tables = cx.tables().map(|table| (table.id, &table.name));
     let relations = tables.chain(cx.views().map(|view| (view.id, &view.name)));
     all.extend(relations.flat_map(|(id, name)| defined(id.0, name, 'c', TypeId::RECORD.info())));
     rename_conflicting_arrays(&mut all);
+    all
+}
+
+/// Returns the row types of the system tables that `pg_class` lists, and their array types.
+fn system_row_types(cx: &Context<'_>) -> Vec<Entry<'static>> {
+    let mut all = Vec::new();
+    for table in cx.system_tables.values().map(|table| table.definition()).filter(|table| table.schema != ATOLL) {
+        let schema = if table.schema == PG_CATALOG { def::PG_CATALOG } else { def::INFORMATION_SCHEMA };
+        let oid = table.row_type_oid.unwrap_or(table.oid);
+        let has_oid = [oid, atoll_model::array_oid(oid), table.oid].into_iter().any(|oid| cx.scope.has_oid(oid));
+        if cx.scope.has_schema(schema) && (has_oid || cx.scope.has_type_name(&table.name)) {
+            let [own, array] =
+                defined(oid, &RelationName::new(SchemaId(schema), &table.name), 'c', TypeId::RECORD.info());
+            all.extend([Entry { relation: table.oid, ..own }, array]);
+        }
+    }
     all
 }
 
@@ -137,7 +181,7 @@ pub(super) fn carrier(cx: &Context<'_>, ty: TypeRef) -> &'static TypeInfo {
 
 fn is_listed(ty: TypeId) -> bool {
     let is_carrier = matches!(ty.element().unwrap_or(ty), TypeId::ENUM | TypeId::RANGE | TypeId::MULTIRANGE);
-    ty.is_polymorphic() || (!is_carrier && (ty.info().pseudo || Type::from(ty).is_supported()))
+    ty.is_polymorphic() || !is_carrier
 }
 
 fn built_in(info: &'static TypeInfo, schema: u32) -> Entry<'static> {
@@ -150,7 +194,8 @@ fn built_in(info: &'static TypeInfo, schema: u32) -> Entry<'static> {
         _ => 'b',
     };
     let [element, array] = [info.element, info.array.filter(|id| is_listed(*id))].map(|id| id.map_or(0, TypeId::oid));
-    Entry { oid, name: info.name.to_owned(), schema, info, kind, category, element, array, domain: None }
+    let name = info.name.to_owned();
+    Entry { oid, name, schema, info, kind, category, element, array, domain: None, relation: 0, object: None }
 }
 
 /// Returns a user-defined type and its array type.
@@ -162,10 +207,31 @@ fn defined(oid: u32, name: &RelationName, kind: char, info: &'static TypeInfo) -
         'm' => 'R',
         _ => kind.to_ascii_uppercase(),
     };
-    let own = Entry { oid, name: name.to_string(), schema, info, kind, category, element: 0, array, domain: None };
-    let name = truncate_identifier(&format!("_{name}")).to_owned();
-    let info = info.array.map_or(info, TypeId::info);
-    [own, Entry { oid: array, name, schema, info, kind: 'b', category: 'A', element: oid, array: 0, domain: None }]
+    let own = Entry {
+        oid,
+        name: name.to_string(),
+        schema,
+        info,
+        kind,
+        category,
+        element: 0,
+        array,
+        domain: None,
+        relation: if kind == 'c' { oid } else { 0 },
+        object: type_ref(oid).object(),
+    };
+    let array = Entry {
+        oid: array,
+        name: truncate_identifier(&format!("_{name}")).to_owned(),
+        info: info.array.map_or(info, TypeId::info),
+        kind: 'b',
+        category: 'A',
+        element: oid,
+        array: 0,
+        relation: 0,
+        ..own
+    };
+    [own, array]
 }
 
 pub(super) fn domain_default(cx: &Context<'_>, id: RelationId, domain: &DomainType) -> Option<String> {
@@ -185,63 +251,24 @@ fn ranges(cx: &Context<'_>) -> Vec<(u32, u32, u32)> {
     RANGES.into_iter().chain(defined).collect()
 }
 
-/// Returns the start of the names of a type's input and output functions, as in `int4in` and `date_in`.
-fn function_prefix(info: &TypeInfo) -> String {
-    const WITH_UNDERSCORE: [&str; 20] = [
-        "bit",
-        "cidr",
-        "cstring",
-        "date",
-        "inet",
-        "interval",
-        "json",
-        "jsonb",
-        "jsonpath",
-        "numeric",
-        "pg_lsn",
-        "pg_node_tree",
-        "record",
-        "time",
-        "timestamp",
-        "timestamptz",
-        "timetz",
-        "uuid",
-        "varbit",
-        "void",
-    ];
-    match info.name {
-        name if name.starts_with('_') => "array_".to_owned(),
-        "polygon" => "poly_".to_owned(),
-        name if WITH_UNDERSCORE.contains(&name) || info.category.0 == b'G' => format!("{name}_"),
-        name => name.to_owned(),
-    }
+/// Returns the value that a built-in type has in a column of PostgreSQL's `pg_type`.
+fn exported(info: &TypeInfo, column: &str) -> Option<&'static str> {
+    BuiltInRows::of("pg_type")?.value(info.id.oid(), column)
 }
 
 /// Returns a type's `typbyval`.
 pub(super) fn is_passed_by_value(info: &TypeInfo) -> bool {
-    (1..=8).contains(&info.length)
+    exported(info, "typbyval").map_or((1..=8).contains(&info.length), |value| value == "t")
 }
 
 /// Returns a type's `typalign`.
 pub(super) fn alignment(info: &TypeInfo) -> &'static str {
-    match (info.id, info.length) {
-        (TypeId::NAME | TypeId::UUID, _) | (_, 1 | -2) => "c",
-        (_, 2) => "s",
-        (TypeId::INTERVAL | TypeId::TIMETZ | TypeId::RECORD, _) | (_, 8) => "d",
-        _ if info.category.0 == b'G' => "d",
-        _ if info.element.is_some_and(|element| alignment(element.info()) == "d") => "d",
-        _ => "i",
-    }
+    exported(info, "typalign").unwrap_or("i")
 }
 
 /// Returns a type's `typstorage`.
 pub(super) fn storage(info: &TypeInfo) -> &'static str {
-    match info.id {
-        TypeId::NUMERIC | TypeId::INET | TypeId::CIDR => "m",
-        TypeId::INT2VECTOR | TypeId::OIDVECTOR => "p",
-        _ if info.length == -1 => "x",
-        _ => "p",
-    }
+    exported(info, "typstorage").unwrap_or(if info.length == -1 { "x" } else { "p" })
 }
 
 /// Returns a type's `typcollation`, which is 0 if the type is not collatable.

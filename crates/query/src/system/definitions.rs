@@ -33,6 +33,11 @@ pub(crate) const LANGUAGES: [(u32, &str); 4] =
 /// OID of the tablespace `pg_default`.
 pub(crate) const DEFAULT_TABLESPACE: u32 = 1663;
 
+/// Returns true if a system table is a table in PostgreSQL, and not a view. Only those have its fixed OIDs.
+pub(crate) fn is_catalog_table(oid: u32) -> bool {
+    (1..10_000).contains(&oid)
+}
+
 /// Returns the names and OIDs of the tablespaces. They include the sites, because `TABLESPACE` selects a site.
 pub(crate) fn tablespaces(catalog: &Catalog) -> Vec<(&str, u32)> {
     let sites = catalog.sites().values().map(|site| (site.name.as_str(), site.id.0));

@@ -11,7 +11,7 @@ use atoll_model::{
     Catalog, CollationRef, Error, ErrorKind, NamedObject, RelationId, RelationName, Result, RoutineKind, SchemaId,
     TypeKind,
 };
-use atoll_sql::catalog::{self, Function, TypeId};
+use atoll_sql::catalog::{self, TypeId, reference};
 use atoll_sql::syntax::tree::QualifiedName;
 use atoll_sql::syntax::{build, parse_type, quote_identifier};
 use atoll_sql::types::{Collation, Datum};
@@ -175,26 +175,29 @@ pub(crate) fn collation_name(reader: &Reader<'_>, oid: u32) -> Option<QualifiedN
     reader.collation(&CollationRef::Defined(RelationId(oid))).or_else(built_in)
 }
 
-/// Returns the built-in functions with this name, and their OIDs. The catalog omits the receive functions of types.
-/// Each has the OID before that of the type's send function.
-fn built_in_functions(name: &str) -> impl Iterator<Item = (&'static Function, u32)> {
-    let (overloads, offset) = match name.strip_suffix("recv") {
-        Some(prefix) => (catalog::functions_named(&format!("{prefix}send")), 1),
-        None => (catalog::functions_named(name), 0),
-    };
-    overloads.iter().map(move |function| (*function, function.oid - offset))
+/// Returns the `regproc` value of a function of PostgreSQL or of an extension. Its OID is 0 if there is none.
+pub(crate) fn regproc(name: &str) -> Datum {
+    if name == "-" {
+        return Datum::NamedOid(0, name.into());
+    }
+    let callable = catalog::functions_named(name).iter().chain(catalog::extension_functions_named(name));
+    let mut oids = callable.map(|own| own.oid).chain(reference::uncallable_functions_named(name).map(|own| own.oid));
+    Datum::NamedOid(oids.next().unwrap_or(0), name.into())
 }
 
-/// Returns the `regproc` value of a built-in function. Its OID is 0 if the catalog lacks the function.
-pub(crate) fn regproc(name: &str) -> Datum {
-    Datum::NamedOid(built_in_functions(name).next().map_or(0, |(_, oid)| oid), name.into())
+/// Returns the name of a function that is not user-defined.
+pub(crate) fn built_in_function_name(oid: u32) -> Option<&'static str> {
+    catalog::function(oid).map(|own| own.name).or_else(|| Some(reference::uncallable_function(oid)?.name))
 }
 
 /// Returns the OIDs and the input types of the functions that a name finds.
 fn functions(reader: &Reader<'_>, name: &QualifiedName) -> Vec<(u32, Vec<u32>)> {
     let schema = name.qualifiers.last().map_or(PG_CATALOG, |schema| schema.as_str());
-    let built_in = built_in_functions(&name.name).filter(|(function, _)| function.schema == schema);
-    let mut oids: Vec<u32> = built_in.map(|(_, oid)| oid).collect();
+    let built_in = catalog::functions_named(&name.name).iter().filter(|function| function.schema == schema);
+    let mut oids: Vec<u32> = built_in.map(|function| function.oid).collect();
+    if schema == PG_CATALOG {
+        oids.extend(reference::uncallable_functions_named(&name.name).map(|function| function.oid));
+    }
     for name in reader.candidates(name) {
         oids.extend(reader.catalog.routines().named(&name).map(|routine| routine.id.0));
         let installed = catalog::extension_functions_named(&name).iter().map(|function| function.oid);
@@ -212,17 +215,13 @@ fn functions(reader: &Reader<'_>, name: &QualifiedName) -> Vec<(u32, Vec<u32>)> 
 fn input_types(catalog: &Catalog, function: u32) -> Vec<u32> {
     match catalog.routines().get(&RelationId(function)) {
         Some(routine) => routine.inputs().map(|input| type_oid(input.ty)).collect(),
+        None if let Some(uncallable) = reference::uncallable_function(function) => uncallable.arguments.clone(),
         None => catalog::function(function).iter().flat_map(|own| &own.arguments).map(|ty| ty.oid()).collect(),
     }
 }
 
 pub(crate) fn function_name(reader: &Reader<'_>, oid: u32) -> Option<QualifiedName> {
-    reader.defined_function(oid).or_else(|| match catalog::function(oid) {
-        Some(function) => Some(build::name(function.name)),
-        None => {
-            Some(build::name(&format!("{}recv", catalog::function(oid.checked_add(1)?)?.name.strip_suffix("send")?)))
-        }
-    })
+    reader.defined_function(oid).or_else(|| built_in_function_name(oid).map(build::name))
 }
 
 /// Returns the OIDs and the operand types of the operators that a name finds.

@@ -116,6 +116,16 @@ pub(crate) fn class_oid(method: &str, name: Option<&str>, ty: TypeId) -> u32 {
     named.or_else(|| default(input_type(ty))).or_else(|| default(TypeId::TEXT)).map_or(0, |class| class.oid)
 }
 
+/// Returns the OID of the operator with which an index compares two types, or else two values of the first. It is 0 if
+/// there is none.
+pub(crate) fn operator_oid(symbol: &str, left: TypeId, right: TypeId) -> u32 {
+    let find = |left: TypeId, right: TypeId| {
+        let mut all = catalog::operators_named(symbol).iter().chain(catalog::extension_operators_named(symbol));
+        all.find(|own| own.operands == [input_type(left), input_type(right)]).map(|own| own.oid)
+    };
+    find(left, right).or_else(|| find(left, left)).unwrap_or(0)
+}
+
 /// Checks that a database has an operator class, and that the class accepts a type.
 ///
 /// # Errors

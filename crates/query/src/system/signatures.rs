@@ -8,6 +8,7 @@ use atoll_model::{
     Catalog, ObjectId, ParallelSafety, ParameterMode, RelationId, RelationName, Routine, RoutineBody, RoutineKind,
     RoutineParameter, RoutineVolatility, SchemaId,
 };
+use atoll_sql::catalog::reference::{self, UncallableFunction};
 use atoll_sql::catalog::{self, Function, FunctionKind, TypeId, Volatility};
 use atoll_sql::syntax::{build, quote_identifier};
 use std::borrow::Cow;
@@ -16,6 +17,7 @@ use std::borrow::Cow;
 pub(crate) fn find(catalog: &Catalog, oid: u32) -> Option<Cow<'_, Routine>> {
     match catalog.routines().get(&RelationId(oid)) {
         Some(routine) => Some(Cow::Borrowed(&**routine)),
+        None if let Some(function) = reference::uncallable_function(oid) => Some(Cow::Owned(uncallable(function))),
         None => Some(Cow::Owned(built_in(catalog::function(oid)?, SchemaId(super::definitions::PG_CATALOG)))),
     }
 }
@@ -45,6 +47,7 @@ pub(crate) fn built_in(function: &Function, schema: SchemaId) -> Routine {
         parameters: inputs.chain(outputs).collect(),
         returns_set: function.returns_set,
         strict: function.strict,
+        parallel: ParallelSafety::Safe,
         volatility: match function.volatility {
             Volatility::Immutable => RoutineVolatility::Immutable,
             Volatility::Stable => RoutineVolatility::Stable,
@@ -54,9 +57,30 @@ pub(crate) fn built_in(function: &Function, schema: SchemaId) -> Routine {
     }
 }
 
+/// Like [`built_in`], for a function that SQL cannot call.
+pub(crate) fn uncallable(function: &UncallableFunction) -> Routine {
+    let input = |ty: &u32| RoutineParameter { name: None, mode: ParameterMode::In, ty: type_ref(*ty), default: None };
+    let name = RelationName::new(SchemaId(super::definitions::PG_CATALOG), function.name);
+    let body = RoutineBody::Sql(function.name.to_owned());
+    Routine {
+        id: RelationId(function.oid),
+        parameters: function.arguments.iter().map(input).collect(),
+        returns_set: function.returns_set,
+        strict: function.is_strict,
+        parallel: ParallelSafety::Safe,
+        volatility: match function.volatility {
+            "i" => RoutineVolatility::Immutable,
+            "s" => RoutineVolatility::Stable,
+            _ => RoutineVolatility::Volatile,
+        },
+        ..Routine::new(name, RoutineKind::Function, type_ref(function.result), body)
+    }
+}
+
 pub(crate) fn language(routine: &Routine) -> &'static str {
     match routine.body {
         _ if catalog::function(routine.id.0).is_some() => "internal",
+        _ if reference::uncallable_function(routine.id.0).is_some() => "internal",
         RoutineBody::Aggregate(_) | RoutineBody::Operator(_) | RoutineBody::Cast(..) => "internal",
         RoutineBody::Sql(_) | RoutineBody::Standard(_) => "sql",
         RoutineBody::PlPgSql(_) => "plpgsql",

@@ -98,6 +98,10 @@ pub trait Schema {
     fn table_oid(&self, table: &Table) -> TableOid {
         TableOid::Fixed(table.oid)
     }
+    /// Returns the `xmin` of the rows of a system catalog, or `None` for any other table.
+    fn catalog_row_version(&self, _table: &Table) -> Option<u32> {
+        None
+    }
     /// Returns the schema in which an extension is installed.
     fn extension_schema(&self, _extension: &str) -> Option<&str> {
         None

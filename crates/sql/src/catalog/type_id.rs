@@ -56,6 +56,7 @@ type_ids! {
     ANYCOMPATIBLEMULTIRANGE = 4538 "anycompatiblemultirange", ANYCOMPATIBLE = 5077 "anycompatible",
     ANYCOMPATIBLEARRAY = 5078 "anycompatiblearray", ANYCOMPATIBLENONARRAY = 5079 "anycompatiblenonarray",
     ANYCOMPATIBLERANGE = 5080 "anycompatiblerange", XID = 28 "xid", XID8 = 5069 "xid8", ACLITEM = 1033 "aclitem",
+    CID = 29 "cid",
     PG_NODE_TREE = 194 "pg_node_tree", REGNAMESPACE = 4089 "regnamespace", REGROLE = 4096 "regrole",
     REGPROCEDURE = 2202 "regprocedure", INTERNAL = 2281 "internal", REGOPER = 2203 "regoper",
     REGOPERATOR = 2204 "regoperator", REGCOLLATION = 4191 "regcollation",
@@ -155,6 +156,11 @@ impl TypeId {
     /// Returns true if values of this type can be sorted and grouped. For `record`, that also depends on the fields.
     pub fn is_ordered(self) -> bool {
         self.element().unwrap_or(self).info().ordered
+    }
+
+    /// Returns true if values can be grouped. A few types have an equality, but no order.
+    pub fn has_equality(self) -> bool {
+        self.is_ordered() || matches!(self.element().unwrap_or(self), TypeId::ACLITEM | TypeId::CID | TypeId::XID)
     }
 
     /// Returns true for the pseudo-types whose actual type is inferred from the arguments of a call.

@@ -8,14 +8,18 @@ use crate::syntax::{Keyword, KeywordCategory, format_expression, parse_expressio
 use crate::types::{Array, Datum};
 use atoll_model::{Error, ErrorKind, Result};
 
+/// PostgreSQL reserves the lower transaction IDs.
+const FIRST_NORMAL_TRANSACTION: u32 = 3;
+
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "pg_get_expr" (expression: &str) => expression;
         "pg_get_expr_ext" (expression: &str, _table: u32, pretty: bool) => reformat(expression, pretty);
         // The right operand is an `xid` or an `integer`.
-        "xideq" (a: &Datum, b: &Datum) => *a == b.clone().relabel(TypeId::OID);
+        "xideq" | "cideq" (a: &Datum, b: &Datum) => *a == b.clone().relabel(TypeId::OID);
         "xidneq" (a: &Datum, b: &Datum) => *a != b.clone().relabel(TypeId::OID);
         "xid8toxid" (id: i64) => id as u32;
+        "xid_age" | "mxid_age" (id: u32) => age(id)?;
     }
     set_functions! { registry, call;
         "_pg_expandarray" (array: &Array) => expand(array.clone());
@@ -76,4 +80,12 @@ fn split_option(option: &Datum) -> Result<Vec<Datum>> {
     };
     let mut parts = text.splitn(2, '=');
     Ok(vec![parts.next().into(), parts.next().into()])
+}
+
+/// Returns the age of `relfrozenxid` and similar IDs, which monitoring tools watch. Nothing ever needs freezing.
+fn age(id: u32) -> Result<i32> {
+    if id < FIRST_NORMAL_TRANSACTION {
+        return Ok(0);
+    }
+    Err(Error::unsupported("the age of a transaction ID is not supported").detail("Transaction IDs have no order."))
 }

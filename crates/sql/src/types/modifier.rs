@@ -27,7 +27,7 @@ const TYPES_WITH_VARIANT: &[TypeId] = &[
     TypeId::BPCHAR, TypeId::BYTEA, TypeId::BIT, TypeId::VARBIT, TypeId::DATE, TypeId::TIME, TypeId::TIMETZ,
     TypeId::TIMESTAMP, TypeId::TIMESTAMPTZ, TypeId::INTERVAL, TypeId::UUID, TypeId::INET, TypeId::CIDR, TypeId::JSON,
     TypeId::JSONB, TypeId::JSONPATH, TypeId::RECORD, TypeId::VOID, TypeId::INT2VECTOR, TypeId::OIDVECTOR, TypeId::XID,
-    TypeId::XID8, TypeId::ACLITEM, TypeId::PG_NODE_TREE, TypeId::REFCURSOR, TypeId::XML,
+    TypeId::CID, TypeId::XID8, TypeId::ACLITEM, TypeId::PG_NODE_TREE, TypeId::REFCURSOR, TypeId::XML,
 ];
 
 impl Type {

@@ -30,7 +30,8 @@ enum Purpose {
 
 impl Purpose {
     fn check(self, ty: TypeId) -> Result<()> {
-        if self == Purpose::Identity || ty.is_ordered() { Ok(()) } else { Err(self.unsupported(ty)) }
+        // Values without an order can still be sorted, to find the equal ones.
+        if self == Purpose::Identity || ty.has_equality() { Ok(()) } else { Err(self.unsupported(ty)) }
     }
 
     fn unsupported(self, ty: TypeId) -> Error {
@@ -136,7 +137,8 @@ impl Array {
     /// # Errors
     /// 42883.
     pub(crate) fn require_order(&self) -> Result<()> {
-        Purpose::Order.check(self.element_type())
+        let ty = self.element_type();
+        if ty.is_ordered() { Ok(()) } else { Err(Purpose::Order.unsupported(ty)) }
     }
 }
 

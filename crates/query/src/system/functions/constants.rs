@@ -24,6 +24,13 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" | "pg_last_xact_replay_timestamp" => {
             |_, _| Ok(Datum::Null)
         }
+        "pg_get_wal_replay_pause_state"
+        | "pg_is_wal_replay_paused"
+        | "pg_wal_replay_pause"
+        | "pg_wal_replay_resume" => |_, _| {
+            Err(Error::new(ErrorKind::NotInPrerequisiteState, "recovery is not in progress")
+                .hint("Recovery control functions can only be executed during recovery."))
+        },
         "pg_ls_waldir" => |_, call| Ok(call.records(Vec::new())),
         // No replication origin exists.
         "pg_replication_origin_oid" => |_, _| Ok(Datum::Null),

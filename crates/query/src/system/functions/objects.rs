@@ -35,7 +35,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_type_is_visible" => |cx, call| {
             let oid = call.argument(0)?;
             let built_in = || TypeId::from_oid(oid).map(|id| build::name(id.info().name));
-            Ok(is_visible(reader(cx).type_name(type_ref(oid)).or_else(built_in)))
+            let row_type = || reader(cx).relation_by_oid(type_ref(oid).oid);
+            Ok(is_visible(reader(cx).type_name(type_ref(oid)).or_else(built_in).or_else(row_type)))
         },
         _ => return None,
     };

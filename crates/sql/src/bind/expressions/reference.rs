@@ -38,6 +38,9 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
         if let Some(output) = lenient::output_column(b, name)? {
             return Ok(output);
         }
+        if let Some(column) = super::system_column::of_catalog(b, None, name, position)? {
+            return Ok(column);
+        }
         return super::system_column::row_version(b, None, name, position)?.ok_or_else(|| {
             if name == "system_user" {
                 return error_at(position, ErrorKind::NotSupported, "SYSTEM_USER is not supported");
@@ -61,6 +64,9 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
         return Ok(address);
     }
     let named = item(b, qualifiers, position)?.clone();
+    if let Some(column) = super::system_column::of_catalog(b, Some(named.clone()), name, position)? {
+        return Ok(column);
+    }
     if let Some(version) = super::system_column::row_version(b, Some(named), name, position)? {
         return Ok(version);
     }

@@ -1,7 +1,7 @@
-//! The system columns `tableoid` and `xmin`, and the subscripts of the type `name` that `pg_dump` uses.
+//! The system columns `tableoid` and `xmin`, those of the system catalogs, and the subscripts of the type `name` that `pg_dump` uses.
 
 use super::{expr, reference};
-use crate::algebra::{Expr, ExprKind, FunctionCall};
+use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall};
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::calls::{call, operator};
 use crate::bind::scope::Item;
@@ -29,15 +29,12 @@ pub(super) fn table_oid(
     if name != "tableoid" {
         return Ok(None);
     }
-    let visible = b.scopes.outwards().take(1).flat_map(|(_, scope)| scope.visible_items());
-    let tables = visible.filter(|item| item.unqualified && item.row_source.is_some());
-    let items = item.map_or_else(|| tables.cloned().collect(), |item| vec![item]);
-    let [Item { row_source: Some(table), presence, columns, .. }] = items.as_slice() else { return Ok(None) };
+    let Some(Item { row_source: Some(table), presence, columns, .. }) = only_table(b, item) else { return Ok(None) };
     if table.view.is_some() || table.oid == 0 {
         return Ok(None);
     }
     let constant = |oid| Expr::new(ExprKind::Constant(Datum::Oid(oid)), TypeId::OID, position);
-    let value = match b.schema.table_oid(table) {
+    let value = match b.schema.table_oid(&table) {
         TableOid::Fixed(oid) => constant(oid),
         TableOid::PartitionKey(key) => {
             let values = key.iter().map(|index| b.read(columns[*index].1, Position::default()));
@@ -46,10 +43,7 @@ pub(super) fn table_oid(
             Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), TypeId::OID, position)
         }
     };
-    Ok(Some(match presence {
-        Some(presence) => reference::unless_null(b.columns.reference(*presence, position), value),
-        None => value,
-    }))
+    Ok(Some(unless_absent(b, presence, value, position)))
 }
 
 /// Binds `xmin` for the given item, or else for the table of the innermost query that has one. If that table was bound
@@ -81,6 +75,48 @@ pub(super) fn row_version(
         }
         [] | [_] => Ok(None),
         _ => Err(error_at(position, ErrorKind::AmbiguousColumn, "column reference \"xmin\" is ambiguous")),
+    }
+}
+
+/// Binds another system column for the given item, or else for the only table of the current query, if that is a system
+/// catalog. Its rows are computed, so all count as written by the latest DDL.
+pub(super) fn of_catalog(
+    b: &mut Binder<'_>,
+    item: Option<Item>,
+    name: &str,
+    position: Position,
+) -> Result<Option<Expr>> {
+    let Some(Item { row_source: Some(table), presence, columns, .. }) = only_table(b, item) else { return Ok(None) };
+    let Some(version) = b.schema.catalog_row_version(&table) else { return Ok(None) };
+    let constant = |number, ty: TypeId| Expr::new(ExprKind::Constant(Datum::Oid(number)), ty, position);
+    let value = match name {
+        "xmin" => constant(version, TypeId::XID),
+        "xmax" => constant(0, TypeId::XID),
+        "cmin" | "cmax" => constant(0, TypeId::CID),
+        "ctid" if table.columns[0].name == "oid" => {
+            let arguments = vec![Expr::constant("(%s,1)", TypeId::TEXT), b.read(columns[0].1, position)];
+            let text = call::apply(b, &call::plain("format", position), arguments)?;
+            coerce::explicitly(b, text, &TypeId::TID.into(), position)?
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(unless_absent(b, presence, value, position)))
+}
+
+/// Returns the given item, or else the only table of the current query.
+fn only_table(b: &Binder<'_>, item: Option<Item>) -> Option<Item> {
+    item.or_else(|| {
+        let visible = b.scopes.outwards().take(1).flat_map(|(_, scope)| scope.visible_items());
+        let mut tables = visible.filter(|item| item.unqualified && item.row_source.is_some());
+        tables.next().filter(|_| tables.next().is_none()).cloned()
+    })
+}
+
+/// Makes a value NULL where an outer join has found no row.
+fn unless_absent(b: &Binder<'_>, presence: Option<ColumnId>, value: Expr, position: Position) -> Expr {
+    match presence {
+        Some(presence) => reference::unless_null(b.columns.reference(presence, position), value),
+        None => value,
     }
 }
 

@@ -409,7 +409,7 @@ pub(crate) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr], construct: &str
 
 /// Checks that values of the expression's type can be compared. `operator` is "an ordering" or "an equality".
 pub(crate) fn check_comparable(ty: &Type, operator: &str, position: Position) -> Result<()> {
-    if ty.id.is_ordered() || (ty.id == TypeId::XID && operator == "an equality") {
+    if ty.id.is_ordered() || (ty.id.has_equality() && operator == "an equality") {
         return Ok(());
     }
     let message = format!("could not identify {operator} operator for type {}", ty.name());

@@ -31,7 +31,7 @@ impl Datum {
             TypeId::FLOAT4 => Datum::Float4(f32::from_be_bytes(read_exactly(bytes)?)),
             TypeId::FLOAT8 => Datum::Float8(f64::from_be_bytes(read_exactly(bytes)?)),
             TypeId::NUMERIC => Datum::Numeric(Numeric::decode(bytes)?),
-            TypeId::OID | TypeId::XID => Datum::Oid(u32::from_be_bytes(read_exactly(bytes)?)),
+            TypeId::OID | TypeId::XID | TypeId::CID => Datum::Oid(u32::from_be_bytes(read_exactly(bytes)?)),
             TypeId::CHAR => Datum::Char(u8::from_be_bytes(read_exactly(bytes)?)),
             TypeId::NAME => decode_name(bytes)?,
             TypeId::TEXT | TypeId::VARCHAR | TypeId::BPCHAR | TypeId::CSTRING | TypeId::UNKNOWN | TypeId::JSON => {

@@ -36,7 +36,7 @@ impl Datum {
             TypeId::FLOAT4 => Datum::Float4(float::parse_f32(text)?),
             TypeId::FLOAT8 => Datum::Float8(float::parse_f64(text)?),
             TypeId::NUMERIC => Datum::Numeric(Numeric::parse(text)?),
-            TypeId::OID | TypeId::XID => Datum::Oid(parse_oid(text)?),
+            TypeId::OID | TypeId::XID | TypeId::CID => Datum::Oid(parse_oid(text)?),
             TypeId::CHAR => Datum::Char(primitive::parse_char(text)),
             TypeId::TEXT | TypeId::VARCHAR | TypeId::NAME | TypeId::CSTRING | TypeId::UNKNOWN => {
                 Datum::from(check_text(text)?)

@@ -19,6 +19,22 @@ fn catalog_page_matches_the_comparison_with_postgresql() -> std::io::Result<()> 
 }
 
 #[test]
+fn catalogs_have_the_values_of_postgresql() -> std::io::Result<()> {
+    let atoll = Atoll::start();
+    let postgres = PostgreSql::start();
+    for mut client in [connect(&atoll), connect(&postgres)] {
+        run(&mut client, "CREATE ROLE reader");
+        for script in ["tests/clients/every_object.sql", "tests/clients/more_objects.sql"] {
+            run(&mut client, &std::fs::read_to_string(atoll_e2e::repository().join(script))?);
+        }
+    }
+    let mut command = Command::new(atoll_e2e::repository().join("scripts/compare-catalogs"));
+    let output = command.args([atoll.url(), postgres.url()]).output()?;
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    Ok(())
+}
+
+#[test]
 fn create_table_as_warns_of_a_column_that_becomes_text() {
     let server = Atoll::start();
     let mut client = connect(&server);
