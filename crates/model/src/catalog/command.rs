@@ -4,11 +4,11 @@
 //! Invariant: a command carries no IDs for new objects. [`Catalog::apply`] assigns them deterministically.
 
 use crate::{
-    BrokerTopic, Catalog, ChangefeedChange, ClusterSettings, Collation, ConsumerDefinition, DatabaseId, DefaultKind,
-    EndpointDefinition, LayoutStep, MembershipOptions, NamespaceCommand, NewFragment, NewIndex, NewSequence, NewTable,
-    ObjectCommand, ObjectId, OptionChange, Privileges, PublicationCommand, RefreshSettings, RelationId, RelationName,
-    RepartitionStep, RepositoryChange, RoleChange, Routine, RuleChange, SchemaId, Securable, SiteEngine, TableChange,
-    TypeCommand,
+    Auxiliary, BrokerTopic, Catalog, ChangefeedChange, ClusterSettings, Collation, ConsumerDefinition, DatabaseId,
+    DefaultKind, EndpointDefinition, LayoutStep, MembershipOptions, NamespaceCommand, NewFragment, NewIndex,
+    NewSequence, NewTable, ObjectCommand, ObjectId, OptionChange, Privileges, PublicationCommand, RefreshSettings,
+    RelationId, RelationName, RepartitionStep, RepositoryChange, RoleChange, Routine, RuleChange, SchemaId, Securable,
+    SiteEngine, TableChange, TypeCommand,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -424,6 +424,8 @@ pub enum CatalogCommand {
     },
     /// Changes a publication or a replica identity.
     Publication(PublicationCommand),
+    /// Replaces the auxiliary object that has this ID, or else creates one. The caller checks privileges.
+    DefineAuxiliary(Box<Auxiliary>),
 }
 
 /// The object of a [`Grant`].

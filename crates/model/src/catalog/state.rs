@@ -5,12 +5,12 @@
 use super::objects::names::no_relation;
 use super::objects::namespace::{are_initial_databases, are_initial_schemas, initial_databases, initial_schemas};
 use crate::{
-    AccessControl, Allocation, Annotations, BOOTSTRAP_ROLE, CatalogVersion, ChangeLog, Changefeeds, ClusterSettings,
-    Collations, Consumers, DEFAULT_SITE, DatabaseId, Databases, Dependents, Endpoint, Endpoints, Error, ErrorKind,
-    Extension, GlobalIndexState, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap, Policies, Publications,
-    RelationId, RelationName, RelationNames, Repositories, Result, Role, Roles, Routines, Schemas, Sequence, Sequences,
-    Services, SessionDefault, Site, SiteEngine, SiteId, Sites, Table, TablePublishing, Tables, Tag, Topics, Triggers,
-    UserTypes, View, ViewOptions, Views,
+    AccessControl, Allocation, Annotations, Auxiliaries, BOOTSTRAP_ROLE, CatalogVersion, ChangeLog, Changefeeds,
+    ClusterSettings, Collations, Consumers, DEFAULT_SITE, DatabaseId, Databases, Dependents, Endpoint, Endpoints,
+    Error, ErrorKind, Extension, GlobalIndexState, MaterializedView, NamedObject, PUBLIC_SCHEMA, PersistentMap,
+    Policies, Publications, RelationId, RelationName, RelationNames, Repositories, Result, Role, Roles, Routines,
+    Schemas, Sequence, Sequences, Services, SessionDefault, Site, SiteEngine, SiteId, Sites, Table, TablePublishing,
+    Tables, Tag, Topics, Triggers, UserTypes, View, ViewOptions, Views,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,8 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 /// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
 ///   IDs, and more role attributes, membership options and privileges.
 /// - 12 adds passwords that are stored as MD5 hashes, the collated orders of indexes, global indexes,
-///   `spread_threshold = auto`, publications and replica identities.
+///   `spread_threshold = auto`, publications, replica identities, auxiliary objects, template databases, and stored
+///   values of more settings.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 12;
@@ -159,6 +160,9 @@ catalog! {
     /// False if a table may have been given a replica identity by a release that did not record it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     records_identities: bool,
+    /// Statistics objects, event triggers and text search objects by id.
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    auxiliaries: Auxiliaries,
     /// The change log, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     change_log: Option<Arc<ChangeLog>>,

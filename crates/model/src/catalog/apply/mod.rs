@@ -10,6 +10,7 @@
 //!   fragmentation, such as those on cross-fragment foreign keys and derived tables, are reported with a reason and an
 //!   alternative.
 
+mod auxiliaries;
 mod change_log;
 mod comments;
 mod dependencies;
@@ -43,7 +44,7 @@ pub use placement::allocate_to_groups;
 pub use restore::SiteMapping;
 pub use tables::{check_can_rebuild, check_mergeable};
 
-use crate::{Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
+use crate::{Auxiliary, Catalog, CatalogCommand, CatalogVersion, ClusterSettings, NodeId, Result};
 use placement::{groups, layout, losses, repartition, replica_moves, sites};
 use services::{blobs, changefeeds, endpoints, topics};
 use tables::{
@@ -100,6 +101,7 @@ fn apply_and_check(catalog: &Catalog, command: &CatalogCommand, checked: &Catalo
     indexes::check_computed_columns(&next, checked)?;
     type_rules::check(&next, catalog, checked)?;
     publications::normalize(&mut next, catalog)?;
+    auxiliaries::normalize(&mut next)?;
     comments::remove_orphaned_comments(&mut next, checked);
     namespaces::check_namespaces(&next, checked)?;
     rules::normalize(&mut next, checked)?;
@@ -207,6 +209,7 @@ fn apply_in_place(catalog: &mut Catalog, command: &CatalogCommand) -> Result<()>
             roles::revoke_all(catalog, *database, role)
         }
         CatalogCommand::Rule(relation, change) => rules::change(catalog, relation, change),
+        CatalogCommand::DefineAuxiliary(object) => auxiliaries::define(catalog, Auxiliary::clone(object)),
         CatalogCommand::Publication(command) => publications::apply(catalog, command),
         CatalogCommand::Namespace(command) => namespaces::change_namespace(catalog, command),
         CatalogCommand::ChangeOwner { object, owner } => roles::change_owner(catalog, *object, owner),

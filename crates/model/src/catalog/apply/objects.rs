@@ -47,6 +47,7 @@ fn remove_object(catalog: &mut Catalog, object: &ObjectId) -> Result<()> {
         ObjectId::Collation(id) => drop(catalog.collations.remove(id)),
         ObjectId::Extension(id) => drop(catalog.extensions.remove(id)),
         ObjectId::Publication(id) => drop(catalog.publications.remove(id)),
+        ObjectId::Auxiliary(id) => drop(catalog.auxiliaries.remove(id)),
         ObjectId::PublicationMember(table, id) => {
             catalog.table_publishing.get_mut(table).ok_or_else(missing)?.members.retain(|member| member.id != *id);
         }

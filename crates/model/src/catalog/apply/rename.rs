@@ -4,7 +4,7 @@
 //! comment.
 
 use super::errors::{duplicate_constraint_error, unexpected_object};
-use super::{comments, publications};
+use super::{auxiliaries, comments, publications};
 use crate::catalog::objects::names;
 use crate::{
     Catalog, ColumnId, Error, ErrorKind, NamedObject, ObjectId, ROW_ID_COLUMN, RelationId, RelationName, Result,
@@ -19,6 +19,7 @@ pub(super) fn rename_object(catalog: &mut Catalog, object: &ObjectId, to: &str) 
         ObjectId::Fragment(id, from) => rename_fragment(catalog, *id, from, to),
         ObjectId::Index(id, from) => rename_index(catalog, *id, from, to),
         ObjectId::Constraint(id, from) => rename_constraint(catalog, *id, from, to),
+        ObjectId::Auxiliary(id) => auxiliaries::rename(catalog, *id, to),
         ObjectId::Publication(id) => publications::rename(catalog, *id, to),
         ObjectId::Trigger(id, from) => {
             let trigger = catalog.triggers.get_or_default(*id).iter_mut().find(|own| own.name == *from);
@@ -51,6 +52,9 @@ pub(super) fn rename_object(catalog: &mut Catalog, object: &ObjectId, to: &str) 
 }
 
 pub(super) fn move_object(catalog: &mut Catalog, object: &ObjectId, schema: SchemaId) -> Result<()> {
+    if let ObjectId::Auxiliary(id) = object {
+        return auxiliaries::set_schema(catalog, *id, schema);
+    }
     let name = name_mut(catalog, object)?.clone();
     if name.schema() == schema {
         return Ok(());

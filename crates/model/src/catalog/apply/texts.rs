@@ -1,6 +1,6 @@
 //! Replaces the stored SQL texts of objects.
 
-use crate::{Catalog, Error, ObjectId, Result, RoutineBody, TypeKind};
+use crate::{AuxiliaryDefinition, Catalog, Error, ObjectId, Result, RoutineBody, TypeKind};
 use std::sync::Arc;
 
 /// Applies [`CatalogCommand::ReplaceTexts`](crate::CatalogCommand::ReplaceTexts).
@@ -52,6 +52,10 @@ fn texts_mut<'a>(catalog: &'a mut Catalog, object: &ObjectId) -> Option<Vec<&'a 
             let members = &mut catalog.table_publishing.get_mut(table)?.members;
             members.iter_mut().find(|member| member.id == *id)?.filter.iter_mut().collect()
         }
+        ObjectId::Auxiliary(id) => match &mut Arc::make_mut(catalog.auxiliaries.get_mut(id)?).definition {
+            AuxiliaryDefinition::Statistics(statistics) => statistics.expressions.iter_mut().collect(),
+            _ => return None,
+        },
         ObjectId::Routine(id) => {
             let routine = Arc::make_mut(catalog.routines.get_mut(id)?);
             let body = if let RoutineBody::Standard(text) = &mut routine.body { Some(text) } else { None };

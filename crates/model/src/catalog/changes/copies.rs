@@ -46,6 +46,7 @@ impl Catalog {
         retain(&mut part.endpoints, &mut removed, |_| keeps_schema(SchemaId::PUBLIC));
         retain(&mut part.consumers, &mut removed, |_| keeps_schema(SchemaId::PUBLIC));
         retain(&mut part.publications, &mut removed, |publication| !databases.contains(&publication.database));
+        retain(&mut part.auxiliaries, &mut removed, |object| !databases.contains(&object.database));
         for id in &removed {
             part.topics.remove(id);
             part.global_index_states.remove(id);
@@ -87,7 +88,7 @@ impl Catalog {
             ($($part:ident),*) => { $(share_equal(&mut self.$part, &previous.$part);)* };
         }
         share!(schemas, tables, views, sequences, types, routines, extensions, collations);
-        share!(endpoints, consumers, materialized, publications);
+        share!(endpoints, consumers, materialized, publications, auxiliaries);
         self
     }
 

@@ -80,6 +80,7 @@ compared_maps! {
     row_security: RelationId,
     publications: RelationId,
     table_publishing: RelationId,
+    auxiliaries: RelationId,
     roles: String,
     allocations: RelationId,
     comments: RelationId,

@@ -69,7 +69,7 @@ impl Footprint {
         let mut footprint = Footprint { scope: scope_of(before, after), ..Footprint::default() };
         let mut defined = changed_ids!(databases, schemas, tables, views, sequences, types, routines);
         defined.extend(changed_ids!(extensions, collations, materialized, cache_ttls, triggers, row_security));
-        defined.extend(changed_ids!(publications, table_publishing));
+        defined.extend(changed_ids!(publications, table_publishing, auxiliaries));
         defined.extend(changed_ids!(
             view_options,
             allocations,
@@ -222,6 +222,7 @@ impl Footprint {
             None => components(after, id),
         };
         used.extend(after.annotations.properties_of(id).of_type);
+        used.extend(after.auxiliaries.get(&id).into_iter().flat_map(|object| object.requirements()));
         used.extend(after.sequences.get(&id).and_then(|sequence| sequence.owned_by).map(|(table, _)| table));
         if let Some(view) = after.materialized.get(&id).filter(|_| !before.materialized.contains_key(&id)) {
             used.extend(&view.depends_on);
@@ -272,7 +273,7 @@ fn scope_of(before: &Catalog, after: &Catalog) -> DdlScope {
     // Operators and casts are not found by their names.
     let mut routines = after.routines.changes_since(&before.routines).filter_map(|(_, old, new)| new.or(old));
     if differ!(services, repositories, session_defaults, change_log, access.defaults)
-        || differ!(endpoints, topics, consumers, changefeeds, publications, records_identities)
+        || differ!(endpoints, topics, consumers, changefeeds, publications, records_identities, auxiliaries)
         || routines.any(|routine| !routine.kind.is_callable())
         || after.roles.changes_since(&before.roles).any(|(.., new)| new.is_none())
         || after.sites.changes_since(&before.sites).any(|(.., new)| new.is_none())
@@ -353,5 +354,6 @@ fn extract(catalog: &Catalog, ids: &BTreeSet<RelationId>) -> Catalog {
         )*};
     }
     copy!(tables, views, materialized, view_options, triggers, row_security, table_publishing, types, routines);
+    copy!(auxiliaries);
     part
 }

@@ -20,6 +20,7 @@ impl Catalog {
             (12, self.roles.values().any(|role| role.has_md5_password())),
             (12, self.cluster_settings.need_format_12()),
             (12, self.collations.values().any(|collation| collation.builtin)),
+            (12, !self.auxiliaries.is_empty()),
             (12, !self.publications.is_empty() || !self.table_publishing.is_empty()),
             (12, self.session_defaults.iter().any(|default| is_new_in_format_12(&default.name))),
             (11, self.cluster_settings.need_format_11()),

@@ -33,6 +33,7 @@ macro_rules! collection {
 }
 
 pub(super) mod access;
+mod auxiliary;
 mod cluster;
 mod extension;
 mod large_objects;
@@ -56,6 +57,7 @@ mod trigger;
 mod user_type;
 
 pub use access::*;
+pub use auxiliary::*;
 pub use cluster::*;
 pub use extension::{Collation, CollationProvider, CollationRef, Collations, Extension, PRELOADED_EXTENSIONS};
 pub use large_objects::{large_object_table, large_object_tables};

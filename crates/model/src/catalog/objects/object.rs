@@ -48,6 +48,8 @@ pub enum ObjectId {
     Publication(RelationId),
     /// The membership of a table or partition in a publication: the table, and the ID of the membership.
     PublicationMember(RelationId, RelationId),
+    /// A statistics object, an event trigger, or a text search configuration or dictionary.
+    Auxiliary(RelationId),
 }
 
 impl ObjectId {
@@ -66,7 +68,7 @@ impl ObjectId {
         }
     }
 
-    /// Returns the ID of a publication or a member of a schema, or that of the parent for a part.
+    /// Returns the ID of a member of a database or schema, or that of the parent for a part.
     pub fn root(&self) -> Option<RelationId> {
         match self {
             ObjectId::Extension(id)
@@ -75,7 +77,8 @@ impl ObjectId {
             | ObjectId::Type(id)
             | ObjectId::Routine(id)
             | ObjectId::Collation(id)
-            | ObjectId::Publication(id) => Some(*id),
+            | ObjectId::Publication(id)
+            | ObjectId::Auxiliary(id) => Some(*id),
             _ => self.parent(),
         }
     }
@@ -84,7 +87,8 @@ impl ObjectId {
 /// A change to an existing object. The caller checks privileges, and updates the SQL texts that name the object.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ObjectCommand {
-    /// Removes a routine, collation, extension, trigger, policy, publication or membership, or a view's default.
+    /// Removes a routine, collation, extension, trigger, policy, publication, membership or auxiliary object, or the
+    /// default of a view's column.
     Remove(ObjectId),
     /// Renames an object other than a database, role, schema or type.
     Rename {

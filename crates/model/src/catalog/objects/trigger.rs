@@ -120,6 +120,18 @@ pub enum TriggerFiring {
     Disabled,
 }
 
+impl TriggerFiring {
+    /// Returns true if a trigger fires in a session that is, or is not, a replica.
+    pub fn includes(self, is_replica: bool) -> bool {
+        match self {
+            TriggerFiring::Origin => !is_replica,
+            TriggerFiring::Replica => is_replica,
+            TriggerFiring::Always => true,
+            TriggerFiring::Disabled => false,
+        }
+    }
+}
+
 impl Trigger {
     /// Returns the name that statements use.
     pub fn declared_name(&self) -> &String {
@@ -144,12 +156,7 @@ impl Trigger {
 
     /// Returns true if the trigger fires in a session with the given replication role.
     pub fn is_enabled(&self, is_replica: bool) -> bool {
-        match self.firing {
-            TriggerFiring::Origin => !is_replica,
-            TriggerFiring::Replica => is_replica,
-            TriggerFiring::Always => true,
-            TriggerFiring::Disabled => false,
-        }
+        self.firing.includes(is_replica)
     }
 }
 

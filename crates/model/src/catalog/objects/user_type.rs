@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The lowest object ID that the catalog allocates.
-const FIRST_USER_OID: u32 = 16384;
+pub const FIRST_USER_OID: u32 = 16384;
 const ARRAY_FLAG: u32 = 1 << 30;
 const MULTIRANGE_FLAG: u32 = 1 << 29;
 

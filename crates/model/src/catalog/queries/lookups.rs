@@ -96,7 +96,7 @@ macro_rules! relation_maps {
 
 relation_maps! {
     tables views sequences types routines collations extensions endpoints consumers materialized
-    triggers row_security view_options allocations publications table_publishing
+    triggers row_security view_options allocations publications table_publishing auxiliaries
 }
 
 queries! {

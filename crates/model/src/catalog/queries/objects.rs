@@ -21,6 +21,7 @@ impl<'a> Objects<'a> {
             || self.catalog.collations.contains_key(&id)
             || self.catalog.extensions.contains_key(&id)
             || self.catalog.publications.contains_key(&id)
+            || self.catalog.auxiliaries.contains_key(&id)
     }
 
     /// Returns true if the object exists.
@@ -47,6 +48,7 @@ impl<'a> Objects<'a> {
             ObjectId::Type(id) => self.catalog.types.contains_key(id),
             ObjectId::Routine(id) => self.catalog.routines.contains_key(id),
             ObjectId::Collation(id) => self.catalog.collations.contains_key(id),
+            ObjectId::Auxiliary(id) => self.catalog.auxiliaries.contains_key(id),
             ObjectId::Publication(id) => self.catalog.publications.contains_key(id),
             ObjectId::PublicationMember(table, id) => self.catalog.publishing().member(*table, *id).is_some(),
         }
@@ -139,6 +141,7 @@ impl<'a> Objects<'a> {
             (Securable::Schema(id), _) => ("schema", self.catalog.schemas.name_of(id).to_owned()),
             (Securable::Database(id), _) => ("database", self.catalog.databases.name_of(id).to_owned()),
             (_, Some((kind, name))) => (kind, name.to_string()),
+            _ if let Some(own) = self.catalog.auxiliaries.get(&object.key()) => (own.kind().noun(), own.name.clone()),
             _ if self.catalog.publications.contains_key(&object.key()) => {
                 ("publication", self.catalog.publications.name_of(object.key()).to_owned())
             }
@@ -152,6 +155,9 @@ impl<'a> Objects<'a> {
     pub fn location_of(self, object: Securable) -> (DatabaseId, Option<SchemaId>) {
         if let Some(publication) = self.catalog.publications.get(&object.key()) {
             return (publication.database, None);
+        }
+        if let Some(auxiliary) = self.catalog.auxiliaries.get(&object.key()) {
+            return (auxiliary.database, auxiliary.schema);
         }
         let schema = match object {
             Securable::Database(id) => return (id, None),

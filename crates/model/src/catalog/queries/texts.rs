@@ -24,6 +24,7 @@ impl<'a> Texts<'a> {
             .chain(self.catalog.views.keys())
             .chain(self.catalog.types.keys()))
         .chain(self.catalog.routines.keys().chain(self.catalog.endpoints.keys()).chain(self.catalog.consumers.keys()))
+        .chain(self.catalog.auxiliaries.keys())
         .collect();
         ids.into_iter().flat_map(|id| self.of(*id)).collect()
     }
@@ -69,6 +70,9 @@ impl<'a> Texts<'a> {
         }
         if let Some(consumer) = self.catalog.consumers.get(&id) {
             all.push((ObjectId::Consumer(consumer.id), consumer.definition.statements.iter().collect()));
+        }
+        if let Some(statistics) = self.catalog.auxiliaries.get(&id).and_then(|object| object.statistics()) {
+            all.push((ObjectId::Auxiliary(id), statistics.expressions.iter().collect()));
         }
         all.retain(|(_, texts)| !texts.is_empty());
         all

@@ -50,7 +50,8 @@ pub(super) fn check_empty(catalog: &Catalog, staging: Option<SchemaId>) -> Resul
     let schemas = catalog.schemas.keys().copied().filter(|id| *id != SchemaId::PUBLIC && Some(*id) != staging);
     let members = (catalog.tables.keys().chain(catalog.views.keys()).chain(catalog.sequences.keys()))
         .chain(catalog.types.keys().chain(catalog.routines.keys()).chain(catalog.endpoints.keys()))
-        .chain(catalog.extensions.keys().chain(catalog.collations.keys()).chain(catalog.publications.keys()));
+        .chain(catalog.extensions.keys().chain(catalog.collations.keys()).chain(catalog.publications.keys()))
+        .chain(catalog.auxiliaries.keys());
     let mut objects = (databases.map(Securable::Database))
         .chain(schemas.map(Securable::Schema))
         .chain(members.copied().map(Securable::Relation));
